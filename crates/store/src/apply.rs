@@ -12,9 +12,9 @@ use crate::{
     AppliedPoint,
     engine::EngineError,
     error::StoreFault,
-    live::{Live, Missing},
+    live::{LiveGeneration, ValueError},
     prefetch::prefetch,
-    queue::{Change, Item, Records},
+    queue::{QueueItem, Records, StoreChange},
 };
 
 /// A log index and its command; `None` for Raft's own entries.
@@ -31,7 +31,7 @@ pub struct Applied {
 
 /// The values as the next command sees them.
 pub(crate) struct CurrentValues<'a> {
-    pub(crate) live: &'a Live,
+    pub(crate) live: &'a LiveGeneration,
     /// Read from the engine before the state was locked.
     pub(crate) prefetched: &'a BTreeMap<Revision, KeyValue>,
     /// Written by earlier commands of this call, in order of revision.
@@ -39,16 +39,16 @@ pub(crate) struct CurrentValues<'a> {
 }
 
 impl Values for CurrentValues<'_> {
-    type Error = Missing;
+    type Error = ValueError;
 
-    fn get(&self, wanted_revision: Revision) -> Result<KeyValue, Missing> {
+    fn get(&self, wanted_revision: Revision) -> Result<KeyValue, ValueError> {
         if let Ok(position) = self
             .written
             .binary_search_by_key(&wanted_revision, |(revision, _)| *revision)
         {
             return match &self.written[position].1 {
                 Record::Put(kv) => Ok(kv.clone()),
-                Record::Delete { .. } => Err(Missing::Gone(wanted_revision)),
+                Record::Delete { .. } => Err(ValueError::NotFound(wanted_revision)),
             };
         }
 
@@ -72,7 +72,7 @@ pub(crate) fn commands<'a>(
 ///
 /// `raft` is Raft's own state after the last entry, which is stored as opaque bytes.
 pub(crate) fn apply(
-    live: &Live,
+    live: &LiveGeneration,
     entries: &[LogEntry<'_>],
     raft: Bytes,
 ) -> Result<Applied, StoreFault> {
@@ -84,11 +84,11 @@ pub(crate) fn apply(
     };
 
     assert_contiguous(live, entries);
-    live.admit()?;
+    live.wait_for_capacity()?;
     let prefetched = prefetch(live, commands(entries)).map_err(|fault| match fault {
         // Nothing has changed, so the call can be repeated after the repair.
         StoreFault::Damaged(_) => fault,
-        _ => live.note(fault),
+        _ => live.record_fault(fault),
     })?;
 
     // `effects` has those of one command at a time, and keeps its memory.
@@ -139,7 +139,7 @@ pub(crate) fn apply(
 
         // A standby may never have received what its source has compacted.
         if core.state.compacted() != compacted_before && core.state.source().is_some() {
-            core.give_up_compacted();
+            core.release_compacted();
         }
         written.append(&mut effects);
     }
@@ -149,14 +149,14 @@ pub(crate) fn apply(
         raft,
     };
     core.applied = Some(point.clone());
-    let change = Change::Applied {
+    let change = StoreChange::Applied {
         point,
         revision: core.state.revision(),
         compacted: core.state.compacted(),
     };
-    let item = Item {
+    let item = QueueItem {
         authors,
-        ..Item::new(written, change)
+        ..QueueItem::new(written, change)
     };
     let records = item.records.clone();
     live.queue.push(item);
@@ -167,7 +167,7 @@ pub(crate) fn apply(
 ///
 /// The state contains the effects of earlier commands, which will never reach the engine. So even
 /// if only the disk was full, the call must not be repeated: the store has to be reopened.
-fn fail_store(live: &Live, missing: Missing) -> StoreFault {
+fn fail_store(live: &LiveGeneration, missing: ValueError) -> StoreFault {
     let fault = match StoreFault::from(missing) {
         full @ StoreFault::NoSpace { .. } => {
             StoreFault::Engine(EngineError::SpaceRanOut(full.to_string()))
@@ -179,7 +179,7 @@ fn fail_store(live: &Live, missing: Missing) -> StoreFault {
     fault
 }
 
-fn assert_contiguous(live: &Live, entries: &[LogEntry<'_>]) {
+fn assert_contiguous(live: &LiveGeneration, entries: &[LogEntry<'_>]) {
     let applied = live.core.read().applied.as_ref().map(|point| point.index);
     let first_index = entries[0].0;
     match applied {

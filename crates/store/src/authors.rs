@@ -88,7 +88,9 @@ pub(crate) fn sweep(
 ) -> Result<(), StoreFault> {
     let from = group_key(0);
     let to = group_key(compacted);
-    for pair in walk::pairs(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE) {
+    for pair in
+        walk::scan_past_damage(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE)
+    {
         let (key, _) = pair?;
         if key < to {
             batch.delete(key);

@@ -10,7 +10,7 @@ use crate::{
     Store,
     block::Block,
     error::{ReadError, StoreFault},
-    live::{Live, Missing},
+    live::{LiveGeneration, ValueError},
 };
 
 impl Store {
@@ -43,17 +43,17 @@ impl Store {
 
 /// Reads one put for a read at `read_revision`, without adding it to the cache.
 fn read_uncached(
-    live: &Live,
+    live: &LiveGeneration,
     put_revision: Revision,
     read_revision: i64,
 ) -> Result<KeyValue, ReadError> {
-    match live.read(put_revision, false) {
+    match live.read_value(put_revision, false) {
         Ok(Some(kv)) => Ok(kv),
         Ok(None) if live.core.read().state.compacted() > read_revision => {
             Err(Error::Compacted.into())
         }
         Ok(None) => Err(live
-            .record_damage(Missing::Gone(put_revision).into())
+            .record_damage(ValueError::NotFound(put_revision).into())
             .into()),
         Err(fault) => Err(live.record_damage(fault).into()),
     }
@@ -61,7 +61,7 @@ fn read_uncached(
 
 /// For each revision, its put, if the engine has it and it fits within `bytes_max`.
 fn read_ahead(
-    live: &Live,
+    live: &LiveGeneration,
     put_revisions: &[Revision],
     bytes_max: usize,
 ) -> Result<Vec<Option<KeyValue>>, StoreFault> {
@@ -76,7 +76,8 @@ fn read_ahead(
     let mut next = 0;
     let mut bytes = 0;
     // The queue has the newest records, and reading those is cheap.
-    while next < sorted.len() && bytes < bytes_max && live.queue.find(sorted[next]).is_none() {
+    while next < sorted.len() && bytes < bytes_max && live.queue.find_record(sorted[next]).is_none()
+    {
         let kvs = match Block::find(&*live.engine, sorted[next])? {
             Some(block) => block.read_values(&sorted[next..], &live.dictionaries)?,
             None => Vec::new(),

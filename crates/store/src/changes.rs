@@ -43,7 +43,7 @@ impl Store {
             // unavailable.
             let journal_steps = core
                 .journal
-                .after(from.index)
+                .steps_after(from.index)
                 .filter(|_| from.index <= end.index);
             let steps = journal_steps.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
             (end, core.state.source().copied(), steps)

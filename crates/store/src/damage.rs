@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_core::Revision;
 
-use crate::{codec::Key, walk::Span};
+use crate::{codec::Key, walk::RevisionSpan};
 
 /// Maximum number of tracked pieces. Further ones are found again after these are repaired.
 const PIECES_MAX: usize = 1 << 16;
@@ -60,7 +60,7 @@ impl DamageTracker {
         self.pieces.remove(key);
     }
 
-    pub(crate) fn remove_blocks(&mut self, span: &Span) {
+    pub(crate) fn remove_blocks(&mut self, span: &RevisionSpan) {
         let range = Key::Block(span.start).to_bytes()..Key::Block(span.end).to_bytes();
         let keys: Vec<_> = self
             .pieces

@@ -17,10 +17,11 @@ use crate::{
     compression::Dictionaries,
     current::{self, CurrentGeneration, FIRST_GENERATION},
     engine::{Batch, KeyRange},
-    meta::{Meta, MetadataTally, Tally},
+    meta::{MetaRecord, MetadataTally, RecordTally},
     sim::SimDir,
     snapshot::{
-        CHUNK_HEAD_BYTES, FORMAT, METADATA, PACKED, RECORDS, SnapshotEncoding, TRAILER, seal_chunk,
+        CHUNK_HEADER_BYTES, METADATA_CHUNK, PACKED_CHUNK, PLAIN_FORMAT, RECORDS_CHUNK,
+        SnapshotEncoding, TRAILER_CHUNK, seal_chunk,
     },
 };
 pub use crate::{
@@ -257,8 +258,8 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     pairs.sort();
     pairs.dedup_by(|later, first| later.0 == first.0);
 
-    let mut tally = Tally::default();
-    let mut metadata = MetadataTally::default();
+    let mut record_tally = RecordTally::default();
+    let mut metadata_tally = MetadataTally::default();
     let mut meta = None;
     for (key, value) in &mut pairs {
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
@@ -271,13 +272,13 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
         *value = codec::seal_with_layout(layout, key, &payload);
 
         match Key::from_bytes(key) {
-            Ok(Key::Metadata(key)) => metadata.add(key, &payload),
+            Ok(Key::Metadata(key)) => metadata_tally.add(key, &payload),
             Ok(Key::Block(_)) => {
                 let Ok(block) = UnpackedBlock::decode(key, value, &Dictionaries::default()) else {
                     continue;
                 };
                 let revisions = block.records().map_while(|entry| Some(entry.ok()?.0));
-                revisions.for_each(|revision| tally.add(revision));
+                revisions.for_each(|revision| record_tally.add(revision));
             }
             Ok(Key::Meta) => meta = Some(value),
             Ok(_) | Err(_) => {}
@@ -285,13 +286,13 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     }
 
     if let Some(value) = meta
-        && let Ok(decoded) = Meta::decode(value)
+        && let Ok(decoded) = MetaRecord::decode(value)
     {
-        *value = Meta {
-            tally,
-            metadata,
+        *value = MetaRecord {
+            record_tally,
+            metadata_tally,
             // Only its checksums tie a saved index to the keys in the blocks.
-            saved: None,
+            saved_index: None,
             ..decoded
         }
         .encode();
@@ -320,7 +321,7 @@ fn decode_header(part: &[u8]) -> Option<SnapshotHeader> {
     let (compacted, rest) = rest.split_first_chunk()?;
     let (index, raft) = rest.split_first_chunk()?;
     Some(SnapshotHeader {
-        format: FORMAT,
+        format: PLAIN_FORMAT,
         cluster_id: (cluster_id > 0).then_some(cluster_id.into()),
         index: u64::from_le_bytes(*index),
         raft: Bytes::copy_from_slice(raft),
@@ -338,20 +339,20 @@ fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
     let mut record_count = 0;
     let mut sealed = Vec::new();
     for (number, chunk) in (0..).zip(chunks) {
-        let kind = chunk.first().copied().unwrap_or(TRAILER);
+        let kind = chunk.first().copied().unwrap_or(TRAILER_CHUNK);
         let payload = chunk
-            .get(CHUNK_HEAD_BYTES + codec::ENVELOPE_BYTES..)
+            .get(CHUNK_HEADER_BYTES + codec::ENVELOPE_BYTES..)
             .unwrap_or_default();
-        if kind == TRAILER {
+        if kind == TRAILER_CHUNK {
             break;
         }
 
-        if kind == METADATA {
+        if kind == METADATA_CHUNK {
             metadata_count += count_items(payload, take_metadata_entry);
         }
         record_count += match kind {
-            RECORDS => count_items(payload, take_record),
-            PACKED => {
+            RECORDS_CHUNK => count_items(payload, take_record),
+            PACKED_CHUNK => {
                 crate::block::packed::decode_items(&Bytes::copy_from_slice(payload)).count() as u64
             }
             _ => 0,
@@ -366,7 +367,7 @@ fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
     codec::put_varint(&mut trailer, metadata_count);
     codec::put_varint(&mut trailer, record_count);
     trailer.extend_from_slice(hasher.finalize().as_bytes());
-    sealed.push(seal_chunk(TRAILER, sealed.len() as u64, &trailer));
+    sealed.push(seal_chunk(TRAILER_CHUNK, sealed.len() as u64, &trailer));
     sealed
 }
 

@@ -11,7 +11,7 @@ use quorate_fuzzing::pieces;
 use crate::{
     Batch, Drive, Options, Store, SweepStep,
     current::FIRST_GENERATION,
-    load::{Reading, load},
+    load::{LoadMode, load},
     sim::SimDir,
 };
 
@@ -78,8 +78,11 @@ fn golden_store_of_format_4_opens_with_all_its_data() {
         6,
         "every kind of key"
     );
-    let contents = load(&*engine, 0, Reading::Quick).unwrap();
-    assert!(contents.meta.saved.is_some(), "the saved index is used");
+    let contents = load(&*engine, 0, LoadMode::Quick).unwrap();
+    assert!(
+        contents.meta.saved_index.is_some(),
+        "the saved index is used"
+    );
 
     let store = open_store(&dir);
     let reference = open_store(&SimDir::new());

@@ -14,7 +14,7 @@ use crate::{
     codec::Key,
     engine::Engine,
     error::{ReadError, StoreFault},
-    live::{Live, Pin},
+    live::{GenerationPin, LiveGeneration},
     record::RecordView,
 };
 
@@ -91,16 +91,17 @@ impl Store {
 
     /// `None` if there was a compaction meanwhile.
     fn try_hash(
-        live: &Arc<Live>,
+        live: &Arc<LiveGeneration>,
         new_hasher: impl Fn(i64, i64) -> Result<HistoryHasher, Error>,
     ) -> Result<Option<HashKv>, ReadError> {
-        let (pin, (current, compacted, queue_position)) = Pin::new(live.clone(), |core| {
-            (
-                core.state.revision(),
-                core.state.compacted(),
-                live.queue.pushed(),
-            )
-        });
+        let (pin, (current, compacted, queue_position)) =
+            GenerationPin::new(live.clone(), |core| {
+                (
+                    core.state.revision(),
+                    core.state.compacted(),
+                    live.queue.pushed_count(),
+                )
+            });
 
         let mut hasher = new_hasher(current, compacted)?;
         if hasher.last_revision > current {
@@ -203,7 +204,7 @@ impl HistoryHasher {
     /// compaction meanwhile.
     fn add_blocks(
         &mut self,
-        live: &Live,
+        live: &LiveGeneration,
         blocks: &mut Vec<UnpackedBlock>,
     ) -> Result<bool, StoreFault> {
         let core = live.core.read();

@@ -10,7 +10,7 @@ use crate::{
     block::{Block, UnpackedBlock},
     codec::Key,
     error::StoreFault,
-    live::{Live, Visibility},
+    live::{LiveGeneration, Visibility},
     queue::Records,
     record::RecordView,
 };
@@ -85,7 +85,7 @@ impl Store {
         };
 
         // The queue first: a record leaves it only once the engine has it.
-        let queued = live.queue.from(revision_start(from));
+        let queued = live.queue.records_from(revision_start(from));
         let start = revision_start(from);
         let end = revision_start(current.saturating_add(1));
         let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
@@ -106,7 +106,7 @@ impl Store {
     /// The current revision, or an error if `from` is compacted.
     fn check_readable(
         &self,
-        live: &Live,
+        live: &LiveGeneration,
         from: i64,
         visibility: Visibility,
     ) -> Result<i64, HistoryError> {
@@ -152,7 +152,7 @@ impl Store {
         let values: Result<_, _> = revisions
             .into_iter()
             .map(|revision| match revision {
-                Some(revision) => live.read(revision, false),
+                Some(revision) => live.read_value(revision, false),
                 None => Ok(None),
             })
             .collect();
@@ -166,7 +166,7 @@ impl Store {
     /// [`StoreFault`] if it cannot be read.
     pub fn put_at(&self, revision: Revision) -> Result<Option<KeyValue>, StoreFault> {
         let live = self.live();
-        live.read(revision, false)
+        live.read_value(revision, false)
             .map_err(|fault| live.record_damage(fault))
     }
 }
@@ -215,7 +215,7 @@ impl HistoryReader {
 
     fn read_from_engine(
         &mut self,
-        live: &Live,
+        live: &LiveGeneration,
         revisions: Range<Revision>,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(), StoreFault> {

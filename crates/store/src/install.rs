@@ -17,15 +17,15 @@ use crate::{
     directory::Generation,
     engine::{Batch, Engine},
     error::{SnapshotError, StoreFault},
-    live::Live,
-    load::{Contents, Reading, load},
-    meta::{Meta, MetadataTally, Tally},
-    options::Tuning,
+    live::LiveGeneration,
+    load::{LoadMode, StoreContents, load},
+    meta::{MetaRecord, MetadataTally, RecordTally},
+    options::MaintenanceThresholds,
     record,
-    saved_index::{self, Saving},
+    saved_index::{self, IndexSave},
     snapshot::{
-        AUTHORS, FORMAT, METADATA, PACKED, PACKED_FORMAT, RECORDS, SnapshotProgress, TRAILER,
-        unseal_chunk,
+        AUTHORS_CHUNK, METADATA_CHUNK, PACKED_CHUNK, PACKED_FORMAT, PLAIN_FORMAT, RECORDS_CHUNK,
+        SnapshotProgress, TRAILER_CHUNK, unseal_chunk,
     },
 };
 
@@ -44,22 +44,24 @@ pub struct Install {
     header: SnapshotHeader,
     cluster_id: Option<u64>,
     hasher: blake3::Hasher,
-    number: u64,
+    next_chunk_number: u64,
     /// Number of records or items received.
-    items: u64,
-    /// The dictionaries of a packed snapshot, and the number that each has in the new generation,
-    /// if that can hold it.
+    item_count: u64,
+    /// The dictionaries of a packed snapshot.
     dictionaries: Dictionaries,
-    adopted: Vec<Option<u32>>,
-    last: Revision,
-    tally: Tally,
-    metadata: MetadataTally,
-    builder: BlockBuilder,
-    tuning: Tuning,
+    /// The number of each of those dictionaries in the new generation; `None` if its format has no
+    /// dictionaries.
+    local_dictionary_numbers: Vec<Option<u32>>,
+    last_revision: Revision,
+    record_tally: RecordTally,
+    metadata_tally: MetadataTally,
+    block_builder: BlockBuilder,
+    tuning: MaintenanceThresholds,
     batch: Batch,
-    ended: bool,
+    /// Whether no more chunks are expected.
+    is_complete: bool,
     engine: Arc<dyn Engine>,
-    /// Dropped last, see `Live`.
+    /// Dropped last, see `LiveGeneration`.
     generation: Generation,
 }
 
@@ -67,7 +69,7 @@ pub struct Install {
 /// nothing behind.
 pub struct PreparedSnapshot {
     header: SnapshotHeader,
-    contents: Contents,
+    contents: StoreContents,
     engine: Arc<dyn Engine>,
     generation: Generation,
 }
@@ -85,7 +87,7 @@ impl Store {
     /// # Errors
     /// [`SnapshotError`] if the snapshot does not fit this store.
     pub fn begin_install(&self, header: SnapshotHeader) -> Result<Install, SnapshotError> {
-        if ![FORMAT, PACKED_FORMAT].contains(&header.format) {
+        if ![PLAIN_FORMAT, PACKED_FORMAT].contains(&header.format) {
             return Err(SnapshotError::Format {
                 found: header.format,
                 known: PACKED_FORMAT,
@@ -97,24 +99,30 @@ impl Store {
             return Err(SnapshotError::OtherCluster { found, expected });
         }
         self.check_not_stale(&header)?;
+
         let cluster_id = header.cluster_id.or(self.live().cluster_id);
-        let home = &self.inner.home;
-        let (engine, generation) = home.create_next_generation()?;
+        let dir = &self.inner.dir;
+        let (engine, generation) = dir.create_next_generation()?;
+
         Ok(Install {
             hasher: header.hasher(),
             header,
             cluster_id,
-            number: 0,
-            items: 0,
+            next_chunk_number: 0,
+            item_count: 0,
             dictionaries: Dictionaries::default(),
-            adopted: Vec::new(),
-            last: Revision::default(),
-            tally: Tally::default(),
-            metadata: MetadataTally::default(),
-            builder: BlockBuilder::new(home.format(), Arc::default(), home.tuning().sample_bytes),
-            tuning: home.tuning(),
+            local_dictionary_numbers: Vec::new(),
+            last_revision: Revision::default(),
+            record_tally: RecordTally::default(),
+            metadata_tally: MetadataTally::default(),
+            block_builder: BlockBuilder::new(
+                dir.format(),
+                Arc::default(),
+                dir.tuning().sample_bytes,
+            ),
+            tuning: dir.tuning(),
             batch: Batch::default(),
-            ended: false,
+            is_complete: false,
             engine,
             generation,
         })
@@ -153,7 +161,7 @@ impl Store {
         point: AppliedPoint,
     ) -> Result<Install, SnapshotError> {
         let install = self.begin_install(SnapshotHeader {
-            format: FORMAT,
+            format: PLAIN_FORMAT,
             cluster_id: self.live().cluster_id,
             index: point.index,
             raft: point.raft,
@@ -161,9 +169,10 @@ impl Store {
             compacted,
             bytes_estimate: 0,
         })?;
+
         // There are no chunks.
         Ok(Install {
-            ended: true,
+            is_complete: true,
             ..install
         })
     }
@@ -190,12 +199,13 @@ impl Store {
     /// # Panics
     /// If another thread applies entries.
     pub fn install(&self, prepared: PreparedSnapshot) -> Result<(), SnapshotError> {
-        let applier = self.inner.applier.try_lock();
+        let apply_guard = self.inner.apply_lock.try_lock();
         assert!(
-            applier.is_some(),
+            apply_guard.is_some(),
             "entries are applied while a snapshot is installed"
         );
         self.check_not_stale(&prepared.header)?;
+
         let PreparedSnapshot {
             header,
             contents,
@@ -203,18 +213,22 @@ impl Store {
             generation,
         } = prepared;
         self.inner
-            .home
+            .dir
             .switch_generation(&generation, header.index)?;
-        let live = Live::start(
+        let live = LiveGeneration::start(
             engine,
             generation,
             contents,
-            &self.inner.home,
+            &self.inner.dir,
             &self.inner.options,
         )?;
+
         let old = std::mem::replace(&mut *self.inner.live.write(), Arc::new(live));
-        self.inner.durable.fetch_max(header.index, Ordering::AcqRel);
+        self.inner
+            .durable_index
+            .fetch_max(header.index, Ordering::AcqRel);
         old.generation.abandon();
+
         tracing::info!(
             index = header.index,
             revision = header.revision,
@@ -233,7 +247,7 @@ impl Install {
     /// How much has been received.
     pub fn progress(&self) -> SnapshotProgress {
         SnapshotProgress {
-            chunks: self.number,
+            chunks: self.next_chunk_number,
             hash: self.hasher.finalize().into(),
         }
     }
@@ -244,39 +258,44 @@ impl Install {
     /// [`SnapshotError::Damaged`] if the chunk is corrupted or not the next one. After an error the
     /// install must be dropped.
     pub fn push(&mut self, chunk: &Bytes) -> Result<(), SnapshotError> {
-        if self.ended {
+        if self.is_complete {
             return Err(Damage("there is data after its end").into());
         }
+
         let (kind, number, payload) = unseal_chunk(chunk)?;
-        if number != self.number {
-            let reason = format!("received chunk {number} instead of chunk {}", self.number);
+        if number != self.next_chunk_number {
+            let reason = format!(
+                "received chunk {number} instead of chunk {}",
+                self.next_chunk_number
+            );
             return Err(SnapshotError::Damaged(reason));
         }
-        self.number += 1;
+        self.next_chunk_number += 1;
+
         match kind {
-            METADATA => {
+            METADATA_CHUNK => {
                 self.hasher.update(chunk);
-                self.take_metadata(&payload)
+                self.receive_metadata(&payload)
             }
-            RECORDS => {
+            RECORDS_CHUNK => {
                 self.hasher.update(chunk);
-                self.take_records(&payload)
+                self.receive_records(&payload)
             }
-            PACKED => {
+            PACKED_CHUNK => {
                 self.hasher.update(chunk);
-                self.take_packed(&payload)
+                self.receive_packed(&payload)
             }
-            AUTHORS => {
+            AUTHORS_CHUNK => {
                 self.hasher.update(chunk);
-                self.take_authors(&payload)
+                self.receive_authors(&payload)
             }
-            TRAILER => self.take_trailer(&payload),
+            TRAILER_CHUNK => self.receive_trailer(&payload),
             _ => Err(Damage("a chunk of an unknown kind").into()),
         }
     }
 
     /// The entries themselves are checked when everything is read again.
-    fn take_metadata(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
+    fn receive_metadata(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
         while !payload.is_empty() {
             let length = take_varint(&mut payload)?;
             let key = take_bytes(&mut payload, length)?;
@@ -284,14 +303,14 @@ impl Install {
             let value = take_bytes(&mut payload, length)?;
             self.put_metadata(key, value);
         }
-        self.write_if_due()
+        self.flush_if_full()
     }
 
     fn put_metadata(&mut self, key: &[u8], value: &[u8]) {
-        self.metadata.add(key, value);
-        let stored = Key::Metadata(key).to_bytes();
-        let sealed = codec::seal(&stored, value);
-        self.batch.put(stored, sealed);
+        self.metadata_tally.add(key, value);
+        let engine_key = Key::Metadata(key).to_bytes();
+        let sealed = codec::seal(&engine_key, value);
+        self.batch.put(engine_key, sealed);
     }
 
     /// Adds the next metadata entry of an import ([`Store::begin_import`]).
@@ -300,10 +319,10 @@ impl Install {
     /// [`SnapshotError::StoreFault`] if it cannot be written.
     pub fn import_metadata(&mut self, entry: &MetadataEntry) -> Result<(), SnapshotError> {
         self.put_metadata(&entry.key().to_bytes(), &entry.to_bytes());
-        self.write_if_due()
+        self.flush_if_full()
     }
 
-    fn take_authors(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
+    fn receive_authors(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
         while !payload.is_empty() {
             let length = take_varint(&mut payload)?;
             let group = Authorship::decode(take_bytes(&mut payload, length)?);
@@ -318,49 +337,54 @@ impl Install {
     /// [`SnapshotError::Damaged`] if they are not of one group, or of revisions that the import
     /// does not have.
     pub fn import_authors(&mut self, group: &[Authorship]) -> Result<(), SnapshotError> {
-        let fits = |one: &Authorship| {
-            one.group() == group[0].group() && one.revision <= self.header.revision
-        };
-        if !group.iter().all(fits) {
+        let is_valid = group.iter().all(|authorship| {
+            authorship.group() == group[0].group() && authorship.revision <= self.header.revision
+        });
+        if !is_valid {
             return Err(Damage("authors out of place").into());
         }
+
         authors::put_group(group, &mut self.batch);
-        self.write_if_due()
+        self.flush_if_full()
     }
 
     /// Adds the next record of an import.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] if it is out of order.
-    pub fn import_record(&mut self, at: Revision, record: &Record) -> Result<(), SnapshotError> {
+    pub fn import_record(
+        &mut self,
+        revision: Revision,
+        record: &Record,
+    ) -> Result<(), SnapshotError> {
         let mut encoded = Vec::new();
-        record::encode(at, record, &mut encoded);
-        self.put_record(at, &encoded)?;
-        self.write_if_due()
+        record::encode(revision, record, &mut encoded);
+        self.put_record(revision, &encoded)?;
+        self.flush_if_full()
     }
 
-    fn take_records(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
+    fn receive_records(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
         while !payload.is_empty() {
-            let at = Revision {
+            let revision = Revision {
                 main: take_i64(&mut payload)?,
                 sub: take_i64(&mut payload)?,
             };
             let length = take_varint(&mut payload)?;
-            self.put_record(at, take_bytes(&mut payload, length)?)?;
-            self.items += 1;
+            self.put_record(revision, take_bytes(&mut payload, length)?)?;
+            self.item_count += 1;
         }
-        self.write_if_due()
+        self.flush_if_full()
     }
 
-    fn take_packed(&mut self, payload: &Bytes) -> Result<(), SnapshotError> {
+    fn receive_packed(&mut self, payload: &Bytes) -> Result<(), SnapshotError> {
         for item in packed::decode_items(payload) {
             match item? {
-                PackedItem::Record(at, encoded) => self.put_record(at, encoded)?,
+                PackedItem::Record(revision, encoded) => self.put_record(revision, encoded)?,
                 PackedItem::Dictionary(dictionary) => self.put_dictionary(dictionary)?,
                 PackedItem::Frame(frame) => self.put_frame(frame)?,
             }
-            self.items += 1;
-            self.write_if_due()?;
+            self.item_count += 1;
+            self.flush_if_full()?;
         }
         Ok(())
     }
@@ -368,65 +392,69 @@ impl Install {
     fn put_dictionary(&mut self, dictionary: &[u8]) -> Result<(), SnapshotError> {
         let dictionary = Bytes::copy_from_slice(dictionary);
         self.dictionaries.add(dictionary.clone())?;
-        let number = match self.builder.layout() {
+
+        let number = match self.block_builder.layout() {
             Layout::Frames => Some(
-                self.builder
+                self.block_builder
                     .compressor
                     .add_dictionary(&*self.engine, &dictionary)?,
             ),
             Layout::Plain => None,
         };
-        self.adopted.push(number);
+        self.local_dictionary_numbers.push(number);
         Ok(())
     }
 
     /// Keeps a frame compressed, unless the store has format 3. Its contents are checked when
     /// everything is read again.
     fn put_frame(&mut self, mut frame: Frame) -> Result<(), SnapshotError> {
-        let coding = match frame.coding {
-            _ if self.builder.layout() == Layout::Plain => None,
+        let local_coding = match frame.coding {
+            _ if self.block_builder.layout() == Layout::Plain => None,
             Coding::Dictionary(number) => self
-                .adopted
+                .local_dictionary_numbers
                 .get(number as usize)
                 .copied()
                 .flatten()
                 .map(Coding::Dictionary),
-            coding => Some(coding),
+            local_coding => Some(local_coding),
         };
-        let Some(coding) = coding else {
+
+        let Some(local_coding) = local_coding else {
             for entry in frame.decompress(&self.dictionaries)?.iter() {
-                let (at, encoded) = entry?;
-                self.put_record(at, encoded)?;
+                let (revision, encoded) = entry?;
+                self.put_record(revision, encoded)?;
             }
             return Ok(());
         };
-        if frame.first_revision <= self.last {
+
+        if frame.first_revision <= self.last_revision {
             return Err(Damage("a frame out of order").into());
         }
-        for at in frame.revisions(&self.dictionaries)? {
-            self.count(at)?;
+        for revision in frame.revisions(&self.dictionaries)? {
+            self.track_revision(revision)?;
         }
-        frame.coding = coding;
-        self.builder
-            .push_frame(frame)
-            .for_each(|full| self.put_block(&full));
+
+        frame.coding = local_coding;
+        for block in self.block_builder.push_frame(frame) {
+            self.put_block(&block);
+        }
         Ok(())
     }
 
-    /// Notes the revision of the next record.
-    fn count(&mut self, at: Revision) -> Result<(), SnapshotError> {
-        if at <= self.last || at.main > self.header.revision {
+    /// Checks that the next record is in order, and adds it to the tally.
+    fn track_revision(&mut self, revision: Revision) -> Result<(), SnapshotError> {
+        if revision <= self.last_revision || revision.main > self.header.revision {
             return Err(Damage("a record out of order").into());
         }
-        self.last = at;
-        self.tally.add(at);
+        self.last_revision = revision;
+        self.record_tally.add(revision);
         Ok(())
     }
 
-    fn put_record(&mut self, at: Revision, encoded: &[u8]) -> Result<(), SnapshotError> {
-        self.count(at)?;
-        if let Some(full) = self.builder.push_encoded(at, encoded) {
-            self.put_block(&full);
+    fn put_record(&mut self, revision: Revision, encoded: &[u8]) -> Result<(), SnapshotError> {
+        self.track_revision(revision)?;
+        if let Some(full_block) = self.block_builder.push_encoded(revision, encoded) {
+            self.put_block(&full_block);
         }
         Ok(())
     }
@@ -436,32 +464,34 @@ impl Install {
         self.batch.put(key, value);
     }
 
-    fn take_trailer(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
-        let metadata = take_varint(&mut payload)?;
-        let records = take_varint(&mut payload)?;
-        if (metadata, records) != (self.metadata.entries, self.items) {
-            let metadata_came = self.metadata.entries;
-            let records_came = self.items;
+    fn receive_trailer(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
+        let expected_metadata = take_varint(&mut payload)?;
+        let expected_records = take_varint(&mut payload)?;
+        if expected_metadata != self.metadata_tally.entries || expected_records != self.item_count {
             let reason = format!(
-                "received {metadata_came} of {metadata} metadata entries and {records_came} of {records} records"
+                "received {} of {expected_metadata} metadata entries and {} of {expected_records} \
+                 records",
+                self.metadata_tally.entries, self.item_count
             );
             return Err(SnapshotError::Damaged(reason));
         }
+
         if payload != self.hasher.finalize().as_bytes() {
             return Err(Damage("its hash does not match").into());
         }
-        self.ended = true;
+
+        self.is_complete = true;
         Ok(())
     }
 
-    fn write_if_due(&mut self) -> Result<(), SnapshotError> {
+    fn flush_if_full(&mut self) -> Result<(), SnapshotError> {
         if self.batch.bytes() >= BATCH_BYTES {
-            self.write()?;
+            self.flush_batch()?;
         }
-        Ok(self.builder.compressor.train_if_due(&*self.engine)?)
+        Ok(self.block_builder.compressor.train_if_due(&*self.engine)?)
     }
 
-    fn write(&mut self) -> Result<(), SnapshotError> {
+    fn flush_batch(&mut self) -> Result<(), SnapshotError> {
         Ok(self.engine.batch(&std::mem::take(&mut self.batch))?)
     }
 
@@ -471,12 +501,14 @@ impl Install {
     /// # Errors
     /// [`SnapshotError::Damaged`] if the snapshot is incomplete.
     pub fn finish(mut self) -> Result<PreparedSnapshot, SnapshotError> {
-        if !self.ended {
+        if !self.is_complete {
             return Err(Damage("its end is missing").into());
         }
-        self.builder
-            .finish()
-            .for_each(|draft| self.put_block(&draft));
+
+        for block in self.block_builder.finish() {
+            self.put_block(&block);
+        }
+
         let SnapshotHeader {
             index,
             raft,
@@ -484,25 +516,30 @@ impl Install {
             compacted,
             ..
         } = self.header.clone();
-        let meta = Meta {
+        let meta = MetaRecord {
             applied: Some(AppliedPoint { index, raft }),
             revision,
             compacted,
-            tally: self.tally,
-            metadata: self.metadata,
-            ..Meta::empty(self.cluster_id)
+            record_tally: self.record_tally,
+            metadata_tally: self.metadata_tally,
+            ..MetaRecord::empty(self.cluster_id)
         };
         self.batch.put(Key::Meta.to_bytes(), meta.encode());
-        self.write()?;
+        self.flush_batch()?;
         self.engine.sync()?;
+
+        // Verify the new generation by loading all of it.
         let mut contents =
-            load(&*self.engine, index, Reading::Everything).map_err(|fault| match fault {
+            load(&*self.engine, index, LoadMode::Full).map_err(|fault| match fault {
                 StoreFault::Damaged(reason) => SnapshotError::Damaged(reason),
                 fault => fault.into(),
             })?;
-        if self.builder.layout() == Layout::Frames && contents.staleness(self.tuning).is_due() {
+        if self.block_builder.layout() == Layout::Frames
+            && contents.index_staleness(self.tuning).is_save_due()
+        {
             self.save_index(&mut contents)?;
         }
+
         let Install {
             header,
             engine,
@@ -518,28 +555,30 @@ impl Install {
     }
 
     /// Without this, the first start after a restore would read everything again.
-    fn save_index(&mut self, contents: &mut Contents) -> Result<(), SnapshotError> {
-        let Contents { state, meta, .. } = contents;
-        let mut saving = Saving::new(state);
-        while let Some((part, keys)) = saving.next_part(state) {
+    fn save_index(&mut self, contents: &mut StoreContents) -> Result<(), SnapshotError> {
+        let StoreContents { state, meta, .. } = contents;
+        let mut index_save = IndexSave::new(state);
+        while let Some((part, keys)) = index_save.next_part(state) {
             saved_index::put_part(
                 part,
                 &keys,
-                &mut self.builder.compressor,
+                &mut self.block_builder.compressor,
                 meta,
                 &mut self.batch,
             );
-            self.write()?;
+            self.flush_batch()?;
         }
+
         saved_index::publish(
             &*self.engine,
-            saving.through,
-            saving.parts,
+            index_save.last_revision,
+            index_save.part_count,
             meta,
             &mut self.batch,
         )?;
         self.batch.put(Key::Meta.to_bytes(), meta.encode());
-        self.write()?;
+        self.flush_batch()?;
+
         contents.replay_ns = 0;
         Ok(self.engine.sync()?)
     }

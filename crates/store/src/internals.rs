@@ -8,7 +8,7 @@ use kv_core::internals::LogCommand;
 pub use crate::apply::LogEntry;
 pub use crate::disk_space::free_bytes;
 pub use crate::erase::{EraseStep, erase, erase_step, free_space};
-pub use crate::times::{AmbiguousTime, Times};
+pub use crate::times::{AmbiguousTime, TimeResolver};
 use crate::{
     Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, directory::StoreDir,
     sim::SimDir,
@@ -16,13 +16,13 @@ use crate::{
 
 /// Reads what is left of a damaged store.
 pub mod salvage {
-    pub use crate::salvage::{Candidate, Losses, Remains, Salvage, SalvageError};
+    pub use crate::salvage::{Candidate, CandidateSearch, LossReport, Salvage, SalvageError};
 }
 
 /// Like [`Store::open`]. If there is no store yet, it is created in `new_format`, which is 3 or
 /// later.
 pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
-    Store::open_in(
+    Store::open_dir(
         StoreDir::open(dir, options.sled.clone(), new_format)?,
         options,
         dir,
@@ -39,7 +39,8 @@ pub mod repair {
     pub use crate::repair::*;
 }
 
-/// Like [`open`], but a store whose state cannot be built comes back as [`repair::unloaded()`].
+/// Like [`open`], but a store whose state cannot be built opens empty, with a
+/// [`repair::load_error`].
 pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     crate::repair::open(
         StoreDir::open(dir, options.sled.clone(), new_format)?,
@@ -50,22 +51,24 @@ pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<
 
 /// Flips a bit in one of the intact blocks of a simulated directory, which is chosen by `number`.
 /// False if there is none.
-pub fn damage_simulated(dir: &SimDir, number: usize) -> bool {
-    let blocks = dir.blocks(true);
-    let chosen = number.checked_rem(blocks.len());
-    chosen
-        .inspect(|chosen| dir.flip(&blocks[*chosen]))
-        .is_some()
+pub fn damage_simulated_block(dir: &SimDir, number: usize) -> bool {
+    let blocks = dir.intact_block_keys();
+    if blocks.is_empty() {
+        return false;
+    }
+
+    dir.flip_bit(&blocks[number % blocks.len()]);
+    true
 }
 
 /// Whether a simulated directory has a damaged block.
-pub fn is_simulated_damaged(dir: &SimDir) -> bool {
-    !dir.blocks(false).is_empty()
+pub fn has_simulated_damage(dir: &SimDir) -> bool {
+    !dir.damaged_block_keys().is_empty()
 }
 
 /// Like [`open_for_repair`], in a simulated directory.
 pub fn open_simulated(dir: &SimDir, options: Options, new_format: u32) -> Result<Store, OpenError> {
-    dir.create_in(new_format);
+    dir.set_initial_format(new_format);
     crate::repair::open(
         StoreDir::Simulated(dir.mount()),
         options,
@@ -75,13 +78,13 @@ pub fn open_simulated(dir: &SimDir, options: Options, new_format: u32) -> Result
 
 /// The version of a store's format. Never blocks on the disk.
 pub fn format(store: &Store) -> u32 {
-    store.inner.home.format().version()
+    store.inner.dir.format().version()
 }
 
 /// A counter that changes whenever the store has written something, and whether more writes are
 /// queued. Never blocks on the disk.
-pub fn written(store: &Store) -> (u64, bool) {
-    store.live().queue.written()
+pub fn write_progress(store: &Store) -> (u64, bool) {
+    store.live().queue.write_progress()
 }
 
 /// Whether all work on a store must happen on the caller's thread, as in a simulation.
@@ -96,7 +99,8 @@ pub fn apply(store: &Store, entries: &[LogEntry<'_>], raft: Bytes) -> Result<App
 
 /// [`Store::apply_may_block`] for every kind of command.
 pub fn apply_may_block(store: &Store, entries: &[LogEntry<'_>]) -> bool {
-    let is_large =
-        |(_, logged): &LogEntry<'_>| matches!(logged, Some(LogCommand::CopyLarge { .. }));
-    entries.iter().any(is_large) || store.may_block(commands(entries))
+    let has_large_copy = entries
+        .iter()
+        .any(|(_, command)| matches!(command, Some(LogCommand::CopyLarge { .. })));
+    has_large_copy || store.may_block(commands(entries))
 }

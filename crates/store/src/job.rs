@@ -6,24 +6,24 @@ use std::{fmt, sync::Arc};
 use crate::{
     block::BlockBuilder,
     engine::{Batch, Engine},
-    meta::Meta,
+    meta::MetaRecord,
 };
 
 /// A batch that is being prepared. The engine has everything that was queued before it.
-pub(crate) struct Edit<'a> {
+pub(crate) struct BatchEdit<'a> {
     pub(crate) engine: &'a dyn Engine,
     /// Empty before and after a job.
     pub(crate) builder: &'a mut BlockBuilder,
     /// The meta record, which is written with the batch.
-    pub(crate) meta: &'a mut Meta,
+    pub(crate) meta: &'a mut MetaRecord,
     pub(crate) batch: &'a mut Batch,
 }
 
-/// Returns whether its batch is to be written.
+/// A function that fills a batch, and returns whether the batch is to be written.
 #[derive(Clone)]
-pub(crate) struct Job(pub(crate) Arc<dyn Fn(Edit<'_>) -> bool + Send + Sync>);
+pub(crate) struct WriterJob(pub(crate) Arc<dyn Fn(BatchEdit<'_>) -> bool + Send + Sync>);
 
-impl fmt::Debug for Job {
+impl fmt::Debug for WriterJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Job")
     }

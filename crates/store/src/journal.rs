@@ -9,17 +9,17 @@ const JOURNAL_BYTES_MAX: usize = 4 << 20;
 
 /// The latest steps of metadata.
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct MetadataJournal {
     /// The journal has all steps after this log index.
-    since: u64,
+    base_index: u64,
     steps: VecDeque<MetadataStep>,
     bytes: usize,
 }
 
-impl Journal {
-    pub(crate) fn new(since: u64) -> Journal {
-        Journal {
-            since,
+impl MetadataJournal {
+    pub(crate) fn new(base_index: u64) -> MetadataJournal {
+        MetadataJournal {
+            base_index,
             steps: VecDeque::new(),
             bytes: 0,
         }
@@ -28,17 +28,22 @@ impl Journal {
     pub(crate) fn push(&mut self, step: MetadataStep) {
         self.bytes += step.bytes();
         self.steps.push_back(step);
+
         while self.bytes > JOURNAL_BYTES_MAX
             && let Some(oldest) = self.steps.pop_front()
         {
-            self.since = oldest.at.index;
+            self.base_index = oldest.at.index;
             self.bytes -= oldest.bytes();
         }
     }
 
     /// The steps after an entry; `None` if some are missing.
-    pub(crate) fn after(&self, index: u64) -> Option<Vec<MetadataStep>> {
+    pub(crate) fn steps_after(&self, index: u64) -> Option<Vec<MetadataStep>> {
+        if index < self.base_index.max(1) {
+            return None;
+        }
+
         let first = self.steps.partition_point(|step| step.at.index <= index);
-        (index >= self.since.max(1)).then(|| self.steps.range(first..).cloned().collect())
+        Some(self.steps.range(first..).cloned().collect())
     }
 }

@@ -14,48 +14,54 @@ use kv_core::Revision;
 use crate::{
     codec,
     engine::{Batch, Engine, EngineError},
-    walk::{END, Span},
+    walk::{REVISION_END, RevisionSpan},
 };
 
 /// Sorts above every [`codec::Key`], so that earlier releases ignore the markers.
-const PREFIX: u8 = 0x20;
+const MARKER_PREFIX: u8 = 0x20;
 
 /// The damage message for a block with marked records.
-pub(crate) const WHY: &str = "a block that a sweep could not read";
+pub(crate) const DAMAGE_REASON: &str = "a block that a sweep could not read";
 
-fn key_of(at: Revision) -> Bytes {
-    [&[PREFIX][..], &at.to_bytes()].concat().into()
+fn marker_key(revision: Revision) -> Bytes {
+    [&[MARKER_PREFIX][..], &revision.to_bytes()].concat().into()
 }
 
-pub(crate) fn mark(at: Revision, batch: &mut Batch) {
-    let key = key_of(at);
+/// Marks the record of a revision as swept.
+pub(crate) fn mark(revision: Revision, batch: &mut Batch) {
+    let key = marker_key(revision);
     batch.put(key.clone(), codec::seal(&key, &[]));
 }
 
 /// Removes the markers of a block that is written again.
 pub(crate) fn unmark(
     engine: &dyn Engine,
-    span: &Span,
+    span: &RevisionSpan,
     batch: &mut Batch,
 ) -> Result<(), EngineError> {
-    for at in within(engine, span)? {
-        batch.delete(key_of(at));
+    for revision in list_in_span(engine, span)? {
+        batch.delete(marker_key(revision));
     }
     Ok(())
 }
 
-pub(crate) fn all(engine: &dyn Engine) -> Result<BTreeSet<Revision>, EngineError> {
-    within(engine, &(Revision::default()..END))
+/// Returns the revisions of all marked records.
+pub(crate) fn list_all(engine: &dyn Engine) -> Result<BTreeSet<Revision>, EngineError> {
+    list_in_span(engine, &(Revision::default()..REVISION_END))
 }
 
-pub(crate) fn within(engine: &dyn Engine, span: &Span) -> Result<BTreeSet<Revision>, EngineError> {
-    let mut found = BTreeSet::new();
-    let [from, to] = [span.start, span.end].map(key_of);
+/// Returns the revisions of the marked records in a span.
+pub(crate) fn list_in_span(
+    engine: &dyn Engine,
+    span: &RevisionSpan,
+) -> Result<BTreeSet<Revision>, EngineError> {
+    let mut revisions = BTreeSet::new();
+    let [from, to] = [span.start, span.end].map(marker_key);
     engine.lengths(
         (Bound::Included(&from), Bound::Excluded(&to)),
         &mut |key, _| {
-            found.extend(Revision::from_bytes(&key[1..]));
+            revisions.extend(Revision::from_bytes(&key[1..]));
         },
     )?;
-    Ok(found)
+    Ok(revisions)
 }

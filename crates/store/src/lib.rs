@@ -51,6 +51,7 @@ mod journal;
 mod leftover;
 mod live;
 mod load;
+mod maintenance;
 mod meta;
 mod options;
 mod pieces;
@@ -69,7 +70,6 @@ mod snapshot;
 mod store;
 mod sweep;
 mod times;
-mod upkeep;
 mod walk;
 mod writer;
 

@@ -32,21 +32,21 @@ use crate::{
     engine::{Engine, EngineError},
     erase_state::EraseState,
     error::{ReadError, StoreFault},
-    job::{Edit, Job},
-    journal::Journal,
-    load::Contents,
-    queue::{Change, Item, Queue},
-    saved_index::Staleness,
-    sweep::{Sweep, Upkeep},
-    writer::Writer,
+    job::{BatchEdit, WriterJob},
+    journal::MetadataJournal,
+    load::StoreContents,
+    queue::{QueueItem, StoreChange, WriteQueue},
+    saved_index::IndexStaleness,
+    sweep::{MaintenanceState, SweepState},
+    writer::EngineWriter,
 };
 
 /// Data that changes together, under one lock.
 #[derive(Debug)]
-pub(crate) struct Core {
+pub(crate) struct CoreState {
     pub(crate) state: State,
     pub(crate) applied: Option<AppliedPoint>,
-    pub(crate) journal: Journal,
+    pub(crate) journal: MetadataJournal,
     /// All records and authors from this revision on are present. It is at most the compacted
     /// revision.
     pub(crate) complete_from: i64,
@@ -55,11 +55,13 @@ pub(crate) struct Core {
 /// Which revisions a read of the history may see.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Visibility {
+    /// Only revisions that are not compacted.
     Uncompacted,
+    /// Also compacted revisions whose records are all still stored.
     Unswept,
 }
 
-impl Core {
+impl CoreState {
     pub(crate) fn oldest_revision(&self, visibility: Visibility) -> i64 {
         match visibility {
             Visibility::Uncompacted => self.state.compacted(),
@@ -68,53 +70,56 @@ impl Core {
     }
 
     /// Whether a sweep would destroy complete revisions beyond its limit.
-    pub(crate) fn retains(&self, sweep_limit: i64) -> bool {
+    pub(crate) fn must_retain_compacted(&self, sweep_limit: i64) -> bool {
         self.state.compacted() > sweep_limit.max(self.complete_from)
     }
 
     /// Notes that compacted revisions may be incomplete from now on.
-    pub(crate) fn give_up_compacted(&mut self) {
+    pub(crate) fn release_compacted(&mut self) {
         self.complete_from = self.state.compacted();
     }
 }
 
 #[derive(Debug, Clone)]
-struct Weight;
+struct ValueWeighter;
 
 /// Bytes of a cached value besides its key and value: two revisions, the handles, and the cache's
 /// own data.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
-impl Weighter<Revision, KeyValue> for Weight {
+impl Weighter<Revision, KeyValue> for ValueWeighter {
     fn weight(&self, _: &Revision, kv: &KeyValue) -> u64 {
         (kv.key.len() + kv.value.len()) as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
 
 /// Who writes the queue to the engine.
-enum Driver {
+enum WriterHandle {
     Thread(Option<JoinHandle<()>>),
-    Caller(Box<Mutex<Writer>>),
+    Caller(Box<Mutex<EngineWriter>>),
 }
 
-pub(crate) struct Live {
-    pub(crate) core: RwLock<Core>,
-    pub(crate) queue: Arc<Queue>,
+/// An open generation. A generation is one complete copy of the store's data: installing a snapshot
+/// starts a new one.
+pub(crate) struct LiveGeneration {
+    pub(crate) core: RwLock<CoreState>,
+    pub(crate) queue: Arc<WriteQueue>,
     /// Values by revision. The value of a revision never changes, so the cache is never stale.
-    cache: Cache<Revision, KeyValue, Weight, FixedState>,
+    cache: Cache<Revision, KeyValue, ValueWeighter, FixedState>,
     pub(crate) dictionaries: Arc<Dictionaries>,
-    /// Locked before `upkeep`.
+    /// Locked before `maintenance`.
     pub(crate) erasure: Mutex<EraseState>,
-    pub(crate) upkeep: Mutex<Upkeep>,
-    pub(crate) staleness: Arc<Staleness>,
-    /// Number of [`Pin`]s, which prevent sweeps. Changed with the core locked.
-    pins: AtomicUsize,
+    pub(crate) maintenance: Mutex<MaintenanceState>,
+    pub(crate) index_staleness: Arc<IndexStaleness>,
+    /// Number of [`GenerationPin`]s, which prevent sweeps. Changed with the core locked.
+    pin_count: AtomicUsize,
     /// Locked last, and only briefly.
-    pub(crate) findings: Arc<Mutex<DamageTracker>>,
-    /// Why this is only an empty stand-in for the generation on disk, see `repair::unloaded`.
-    pub(crate) unloaded: Option<String>,
+    pub(crate) damage: Arc<Mutex<DamageTracker>>,
+    /// Why this is only an empty placeholder for the generation on disk, see `repair::unloaded`.
+    pub(crate) load_error: Option<String>,
+    /// Whether the previous run requested a full verification, see [`crate::Store::distrust`].
     pub(crate) was_distrusted: bool,
-    writer: Driver,
+    writer: WriterHandle,
     pub(crate) cluster_id: Option<u64>,
     pub(crate) engine: Arc<dyn Engine>,
     /// Dropped last, so that the engine is closed before its files are removed.
@@ -128,71 +133,77 @@ const READ_CACHE_SHARE: u64 = 4;
 /// A page of a paginated read bypasses the cache if it would take more than 1/N of it.
 const PAGE_CACHE_SHARE: u64 = 512;
 
-impl Live {
+impl LiveGeneration {
+    /// Opens a generation with its loaded contents, and starts its writer.
     pub(crate) fn start(
         engine: Arc<dyn Engine>,
         generation: Generation,
-        contents: Contents,
-        home: &StoreDir,
+        contents: StoreContents,
+        dir: &StoreDir,
         options: &Options,
-    ) -> Result<Live, StoreFault> {
-        let staleness = Arc::new(contents.staleness(home.tuning()));
-        let Contents {
+    ) -> Result<LiveGeneration, StoreFault> {
+        let index_staleness = Arc::new(contents.index_staleness(dir.tuning()));
+        let StoreContents {
             state,
             meta,
             dictionaries,
-            findings,
+            damage,
             ..
         } = contents;
+
         let cache_bytes = options.cache_bytes;
-        let queue = Arc::new(Queue::default());
-        let entries = usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
-        let core = Core {
+        let queue = Arc::new(WriteQueue::default());
+        let cache_entries =
+            usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
+
+        let core = CoreState {
             complete_from: state.compacted(),
             state,
             applied: meta.applied.clone(),
-            journal: Journal::new(meta.applied.as_ref().map_or(0, |point| point.index)),
+            journal: MetadataJournal::new(meta.applied.as_ref().map_or(0, |point| point.index)),
         };
-        let sweep = Sweep::new(meta.swept);
+        let sweep = SweepState::new(meta.swept_revision);
         let cluster_id = meta.cluster_id;
+
         let builder = BlockBuilder::new(
-            home.format(),
+            dir.format(),
             dictionaries.clone(),
-            home.tuning().sample_bytes,
+            dir.tuning().sample_bytes,
         );
-        let writer = Writer::new(
+        let writer = EngineWriter::new(
             queue.clone(),
             engine.clone(),
             meta,
             builder,
-            staleness.clone(),
+            index_staleness.clone(),
         );
-        *writer.findings.lock() = findings;
-        let findings = writer.findings.clone();
+        *writer.damage.lock() = damage;
+        let damage = writer.damage.clone();
         let writer = match options.drive {
-            Drive::Thread => Driver::Thread(Some(writer.start().map_err(EngineError::from)?)),
-            Drive::Caller => Driver::Caller(Box::new(Mutex::new(writer))),
+            Drive::Thread => WriterHandle::Thread(Some(writer.start().map_err(EngineError::from)?)),
+            Drive::Caller => WriterHandle::Caller(Box::new(Mutex::new(writer))),
         };
-        Ok(Live {
+
+        Ok(LiveGeneration {
             core: RwLock::new(core),
             queue,
             cache: Cache::with(
-                entries,
+                cache_entries,
                 cache_bytes,
-                Weight,
+                ValueWeighter,
                 FixedState::default(),
                 DefaultLifecycle::default(),
             ),
             dictionaries,
             erasure: Mutex::default(),
-            upkeep: Mutex::new(Upkeep {
+            maintenance: Mutex::new(MaintenanceState {
                 sweep,
-                saving: None,
+                index_save: None,
             }),
-            staleness,
-            pins: AtomicUsize::new(0),
-            findings,
-            unloaded: None,
+            index_staleness,
+            pin_count: AtomicUsize::new(0),
+            damage,
+            load_error: None,
             was_distrusted: false,
             writer,
             cluster_id,
@@ -203,7 +214,11 @@ impl Live {
 
     /// Plans a read for a caller, whose permission is checked in the same state. Also returns its
     /// compacted revision.
-    pub(crate) fn plan(&self, caller: &Caller, range: &Range) -> Result<(Plan, i64), ReadError> {
+    pub(crate) fn plan_read(
+        &self,
+        caller: &Caller,
+        range: &Range,
+    ) -> Result<(Plan, i64), ReadError> {
         let core = self.core.read();
         let keys = KeyRange::new(&range.key, &range.range_end);
         core.state.authorize(caller, Request::Read(keys))?;
@@ -211,13 +226,13 @@ impl Live {
     }
 
     /// The value of a revision; `None` if there is none, or it was removed.
-    pub(crate) fn value(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
-        self.read(at, true)
+    pub(crate) fn get_value(&self, revision: Revision) -> Result<Option<KeyValue>, StoreFault> {
+        self.read_value(revision, true)
     }
 
     /// The values for a plan. Those of a long list bypass the cache: they would only replace the
     /// values that are read often.
-    pub(crate) fn values_for(&self, plan: &Plan) -> PlanValues<'_> {
+    pub(crate) fn values_for_plan(&self, plan: &Plan) -> PlanValues<'_> {
         let share = if plan.more() {
             PAGE_CACHE_SHARE
         } else {
@@ -225,98 +240,113 @@ impl Live {
         };
         PlanValues {
             live: self,
-            is_cached: plan.memory_bytes() as u64 <= self.cache.capacity() / share,
+            should_cache: plan.memory_bytes() as u64 <= self.cache.capacity() / share,
         }
     }
 
-    /// Like [`Live::value`]. A value from the engine is added to the cache only if `is_cached`.
-    pub(crate) fn read(
+    /// Like [`LiveGeneration::get_value`]. A value from the engine is added to the cache only if
+    /// `should_cache`.
+    pub(crate) fn read_value(
         &self,
-        at: Revision,
-        is_cached: bool,
+        revision: Revision,
+        should_cache: bool,
     ) -> Result<Option<KeyValue>, StoreFault> {
         // The queue first: a record leaves it only once the engine has it.
-        match self.queue.find(at) {
+        match self.queue.find_record(revision) {
             Some(Record::Put(kv)) => return Ok(Some(kv)),
             Some(Record::Delete { .. }) => return Ok(None),
             None => {}
         }
-        if let Some(kv) = self.cache.get(&at) {
+
+        if let Some(kv) = self.cache.get(&revision) {
             return Ok(Some(kv));
         }
-        self.read_stored(at, is_cached).inspect_err(|fault| {
-            if let StoreFault::Damaged(why) = fault {
-                self.findings.lock().record_block(at, why);
-            }
-        })
+
+        self.read_from_engine(revision, should_cache)
+            .inspect_err(|fault| {
+                if let StoreFault::Damaged(reason) = fault {
+                    self.damage.lock().record_block(revision, reason);
+                }
+            })
     }
 
-    pub(crate) fn cached(&self, at: Revision) -> Option<KeyValue> {
-        self.cache.peek(&at)
+    pub(crate) fn cached_value(&self, revision: Revision) -> Option<KeyValue> {
+        self.cache.peek(&revision)
     }
 
-    fn read_stored(&self, at: Revision, is_cached: bool) -> Result<Option<KeyValue>, StoreFault> {
-        let Some(block) = Block::find(&*self.engine, at)? else {
+    fn read_from_engine(
+        &self,
+        revision: Revision,
+        should_cache: bool,
+    ) -> Result<Option<KeyValue>, StoreFault> {
+        let Some(block) = Block::find(&*self.engine, revision)? else {
             return Ok(None);
         };
-        let kv = block.read_value(at, &self.dictionaries)?;
-        if is_cached && let Some(kv) = &kv {
-            self.cache.insert(at, kv.clone());
+
+        let kv = block.read_value(revision, &self.dictionaries)?;
+        if should_cache && let Some(kv) = &kv {
+            self.cache.insert(revision, kv.clone());
         }
         Ok(kv)
     }
 
     /// Writes one batch to the engine, unless the writer has its own thread; false if nothing was
     /// written.
-    pub(crate) fn drive(&self) -> Result<bool, StoreFault> {
+    pub(crate) fn drive_writer(&self) -> Result<bool, StoreFault> {
         match &self.writer {
-            Driver::Thread(_) => Ok(false),
-            Driver::Caller(writer) => writer.lock().step(),
+            WriterHandle::Thread(_) => Ok(false),
+            WriterHandle::Caller(writer) => writer.lock().step(),
         }
     }
 
     /// Lets [`crate::Store::trouble`] report a fault after which the store must be reopened. The
     /// writer may only notice it later.
-    pub(crate) fn note(&self, fault: StoreFault) -> StoreFault {
+    pub(crate) fn record_fault(&self, fault: StoreFault) -> StoreFault {
         if !matches!(fault, StoreFault::NoSpace { .. }) {
             self.queue.fail(fault.clone());
         }
         fault
     }
 
-    /// Waits until the first `items` items are in the engine.
+    /// Waits until the first `item_count` items are in the engine.
     ///
     /// # Errors
     /// If the disk is full, or the writer has failed.
-    pub(crate) fn wait_written(&self, items: u64) -> Result<(), StoreFault> {
-        while !self.queue.has_written(items) && self.drive()? {}
-        self.queue.wait_written(items)
+    pub(crate) fn wait_written(&self, item_count: u64) -> Result<(), StoreFault> {
+        while !self.queue.has_written(item_count) && self.drive_writer()? {}
+        self.queue.wait_written(item_count)
     }
 
     /// Makes everything durable that is queued, even if no entry has been applied since the last
     /// sync.
     pub(crate) fn sync_engine(&self) -> Result<(), StoreFault> {
-        self.wait_written(self.queue.pushed())?;
-        self.engine.sync().map_err(|error| self.note(error.into()))
+        self.wait_written(self.queue.pushed_count())?;
+        self.engine
+            .sync()
+            .map_err(|error| self.record_fault(error.into()))
     }
 
-    /// Lets `work` prepare a batch, and waits until that is in the engine. If `work` fails, nothing
-    /// is written, and the store continues. On a full disk this returns early, and `work` runs
-    /// again until there is space.
-    pub(crate) fn edit<T: Send + 'static>(
+    /// Lets `prepare` prepare a batch, and waits until that is in the engine. If `prepare` fails,
+    /// nothing is written, and the store continues. On a full disk this returns early, and
+    /// `prepare` runs again until there is space.
+    pub(crate) fn run_job<T: Send + 'static>(
         &self,
-        work: impl Fn(Edit<'_>) -> Result<T, StoreFault> + Send + Sync + 'static,
+        prepare: impl Fn(BatchEdit<'_>) -> Result<T, StoreFault> + Send + Sync + 'static,
     ) -> Result<T, StoreFault> {
         // Otherwise jobs would pile up on a full disk.
-        self.queue.fault().map_or(Ok(()), Err)?;
+        if let Some(fault) = self.queue.fault() {
+            return Err(fault);
+        }
+
         let result = Arc::new(Mutex::new(None));
-        let shared = result.clone();
-        let job = Job(Arc::new(move |edit| {
-            shared.lock().insert(work(edit)).is_ok()
+        let result_slot = result.clone();
+        let job = WriterJob(Arc::new(move |edit| {
+            result_slot.lock().insert(prepare(edit)).is_ok()
         }));
         self.queue
-            .push(Item::new(Effects::default(), Change::Job(job)));
-        self.wait_written(self.queue.pushed())?;
+            .push(QueueItem::new(Effects::default(), StoreChange::Job(job)));
+
+        self.wait_written(self.queue.pushed_count())?;
         result
             .lock()
             .take()
@@ -327,19 +357,19 @@ impl Live {
     ///
     /// # Errors
     /// If both the queue and the disk are full, or the writer has failed.
-    pub(crate) fn admit(&self) -> Result<(), StoreFault> {
-        while self.queue.is_full() && self.drive()? {}
-        self.queue.admit()
+    pub(crate) fn wait_for_capacity(&self) -> Result<(), StoreFault> {
+        while self.queue.is_full() && self.drive_writer()? {}
+        self.queue.wait_for_capacity()
     }
 
-    pub(crate) fn forget(&self, dropped: &[Revision]) {
-        for at in dropped {
-            self.cache.remove(at);
+    pub(crate) fn evict_from_cache(&self, revisions: &[Revision]) {
+        for revision in revisions {
+            self.cache.remove(revision);
         }
     }
 
     pub(crate) fn is_pinned(&self) -> bool {
-        self.pins.load(Ordering::SeqCst) > 0
+        self.pin_count.load(Ordering::SeqCst) > 0
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -351,92 +381,95 @@ impl Live {
     }
 }
 
-impl Drop for Live {
+impl Drop for LiveGeneration {
     /// Writes the queued items to the engine, unless the generation is abandoned.
     fn drop(&mut self) {
         self.queue.close(self.generation.is_abandoned());
         match &mut self.writer {
-            Driver::Thread(thread) => {
+            WriterHandle::Thread(thread) => {
                 if let Some(Err(_)) = thread.take().map(JoinHandle::join) {
                     tracing::error!("the store's writer thread panicked");
                 }
             }
-            Driver::Caller(writer) => writer.get_mut().run(),
+            WriterHandle::Caller(writer) => writer.get_mut().run(),
         }
     }
 }
 
 /// Why a value could not be read.
 #[derive(Debug, Clone)]
-pub(crate) enum Missing {
+pub(crate) enum ValueError {
     /// There is no record: it was compacted meanwhile, or lost.
-    Gone(Revision),
+    NotFound(Revision),
     StoreFault(StoreFault),
 }
 
-impl From<Missing> for StoreFault {
+impl From<ValueError> for StoreFault {
     /// For callers that know that nothing was compacted meanwhile: a missing record is damage.
-    fn from(missing: Missing) -> StoreFault {
-        match missing {
-            Missing::Gone(at) => StoreFault::Damaged(format!(
+    fn from(error: ValueError) -> StoreFault {
+        match error {
+            ValueError::NotFound(revision) => StoreFault::Damaged(format!(
                 "the record of revision {}.{} is missing",
-                at.main, at.sub
+                revision.main, revision.sub
             )),
-            Missing::StoreFault(fault) => fault,
+            ValueError::StoreFault(fault) => fault,
         }
     }
 }
 
-impl Values for Live {
-    type Error = Missing;
+impl Values for LiveGeneration {
+    type Error = ValueError;
 
-    fn get(&self, at: Revision) -> Result<KeyValue, Missing> {
+    fn get(&self, revision: Revision) -> Result<KeyValue, ValueError> {
         PlanValues {
             live: self,
-            is_cached: true,
+            should_cache: true,
         }
-        .get(at)
+        .get(revision)
     }
 }
 
-/// See [`Live::values_for`].
+/// See [`LiveGeneration::values_for_plan`].
 pub(crate) struct PlanValues<'a> {
-    live: &'a Live,
-    is_cached: bool,
+    live: &'a LiveGeneration,
+    should_cache: bool,
 }
 
 impl Values for PlanValues<'_> {
-    type Error = Missing;
+    type Error = ValueError;
 
-    fn get(&self, at: Revision) -> Result<KeyValue, Missing> {
-        match self.live.read(at, self.is_cached) {
+    fn get(&self, revision: Revision) -> Result<KeyValue, ValueError> {
+        match self.live.read_value(revision, self.should_cache) {
             Ok(Some(kv)) => Ok(kv),
-            Ok(None) => Err(Missing::Gone(at)),
-            Err(fault) => Err(Missing::StoreFault(fault)),
+            Ok(None) => Err(ValueError::NotFound(revision)),
+            Err(fault) => Err(ValueError::StoreFault(fault)),
         }
     }
 }
 
 /// Keeps a generation open, and prevents sweeps in it.
-pub(crate) struct Pin(Arc<Live>);
+pub(crate) struct GenerationPin(Arc<LiveGeneration>);
 
-impl Pin {
+impl GenerationPin {
     /// Pins a generation and reads its state at the same moment.
-    pub(crate) fn new<T>(live: Arc<Live>, read: impl FnOnce(&Core) -> T) -> (Pin, T) {
+    pub(crate) fn new<T>(
+        live: Arc<LiveGeneration>,
+        read: impl FnOnce(&CoreState) -> T,
+    ) -> (GenerationPin, T) {
         let core = live.core.read();
-        live.pins.fetch_add(1, Ordering::SeqCst);
-        let seen = read(&core);
+        live.pin_count.fetch_add(1, Ordering::SeqCst);
+        let result = read(&core);
         drop(core);
-        (Pin(live), seen)
+        (GenerationPin(live), result)
     }
 
-    pub(crate) fn live(&self) -> &Live {
+    pub(crate) fn live(&self) -> &LiveGeneration {
         &self.0
     }
 }
 
-impl Drop for Pin {
+impl Drop for GenerationPin {
     fn drop(&mut self) {
-        self.0.pins.fetch_sub(1, Ordering::SeqCst);
+        self.0.pin_count.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -28,16 +28,16 @@ use crate::{
     engine::{Batch, Engine, EngineError, EngineSchema},
     error::StoreFault,
     leftover,
-    meta::{BlockTally, Meta, MetadataTally, SavedIndex, Tally},
-    options::Tuning,
+    meta::{BlockTally, MetaRecord, MetadataTally, RecordTally, SavedIndex},
+    options::MaintenanceThresholds,
     record::RecordView,
     repair_records::RepairRecords,
-    saved_index::{self, Staleness, replay_ns},
-    walk::{self, Span, after, intact},
+    saved_index::{self, IndexStaleness, estimate_replay_ns},
+    walk::{self, RevisionSpan, catch_damage, revision_after},
 };
 
 /// The largest log index that is accepted. It leaves enough room to keep counting.
-const INDEX_MAX: u64 = u64::MAX / 2;
+const LOG_INDEX_MAX: u64 = u64::MAX / 2;
 
 /// What an engine on disk has to know about a store.
 pub(crate) const SCHEMA: EngineSchema = EngineSchema {
@@ -63,26 +63,28 @@ pub struct Loaded {
 }
 
 /// What an engine contains.
-pub(crate) struct Contents {
+pub(crate) struct StoreContents {
     pub(crate) state: State,
-    pub(crate) meta: Meta,
+    pub(crate) meta: MetaRecord,
     pub(crate) dictionaries: Arc<Dictionaries>,
-    /// The time that a current saved index would have spared, see [`replay_ns`].
+    /// The startup time that an up-to-date saved index would have saved, see
+    /// [`estimate_replay_ns`].
     pub(crate) replay_ns: u64,
-    pub(crate) loaded: Loaded,
+    pub(crate) stats: Loaded,
     /// The damaged blocks that were met.
-    pub(crate) findings: DamageTracker,
-    /// What the engine is to forget, see [`Contents::tidy`].
+    pub(crate) damage: DamageTracker,
+    /// Pending deletions of unusable data, see [`StoreContents::delete_discarded`].
     discarded: Batch,
 }
 
-impl Contents {
-    /// Deletes from the engine the data that [`read`] discarded.
-    pub(crate) fn tidy(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
+impl StoreContents {
+    /// Deletes from the engine the data that [`read_contents`] discarded.
+    pub(crate) fn delete_discarded(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
         let mut batch = std::mem::take(&mut self.discarded);
         if batch.is_empty() {
             return Ok(());
         }
+
         batch.put(Key::Meta.to_bytes(), self.meta.encode());
         match engine.batch(&batch) {
             // The next batch writes `meta`, and the next copy removes the parts.
@@ -91,110 +93,123 @@ impl Contents {
         }
     }
 
-    pub(crate) fn staleness(&self, tuning: Tuning) -> Staleness {
-        Staleness::new(tuning.replay_ns, self.replay_ns, self.meta.tally.records)
+    pub(crate) fn index_staleness(&self, tuning: MaintenanceThresholds) -> IndexStaleness {
+        IndexStaleness::new(
+            tuning.replay_ns,
+            self.replay_ns,
+            self.meta.record_tally.records,
+        )
     }
 }
 
 /// How much of an engine is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum LoadMode {
     /// The saved index and the later blocks, if that is possible.
     Quick,
     /// All blocks, which must be intact. The saved index is discarded, because it may be what is
     /// damaged.
-    Everything,
+    Full,
 }
 
-/// [`read`], and then [`Contents::tidy`].
+/// [`read_contents`], and then [`StoreContents::delete_discarded`].
 pub(crate) fn load(
     engine: &dyn Engine,
     durable_index: u64,
-    reading: Reading,
-) -> Result<Contents, StoreFault> {
-    let mut contents = read(engine, durable_index, reading)?;
-    contents.tidy(engine)?;
+    mode: LoadMode,
+) -> Result<StoreContents, StoreFault> {
+    let mut contents = read_contents(engine, durable_index, mode)?;
+    contents.delete_discarded(engine)?;
     Ok(contents)
 }
 
 /// Builds the state from an engine, and writes nothing. The state of a new engine is empty.
-pub(crate) fn read(
+pub(crate) fn read_contents(
     engine: &dyn Engine,
     durable_index: u64,
-    reading: Reading,
-) -> Result<Contents, StoreFault> {
-    read_with(
+    mode: LoadMode,
+) -> Result<StoreContents, StoreFault> {
+    read_with_peer_records(
         engine,
         durable_index,
-        reading,
+        mode,
         &RepairRecords::default(),
         &mut Vec::new(),
     )
 }
 
-/// Like [`read`], with records from peers in place of damaged blocks. On failure, `gaps` has the
-/// revisions that are needed.
-pub(crate) fn read_with(
+/// Like [`read_contents`], with records from peers in place of damaged blocks. On failure, `gaps`
+/// has the revisions that are needed.
+pub(crate) fn read_with_peer_records(
     engine: &dyn Engine,
     durable_index: u64,
-    reading: Reading,
-    copies: &RepairRecords,
-    gaps: &mut Vec<Span>,
-) -> Result<Contents, StoreFault> {
+    mode: LoadMode,
+    peer_records: &RepairRecords,
+    gaps: &mut Vec<RevisionSpan>,
+) -> Result<StoreContents, StoreFault> {
     let start = Instant::now();
     let mut meta = load_meta(engine, durable_index)?;
     let dictionaries = Arc::new(Dictionaries::load(engine)?);
-    let source = Source {
+    let loader = StateLoader {
         engine,
         meta: &meta,
         dictionaries: &dictionaries,
-        leftovers: leftover::all(engine)?,
-        reading,
+        leftovers: leftover::list_all(engine)?,
+        mode,
     };
-    let mut saved = meta.saved.filter(|_| reading == Reading::Quick);
-    let (state, replay_ns, findings) = match source.build(saved, copies, gaps) {
+
+    let mut saved_index = meta.saved_index.filter(|_| mode == LoadMode::Quick);
+    let verified = match loader.build_state(saved_index, peer_records, gaps) {
         // Reading more would not close a gap.
-        Err(StoreFault::Damaged(reason)) if saved.is_some() && gaps.is_empty() => {
+        Err(StoreFault::Damaged(reason)) if saved_index.is_some() && gaps.is_empty() => {
             tracing::warn!("cannot use the saved index ({reason}), reading the whole store");
-            saved = None;
-            source.build(None, copies, gaps)?
+            saved_index = None;
+            loader.build_state(None, peer_records, gaps)?
         }
-        built => built?,
+        result => result?,
     };
+    let VerifiedState {
+        state,
+        replay_ns,
+        damage,
+    } = verified;
+
     let mut discarded = Batch::default();
-    if saved.is_none() {
-        meta.blocks = tally_blocks(engine)?;
+    if saved_index.is_none() {
+        meta.block_tally = tally_blocks(engine)?;
         saved_index::discard(engine, &mut meta, &mut discarded)?;
         authors::drop_damaged(engine, &mut discarded)?;
     }
-    let loaded = Loaded {
+
+    let stats = Loaded {
         keys: state.keys(),
-        records: meta.tally.records,
+        records: meta.record_tally.records,
         duration: start.elapsed(),
     };
-    Ok(Contents {
+    Ok(StoreContents {
         state,
         meta,
         dictionaries,
         replay_ns,
-        loaded,
-        findings,
+        stats,
+        damage,
         discarded,
     })
 }
 
-pub(crate) fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<Meta, StoreFault> {
+pub(crate) fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<MetaRecord, StoreFault> {
     let meta = match engine.get(&Key::Meta.to_bytes())? {
-        Some(value) => Meta::decode(&value)?,
-        None => Meta::empty(None),
+        Some(value) => MetaRecord::decode(&value)?,
+        None => MetaRecord::empty(None),
     };
+
     let applied = meta.applied.as_ref().map_or(0, |point| point.index);
     if applied < durable_index {
         return Err(StoreFault::Damaged(format!(
             "it ends at log index {applied}, although {durable_index} had been made durable"
         )));
     }
-    if applied > INDEX_MAX {
+    if applied > LOG_INDEX_MAX {
         return Err(Damage("an implausibly large log index").into());
     }
     Ok(meta)
@@ -217,212 +232,245 @@ fn tally_blocks(engine: &dyn Engine) -> Result<BlockTally, StoreFault> {
 }
 
 /// What a state is built from.
-struct Source<'a> {
+struct StateLoader<'a> {
     engine: &'a dyn Engine,
-    meta: &'a Meta,
+    meta: &'a MetaRecord,
     dictionaries: &'a Dictionaries,
+    /// Swept records that are still in a damaged block, and must be skipped.
     leftovers: BTreeSet<Revision>,
-    reading: Reading,
+    mode: LoadMode,
 }
 
 /// A state that is being restored, and the tally of its records.
 #[derive(Default)]
-struct Restoring {
+struct PartialState {
     restorer: Restorer,
-    tally: Tally,
+    tally: RecordTally,
     replay_ns: u64,
-    findings: DamageTracker,
+    damage: DamageTracker,
     /// The revisions of the damaged blocks that the saved index does not have.
-    gaps: Vec<Span>,
+    gaps: Vec<RevisionSpan>,
 }
 
-impl Source<'_> {
-    /// The verified state, its [`replay_ns`], and the damaged blocks.
-    fn build(
+/// A state whose records match the stored tally.
+struct VerifiedState {
+    state: State,
+    replay_ns: u64,
+    damage: DamageTracker,
+}
+
+impl StateLoader<'_> {
+    /// Restores the state, and verifies it against the tally.
+    fn build_state(
         &self,
-        saved: Option<SavedIndex>,
-        copies: &RepairRecords,
-        gaps: &mut Vec<Span>,
-    ) -> Result<(State, u64, DamageTracker), StoreFault> {
-        let mut restoring = self.restore(saved, copies)?;
-        gaps.clone_from(&restoring.gaps);
-        if restoring.tally.records > self.meta.tally.records && copies.count() > 0 {
-            restoring = self.restore(saved, &self.without_swept(restoring, copies)?)?;
+        saved_index: Option<SavedIndex>,
+        peer_records: &RepairRecords,
+        gaps: &mut Vec<RevisionSpan>,
+    ) -> Result<VerifiedState, StoreFault> {
+        let mut partial = self.restore_records(saved_index, peer_records)?;
+        gaps.clone_from(&partial.gaps);
+        if partial.tally.records > self.meta.record_tally.records && peer_records.count() > 0 {
+            let unswept = self.drop_swept_records(partial, peer_records)?;
+            partial = self.restore_records(saved_index, &unswept)?;
         }
-        if restoring.tally != self.meta.tally {
-            return Err(damaged(match restoring.findings.first_error() {
-                Some(why) => format!("{why}, and the keys in it are unknown"),
+
+        if partial.tally != self.meta.record_tally {
+            return Err(damage_fault(match partial.damage.first_error() {
+                Some(reason) => format!("{reason}, and the keys in it are unknown"),
                 None => format!(
                     "its {} records do not match the tally of {}",
-                    restoring.tally.records, self.meta.tally.records
+                    partial.tally.records, self.meta.record_tally.records
                 ),
             }));
         }
-        if let Some(&at) = self.leftovers.first() {
-            restoring.findings.record_block(at, leftover::WHY);
+
+        if let Some(&revision) = self.leftovers.first() {
+            partial
+                .damage
+                .record_block(revision, leftover::DAMAGE_REASON);
         }
-        Ok((
-            self.finish(restoring.restorer)?,
-            restoring.replay_ns,
-            restoring.findings,
-        ))
+        Ok(VerifiedState {
+            state: self.finish(partial.restorer)?,
+            replay_ns: partial.replay_ns,
+            damage: partial.damage,
+        })
     }
 
     /// Peers may have sent records that this store had swept. Guesses that these are the oldest
     /// garbage, because sweeps remove in revision order, and drops them.
-    fn without_swept(
+    fn drop_swept_records(
         &self,
-        restoring: Restoring,
-        copies: &RepairRecords,
+        partial: PartialState,
+        peer_records: &RepairRecords,
     ) -> Result<RepairRecords, StoreFault> {
-        let surplus = restoring.tally.records - self.meta.tally.records;
-        let state = self.finish(restoring.restorer)?;
-        let heads = restoring.gaps.into_iter().flat_map(|gap| copies.heads(gap));
+        let surplus = partial.tally.records - self.meta.record_tally.records;
+        let state = self.finish(partial.restorer)?;
+        let heads = partial
+            .gaps
+            .into_iter()
+            .flat_map(|gap| peer_records.record_heads(gap));
         let garbage = heads.filter(
-            |(at, RecordHead::Put { key, .. } | RecordHead::Delete { key })| {
-                !self.leftovers.contains(at) && !state.kept(*at, key)
+            |(revision, RecordHead::Put { key, .. } | RecordHead::Delete { key })| {
+                !self.leftovers.contains(revision) && !state.kept(*revision, key)
             },
         );
-        let mut fewer = copies.clone();
-        garbage
-            .take(surplus as usize)
-            .for_each(|(at, _)| fewer.remove(at));
-        Ok(fewer)
+
+        let mut remaining = peer_records.clone();
+        for (revision, _) in garbage.take(surplus as usize) {
+            remaining.remove(revision);
+        }
+        Ok(remaining)
     }
 
-    fn restore(
+    fn restore_records(
         &self,
-        saved: Option<SavedIndex>,
-        copies: &RepairRecords,
-    ) -> Result<Restoring, StoreFault> {
-        let mut restoring = Restoring::default();
-        if let Some(saved) = saved {
-            if tally_blocks(self.engine)? != self.meta.blocks {
+        saved_index: Option<SavedIndex>,
+        peer_records: &RepairRecords,
+    ) -> Result<PartialState, StoreFault> {
+        let mut partial = PartialState::default();
+        if let Some(saved_index) = saved_index {
+            if tally_blocks(self.engine)? != self.meta.block_tally {
                 return Err(Damage("the blocks do not match their tally").into());
             }
-            let dropped = saved_index::read(
+            let swept_count = saved_index::read(
                 self.engine,
-                saved,
-                &mut restoring.restorer,
-                &mut restoring.tally,
+                saved_index,
+                &mut partial.restorer,
+                &mut partial.tally,
             )?;
-            restoring.replay_ns = replay_ns(0, 0, dropped);
+            partial.replay_ns = estimate_replay_ns(0, 0, swept_count);
         }
-        let next = after(saved.map_or(-1, |saved| saved.through));
-        self.push_from(next, copies, &mut restoring)?;
-        Ok(restoring)
+
+        let start = revision_after(saved_index.map_or(-1, |saved_index| saved_index.last_revision));
+        self.replay_blocks(start, peer_records, &mut partial)?;
+        Ok(partial)
     }
 
     /// Adds the records from a revision on.
-    fn push_from(
+    fn replay_blocks(
         &self,
-        next: Revision,
-        copies: &RepairRecords,
-        restoring: &mut Restoring,
+        start: Revision,
+        peer_records: &RepairRecords,
+        partial: &mut PartialState,
     ) -> Result<(), StoreFault> {
-        let [lowest, own] = [Key::FIRST_BLOCK, Key::Block(next)].map(Key::to_bytes);
-        let first = walk::last_key(
+        // Begin with the block that contains `start`.
+        let lowest_key = Key::FIRST_BLOCK.to_bytes();
+        let start_key = Key::Block(start).to_bytes();
+        let first_key = walk::last_key(
             self.engine,
-            (Bound::Included(&lowest), Bound::Included(&own)),
+            (Bound::Included(&lowest_key), Bound::Included(&start_key)),
         )?;
-        let mut last = Revision::default();
-        let mut gap = None;
-        for pair in walk::pairs(
+
+        let mut last_revision = Revision::default();
+        let mut gap_start = None;
+        for pair in walk::scan_past_damage(
             self.engine,
-            Bound::Included(first.unwrap_or(own)),
+            Bound::Included(first_key.unwrap_or(start_key)),
             Key::LAST_BLOCK.to_bytes(),
         ) {
             let (key, value) = pair?;
-            let Key::Block(first) = Key::from_bytes(&key)? else {
+            let Key::Block(block_start) = Key::from_bytes(&key)? else {
                 return Err(Damage("an invalid block key").into());
             };
-            let verify =
-                |value| Ok(Block::decode(&key, &value)?.verify(&mut last, self.dictionaries)?);
-            let block = match intact(value.and_then(verify))? {
+
+            let verified = value.and_then(|value| {
+                Ok(Block::decode(&key, &value)?.verify(&mut last_revision, self.dictionaries)?)
+            });
+            let block = match catch_damage(verified)? {
                 Ok(block) => block,
-                Err(why) if self.reading == Reading::Everything => return Err(damaged(why)),
-                Err(why) => {
-                    restoring.findings.record(key, &why);
-                    gap.get_or_insert(first.max(next));
+                Err(reason) if self.mode == LoadMode::Full => return Err(damage_fault(reason)),
+                Err(reason) => {
+                    partial.damage.record(key, &reason);
+                    gap_start.get_or_insert(block_start.max(start));
                     continue;
                 }
             };
-            self.fill(gap.take(), first, copies, restoring)?;
+
+            self.fill_gap(gap_start.take(), block_start, peer_records, partial)?;
             for entry in block.records() {
-                let (at, encoded) = entry?;
-                if at >= next {
-                    restoring.replay_ns += replay_ns(1, encoded.len(), 0);
-                    self.push(at, RecordView::decode(encoded)?.head(), restoring)?;
+                let (revision, encoded) = entry?;
+                if revision >= start {
+                    partial.replay_ns += estimate_replay_ns(1, encoded.len(), 0);
+                    self.push_record(revision, RecordView::decode(encoded)?.head(), partial)?;
                 }
             }
         }
-        self.fill(gap, after(self.meta.revision), copies, restoring)
+
+        self.fill_gap(
+            gap_start,
+            revision_after(self.meta.revision),
+            peer_records,
+            partial,
+        )
     }
 
     /// Ends a run of damaged blocks, if there is one, and adds the copies of their records.
-    fn fill(
+    fn fill_gap(
         &self,
         start: Option<Revision>,
         end: Revision,
-        copies: &RepairRecords,
-        restoring: &mut Restoring,
+        peer_records: &RepairRecords,
+        partial: &mut PartialState,
     ) -> Result<(), StoreFault> {
         let Some(start) = start.filter(|start| *start < end) else {
             return Ok(());
         };
-        restoring.gaps.push(start..end);
-        copies
-            .heads(start..end)
-            .try_for_each(|(at, head)| self.push(at, head, restoring))
+
+        partial.gaps.push(start..end);
+        peer_records
+            .record_heads(start..end)
+            .try_for_each(|(revision, head)| self.push_record(revision, head, partial))
     }
 
-    fn push(
+    fn push_record(
         &self,
-        at: Revision,
+        revision: Revision,
         head: RecordHead<'_>,
-        restoring: &mut Restoring,
+        partial: &mut PartialState,
     ) -> Result<(), StoreFault> {
-        if self.leftovers.contains(&at) {
+        if self.leftovers.contains(&revision) {
             return Ok(());
         }
-        restoring.tally.add(at);
-        restoring.restorer.push(at, head).map_err(damaged)
+
+        partial.tally.add(revision);
+        partial.restorer.push(revision, head).map_err(damage_fault)
     }
 
     fn finish(&self, mut restorer: Restorer) -> Result<State, StoreFault> {
         load_metadata(self.engine, self.meta, &mut restorer)?;
         restorer
             .finish(self.meta.revision, self.meta.compacted)
-            .map_err(damaged)
+            .map_err(damage_fault)
     }
 }
 
-fn damaged(error: impl ToString) -> StoreFault {
+fn damage_fault(error: impl ToString) -> StoreFault {
     StoreFault::Damaged(error.to_string())
 }
 
 fn load_metadata(
     engine: &dyn Engine,
-    meta: &Meta,
+    meta: &MetaRecord,
     restorer: &mut Restorer,
 ) -> Result<(), StoreFault> {
     let mut tally = MetadataTally::default();
     let from = Key::FIRST_METADATA.to_bytes();
     let to = Key::FIRST_BLOCK.to_bytes();
     for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
-        let (stored, value) = pair?;
-        let Key::Metadata(key) = Key::from_bytes(&stored)? else {
+        let (engine_key, value) = pair?;
+        let Key::Metadata(key) = Key::from_bytes(&engine_key)? else {
             return Err(Damage("an invalid metadata key").into());
         };
-        let value = codec::unseal(&stored, &value)?;
+        let value = codec::unseal(&engine_key, &value)?;
         tally.add(key, &value);
-        let entry = MetadataEntry::from_bytes(key, &value).map_err(damaged)?;
-        restorer.push_metadata(entry).map_err(damaged)?;
+        let entry = MetadataEntry::from_bytes(key, &value).map_err(damage_fault)?;
+        restorer.push_metadata(entry).map_err(damage_fault)?;
     }
-    if tally != meta.metadata {
+
+    if tally != meta.metadata_tally {
         return Err(StoreFault::Damaged(format!(
             "its {} metadata entries do not match the tally of {}",
-            tally.entries, meta.metadata.entries
+            tally.entries, meta.metadata_tally.entries
         )));
     }
     Ok(())

@@ -6,6 +6,11 @@ use kv_core::{Revision, State};
 
 use crate::codec::{self, Damage, Key, put_varint, take_bytes, take_i64, take_varint};
 
+// The bits of the flags byte, which tell which optional fields of the meta record are present.
+const HAS_CLUSTER_ID: u8 = 1;
+const HAS_APPLIED_POINT: u8 = 2;
+const HAS_SAVED_INDEX: u8 = 4;
+
 /// The last log entry that the store has applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedPoint {
@@ -21,21 +26,21 @@ pub struct AppliedPoint {
 /// maintains it, and it is compared with all records when the store opens. Revisions suffice,
 /// because the checksum of a block also covers its key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct RecordTally {
     pub(crate) records: u64,
     sum: u64,
 }
 
-impl Tally {
-    pub(crate) fn add(&mut self, at: Revision) {
+impl RecordTally {
+    pub(crate) fn add(&mut self, revision: Revision) {
         self.records += 1;
-        self.sum = self.sum.wrapping_add(spread(at));
+        self.sum = self.sum.wrapping_add(hash_revision(revision));
     }
 
-    pub(crate) fn remove(&mut self, at: Revision) {
+    pub(crate) fn remove(&mut self, revision: Revision) {
         assert!(self.records > 0, "a record was removed from an empty store");
         self.records -= 1;
-        self.sum = self.sum.wrapping_sub(spread(at));
+        self.sum = self.sum.wrapping_sub(hash_revision(revision));
     }
 }
 
@@ -45,33 +50,41 @@ impl Tally {
 pub(crate) struct BlockTally(u64);
 
 impl BlockTally {
-    pub(crate) fn add(&mut self, first: Revision, bytes: u64) {
-        self.0 = self.0.wrapping_add(BlockTally::term(first, bytes));
+    pub(crate) fn add(&mut self, first_revision: Revision, bytes: u64) {
+        self.0 = self
+            .0
+            .wrapping_add(BlockTally::hash_block(first_revision, bytes));
     }
 
-    pub(crate) fn remove(&mut self, first: Revision, bytes: u64) {
-        self.0 = self.0.wrapping_sub(BlockTally::term(first, bytes));
+    pub(crate) fn remove(&mut self, first_revision: Revision, bytes: u64) {
+        self.0 = self
+            .0
+            .wrapping_sub(BlockTally::hash_block(first_revision, bytes));
     }
 
-    fn term(first: Revision, bytes: u64) -> u64 {
-        (spread(first) | 1).wrapping_mul(bytes)
+    fn hash_block(first_revision: Revision, bytes: u64) -> u64 {
+        (hash_revision(first_revision) | 1).wrapping_mul(bytes)
     }
 }
 
-/// Names the saved index, see `saved_index`.
+/// Identifies the copy of the key index on disk, see `saved_index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SavedIndex {
-    pub(crate) copy: u64,
-    pub(crate) parts: u32,
+    /// Incremented each time the index is saved.
+    pub(crate) copy_number: u64,
+    pub(crate) part_count: u32,
     /// The last revision that it contains.
-    pub(crate) through: i64,
+    pub(crate) last_revision: i64,
 }
 
 /// Hashes a revision to 64 bits (with the finalizer of splitmix64), so that different sets have
 /// different sums.
-fn spread(at: Revision) -> u64 {
-    let mut x = at.main.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15)
-        ^ at.sub.cast_unsigned().rotate_left(32);
+fn hash_revision(revision: Revision) -> u64 {
+    let mut x = revision
+        .main
+        .cast_unsigned()
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        ^ revision.sub.cast_unsigned().rotate_left(32);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
@@ -88,7 +101,7 @@ pub(crate) struct MetadataTally {
 impl MetadataTally {
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
         self.entries += 1;
-        self.sum = self.sum.wrapping_add(digest(key, value));
+        self.sum = self.sum.wrapping_add(hash_entry(key, value));
     }
 
     pub(crate) fn remove(&mut self, key: &[u8], value: &[u8]) {
@@ -97,22 +110,22 @@ impl MetadataTally {
             "a metadata entry was removed from an empty store"
         );
         self.entries -= 1;
-        self.sum = self.sum.wrapping_sub(digest(key, value));
+        self.sum = self.sum.wrapping_sub(hash_entry(key, value));
     }
 }
 
-fn digest(key: &[u8], value: &[u8]) -> u64 {
+fn hash_entry(key: &[u8], value: &[u8]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(key.len() as u64).to_le_bytes());
     hasher.update(key).update(value);
     let hash = hasher.finalize();
-    let first = hash.as_bytes().first_chunk::<8>();
-    u64::from_le_bytes(*first.expect("a hash has 32 bytes"))
+    let prefix = hash.as_bytes().first_chunk::<8>();
+    u64::from_le_bytes(*prefix.expect("a hash has 32 bytes"))
 }
 
 /// The meta record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Meta {
+pub(crate) struct MetaRecord {
     /// The cluster that the data belongs to, once known.
     pub(crate) cluster_id: Option<u64>,
     /// The last applied entry, if there was one.
@@ -121,29 +134,43 @@ pub(crate) struct Meta {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     /// The compacted revision up to which garbage has been removed.
-    pub(crate) swept: i64,
-    pub(crate) tally: Tally,
-    pub(crate) metadata: MetadataTally,
+    pub(crate) swept_revision: i64,
+    pub(crate) record_tally: RecordTally,
+    pub(crate) metadata_tally: MetadataTally,
     /// Only in format 4.
-    pub(crate) saved: Option<SavedIndex>,
-    /// Stored only with `saved`. Without it, a start reads all blocks anyway.
-    pub(crate) blocks: BlockTally,
+    pub(crate) saved_index: Option<SavedIndex>,
+    /// Stored only with `saved_index`. Without it, a start reads all blocks anyway.
+    pub(crate) block_tally: BlockTally,
 }
 
-impl Meta {
+impl MetaRecord {
     /// The meta record of a store to which nothing was applied.
-    pub(crate) fn empty(cluster_id: Option<u64>) -> Meta {
-        Meta {
+    pub(crate) fn empty(cluster_id: Option<u64>) -> MetaRecord {
+        MetaRecord {
             cluster_id,
             applied: None,
             revision: State::FIRST_REVISION,
             compacted: State::NEVER_COMPACTED,
-            swept: State::NEVER_COMPACTED,
-            tally: Tally::default(),
-            metadata: MetadataTally::default(),
-            saved: None,
-            blocks: BlockTally::default(),
+            swept_revision: State::NEVER_COMPACTED,
+            record_tally: RecordTally::default(),
+            metadata_tally: MetadataTally::default(),
+            saved_index: None,
+            block_tally: BlockTally::default(),
         }
+    }
+
+    fn flags(&self) -> u8 {
+        let mut flags = 0;
+        if self.cluster_id.is_some() {
+            flags |= HAS_CLUSTER_ID;
+        }
+        if self.applied.is_some() {
+            flags |= HAS_APPLIED_POINT;
+        }
+        if self.saved_index.is_some() {
+            flags |= HAS_SAVED_INDEX;
+        }
+        flags
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -151,35 +178,36 @@ impl Meta {
             Some(point) => (point.index, &point.raft[..]),
             None => (0, &[][..]),
         };
+
         let mut out = Vec::with_capacity(64 + raft.len());
-        let flags = u8::from(self.cluster_id.is_some())
-            | u8::from(self.applied.is_some()) << 1
-            | u8::from(self.saved.is_some()) << 2;
-        out.put_u8(flags);
+        out.put_u8(self.flags());
         out.put_u64_le(self.cluster_id.unwrap_or(0));
         put_varint(&mut out, index);
-        for number in [self.revision, self.compacted, self.swept] {
+        for number in [self.revision, self.compacted, self.swept_revision] {
             put_varint(&mut out, number.cast_unsigned());
         }
-        put_varint(&mut out, self.tally.records);
-        out.put_u64_le(self.tally.sum);
-        put_varint(&mut out, self.metadata.entries);
-        out.put_u64_le(self.metadata.sum);
-        if let Some(saved) = self.saved {
+
+        put_varint(&mut out, self.record_tally.records);
+        out.put_u64_le(self.record_tally.sum);
+        put_varint(&mut out, self.metadata_tally.entries);
+        out.put_u64_le(self.metadata_tally.sum);
+
+        if let Some(saved) = self.saved_index {
             for number in [
-                saved.copy,
-                saved.parts.into(),
-                saved.through.cast_unsigned(),
+                saved.copy_number,
+                saved.part_count.into(),
+                saved.last_revision.cast_unsigned(),
             ] {
                 put_varint(&mut out, number);
             }
-            out.put_u64_le(self.blocks.0);
+            out.put_u64_le(self.block_tally.0);
         }
+
         out.put_slice(raft);
         codec::seal(&Key::Meta.to_bytes(), &out)
     }
 
-    pub(crate) fn decode(value: &Bytes) -> Result<Meta, Damage> {
+    pub(crate) fn decode(value: &Bytes) -> Result<MetaRecord, Damage> {
         let payload = codec::unseal(&Key::Meta.to_bytes(), value)?;
         let mut input = &payload[..];
         let &[flags] = take_bytes(&mut input, 1)? else {
@@ -187,47 +215,51 @@ impl Meta {
         };
         let cluster_id = take_u64(&mut input)?;
         let index = take_varint(&mut input)?;
+
         // Signed, because the value is -1 if the store was never compacted.
-        let mut take = || take_varint(&mut input).map(u64::cast_signed);
-        let revision = take()?;
-        let compacted = take()?;
-        let swept = take()?;
-        let tally = Tally {
+        let mut take_revision = || take_varint(&mut input).map(u64::cast_signed);
+        let revision = take_revision()?;
+        let compacted = take_revision()?;
+        let swept_revision = take_revision()?;
+
+        let record_tally = RecordTally {
             records: take_varint(&mut input)?,
             sum: take_u64(&mut input)?,
         };
-        let metadata = MetadataTally {
+        let metadata_tally = MetadataTally {
             entries: take_varint(&mut input)?,
             sum: take_u64(&mut input)?,
         };
-        let (saved, blocks) = if flags & 4 != 0 {
+
+        let (saved_index, block_tally) = if flags & HAS_SAVED_INDEX != 0 {
             (
-                Some(take_saved(&mut input)?),
+                Some(take_saved_index(&mut input)?),
                 BlockTally(take_u64(&mut input)?),
             )
         } else {
             (None, BlockTally::default())
         };
+
         let raft = payload.slice(payload.len() - input.len()..);
-        Ok(Meta {
-            cluster_id: (flags & 1 != 0).then_some(cluster_id),
-            applied: (flags & 2 != 0).then_some(AppliedPoint { index, raft }),
+        Ok(MetaRecord {
+            cluster_id: (flags & HAS_CLUSTER_ID != 0).then_some(cluster_id),
+            applied: (flags & HAS_APPLIED_POINT != 0).then_some(AppliedPoint { index, raft }),
             revision,
             compacted,
-            swept,
-            tally,
-            metadata,
-            saved,
-            blocks,
+            swept_revision,
+            record_tally,
+            metadata_tally,
+            saved_index,
+            block_tally,
         })
     }
 }
 
-fn take_saved(input: &mut &[u8]) -> Result<SavedIndex, Damage> {
+fn take_saved_index(input: &mut &[u8]) -> Result<SavedIndex, Damage> {
     Ok(SavedIndex {
-        copy: take_varint(input)?,
-        parts: u32::try_from(take_varint(input)?).map_err(|_| Damage("too many parts"))?,
-        through: take_i64(input)?,
+        copy_number: take_varint(input)?,
+        part_count: u32::try_from(take_varint(input)?).map_err(|_| Damage("too many parts"))?,
+        last_revision: take_i64(input)?,
     })
 }
 
@@ -244,12 +276,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn meta_comes_back() {
-        let mut tally = Tally::default();
-        tally.add(Revision { main: 3, sub: 1 });
-        let mut metadata = MetadataTally::default();
-        metadata.add(b"key", b"value");
-        let meta = Meta {
+    fn meta_record_round_trips() {
+        let mut record_tally = RecordTally::default();
+        record_tally.add(Revision { main: 3, sub: 1 });
+        let mut metadata_tally = MetadataTally::default();
+        metadata_tally.add(b"key", b"value");
+        let meta = MetaRecord {
             cluster_id: Some(u64::MAX),
             applied: Some(AppliedPoint {
                 index: 300,
@@ -257,42 +289,52 @@ mod tests {
             }),
             revision: 1 << 40,
             compacted: 17,
-            swept: 16,
-            tally,
-            metadata,
-            saved: Some(SavedIndex {
-                copy: 3,
-                parts: 200,
-                through: 1 << 39,
+            swept_revision: 16,
+            record_tally,
+            metadata_tally,
+            saved_index: Some(SavedIndex {
+                copy_number: 3,
+                part_count: 200,
+                last_revision: 1 << 39,
             }),
-            blocks: BlockTally(u64::MAX),
+            block_tally: BlockTally(u64::MAX),
         };
-        assert_eq!(Meta::decode(&meta.encode()), Ok(meta.clone()));
-        let empty = Meta::empty(None);
-        assert_eq!(Meta::decode(&empty.encode()), Ok(empty));
+
+        assert_eq!(MetaRecord::decode(&meta.encode()), Ok(meta.clone()));
+
+        let empty = MetaRecord::empty(None);
+        assert_eq!(MetaRecord::decode(&empty.encode()), Ok(empty));
     }
 
     #[test]
     fn the_tally_distinguishes_sets() {
-        let of = |revisions: &[(i64, i64)]| {
-            let mut tally = Tally::default();
-            revisions
-                .iter()
-                .for_each(|&(main, sub)| tally.add(Revision { main, sub }));
+        let record_tally = |revisions: &[(i64, i64)]| {
+            let mut tally = RecordTally::default();
+            for &(main, sub) in revisions {
+                tally.add(Revision { main, sub });
+            }
             tally
         };
-        assert_eq!(of(&[(2, 0), (3, 0)]), of(&[(3, 0), (2, 0)]));
-        assert_ne!(of(&[(2, 0), (5, 0)]), of(&[(3, 0), (4, 0)]));
-        assert_ne!(of(&[(2, 1)]), of(&[(1, 2)]));
-        let of_entry = |key: &[u8], value: &[u8]| {
+        assert_eq!(
+            record_tally(&[(2, 0), (3, 0)]),
+            record_tally(&[(3, 0), (2, 0)])
+        );
+        assert_ne!(
+            record_tally(&[(2, 0), (5, 0)]),
+            record_tally(&[(3, 0), (4, 0)])
+        );
+        assert_ne!(record_tally(&[(2, 1)]), record_tally(&[(1, 2)]));
+
+        let metadata_tally = |key: &[u8], value: &[u8]| {
             let mut tally = MetadataTally::default();
             tally.add(key, value);
             tally
         };
-        assert_ne!(of_entry(b"a", b"bc"), of_entry(b"ab", b"c"));
-        assert_ne!(of_entry(b"a", b"1"), of_entry(b"a", b"2"));
-        let mut tally = of(&[(2, 0), (3, 0)]);
+        assert_ne!(metadata_tally(b"a", b"bc"), metadata_tally(b"ab", b"c"));
+        assert_ne!(metadata_tally(b"a", b"1"), metadata_tally(b"a", b"2"));
+
+        let mut tally = record_tally(&[(2, 0), (3, 0)]);
         tally.remove(Revision { main: 2, sub: 0 });
-        assert_eq!(tally, of(&[(3, 0)]));
+        assert_eq!(tally, record_tally(&[(3, 0)]));
     }
 }

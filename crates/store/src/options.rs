@@ -16,20 +16,20 @@ pub enum Drive {
 
 /// Amounts of data at which a store does background work.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Tuning {
-    /// How much a dictionary is learned from.
+pub(crate) struct MaintenanceThresholds {
+    /// Bytes of samples from which a compression dictionary is trained.
     pub(crate) sample_bytes: usize,
-    /// How much time a start must lose before the index is saved.
+    /// The key index is saved only once replaying newer records would delay a start by this long.
     pub(crate) replay_ns: u64,
 }
 
-impl Tuning {
-    pub(crate) const REAL: Tuning = Tuning {
+impl MaintenanceThresholds {
+    pub(crate) const PRODUCTION: MaintenanceThresholds = MaintenanceThresholds {
         sample_bytes: 1 << 20,
         replay_ns: 250_000_000,
     };
-    /// A simulated run writes little, and should still get there.
-    pub(crate) const SIMULATED: Tuning = Tuning {
+    /// A simulated run writes little, and should still reach the thresholds.
+    pub(crate) const SIMULATED: MaintenanceThresholds = MaintenanceThresholds {
         sample_bytes: 32 << 10,
         replay_ns: 50_000,
     };

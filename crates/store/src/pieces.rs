@@ -7,13 +7,13 @@ use kv_core::{Caller, Error, KeyLookup, KeyValue, Plan, Range, Revision};
 use crate::{
     Store,
     error::ReadError,
-    live::{Live, Missing},
+    live::{LiveGeneration, ValueError},
 };
 
 /// A range at one revision. It does not delay compactions: a compaction above its revision can end
 /// it early.
 pub struct RangePieces {
-    live: Arc<Live>,
+    live: Arc<LiveGeneration>,
     plan: Plan,
 }
 
@@ -29,7 +29,7 @@ impl Store {
         range: &Range,
     ) -> Result<RangePieces, ReadError> {
         let live = self.live();
-        let (plan, _) = live.plan(caller, range)?;
+        let (plan, _) = live.plan_read(caller, range)?;
         Ok(RangePieces { live, plan })
     }
 }
@@ -45,7 +45,7 @@ impl RangePieces {
         self.plan.memory_bytes()
     }
 
-    /// Where the values are, for [`Store::puts_at`].
+    /// The revisions under which the values are stored, for [`Store::puts_at`].
     pub fn places(&self) -> &[Revision] {
         self.plan.revisions()
     }
@@ -74,16 +74,21 @@ impl RangePieces {
     /// # Panics
     /// If the range is sorted by value.
     pub fn next_piece(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
-        let values = self.live.values_for(&self.plan);
-        let look_up = |lookup: &mut KeyLookup<'_>| self.live.core.read().state.look_up(lookup);
-        match self.plan.next_piece_with(look_up, &values, bytes_max) {
+        let values = self.live.values_for_plan(&self.plan);
+        let piece = self.plan.next_piece_with(
+            |lookup| self.live.core.read().state.look_up(lookup),
+            &values,
+            bytes_max,
+        );
+
+        match piece {
             Ok(kvs) => Ok(kvs),
-            Err(Missing::Gone(_))
+            Err(ValueError::NotFound(_))
                 if self.live.core.read().state.compacted() > self.plan.revision() =>
             {
                 Err(Error::Compacted.into())
             }
-            Err(missing) => Err(self.live.record_damage(missing.into()).into()),
+            Err(error) => Err(self.live.record_damage(error.into()).into()),
         }
     }
 }

@@ -3,15 +3,15 @@
 /// Injects a bug if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this
 /// does nothing.
 macro_rules! planted {
-    ($($mistake:tt)*) => {
+    ($($bug:tt)*) => {
         #[cfg(feature = "planted")]
-        quorate_planted::when!($($mistake)*);
+        quorate_planted::when!($($bug)*);
     };
 }
 
 /// Counts `index` as durable without a sync.
 #[cfg(feature = "planted")]
-pub(crate) fn claimed(durable: &std::sync::atomic::AtomicU64, index: u64) -> u64 {
+pub(crate) fn mark_durable_unsynced(durable: &std::sync::atomic::AtomicU64, index: u64) -> u64 {
     durable
         .fetch_max(index, std::sync::atomic::Ordering::AcqRel)
         .max(index)

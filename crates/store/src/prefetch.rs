@@ -16,7 +16,7 @@ use kv_core::{
     Command, CompareTarget, DeleteRange, KeyValue, Op, Put, Range, Revision, State, Txn,
 };
 
-use crate::{error::StoreFault, live::Live};
+use crate::{error::StoreFault, live::LiveGeneration};
 
 /// Maximum number of values prefetched per call.
 const VALUES_MAX: usize = 4096;
@@ -25,41 +25,51 @@ const QUICK_OPERATIONS_MAX: usize = 2048;
 
 /// The values that `commands` will need, if they are in the engine now.
 pub(crate) fn prefetch<'a>(
-    live: &Live,
+    live: &LiveGeneration,
     commands: impl Iterator<Item = &'a Command> + Clone,
 ) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
-    let revisions = planned(&live.core.read().state, commands.clone());
+    let revisions = plan_prefetch(&live.core.read().state, commands.clone());
+
     // Damage that is met after the state has begun to change costs a restart.
-    if revisions.len() == VALUES_MAX && live.findings.lock().count() > 0 {
-        let all = planned_up_to(&live.core.read().state, commands, usize::MAX);
-        check_readable(live, &all)?;
+    if revisions.len() == VALUES_MAX && live.damage.lock().count() > 0 {
+        let all_revisions = plan_prefetch_with_limit(&live.core.read().state, commands, usize::MAX);
+        check_readable(live, &all_revisions)?;
     }
-    fetch(live, revisions)
+
+    fetch_values(live, revisions)
 }
 
 /// Reads values, and keeps them only in the cache.
-pub(crate) fn check_readable(live: &Live, revisions: &[Revision]) -> Result<(), StoreFault> {
+pub(crate) fn check_readable(
+    live: &LiveGeneration,
+    revisions: &[Revision],
+) -> Result<(), StoreFault> {
     revisions
         .iter()
-        .try_for_each(|at| live.value(*at).map(drop))
+        .try_for_each(|revision| live.get_value(*revision).map(drop))
 }
 
 /// The revisions to prefetch for a transaction, and the memory for everything that it may read.
 pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
-    let mut wanted = Vec::new();
-    reads_of_txn(txn, &mut wanted);
+    let mut ranges = Vec::new();
+    collect_txn_reads(txn, &mut ranges);
+
     let mut revisions = Vec::new();
     let mut bytes = 0_usize;
     // Errors are ignored here, because the transaction will return them.
-    for plan in wanted.iter().filter_map(|range| state.plan(range).ok()) {
-        revisions.extend(needed(&plan).iter().take(VALUES_MAX - revisions.len()));
+    for plan in ranges.iter().filter_map(|range| state.plan(range).ok()) {
+        revisions.extend(
+            needed_revisions(&plan)
+                .iter()
+                .take(VALUES_MAX - revisions.len()),
+        );
         bytes = bytes.saturating_add(plan.memory_bytes());
     }
     (revisions, bytes)
 }
 
 /// The revisions whose values a read is likely to need.
-fn needed(plan: &kv_core::Plan) -> &[Revision] {
+fn needed_revisions(plan: &kv_core::Plan) -> &[Revision] {
     if plan.is_in_index() {
         &[]
     } else {
@@ -68,38 +78,39 @@ fn needed(plan: &kv_core::Plan) -> &[Revision] {
 }
 
 /// The values of those revisions that are in the engine now.
-pub(crate) fn fetch(
-    live: &Live,
+pub(crate) fn fetch_values(
+    live: &LiveGeneration,
     revisions: Vec<Revision>,
 ) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
     let mut values = BTreeMap::new();
-    for at in revisions {
-        if let Some(kv) = live.value(at)? {
-            values.insert(at, kv);
+    for revision in revisions {
+        if let Some(kv) = live.get_value(revision)? {
+            values.insert(revision, kv);
         }
     }
     Ok(values)
 }
 
-fn planned<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Vec<Revision> {
-    planned_up_to(state, commands, VALUES_MAX)
+fn plan_prefetch<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Vec<Revision> {
+    plan_prefetch_with_limit(state, commands, VALUES_MAX)
 }
 
 /// The first revisions whose values these commands are likely to need.
-pub(crate) fn planned_up_to<'a>(
+pub(crate) fn plan_prefetch_with_limit<'a>(
     state: &State,
     commands: impl Iterator<Item = &'a Command>,
     limit: usize,
 ) -> Vec<Revision> {
-    let mut wanted = Vec::new();
+    let mut ranges = Vec::new();
     for command in commands {
-        reads_of(state, command, &mut wanted);
+        collect_command_reads(state, command, &mut ranges);
     }
+
     let mut revisions = Vec::new();
-    for range in &wanted {
+    for range in &ranges {
         // Errors are ignored here, because the command will return them.
         if let Ok(plan) = state.plan(range) {
-            revisions.extend(needed(&plan).iter().take(limit - revisions.len()));
+            revisions.extend(needed_revisions(&plan).iter().take(limit - revisions.len()));
         }
         if revisions.len() == limit {
             break;
@@ -121,9 +132,10 @@ pub(crate) fn may_take_long(state: &State, command: &Command) -> bool {
         Command::Standby(_) => return true,
         _ => {}
     }
-    let mut wanted = Vec::new();
-    reads_of(state, command, &mut wanted);
-    !wanted.is_empty()
+
+    let mut ranges = Vec::new();
+    collect_command_reads(state, command, &mut ranges);
+    !ranges.is_empty()
 }
 
 fn deletes_range(txn: &Txn) -> bool {
@@ -134,12 +146,15 @@ fn deletes_range(txn: &Txn) -> bool {
     })
 }
 
-fn reads_of(state: &State, command: &Command, wanted: &mut Vec<Range>) {
+/// Adds the ranges whose values a command reads to `ranges`.
+fn collect_command_reads(state: &State, command: &Command, ranges: &mut Vec<Range>) {
     match command.bare() {
-        Command::Put(put) => reads_of_put(put, wanted),
-        Command::DeleteRange(delete) => reads_of_delete(delete, wanted),
-        Command::Txn(txn) if skips_its_failure(state, txn) => reads_of_ops(&txn.success, wanted),
-        Command::Txn(txn) => reads_of_txn(txn, wanted),
+        Command::Put(put) => collect_put_reads(put, ranges),
+        Command::DeleteRange(delete) => collect_delete_reads(delete, ranges),
+        Command::Txn(txn) if can_skip_failure_branch(state, txn) => {
+            collect_op_reads(&txn.success, ranges)
+        }
+        Command::Txn(txn) => collect_txn_reads(txn, ranges),
         Command::Compact(_)
         | Command::Auth(_)
         | Command::As { .. }
@@ -152,7 +167,7 @@ fn reads_of(state: &State, command: &Command, wanted: &mut Vec<Range>) {
     }
 }
 
-fn whole(key: &Bytes, range_end: &Bytes) -> Range {
+fn range_request(key: &Bytes, range_end: &Bytes) -> Range {
     Range {
         key: key.clone(),
         range_end: range_end.clone(),
@@ -160,22 +175,22 @@ fn whole(key: &Bytes, range_end: &Bytes) -> Range {
     }
 }
 
-fn reads_of_put(put: &Put, wanted: &mut Vec<Range>) {
+fn collect_put_reads(put: &Put, ranges: &mut Vec<Range>) {
     if put.prev_kv || put.ignore_value || put.ignore_lease {
-        wanted.push(whole(&put.key, &Bytes::new()));
+        ranges.push(range_request(&put.key, &Bytes::new()));
     }
 }
 
-fn reads_of_delete(delete: &DeleteRange, wanted: &mut Vec<Range>) {
+fn collect_delete_reads(delete: &DeleteRange, ranges: &mut Vec<Range>) {
     if delete.prev_kv {
-        wanted.push(whole(&delete.key, &delete.range_end));
+        ranges.push(range_request(&delete.key, &delete.range_end));
     }
 }
 
 /// Whether a transaction succeeds in this state, and would otherwise only read the one key that it
 /// compares. It can still fail, but only if an earlier command of the same call writes that key,
 /// whose value is then in memory.
-fn skips_its_failure(state: &State, txn: &Txn) -> bool {
+fn can_skip_failure_branch(state: &State, txn: &Txn) -> bool {
     let ([compare], [Op::Range(read)]) = (&txn.compare[..], &txn.failure[..]) else {
         return false;
     };
@@ -185,26 +200,27 @@ fn skips_its_failure(state: &State, txn: &Txn) -> bool {
 }
 
 /// The reads of a transaction's comparisons and of both its branches.
-fn reads_of_txn(txn: &Txn, wanted: &mut Vec<Range>) {
+fn collect_txn_reads(txn: &Txn, ranges: &mut Vec<Range>) {
     for compare in &txn.compare {
         if matches!(
             compare.target,
             CompareTarget::Value(_) | CompareTarget::Lease(_)
         ) {
-            wanted.push(whole(&compare.key, &compare.range_end));
+            ranges.push(range_request(&compare.key, &compare.range_end));
         }
     }
-    reads_of_ops(&txn.success, wanted);
-    reads_of_ops(&txn.failure, wanted);
+
+    collect_op_reads(&txn.success, ranges);
+    collect_op_reads(&txn.failure, ranges);
 }
 
-fn reads_of_ops(ops: &[Op], wanted: &mut Vec<Range>) {
+fn collect_op_reads(ops: &[Op], ranges: &mut Vec<Range>) {
     for op in ops {
         match op {
-            Op::Put(put) => reads_of_put(put, wanted),
-            Op::DeleteRange(delete) => reads_of_delete(delete, wanted),
-            Op::Range(range) => wanted.push(range.clone()),
-            Op::Txn(txn) => reads_of_txn(txn, wanted),
+            Op::Put(put) => collect_put_reads(put, ranges),
+            Op::DeleteRange(delete) => collect_delete_reads(delete, ranges),
+            Op::Range(range) => ranges.push(range.clone()),
+            Op::Txn(txn) => collect_txn_reads(txn, ranges),
         }
     }
 }
@@ -220,26 +236,26 @@ mod tests {
 
     /// Has all values, and notes which ones are read.
     #[derive(Default)]
-    struct Noted {
+    struct RecordingValues {
         values: BTreeMap<Revision, KeyValue>,
-        read: RefCell<Vec<Revision>>,
+        reads: RefCell<Vec<Revision>>,
     }
 
-    impl Values for Noted {
+    impl Values for RecordingValues {
         type Error = Infallible;
 
-        fn get(&self, at: Revision) -> Result<KeyValue, Infallible> {
-            self.read.borrow_mut().push(at);
-            Ok(self.values[&at].clone())
+        fn get(&self, revision: Revision) -> Result<KeyValue, Infallible> {
+            self.reads.borrow_mut().push(revision);
+            Ok(self.values[&revision].clone())
         }
     }
 
-    fn apply(state: &mut State, noted: &mut Noted, command: &Command) {
+    fn apply(state: &mut State, recorder: &mut RecordingValues, command: &Command) {
         let mut effects = Effects::default();
-        let Ok(_) = state.apply(noted, command, &mut effects);
-        for (at, record) in effects.records {
+        let Ok(_) = state.apply(recorder, command, &mut effects);
+        for (revision, record) in effects.records {
             if let Record::Put(kv) = record {
-                noted.values.insert(at, kv);
+                recorder.values.insert(revision, kv);
             }
         }
     }
@@ -253,16 +269,16 @@ mod tests {
     }
 
     /// The key `a` is at revision 2, and `b` at 3.
-    fn filled() -> (State, Noted) {
+    fn populated_state() -> (State, RecordingValues) {
         let mut state = State::new();
-        let mut noted = Noted::default();
+        let mut recorder = RecordingValues::default();
         for key in ["a", "b"] {
-            apply(&mut state, &mut noted, &Command::Put(put(key)));
+            apply(&mut state, &mut recorder, &Command::Put(put(key)));
         }
-        (state, noted)
+        (state, recorder)
     }
 
-    fn update(key: &'static str, target: CompareTarget, read: Range) -> Command {
+    fn update_txn(key: &'static str, target: CompareTarget, read: Range) -> Command {
         Command::Txn(Txn {
             compare: vec![Compare {
                 key: key.into(),
@@ -277,11 +293,11 @@ mod tests {
 
     #[test]
     fn an_update_reads_its_key_only_after_a_conflict() {
-        let (state, _) = filled();
+        let (state, _) = populated_state();
         for (revision, reads) in [(2, 0), (1, 1)] {
-            let read = whole(&"a".into(), &Bytes::new());
-            let update = update("a", CompareTarget::Mod(revision), read);
-            assert_eq!(planned(&state, [&update].into_iter()).len(), reads);
+            let read = range_request(&"a".into(), &Bytes::new());
+            let update = update_txn("a", CompareTarget::Mod(revision), read);
+            assert_eq!(plan_prefetch(&state, [&update].into_iter()).len(), reads);
             assert_eq!(may_take_long(&state, &update), reads > 0);
         }
     }
@@ -297,32 +313,36 @@ mod tests {
         }
     }
 
-    fn updates() -> impl Strategy<Value = Command> {
+    fn update_strategy() -> impl Strategy<Value = Command> {
         let key = || prop::sample::select(vec!["a", "b", "c"]);
         let target = prop_oneof![
             4 => (0..5_i64).prop_map(CompareTarget::Mod),
             1 => Just(CompareTarget::Value("value".into())),
             1 => Just(CompareTarget::Lease(0)),
         ];
+
         let read = (key(), prop::bool::weighted(0.2), prop::bool::weighted(0.2));
         let read = read.prop_map(|(key, is_range, is_past)| Range {
             revision: if is_past { 3 } else { 0 },
-            ..whole(&key.into(), &if is_range { "z" } else { "" }.into())
+            ..range_request(&key.into(), &if is_range { "z" } else { "" }.into())
         });
-        (key(), target, read).prop_map(|(key, target, read)| update(key, target, read))
+
+        (key(), target, read).prop_map(|(key, target, read)| update_txn(key, target, read))
     }
 
     proptest! {
         #[test]
-        fn every_earlier_value_that_is_read_was_planned(commands in prop::collection::vec(updates(), 1..6)) {
-            let (mut state, mut noted) = filled();
-            let before = state.revision();
-            let planned = planned(&state, commands.iter());
+        fn every_existing_value_that_is_read_was_prefetched(commands in prop::collection::vec(update_strategy(), 1..6)) {
+            let (mut state, mut recorder) = populated_state();
+            let initial_revision = state.revision();
+            let planned = plan_prefetch(&state, commands.iter());
+
             for command in &commands {
-                apply(&mut state, &mut noted, command);
+                apply(&mut state, &mut recorder, command);
             }
-            for at in noted.read.into_inner() {
-                prop_assert!(at.main > before || planned.contains(&at), "{at:?}");
+
+            for revision in recorder.reads.into_inner() {
+                prop_assert!(revision.main > initial_revision || planned.contains(&revision), "{revision:?}");
             }
         }
     }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use kv_core::{Authorship, Effects, MetadataChange, Record, Revision};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use crate::{AppliedPoint, error::StoreFault, job::Job};
+use crate::{AppliedPoint, error::StoreFault, job::WriterJob};
 
 /// Bytes of records and metadata beyond which an applier waits for the engine.
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
@@ -37,18 +37,18 @@ pub type Records = Arc<[(Revision, Record)]>;
 
 /// Something that is written atomically.
 #[derive(Debug, Clone)]
-pub(crate) struct Item {
+pub(crate) struct QueueItem {
     pub(crate) records: Records,
     pub(crate) metadata: Vec<MetadataChange>,
     /// The authors of the item's revisions, in order.
     pub(crate) authors: Vec<Authorship>,
-    pub(crate) change: Change,
+    pub(crate) change: StoreChange,
     pub(crate) bytes: u64,
 }
 
 /// How an item changes the meta record.
 #[derive(Debug, Clone)]
-pub(crate) enum Change {
+pub(crate) enum StoreChange {
     /// Entries were applied. The fields describe the state after the last one.
     Applied {
         point: AppliedPoint,
@@ -58,27 +58,28 @@ pub(crate) enum Change {
     /// A part of the next saved index.
     IndexPart { part: u32, keys: Bytes },
     /// All parts of the next saved index have been queued.
-    IndexSaved { through: i64, parts: u32 },
-    /// Garbage is to be removed, in order of revision. With `through`, no garbage is left
-    /// afterwards for that compacted revision.
+    IndexSaved { last_revision: i64, part_count: u32 },
+    /// Garbage is to be removed, in order of revision. If `completed_revision` is set, no garbage
+    /// is left afterwards for that compacted revision.
     Swept {
         dropped: Vec<Revision>,
-        through: Option<i64>,
+        completed_revision: Option<i64>,
     },
     /// Other work, which has a batch of its own.
-    Job(Job),
+    Job(WriterJob),
 }
 
-impl Item {
-    pub(crate) fn new(effects: Effects, change: Change) -> Item {
+impl QueueItem {
+    pub(crate) fn new(effects: Effects, change: StoreChange) -> QueueItem {
         let Effects { records, metadata } = effects;
         let records_bytes: u64 = records.iter().map(|(_, record)| record_bytes(record)).sum();
-        let metadata_bytes: u64 = metadata.iter().map(change_bytes).sum();
+        let metadata_bytes: u64 = metadata.iter().map(metadata_change_bytes).sum();
         let index_bytes = match &change {
-            Change::IndexPart { keys, .. } => keys.len() as u64,
+            StoreChange::IndexPart { keys, .. } => keys.len() as u64,
             _ => 0,
         };
-        Item {
+
+        QueueItem {
             records: records.into(),
             metadata,
             authors: Vec::new(),
@@ -89,12 +90,12 @@ impl Item {
 
     /// Number of writes that it adds to a batch. A sweep counts as none, because it has its own
     /// batch.
-    fn writes(&self) -> usize {
+    fn write_count(&self) -> usize {
         self.records.len() + self.metadata.len()
     }
 }
 
-fn change_bytes(change: &MetadataChange) -> u64 {
+fn metadata_change_bytes(change: &MetadataChange) -> u64 {
     let value_bytes = change.value.as_ref().map_or(0, Bytes::len);
     (change.key.len() + value_bytes + size_of::<MetadataChange>()) as u64
 }
@@ -108,263 +109,288 @@ fn record_bytes(record: &Record) -> u64 {
 
 /// The queue between appliers and the writer.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
+pub(crate) struct WriteQueue {
     /// The records of all queued items that have any, oldest first.
     overlay: RwLock<VecDeque<Records>>,
-    progress: Mutex<Progress>,
+    state: Mutex<QueueState>,
     /// Signals the writer.
-    work: Condvar,
+    work_available: Condvar,
     /// Signals threads that wait for the writer.
-    done: Condvar,
+    writer_progressed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
-    items: VecDeque<Arc<Item>>,
-    writes: usize,
-    bytes: u64,
+struct QueueState {
+    items: VecDeque<Arc<QueueItem>>,
+    queued_writes: usize,
+    queued_bytes: u64,
     /// Total number of items pushed, and written.
-    pushed: u64,
-    written: u64,
+    pushed_count: u64,
+    written_count: u64,
     /// The largest number of written items that a thread waits for.
-    awaited: u64,
+    awaited_count: u64,
     /// When the writer stops waiting for more items.
-    due: Option<Instant>,
-    closing: bool,
+    flush_deadline: Option<Instant>,
+    is_closing: bool,
     /// Set while the disk is full.
-    no_space: Option<StoreFault>,
+    no_space_fault: Option<StoreFault>,
     /// Set once the writer has failed for good.
-    failed: Option<StoreFault>,
+    fatal_fault: Option<StoreFault>,
 }
 
-impl Progress {
-    fn is_worth_a_batch(&self) -> bool {
-        self.writes >= BATCH_WRITES || self.bytes >= BATCH_BYTES
+impl QueueState {
+    fn has_full_batch(&self) -> bool {
+        self.queued_writes >= BATCH_WRITES || self.queued_bytes >= BATCH_BYTES
     }
 }
 
-impl Queue {
+impl WriteQueue {
     /// Waits until there is space for another item.
     ///
     /// # Errors
     /// If both the queue and the disk are full, or the writer has failed.
-    pub(crate) fn admit(&self) -> Result<(), StoreFault> {
-        let mut progress = self.progress.lock();
+    pub(crate) fn wait_for_capacity(&self) -> Result<(), StoreFault> {
+        let mut state = self.state.lock();
         loop {
-            if let Some(fault) = &progress.failed {
+            if let Some(fault) = &state.fatal_fault {
                 return Err(fault.clone());
             }
-            if progress.bytes <= QUEUED_BYTES_MAX {
+            if state.queued_bytes <= QUEUED_BYTES_MAX {
                 return Ok(());
             }
-            if let Some(fault) = &progress.no_space {
+            if let Some(fault) = &state.no_space_fault {
                 return Err(fault.clone());
             }
-            self.done.wait(&mut progress);
+            self.writer_progressed.wait(&mut state);
         }
     }
 
     /// Whether an applier may soon have to wait.
-    pub(crate) fn is_filling(&self) -> bool {
-        self.progress.lock().bytes > QUEUED_BYTES_MAX / 2
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.state.lock().queued_bytes > QUEUED_BYTES_MAX / 2
     }
 
     /// Whether an applier would have to wait.
     pub(crate) fn is_full(&self) -> bool {
-        self.progress.lock().bytes > QUEUED_BYTES_MAX
+        self.state.lock().queued_bytes > QUEUED_BYTES_MAX
     }
 
     /// Adds an item. Called with the state locked for writing, so that items are in the order of
     /// the state's changes.
-    pub(crate) fn push(&self, item: Item) {
+    pub(crate) fn push(&self, item: QueueItem) {
         if !item.records.is_empty() {
             self.overlay.write().push_back(item.records.clone());
         }
-        let mut progress = self.progress.lock();
-        let was_empty = progress.items.is_empty();
-        progress.writes += item.writes();
-        progress.bytes += item.bytes;
-        progress.pushed += 1;
-        progress.items.push_back(Arc::new(item));
+
+        let mut state = self.state.lock();
+        let was_empty = state.items.is_empty();
+        state.queued_writes += item.write_count();
+        state.queued_bytes += item.bytes;
+        state.pushed_count += 1;
+        state.items.push_back(Arc::new(item));
+
         let now = Instant::now();
-        let due = *progress.due.get_or_insert(now + LINGER);
-        if progress.is_worth_a_batch() {
-            progress.due = Some(now);
+        let flush_deadline = *state.flush_deadline.get_or_insert(now + LINGER);
+        if state.has_full_batch() {
+            state.flush_deadline = Some(now);
         }
         // Wakes the writer once for the first item, and once when it need not wait for more.
-        if was_empty || (due > now && progress.due == Some(now)) {
-            self.work.notify_one();
+        if was_empty || (flush_deadline > now && state.flush_deadline == Some(now)) {
+            self.work_available.notify_one();
         }
     }
 
     /// The record of a revision, if it is queued.
-    pub(crate) fn find(&self, at: Revision) -> Option<Record> {
+    pub(crate) fn find_record(&self, revision: Revision) -> Option<Record> {
         let overlay = self.overlay.read();
-        let after = overlay.partition_point(|records| records[0].0 <= at);
-        let records = &overlay[after.checked_sub(1)?];
-        let place = records
-            .binary_search_by_key(&at, |(revision, _)| *revision)
+        let end = overlay.partition_point(|records| records[0].0 <= revision);
+        let records = &overlay[end.checked_sub(1)?];
+
+        let position = records
+            .binary_search_by_key(&revision, |(queued, _)| *queued)
             .ok()?;
-        Some(records[place].1.clone())
+        Some(records[position].1.clone())
     }
 
     /// The queued records from a revision on. The engine has all records before the first of them.
-    pub(crate) fn from(&self, at: Revision) -> Vec<Records> {
+    pub(crate) fn records_from(&self, revision: Revision) -> Vec<Records> {
         let overlay = self.overlay.read();
-        let first =
-            overlay.partition_point(|records| records.last().is_some_and(|(last, _)| *last < at));
+        let first = overlay
+            .partition_point(|records| records.last().is_some_and(|(last, _)| *last < revision));
         overlay.range(first..).cloned().collect()
     }
 
     /// Up to `limit` queued authors of these revisions. The engine has all authors before the first
     /// of them.
     pub(crate) fn authors(&self, revisions: &RangeInclusive<i64>, limit: usize) -> Vec<Authorship> {
-        let progress = self.progress.lock();
-        let all = progress.items.iter().flat_map(|item| &item.authors);
-        let wanted = all.filter(|one| revisions.contains(&one.revision));
-        wanted.take(limit).cloned().collect()
+        let state = self.state.lock();
+        state
+            .items
+            .iter()
+            .flat_map(|item| &item.authors)
+            .filter(|authorship| revisions.contains(&authorship.revision))
+            .take(limit)
+            .cloned()
+            .collect()
     }
 
-    /// Total number of items pushed, for [`Queue::wait_written`].
-    pub(crate) fn pushed(&self) -> u64 {
-        self.progress.lock().pushed
+    /// Total number of items pushed, for [`WriteQueue::wait_written`].
+    pub(crate) fn pushed_count(&self) -> u64 {
+        self.state.lock().pushed_count
     }
 
-    /// Waits until the first `items` items are in the engine.
+    /// Waits until the first `item_count` items are in the engine.
     ///
     /// # Errors
     /// If the disk is full, or the writer has failed.
-    pub(crate) fn wait_written(&self, items: u64) -> Result<(), StoreFault> {
-        let mut progress = self.progress.lock();
-        if progress.written < items {
-            progress.awaited = progress.awaited.max(items);
-            progress.due = Some(Instant::now());
-            self.work.notify_one();
+    pub(crate) fn wait_written(&self, item_count: u64) -> Result<(), StoreFault> {
+        let mut state = self.state.lock();
+        if state.written_count < item_count {
+            state.awaited_count = state.awaited_count.max(item_count);
+            state.flush_deadline = Some(Instant::now());
+            self.work_available.notify_one();
         }
-        while progress.written < items {
-            if let Some(fault) = progress.failed.as_ref().or(progress.no_space.as_ref()) {
+
+        while state.written_count < item_count {
+            if let Some(fault) = state.fatal_fault.as_ref().or(state.no_space_fault.as_ref()) {
                 return Err(fault.clone());
             }
-            self.done.wait(&mut progress);
+            self.writer_progressed.wait(&mut state);
         }
         Ok(())
     }
 
-    /// Whether the first `items` items are in the engine.
-    pub(crate) fn has_written(&self, items: u64) -> bool {
-        self.progress.lock().written >= items
+    /// Whether the first `item_count` items are in the engine.
+    pub(crate) fn has_written(&self, item_count: u64) -> bool {
+        self.state.lock().written_count >= item_count
     }
 
     /// Total number of items in the engine, and whether others wait.
-    pub(crate) fn written(&self) -> (u64, bool) {
-        let progress = self.progress.lock();
-        (progress.written, !progress.items.is_empty())
+    pub(crate) fn write_progress(&self) -> (u64, bool) {
+        let state = self.state.lock();
+        (state.written_count, !state.items.is_empty())
     }
 
     /// Why the writer is making no progress, if that is the case.
     pub(crate) fn fault(&self) -> Option<StoreFault> {
-        let progress = self.progress.lock();
-        progress
-            .failed
+        let state = self.state.lock();
+        state
+            .fatal_fault
             .clone()
-            .or_else(|| progress.no_space.clone())
+            .or_else(|| state.no_space_fault.clone())
     }
 
-    /// Called by the writer. Waits for work, but not longer than `until`, and returns the items of
-    /// the next batch, if any. They stay queued until [`Queue::batch_written`]. Returns `None` once
-    /// the queue is closed and empty.
-    pub(crate) fn next_batch(&self, until: Option<Instant>) -> Option<Vec<Arc<Item>>> {
-        let mut progress = self.progress.lock();
+    /// Called by the writer. Waits for work, but not longer than `wait_deadline`, and returns the
+    /// items of the next batch, if any. They stay queued until [`WriteQueue::complete_batch`].
+    /// Returns `None` once the queue is closed and empty.
+    pub(crate) fn next_batch(&self, wait_deadline: Option<Instant>) -> Option<Vec<Arc<QueueItem>>> {
+        let mut state = self.state.lock();
         loop {
             let now = Instant::now();
-            match progress.due {
-                Some(due) if progress.closing || due <= now => {
-                    return Some(first_batch(&progress.items));
+            match state.flush_deadline {
+                Some(flush_deadline) if state.is_closing || flush_deadline <= now => {
+                    return Some(first_batch(&state.items));
                 }
-                None if progress.closing => return None,
-                _ if until.is_some_and(|until| until <= now) => return Some(Vec::new()),
-                due => match due.into_iter().chain(until).min() {
-                    Some(next) => drop(self.work.wait_until(&mut progress, next)),
-                    None => self.work.wait(&mut progress),
+                None if state.is_closing => return None,
+                _ if wait_deadline.is_some_and(|wait_deadline| wait_deadline <= now) => {
+                    return Some(Vec::new());
+                }
+                flush_deadline => match flush_deadline.into_iter().chain(wait_deadline).min() {
+                    Some(earliest) => drop(self.work_available.wait_until(&mut state, earliest)),
+                    None => self.work_available.wait(&mut state),
                 },
             }
         }
     }
 
     /// Called by the writer. Returns the items of the next batch, if any, without waiting for more.
-    pub(crate) fn ready_batch(&self) -> Option<Vec<Arc<Item>>> {
-        let progress = self.progress.lock();
-        (!progress.items.is_empty()).then(|| first_batch(&progress.items))
+    pub(crate) fn try_next_batch(&self) -> Option<Vec<Arc<QueueItem>>> {
+        let state = self.state.lock();
+        (!state.items.is_empty()).then(|| first_batch(&state.items))
     }
 
     /// Called by the writer once the first `count` items are in the engine.
-    pub(crate) fn batch_written(&self, count: usize) {
-        let mut progress = self.progress.lock();
+    pub(crate) fn complete_batch(&self, count: usize) {
+        let mut state = self.state.lock();
         // Fewer than `count` are left if the queue was closed with `discard` meanwhile.
-        let count = count.min(progress.items.len());
-        let items: Vec<_> = progress.items.drain(..count).collect();
+        let count = count.min(state.items.len());
+        let items: Vec<_> = state.items.drain(..count).collect();
         for item in &items {
-            progress.writes -= item.writes();
-            progress.bytes -= item.bytes;
+            state.queued_writes -= item.write_count();
+            state.queued_bytes -= item.bytes;
         }
-        progress.written += count as u64;
-        progress.no_space = None;
+
+        state.written_count += count as u64;
+        state.no_space_fault = None;
         let now = Instant::now();
-        let hurry = progress.is_worth_a_batch() || progress.written < progress.awaited;
-        progress.due =
-            (!progress.items.is_empty()).then_some(if hurry { now } else { now + LINGER });
-        drop(progress);
-        let with_records = items.iter().filter(|item| !item.records.is_empty()).count();
-        self.overlay.write().drain(..with_records);
-        self.done.notify_all();
+        state.flush_deadline = if state.items.is_empty() {
+            None
+        } else if state.has_full_batch() || state.written_count < state.awaited_count {
+            Some(now)
+        } else {
+            Some(now + LINGER)
+        };
+        drop(state);
+
+        let overlay_count = items.iter().filter(|item| !item.records.is_empty()).count();
+        self.overlay.write().drain(..overlay_count);
+        self.writer_progressed.notify_all();
     }
 
-    /// Called by the writer if the disk is full. Waits for `retry`; returns false if the queue was
-    /// closed meanwhile.
-    pub(crate) fn wait_for_space(&self, fault: StoreFault, retry: Duration) -> bool {
-        let mut progress = self.progress.lock();
-        progress.no_space = Some(fault);
-        self.done.notify_all();
-        let deadline = Instant::now() + retry;
-        while !progress.closing && !self.work.wait_until(&mut progress, deadline).timed_out() {}
-        !progress.closing
+    /// Called by the writer if the disk is full. Waits for `retry_interval`; returns false if the
+    /// queue was closed meanwhile.
+    pub(crate) fn wait_for_disk_space(&self, fault: StoreFault, retry_interval: Duration) -> bool {
+        let mut state = self.state.lock();
+        state.no_space_fault = Some(fault);
+        self.writer_progressed.notify_all();
+
+        let deadline = Instant::now() + retry_interval;
+        while !state.is_closing
+            && !self
+                .work_available
+                .wait_until(&mut state, deadline)
+                .timed_out()
+        {}
+        !state.is_closing
     }
 
     /// Called by the writer if it fails for good.
     pub(crate) fn fail(&self, fault: StoreFault) {
-        self.progress.lock().failed.get_or_insert(fault);
-        self.done.notify_all();
+        self.state.lock().fatal_fault.get_or_insert(fault);
+        self.writer_progressed.notify_all();
     }
 
     /// Closes the queue: no more items will be pushed. With `discard`, queued items are not written
     /// either.
     pub(crate) fn close(&self, discard: bool) {
-        let mut progress = self.progress.lock();
-        progress.closing = true;
+        let mut state = self.state.lock();
+        state.is_closing = true;
         if discard {
-            progress.items.clear();
-            progress.due = None;
+            state.items.clear();
+            state.flush_deadline = None;
         }
-        self.work.notify_one();
+        self.work_available.notify_one();
     }
 }
 
 /// The items of the next batch, at least one. A sweep has its own batch, because it looks for its
 /// records in the engine.
-fn first_batch(items: &VecDeque<Arc<Item>>) -> Vec<Arc<Item>> {
+fn first_batch(items: &VecDeque<Arc<QueueItem>>) -> Vec<Arc<QueueItem>> {
     let mut writes = 0;
     let mut bytes = 0;
-    let mut batch: Vec<Arc<Item>> = Vec::new();
+    let mut batch: Vec<Arc<QueueItem>> = Vec::new();
     for item in items {
-        let is_alone = matches!(item.change, Change::Swept { .. } | Change::Job(_));
-        writes += item.writes();
+        let needs_own_batch =
+            matches!(item.change, StoreChange::Swept { .. } | StoreChange::Job(_));
+        writes += item.write_count();
         bytes += item.bytes;
-        let full = writes > BATCH_WRITES || bytes > BATCH_BYTES;
-        if !batch.is_empty() && (full || is_alone) {
+        let is_full = writes > BATCH_WRITES || bytes > BATCH_BYTES;
+        if !batch.is_empty() && (is_full || needs_own_batch) {
             break;
         }
+
         batch.push(item.clone());
-        if is_alone {
+        if needs_own_batch {
             break;
         }
     }

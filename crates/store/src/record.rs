@@ -5,19 +5,20 @@ use kv_core::{KeyValue, Record, RecordHead, Revision};
 
 use crate::codec::{Damage, put_varint, take_bytes, take_i64, take_varint};
 
-const PUT: u8 = 1;
-const DELETE: u8 = 2;
+const PUT_TAG: u8 = 1;
+const DELETE_TAG: u8 = 2;
 
 /// Appends the encoding of `record`. The modification revision is left out, because the record is
 /// stored under it.
-pub(crate) fn encode(at: Revision, record: &Record, out: &mut Vec<u8>) {
+pub(crate) fn encode(revision: Revision, record: &Record, out: &mut Vec<u8>) {
     match record {
         Record::Put(kv) => {
             assert_eq!(
-                kv.mod_revision, at.main,
+                kv.mod_revision, revision.main,
                 "a record is stored at the revision of its write"
             );
-            out.put_u8(PUT);
+
+            out.put_u8(PUT_TAG);
             put_varint(out, kv.key.len() as u64);
             out.put_slice(&kv.key);
             for number in [kv.create_revision, kv.version, kv.lease] {
@@ -26,7 +27,7 @@ pub(crate) fn encode(at: Revision, record: &Record, out: &mut Vec<u8>) {
             out.put_slice(&kv.value);
         }
         Record::Delete { key } => {
-            out.put_u8(DELETE);
+            out.put_u8(DELETE_TAG);
             out.put_slice(key);
         }
     }
@@ -52,7 +53,7 @@ impl<'a> RecordView<'a> {
         let input = &mut input;
         let kind = take_bytes(input, 1)?;
         match kind {
-            [PUT] => {
+            [PUT_TAG] => {
                 let key_bytes = take_varint(input)?;
                 let key = take_bytes(input, key_bytes)?;
                 let create_revision = take_i64(input)?;
@@ -66,7 +67,7 @@ impl<'a> RecordView<'a> {
                     lease,
                 })
             }
-            [DELETE] => Ok(RecordView::Delete { key: input }),
+            [DELETE_TAG] => Ok(RecordView::Delete { key: input }),
             _ => Err(Damage("a record of an unknown kind")),
         }
     }
@@ -98,8 +99,8 @@ impl<'a> RecordView<'a> {
     }
 
     /// Copies the record.
-    pub(crate) fn to_record(self, at: Revision) -> Record {
-        match self.to_key_value(at) {
+    pub(crate) fn to_record(self, revision: Revision) -> Record {
+        match self.to_key_value(revision) {
             Some(kv) => Record::Put(kv),
             None => Record::Delete {
                 key: Bytes::copy_from_slice(self.key()),
@@ -109,25 +110,29 @@ impl<'a> RecordView<'a> {
 
     /// Copies the key and value into one allocation; `None` for a deletion. Sharing the encoded
     /// bytes would keep a whole block in memory.
-    pub(crate) fn to_key_value(self, at: Revision) -> Option<KeyValue> {
-        self.key_value(at, |key, value| {
-            let both = Bytes::from([key, value].concat());
-            (both.slice(..key.len()), both.slice(key.len()..))
+    pub(crate) fn to_key_value(self, revision: Revision) -> Option<KeyValue> {
+        self.build_key_value(revision, |key, value| {
+            let buffer = Bytes::from([key, value].concat());
+            (buffer.slice(..key.len()), buffer.slice(key.len()..))
         })
     }
 
-    /// Like [`RecordView::to_key_value`], without a copy: `memory` contains this record, and little
+    /// Like [`RecordView::to_key_value`], without a copy: `buffer` contains this record, and little
     /// else.
-    pub(crate) fn share_key_value(self, at: Revision, memory: &Bytes) -> Option<KeyValue> {
-        self.key_value(at, |key, value| {
-            (memory.slice_ref(key), memory.slice_ref(value))
+    pub(crate) fn to_shared_key_value(
+        self,
+        revision: Revision,
+        buffer: &Bytes,
+    ) -> Option<KeyValue> {
+        self.build_key_value(revision, |key, value| {
+            (buffer.slice_ref(key), buffer.slice_ref(value))
         })
     }
 
-    fn key_value(
+    fn build_key_value(
         self,
-        at: Revision,
-        own: impl FnOnce(&[u8], &[u8]) -> (Bytes, Bytes),
+        revision: Revision,
+        to_bytes: impl FnOnce(&[u8], &[u8]) -> (Bytes, Bytes),
     ) -> Option<KeyValue> {
         let RecordView::Put {
             key,
@@ -139,12 +144,13 @@ impl<'a> RecordView<'a> {
         else {
             return None;
         };
-        let (key, value) = own(key, value);
+
+        let (key, value) = to_bytes(key, value);
         Some(KeyValue {
             key,
             value,
             create_revision,
-            mod_revision: at.main,
+            mod_revision: revision.main,
             version,
             lease,
         })
@@ -157,7 +163,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) fn record_at(at: Revision) -> impl Strategy<Value = Record> {
+    pub(crate) fn record_strategy(revision: Revision) -> impl Strategy<Value = Record> {
         let bytes = || prop::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from);
         let put = (bytes(), bytes(), 0..=i64::MAX, 0..=i64::MAX, any::<i64>());
         prop_oneof![
@@ -166,7 +172,7 @@ pub(crate) mod tests {
                     key,
                     value,
                     create_revision,
-                    mod_revision: at.main,
+                    mod_revision: revision.main,
                     version,
                     lease,
                 })
@@ -175,24 +181,25 @@ pub(crate) mod tests {
         ]
     }
 
-    const AT: Revision = Revision { main: 7, sub: 1 };
+    const REVISION: Revision = Revision { main: 7, sub: 1 };
 
     proptest! {
         #[test]
-        fn records_come_back(record in record_at(AT)) {
+        fn record_round_trips(record in record_strategy(REVISION)) {
             let mut bytes = Vec::new();
-            encode(AT, &record, &mut bytes);
+            encode(REVISION, &record, &mut bytes);
             let view = RecordView::decode(&bytes).expect("decodes");
+
             prop_assert_eq!(view.key(), &record.key()[..]);
             prop_assert_eq!(view.head(), record.head());
             match record {
-                Record::Put(kv) => prop_assert_eq!(view.to_key_value(AT), Some(kv)),
-                Record::Delete { .. } => prop_assert_eq!(view.to_key_value(AT), None),
+                Record::Put(kv) => prop_assert_eq!(view.to_key_value(REVISION), Some(kv)),
+                Record::Delete { .. } => prop_assert_eq!(view.to_key_value(REVISION), None),
             }
         }
 
         #[test]
-        fn garbage_never_panics(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = RecordView::decode(&bytes);
         }
     }

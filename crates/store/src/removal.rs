@@ -16,72 +16,84 @@ use crate::{
     engine::{Batch, Engine},
     error::StoreFault,
     leftover,
-    meta::Meta,
-    walk::{first_key, intact},
+    meta::MetaRecord,
+    walk::{catch_damage, first_key},
 };
 
 /// Adds a block to a batch and to the tally.
-pub(crate) fn put_block(draft: &BlockDraft, meta: &mut Meta, batch: &mut Batch) {
+pub(crate) fn put_block(draft: &BlockDraft, meta: &mut MetaRecord, batch: &mut Batch) {
     let (key, value) = draft.seal();
-    meta.blocks.add(draft.first_revision(), value.len() as u64);
+    meta.block_tally
+        .add(draft.first_revision(), value.len() as u64);
     batch.put(key, value);
 }
 
 /// The removal of some records, in one batch.
-pub(crate) struct Removal<'a> {
+pub(crate) struct RecordRemoval<'a> {
     pub(crate) engine: &'a dyn Engine,
     pub(crate) builder: &'a mut BlockBuilder,
-    pub(crate) meta: &'a mut Meta,
+    pub(crate) meta: &'a mut MetaRecord,
     pub(crate) batch: &'a mut Batch,
-    pub(crate) findings: &'a Mutex<DamageTracker>,
+    pub(crate) damage: &'a Mutex<DamageTracker>,
 }
 
 /// The last block that lost records.
-struct Previous {
+struct PreviousBlock {
     /// The block's key in the engine.
-    first: Revision,
+    first_revision: Revision,
     /// The block that has the rest of its records, unless none is left. It is not in the batch yet.
     draft: Option<BlockDraft>,
 }
 
-impl Removal<'_> {
+impl RecordRemoval<'_> {
     /// Removes the records of sorted revisions, a block at a time: each can be as large as a
     /// request.
     pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
         let mut previous = None;
         while !dropped.is_empty() {
-            let (block, draft, count) = match intact(self.remove_from_block(dropped))? {
-                Ok(thinned) => thinned,
-                Err(why) => {
-                    dropped = self.leave(dropped, &why)?;
+            let (block, draft, count) = match catch_damage(self.remove_from_block(dropped))? {
+                Ok(result) => result,
+                Err(reason) => {
+                    dropped = self.skip_damaged_block(dropped, &reason)?;
                     continue;
                 }
             };
-            let gone;
-            (gone, dropped) = dropped.split_at(count);
-            gone.iter().for_each(|&at| self.meta.tally.remove(at));
+
+            let (removed, remaining) = dropped.split_at(count);
+            dropped = remaining;
+            for &revision in removed {
+                self.meta.record_tally.remove(revision);
+            }
             self.meta
-                .blocks
+                .block_tally
                 .remove(block.first_revision(), block.stored_bytes());
+
             // A damaged neighbour is left alone.
-            let host = intact(self.host(&draft, &mut previous))?.unwrap_or(None);
-            let draft = match host {
-                Some(mut host) => {
-                    host.append(draft);
-                    Some(host)
+            let target =
+                catch_damage(self.take_merge_target(&draft, &mut previous))?.unwrap_or(None);
+            let draft = match target {
+                Some(mut target) => {
+                    target.append(draft);
+                    Some(target)
                 }
-                None => Some(draft).filter(|draft| !draft.is_empty()),
+                None if draft.is_empty() => None,
+                None => Some(draft),
             };
-            let first = block.first_revision();
+
+            let first_revision = block.first_revision();
             if draft
                 .as_ref()
-                .is_none_or(|draft| draft.first_revision() != first)
+                .is_none_or(|draft| draft.first_revision() != first_revision)
             {
-                self.batch.delete(Key::Block(first).to_bytes());
+                self.batch.delete(Key::Block(first_revision).to_bytes());
             }
-            self.put(previous.replace(Previous { first, draft }));
+            self.flush_previous(previous.replace(PreviousBlock {
+                first_revision,
+                draft,
+            }));
         }
-        self.put(previous);
+
+        self.flush_previous(previous);
         Ok(())
     }
 
@@ -102,37 +114,40 @@ impl Removal<'_> {
 
     /// Leaves the first revisions in their damaged block, see `leftover`. Returns those of later
     /// blocks.
-    fn leave<'r>(
+    fn skip_damaged_block<'r>(
         &mut self,
         dropped: &'r [Revision],
-        why: &str,
+        reason: &str,
     ) -> Result<&'r [Revision], StoreFault> {
         let [from, to] = [dropped[0], dropped[dropped.len() - 1]].map(Key::encode_block_key);
-        let next = first_key(self.engine, (Bound::Excluded(&from), Bound::Included(&to)))?;
-        let is_here = |at: &Revision| {
-            next.as_ref()
-                .is_none_or(|next| Key::encode_block_key(*at)[..] < next[..])
-        };
-        let (left, later) = dropped.split_at(dropped.partition_point(is_here));
-        for &at in left {
-            self.meta.tally.remove(at);
-            leftover::mark(at, self.batch);
+        let next_block_key =
+            first_key(self.engine, (Bound::Excluded(&from), Bound::Included(&to)))?;
+        let count = dropped.partition_point(|revision| {
+            next_block_key.as_ref().is_none_or(|next_block_key| {
+                Key::encode_block_key(*revision)[..] < next_block_key[..]
+            })
+        });
+        let (leftovers, remaining) = dropped.split_at(count);
+
+        for &revision in leftovers {
+            self.meta.record_tally.remove(revision);
+            leftover::mark(revision, self.batch);
         }
-        self.findings.lock().record_block(dropped[0], why);
-        Ok(later)
+        self.damage.lock().record_block(dropped[0], reason);
+        Ok(remaining)
     }
 
-    fn put(&mut self, previous: Option<Previous>) {
+    fn flush_previous(&mut self, previous: Option<PreviousBlock>) {
         if let Some(draft) = previous.and_then(|previous| previous.draft) {
             put_block(&draft, self.meta, self.batch);
         }
     }
 
     /// The block before `draft`, if the two should become one.
-    fn host(
+    fn take_merge_target(
         &mut self,
         draft: &BlockDraft,
-        previous: &mut Option<Previous>,
+        previous: &mut Option<PreviousBlock>,
     ) -> Result<Option<BlockDraft>, StoreFault> {
         if self.builder.layout() == Layout::Plain || !draft.is_small() {
             return Ok(None);
@@ -141,25 +156,28 @@ impl Removal<'_> {
         if last.is_none_or(|last| last.main >= self.meta.compacted) {
             return Ok(None);
         }
-        let Some(before) = Block::find_last(self.engine, Bound::Excluded(draft.first_revision()))?
+
+        let Some(preceding) =
+            Block::find_last(self.engine, Bound::Excluded(draft.first_revision()))?
         else {
             return Ok(None);
         };
         if let Some(previous) = previous
             .as_mut()
-            .filter(|previous| previous.first == before.first_revision())
+            .filter(|previous| previous.first_revision == preceding.first_revision())
         {
-            return Ok(previous.draft.take_if(|host| host.has_room_for(draft)));
+            return Ok(previous.draft.take_if(|target| target.has_room_for(draft)));
         }
+
         // Merging costs an extra write of the previous block, which pays only if that block is
         // small too.
-        let host = before.to_draft(Layout::Frames)?;
-        if !host.is_small() {
+        let target = preceding.to_draft(Layout::Frames)?;
+        if !target.is_small() {
             return Ok(None);
         }
         self.meta
-            .blocks
-            .remove(before.first_revision(), before.stored_bytes());
-        Ok(Some(host))
+            .block_tally
+            .remove(preceding.first_revision(), preceding.stored_bytes());
+        Ok(Some(target))
     }
 }

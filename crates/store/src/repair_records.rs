@@ -2,7 +2,7 @@
 //! has its own block boundaries and compression dictionaries.
 //!
 //! ```text
-//! page = checksum, { revision, bytes of the value that are left out varint, length varint, record }*
+//! page = checksum, { revision, omitted value bytes varint, length varint, record }*
 //! ```
 
 use std::collections::BTreeMap;
@@ -17,79 +17,84 @@ use crate::{
     engine::Engine,
     error::StoreFault,
     record::RecordView,
-    walk::{self, END, Span, intact, only, overlap},
+    walk::{self, REVISION_END, RevisionSpan, catch_damage, overlaps_any, single_span},
 };
 
 /// A page ends once the blocks that were read for it have this many bytes of records.
 const PAGE_BYTES: usize = 2 << 20;
 /// Takes the place of a key in the checksum.
-const SEAL: &[u8] = b"records";
+const CHECKSUM_KEY: &[u8] = b"records";
 
 /// One response to a peer's request for records.
 #[derive(Debug)]
-pub struct Page {
+pub struct RepairPage {
     /// The encoded records, which [`RepairRecords::add`] decodes.
     pub bytes: Bytes,
     /// Where the next page begins, unless this is the last.
     pub next: Option<Revision>,
 }
 
-impl Page {
+impl RepairPage {
     /// Reads the first page of the records in ascending `spans`. Skips damaged blocks.
     pub(crate) fn read(
         engine: &dyn Engine,
         dictionaries: &Dictionaries,
-        spans: &[Span],
+        spans: &[RevisionSpan],
         with_values: bool,
-    ) -> Result<Page, StoreFault> {
+    ) -> Result<RepairPage, StoreFault> {
         let mut payload = Vec::new();
         let mut read_bytes = 0;
-        let mut extents = walk::block_extents(engine, spans, END)?.into_iter();
+        let mut extents = walk::block_extents(engine, spans, REVISION_END)?.into_iter();
         while read_bytes < PAGE_BYTES
             && let Some(extent) = extents.next()
         {
-            let Ok(Some(block)) = intact(unpack(engine, dictionaries, extent.span.start))? else {
+            let Ok(Some(block)) =
+                catch_damage(read_block(engine, dictionaries, extent.span.start))?
+            else {
                 continue;
             };
+
             read_bytes += block.plain_bytes();
             for entry in block.records() {
-                let (at, encoded) = entry?;
-                if overlap(spans, &only(at)) {
-                    put(at, encoded, with_values, &mut payload)?;
+                let (revision, encoded) = entry?;
+                if overlaps_any(spans, &single_span(revision)) {
+                    append_record(revision, encoded, with_values, &mut payload)?;
                 }
             }
         }
-        Ok(Page {
-            bytes: codec::seal(SEAL, &payload),
+
+        Ok(RepairPage {
+            bytes: codec::seal(CHECKSUM_KEY, &payload),
             next: extents.next().map(|extent| extent.span.start),
         })
     }
 }
 
-/// Reads and decompresses the block that covers revision `at`.
-pub(crate) fn unpack(
+/// Reads and decompresses the block that covers revision `revision`.
+pub(crate) fn read_block(
     engine: &dyn Engine,
     dictionaries: &Dictionaries,
-    at: Revision,
+    revision: Revision,
 ) -> Result<Option<UnpackedBlock>, StoreFault> {
-    let block = Block::find(engine, at)?;
+    let block = Block::find(engine, revision)?;
     Ok(block.map(|block| block.unpack(dictionaries)).transpose()?)
 }
 
-fn put(
-    at: Revision,
+fn append_record(
+    revision: Revision,
     encoded: &[u8],
     with_values: bool,
     payload: &mut Vec<u8>,
 ) -> Result<(), Damage> {
-    let left_out = match RecordView::decode(encoded)? {
+    let omitted_bytes = match RecordView::decode(encoded)? {
         RecordView::Put { value, .. } if !with_values => value.len(),
         _ => 0,
     };
     // A record ends with its value.
-    let sent = &encoded[..encoded.len() - left_out];
-    payload.extend_from_slice(&at.to_bytes());
-    put_varint(payload, left_out as u64);
+    let sent = &encoded[..encoded.len() - omitted_bytes];
+
+    payload.extend_from_slice(&revision.to_bytes());
+    put_varint(payload, omitted_bytes as u64);
     put_varint(payload, sent.len() as u64);
     payload.extend_from_slice(sent);
     Ok(())
@@ -100,23 +105,26 @@ fn put(
 pub struct RepairRecords(BTreeMap<Revision, (Bytes, usize)>);
 
 impl RepairRecords {
-    /// Adds the records of a [`Page`].
+    /// Adds the records of a [`RepairPage`].
     ///
     /// # Errors
     /// If the page is damaged or malformed.
     pub fn add(&mut self, page: &Bytes) -> Result<(), StoreFault> {
-        let payload = codec::unseal(SEAL, page)?;
+        let payload = codec::unseal(CHECKSUM_KEY, page)?;
         let input = &mut &payload[..];
         while !input.is_empty() {
-            let at = Revision::from_bytes(take_bytes(input, Revision::BYTES as u64)?);
-            let at = at.ok_or(Damage("an invalid revision"))?;
-            let left_out =
+            let revision = Revision::from_bytes(take_bytes(input, Revision::BYTES as u64)?);
+            let revision = revision.ok_or(Damage("an invalid revision"))?;
+            let omitted_bytes =
                 u32::try_from(take_varint(input)?).map_err(|_| Damage("an impossible length"))?;
             let length = take_varint(input)?;
             let encoded = take_bytes(input, length)?;
             RecordView::decode(encoded)?;
-            self.0
-                .insert(at, (payload.slice_ref(encoded), left_out as usize));
+
+            self.0.insert(
+                revision,
+                (payload.slice_ref(encoded), omitted_bytes as usize),
+            );
         }
         Ok(())
     }
@@ -127,25 +135,30 @@ impl RepairRecords {
     }
 
     /// The encoded record at a revision, unless it is absent or its value was omitted.
-    pub(crate) fn whole(&self, at: Revision) -> Option<Bytes> {
-        let (encoded, left_out) = self.0.get(&at)?;
-        (*left_out == 0).then(|| encoded.clone())
+    pub(crate) fn complete_record(&self, revision: Revision) -> Option<Bytes> {
+        let (encoded, omitted_bytes) = self.0.get(&revision)?;
+        (*omitted_bytes == 0).then(|| encoded.clone())
     }
 
     /// The records of a span without their values, which suffices to build the key index.
-    pub(crate) fn heads(&self, span: Span) -> impl Iterator<Item = (Revision, RecordHead<'_>)> {
-        self.0.range(span).map(|(at, (encoded, left_out))| {
-            let mut head = RecordView::decode(encoded)
-                .expect("`add` has decoded it")
-                .head();
-            if let RecordHead::Put { value_bytes, .. } = &mut head {
-                *value_bytes += left_out;
-            }
-            (*at, head)
-        })
+    pub(crate) fn record_heads(
+        &self,
+        span: RevisionSpan,
+    ) -> impl Iterator<Item = (Revision, RecordHead<'_>)> {
+        self.0
+            .range(span)
+            .map(|(revision, (encoded, omitted_bytes))| {
+                let mut head = RecordView::decode(encoded)
+                    .expect("`add` has decoded it")
+                    .head();
+                if let RecordHead::Put { value_bytes, .. } = &mut head {
+                    *value_bytes += omitted_bytes;
+                }
+                (*revision, head)
+            })
     }
 
-    pub(crate) fn remove(&mut self, at: Revision) {
-        self.0.remove(&at);
+    pub(crate) fn remove(&mut self, revision: Revision) {
+        self.0.remove(&revision);
     }
 }

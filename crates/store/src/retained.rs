@@ -14,8 +14,8 @@ use kv_core::{Changes, Position, Revision, internals::UnsweptWrite};
 
 use crate::{
     HistoryError, Store, StoreFault, SweepStep,
-    live::{Live, Visibility},
-    times, upkeep,
+    live::{LiveGeneration, Visibility},
+    maintenance, times,
 };
 
 /// Keys that are counted per acquisition of the state's lock.
@@ -32,17 +32,17 @@ fn sweep_limit(store: &Store) -> i64 {
 }
 
 /// The compacted revisions that are complete, if the limit holds back their sweep.
-pub fn revisions(store: &Store) -> Option<Range<i64>> {
+pub fn retained_range(store: &Store) -> Option<Range<i64>> {
     let live = store.live();
     let core = live.core.read();
-    core.retains(sweep_limit(store))
+    core.must_retain_compacted(sweep_limit(store))
         .then(|| core.complete_from..core.state.compacted())
 }
 
 /// Like [`Store::sweep_step`], but returns [`SweepStep::Pinned`] while revisions are retained.
 pub fn sweep_step(store: &Store) -> Result<SweepStep, StoreFault> {
     let live = store.live();
-    upkeep::sweep_step_within(&live, &mut live.upkeep.lock(), sweep_limit(store))
+    maintenance::sweep_step_with_limit(&live, &mut live.maintenance.lock(), sweep_limit(store))
 }
 
 /// Like [`Store::changes`], but also reads compacted revisions that no sweep has touched.
@@ -64,23 +64,24 @@ pub struct Checkpoint {
 /// Describes the compacted revisions that are complete. Reads the whole key index.
 pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
     let live = store.live();
-    let _no_sweep = live.upkeep.lock();
+    let _maintenance_guard = live.maintenance.lock();
     let revisions = {
         let core = live.core.read();
         core.complete_from..core.state.compacted()
     };
-    describe(&live, revisions)
+    build_checkpoint(&live, revisions)
 }
 
 /// Makes the revisions of a checkpoint readable again, if they are unchanged and no later ones can
 /// be missing.
 pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> {
     let live = store.live();
-    let _no_sweep = live.upkeep.lock();
+    let _maintenance_guard = live.maintenance.lock();
+
     let Range { start, end } = checkpoint.revisions;
     let is_adjacent = |complete_from: i64| (start..=end).contains(&complete_from);
     let complete_from = live.core.read().complete_from;
-    if !is_adjacent(complete_from) || describe(&live, start..end)? != *checkpoint {
+    if !is_adjacent(complete_from) || build_checkpoint(&live, start..end)? != *checkpoint {
         return Ok(());
     }
 
@@ -92,20 +93,25 @@ pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> 
     Ok(())
 }
 
-fn describe(live: &Live, revisions: Range<i64>) -> Result<Checkpoint, StoreFault> {
+fn build_checkpoint(
+    live: &LiveGeneration,
+    revisions: Range<i64>,
+) -> Result<Checkpoint, StoreFault> {
     let records = Cell::new(0);
-    let count_only = |at: Revision| {
-        records.set(records.get() + u64::from(revisions.contains(&at.main)));
-        false
-    };
-    let mut next = Some(Bytes::new());
-    while let Some(key) = next {
+    let mut cursor = Some(Bytes::new());
+    while let Some(key) = cursor {
         let core = live.core.read();
-        next = UnsweptWrite::collect(
+        cursor = UnsweptWrite::collect(
             &core.state,
             &key,
             COUNTED_KEYS_PER_LOCK,
-            count_only,
+            // Counts the records, and collects none.
+            |revision| {
+                if revisions.contains(&revision.main) {
+                    records.set(records.get() + 1);
+                }
+                false
+            },
             &mut Vec::new(),
         );
     }

@@ -20,8 +20,8 @@ use crate::{
     engine::Engine,
     error::StoreFault,
     leftover,
-    live::Live,
-    walk::{self, intact},
+    live::LiveGeneration,
+    walk::{self, catch_damage},
 };
 
 /// A pair counts as at least this many bytes towards a slice, because finding a small one costs
@@ -33,10 +33,10 @@ const PAIR_BYTES_MIN: u64 = 256;
 #[derive(Debug, Clone, Default)]
 pub struct Scrub {
     /// The last key that was verified.
-    done: Option<Bytes>,
+    last_verified_key: Option<Bytes>,
     /// The last key of the current group (the keys with the same first byte) at the time the pass
     /// entered the group. Keys appended later are skipped, or the pass might never end.
-    until: Option<Bytes>,
+    group_end: Option<Bytes>,
     bytes: u64,
 }
 
@@ -53,41 +53,48 @@ impl Scrub {
         mut budget_bytes: u64,
         mut verify: impl FnMut(&Bytes, Result<Bytes, StoreFault>) -> Result<(), StoreFault>,
     ) -> Result<bool, StoreFault> {
-        while let Some(until) = self.until(engine)? {
-            let group = until.slice(..1);
-            let done = self.done.clone().filter(|done| done.starts_with(&group));
-            let from = done.map_or(Bound::Included(group), Bound::Excluded);
-            for pair in walk::pairs(engine, from, until) {
+        while let Some(group_end) = self.find_group_end(engine)? {
+            let group = group_end.slice(..1);
+            let from = match &self.last_verified_key {
+                Some(key) if key.starts_with(&group) => Bound::Excluded(key.clone()),
+                _ => Bound::Included(group),
+            };
+
+            for pair in walk::scan_past_damage(engine, from, group_end) {
                 let (key, value) = pair?;
                 let bytes = value.as_ref().map_or(0, Bytes::len) as u64;
                 self.bytes += bytes;
-                verify(self.done.insert(key), value)?;
+                verify(self.last_verified_key.insert(key), value)?;
+
                 budget_bytes = budget_bytes.saturating_sub(PAIR_BYTES_MIN.max(bytes));
                 if budget_bytes == 0 {
                     return Ok(true);
                 }
             }
-            self.done = self.until.take();
+            self.last_verified_key = self.group_end.take();
         }
         Ok(false)
     }
 
     /// The last key of the current group, or else of the next one; `None` at the end.
-    fn until(&mut self, engine: &dyn Engine) -> Result<Option<Bytes>, StoreFault> {
-        let mut next = match &self.done {
-            Some(done) => done.first().ok_or(Damage("an empty key"))?.checked_add(1),
+    fn find_group_end(&mut self, engine: &dyn Engine) -> Result<Option<Bytes>, StoreFault> {
+        let mut next_group = match &self.last_verified_key {
+            Some(key) => key.first().ok_or(Damage("an empty key"))?.checked_add(1),
             None => Some(0),
         };
-        while let (None, Some(first)) = (&self.until, next) {
-            next = first.checked_add(1);
-            let from = [first];
-            let to = next.map(|next| [next]);
+
+        while self.group_end.is_none()
+            && let Some(group) = next_group
+        {
+            next_group = group.checked_add(1);
+            let from = [group];
+            let to = next_group.map(|next_group| [next_group]);
             let to = to
                 .as_ref()
                 .map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
-            self.until = walk::last_key(engine, (Bound::Included(&from), to))?;
+            self.group_end = walk::last_key(engine, (Bound::Included(&from), to))?;
         }
-        Ok(self.until.clone())
+        Ok(self.group_end.clone())
     }
 }
 
@@ -101,9 +108,9 @@ impl Store {
     pub fn scrub_step(&self, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
         let live = self.live();
         scrub.step(&*live.engine, bytes_max, |key, value| {
-            checksum(key, value).inspect_err(|fault| {
-                if let StoreFault::Damaged(why) = fault {
-                    live.findings.lock().record(key.clone(), why);
+            verify_checksum(key, value).inspect_err(|fault| {
+                if let StoreFault::Damaged(reason) = fault {
+                    live.damage.lock().record(key.clone(), reason);
                 }
             })
         })
@@ -116,20 +123,20 @@ impl Store {
     pub fn damage(&self) -> Option<String> {
         let live = self.live();
         match live.queue.fault() {
-            Some(StoreFault::Damaged(what)) => Some(what),
-            _ => live.findings.lock().first_error().cloned(),
+            Some(StoreFault::Damaged(reason)) => Some(reason),
+            _ => live.damage.lock().first_error().cloned(),
         }
     }
 }
 
-fn checksum(key: &Bytes, value: Result<Bytes, StoreFault>) -> Result<(), StoreFault> {
+fn verify_checksum(key: &Bytes, value: Result<Bytes, StoreFault>) -> Result<(), StoreFault> {
     Ok(codec::unseal(key, &value?).map(drop)?)
 }
 
-/// Whether new damage was found, so that a [`search`] should determine its extent. Never blocks on
-/// the disk.
-pub fn wants_search(store: &Store) -> bool {
-    store.live().findings.lock().needs_full_scan()
+/// Whether new damage was found, so that a [`scan_for_damage`] should determine its extent. Never
+/// blocks on the disk.
+pub fn needs_damage_scan(store: &Store) -> bool {
+    store.live().damage.lock().needs_full_scan()
 }
 
 /// Like [`Store::scrub_step`], but records damage without failing. Also decompresses blocks, to
@@ -137,7 +144,11 @@ pub fn wants_search(store: &Store) -> bool {
 ///
 /// # Errors
 /// If the engine has failed.
-pub fn search(store: &Store, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
+pub fn scan_for_damage(
+    store: &Store,
+    scrub: &mut Scrub,
+    bytes_max: u64,
+) -> Result<bool, StoreFault> {
     let live = store.live();
     let has_more = scrub.step(&*live.engine, bytes_max, |key, value| {
         let verified = match (Key::from_bytes(key), value) {
@@ -146,39 +157,41 @@ pub fn search(store: &Store, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, 
                     .map(drop)
                     .map_err(Into::into)
             }
-            (_, value) => checksum(key, value),
+            (_, value) => verify_checksum(key, value),
         };
-        if let Err(why) = intact(verified)? {
-            live.findings.lock().record(key.clone(), &why);
+        if let Err(reason) = catch_damage(verified)? {
+            live.damage.lock().record(key.clone(), &reason);
         }
         Ok(())
     })?;
+
     if !has_more {
-        live.findings.lock().finish_full_scan();
+        live.damage.lock().finish_full_scan();
     }
     Ok(has_more)
 }
 
-impl Live {
+impl LiveGeneration {
     /// Fails if a snapshot would meet a damaged block, or contain records that have been swept.
-    pub(crate) fn check_whole(&self) -> Result<(), StoreFault> {
-        let left = leftover::all(&*self.engine)?.pop_first();
-        let mut findings = self.findings.lock();
-        if let Some(at) = left {
-            findings.record_block(at, leftover::WHY);
+    pub(crate) fn check_intact(&self) -> Result<(), StoreFault> {
+        let first_leftover = leftover::list_all(&*self.engine)?.pop_first();
+        let mut damage = self.damage.lock();
+        if let Some(revision) = first_leftover {
+            damage.record_block(revision, leftover::DAMAGE_REASON);
         }
-        let why = findings
-            .block_revisions()
-            .next()
-            .and(findings.first_error());
-        why.map_or(Ok(()), |why| Err(StoreFault::Damaged(why.clone())))
+
+        let has_damaged_block = damage.block_revisions().next().is_some();
+        match damage.first_error() {
+            Some(reason) if has_damaged_block => Err(StoreFault::Damaged(reason.clone())),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a reader's fault unchanged. If the fault is damage, records it for
     /// [`Store::damage`].
     pub(crate) fn record_damage(&self, fault: StoreFault) -> StoreFault {
-        if let StoreFault::Damaged(what) = &fault {
-            self.findings.lock().record_unlocated(what);
+        if let StoreFault::Damaged(reason) = &fault {
+            self.damage.lock().record_unlocated(reason);
         }
         fault
     }
@@ -208,22 +221,25 @@ mod tests {
             let engine = MemEngine::default();
             let damaged = damaged.map(|damaged| damaged.index(keys.len()));
             for (number, &(group, key)) in keys.iter().enumerate() {
-                let sealed_for = [group, if damaged == Some(number) { 99 } else { key }];
-                put(&engine, &[group, key], codec::seal(&sealed_for, b"value"));
+                // A checksum over another key makes the value invalid.
+                let checksum_key = [group, if damaged == Some(number) { 99 } else { key }];
+                put(&engine, &[group, key], codec::seal(&checksum_key, b"value"));
             }
+
             let mut scrub = Scrub::default();
             let mut steps = 0_u8;
-            let end = loop {
-                match scrub.step(&engine, budget_bytes, checksum) {
+            let result = loop {
+                match scrub.step(&engine, budget_bytes, verify_checksum) {
                     Ok(true) => steps += 1,
-                    end => break end,
+                    result => break result,
                 }
                 prop_assert!(steps < 150, "the pass does not end");
                 for key in (0..5).map(|number| [16, 200, steps, number]) {
                     put(&engine, &key, codec::seal(&key, b"value"));
                 }
             };
-            prop_assert_eq!(matches!(end, Err(StoreFault::Damaged(_))), damaged.is_some());
+
+            prop_assert_eq!(matches!(result, Err(StoreFault::Damaged(_))), damaged.is_some());
         }
     }
 }

@@ -20,21 +20,22 @@ use crate::{
 /// [`Store::open_simulated`](crate::Store::open_simulated).
 #[derive(Debug, Clone)]
 pub struct SimDir {
-    world: Arc<Mutex<World>>,
-    /// The value of `World::boot` when the handle was created. A crash invalidates older handles.
-    boot: u64,
+    state: Arc<Mutex<DirState>>,
+    /// The value of `DirState::boot_count` when the handle was created. A crash invalidates older
+    /// handles.
+    boot_count: u64,
 }
 
 #[derive(Debug)]
-struct World {
-    boot: u64,
+struct DirState {
+    boot_count: u64,
     current: CurrentGeneration,
     format: StoreFormat,
     generations: BTreeMap<u64, EngineContents>,
     is_distrusted: bool,
     is_full: bool,
     /// Whether a write was attempted while it was full.
-    ran_full: bool,
+    has_run_full: bool,
 }
 
 /// The contents of one engine.
@@ -47,18 +48,18 @@ struct EngineContents {
 
 impl Default for SimDir {
     fn default() -> SimDir {
-        let world = World {
-            boot: 0,
+        let state = DirState {
+            boot_count: 0,
             current: FIRST_GENERATION,
             format: StoreFormat::new(true),
             generations: BTreeMap::new(),
             is_distrusted: false,
             is_full: false,
-            ran_full: false,
+            has_run_full: false,
         };
         SimDir {
-            world: Arc::new(Mutex::new(world)),
-            boot: 0,
+            state: Arc::new(Mutex::new(state)),
+            boot_count: 0,
         }
     }
 }
@@ -71,156 +72,175 @@ impl SimDir {
 
     /// An independent copy, with everything that has been written so far.
     pub fn fork(&self) -> SimDir {
-        let world = self.world.lock();
+        let state = self.state.lock();
         let copy = SimDir::new();
-        let contents = |files: &EngineContents| EngineContents {
-            visible: Arc::default(),
-            durable: files.durable.clone(),
-            unsynced: files.unsynced.clone(),
-        };
-        let generations = world.generations.iter();
-        copy.create_in(world.format.version());
-        copy.world.lock().current = world.current;
-        copy.world.lock().generations = generations
-            .map(|(number, files)| (*number, contents(files)))
-            .collect();
+        copy.set_initial_format(state.format.version());
+        copy.state.lock().current = state.current;
+
+        for (&generation, contents) in &state.generations {
+            let forked = EngineContents {
+                visible: Arc::default(),
+                durable: contents.durable.clone(),
+                unsynced: contents.unsynced.clone(),
+            };
+            copy.state.lock().generations.insert(generation, forked);
+        }
+
+        // A crash that loses nothing rebuilds the visible contents.
         copy.crash(usize::MAX);
         copy
     }
 
-    /// Simulates a power cut. Of the batches written since the last sync, the first `kept` remain.
-    /// Open handles on the directory become invalid.
-    pub fn crash(&self, kept: usize) {
-        let mut world = self.world.lock();
-        world.boot += 1;
-        let current = world.current.generation;
-        world.generations.retain(|number, _| *number == current);
-        for files in world.generations.values_mut() {
-            files.crash(kept);
+    /// Simulates a power cut. Of the batches written since the last sync, the first `kept_batches`
+    /// remain. Open handles on the directory become invalid.
+    pub fn crash(&self, kept_batches: usize) {
+        let mut state = self.state.lock();
+        state.boot_count += 1;
+
+        let current = state.current.generation;
+        state.generations.retain(|number, _| *number == current);
+        for contents in state.generations.values_mut() {
+            contents.crash(kept_batches);
         }
     }
 
     /// Number of batches of the live generation that a crash could lose.
     pub fn unsynced(&self) -> usize {
-        let world = self.world.lock();
-        let live = world.generations.get(&world.current.generation);
-        live.map_or(0, |files| files.unsynced.len())
+        let state = self.state.lock();
+        let live = state.generations.get(&state.current.generation);
+        live.map_or(0, |contents| contents.unsynced.len())
     }
 
     /// Fills the disk, or frees its space again. As with sled, an engine that has tried to write
     /// meanwhile rejects writes until it is reopened, and unsynced data is lost then.
     pub fn set_full(&self, full: bool) {
-        self.world.lock().is_full = full;
+        self.state.lock().is_full = full;
     }
 
     /// Whether a write was attempted while the disk was full. Reset when a store is opened.
     pub fn has_run_full(&self) -> bool {
-        self.world.lock().ran_full
+        self.state.lock().has_run_full
+    }
+
+    pub(crate) fn intact_block_keys(&self) -> Vec<Bytes> {
+        self.block_keys(true)
+    }
+
+    pub(crate) fn damaged_block_keys(&self) -> Vec<Bytes> {
+        self.block_keys(false)
     }
 
     /// The keys of the live generation's intact or damaged blocks.
-    pub(crate) fn blocks(&self, intact: bool) -> Vec<Bytes> {
-        let world = self.world.lock();
-        let Some(files) = world.generations.get(&world.current.generation) else {
+    fn block_keys(&self, intact: bool) -> Vec<Bytes> {
+        let state = self.state.lock();
+        let Some(contents) = state.generations.get(&state.current.generation) else {
             return Vec::new();
         };
-        let is_wanted = |(key, value): &(Bytes, Bytes)| {
-            matches!(Key::from_bytes(key), Ok(Key::Block(_)))
-                && codec::unseal(key, value).is_ok() == intact
-        };
-        let pairs = files
+
+        contents
             .visible
             .scan((Bound::Unbounded, Bound::Unbounded))
-            .flatten();
-        pairs.filter(is_wanted).map(|(key, _)| key).collect()
+            .flatten()
+            .filter(|(key, value)| {
+                matches!(Key::from_bytes(key), Ok(Key::Block(_)))
+                    && codec::unseal(key, value).is_ok() == intact
+            })
+            .map(|(key, _)| key)
+            .collect()
     }
 
     /// Syncs the live generation, and flips the last bit of one of its values.
-    pub(crate) fn flip(&self, key: &Bytes) {
-        let world = &mut *self.world.lock();
-        let files = world
+    pub(crate) fn flip_bit(&self, key: &Bytes) {
+        let state = &mut *self.state.lock();
+        let contents = state
             .generations
-            .entry(world.current.generation)
+            .entry(state.current.generation)
             .or_default();
-        files.sync(files.unsynced.len());
-        let mut value = files.durable[key].to_vec();
+        contents.sync(contents.unsynced.len());
+
+        let mut value = contents.durable[key].to_vec();
         *value.last_mut().expect("a value has an envelope") ^= 1;
+
         let mut batch = Batch::default();
         batch.put(key.clone(), value.clone().into());
-        files.visible.batch(&batch).expect("memory does not fail");
-        files.durable.insert(key.clone(), value.into());
+        contents
+            .visible
+            .batch(&batch)
+            .expect("memory does not fail");
+        contents.durable.insert(key.clone(), value.into());
     }
 
     /// A handle that the next crash invalidates.
     pub(crate) fn mount(&self) -> SimDir {
-        if std::mem::take(&mut self.world.lock().ran_full) {
+        if std::mem::take(&mut self.state.lock().has_run_full) {
             self.crash(0);
         }
-        let boot = self.world.lock().boot;
+
+        let boot_count = self.state.lock().boot_count;
         SimDir {
-            world: self.world.clone(),
-            boot,
+            state: self.state.clone(),
+            boot_count,
         }
     }
 
     /// Sets the format, unless there is a store already.
-    pub(crate) fn create_in(&self, format: u32) {
-        let mut world = self.world.lock();
-        if world.generations.is_empty() {
-            world.format = StoreFormat::new(format == FORMAT);
+    pub(crate) fn set_initial_format(&self, format: u32) {
+        let mut state = self.state.lock();
+        if state.generations.is_empty() {
+            state.format = StoreFormat::new(format == FORMAT);
         }
     }
 
     pub(crate) fn format(&self) -> StoreFormat {
-        self.world.lock().format.clone()
+        self.state.lock().format.clone()
     }
 
     pub(crate) fn current(&self) -> CurrentGeneration {
-        self.world.lock().current
+        self.state.lock().current
     }
 
     pub(crate) fn set_current(&self, current: CurrentGeneration) -> Result<(), EngineError> {
-        let mut world = self.world.lock();
-        world.powered(self.boot)?;
-        world.current = current;
+        let mut state = self.state.lock();
+        state.check_powered(self.boot_count)?;
+        state.current = current;
         Ok(())
     }
 
     pub(crate) fn is_distrusted(&self) -> bool {
-        self.world.lock().is_distrusted
+        self.state.lock().is_distrusted
     }
 
     pub(crate) fn set_distrusted(&self, distrusted: bool) {
-        self.world.lock().is_distrusted = distrusted;
+        self.state.lock().is_distrusted = distrusted;
     }
 
     pub(crate) fn next_generation(&self) -> u64 {
-        let world = self.world.lock();
-        let last = world.generations.keys().next_back().copied().unwrap_or(0);
-        last.max(world.current.generation) + 1
+        let state = self.state.lock();
+        let last = state.generations.keys().next_back().copied().unwrap_or(0);
+        last.max(state.current.generation) + 1
     }
 
     /// Opens the engine of the live generation. As with sled, this already needs free space.
     pub(crate) fn open_live(&self) -> Result<Arc<dyn Engine>, EngineError> {
-        self.world.lock().has_room()?;
+        self.state.lock().check_space()?;
         Ok(self.engine(self.current().generation))
     }
 
     pub(crate) fn engine(&self, generation: u64) -> Arc<dyn Engine> {
-        let mut world = self.world.lock();
-        let files = world.generations.entry(generation).or_default();
+        let mut state = self.state.lock();
+        let contents = state.generations.entry(generation).or_default();
         Arc::new(SimEngine {
-            visible: files.visible.clone(),
+            visible: contents.visible.clone(),
             dir: self.clone(),
             generation,
         })
     }
 }
 
-impl World {
-    fn has_room(&mut self) -> Result<(), EngineError> {
-        self.ran_full |= self.is_full;
-        match (self.is_full, self.ran_full) {
+impl DirState {
+    fn check_space(&mut self) -> Result<(), EngineError> {
+        self.has_run_full |= self.is_full;
+        match (self.is_full, self.has_run_full) {
             (true, _) => Err(EngineError::NoSpace {
                 free_bytes: 0,
                 needed_bytes: 1,
@@ -230,8 +250,9 @@ impl World {
         }
     }
 
-    fn powered(&self, boot: u64) -> Result<(), EngineError> {
-        if boot == self.boot {
+    /// Fails for a handle from before the last crash.
+    fn check_powered(&self, boot_count: u64) -> Result<(), EngineError> {
+        if boot_count == self.boot_count {
             Ok(())
         } else {
             Err(EngineError::Stopped("the power is off".into()))
@@ -251,8 +272,8 @@ impl EngineContents {
         }
     }
 
-    fn crash(&mut self, kept: usize) {
-        self.sync(kept.min(self.unsynced.len()));
+    fn crash(&mut self, kept_batches: usize) {
+        self.sync(kept_batches.min(self.unsynced.len()));
         self.unsynced.clear();
         self.visible = Arc::new(MemEngine::from_pairs(self.durable.clone()));
     }
@@ -266,11 +287,14 @@ struct SimEngine {
 }
 
 impl SimEngine {
-    fn files<T>(&self, change: impl FnOnce(&mut EngineContents) -> T) -> Result<T, EngineError> {
-        let mut world = self.dir.world.lock();
-        world.powered(self.dir.boot)?;
+    fn with_contents<T>(
+        &self,
+        change: impl FnOnce(&mut EngineContents) -> T,
+    ) -> Result<T, EngineError> {
+        let mut state = self.dir.state.lock();
+        state.check_powered(self.dir.boot_count)?;
         Ok(change(
-            world.generations.entry(self.generation).or_default(),
+            state.generations.entry(self.generation).or_default(),
         ))
     }
 }
@@ -289,13 +313,13 @@ impl Engine for SimEngine {
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
-        self.dir.world.lock().has_room()?;
-        self.files(|files| files.unsynced.push(batch.clone()))?;
+        self.dir.state.lock().check_space()?;
+        self.with_contents(|contents| contents.unsynced.push(batch.clone()))?;
         self.visible.batch(batch)
     }
 
     fn sync(&self) -> Result<(), EngineError> {
-        self.files(|files| files.sync(files.unsynced.len()))
+        self.with_contents(|contents| contents.sync(contents.unsynced.len()))
     }
 
     fn size(&self) -> Result<Size, EngineError> {

@@ -9,12 +9,14 @@
 //! their number and hash.
 //!
 //! ```text
-//! chunk   = kind u8, number u64 LE, envelope(payload)      envelope: version, CRC32C over all of it
-//! metadata   = { length varint, key, length varint, value }*      these chunks come first
-//! records = { main varint, sub varint, length varint, record }*
-//! packed  = item*                                                 instead of records, see `block::packed`
-//! authors = { length varint, group of authors }*                  after the packed ones; a plain snapshot has none
-//! trailer = number of metadata entries varint, number of records or items varint, blake3 over header and all chunks before it
+//! chunk    = kind u8, number u64 LE, envelope(payload)
+//!            (envelope: version, CRC32C over all of it)
+//! metadata = { length varint, key, length varint, value }*    these chunks come first
+//! records  = { main varint, sub varint, length varint, record }*
+//! packed   = item*                                  instead of records, see `block::packed`
+//! authors  = { length varint, group of authors }*   after the packed ones; not in plain snapshots
+//! trailer  = number of metadata entries varint, number of records or items varint,
+//!            blake3 over header and all chunks before it
 //! ```
 
 use std::{
@@ -37,26 +39,28 @@ use crate::{
     codec::{self, Damage, Key, put_varint},
     compression::{Dictionaries, DictionaryPin},
     error::{SnapshotError, StoreFault},
-    live::{Live, Pin},
+    live::{GenerationPin, LiveGeneration},
     record::RecordView,
 };
 
 /// Blocks with their keys, in order.
-type Blocks<'a> = Box<dyn Iterator<Item = Result<(Bytes, Block), StoreFault>> + Send + 'a>;
+type BlockIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Block), StoreFault>> + Send + 'a>;
 
 /// The versions of the stream, for [`SnapshotEncoding::Plain`] and [`SnapshotEncoding::Packed`].
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const PLAIN_FORMAT: u32 = 2;
 pub(crate) const PACKED_FORMAT: u32 = 3;
-pub(crate) const RECORDS: u8 = 1;
-pub(crate) const TRAILER: u8 = 2;
-pub(crate) const METADATA: u8 = 3;
-pub(crate) const PACKED: u8 = 4;
-pub(crate) const AUTHORS: u8 = 5;
+
+pub(crate) const RECORDS_CHUNK: u8 = 1;
+pub(crate) const TRAILER_CHUNK: u8 = 2;
+pub(crate) const METADATA_CHUNK: u8 = 3;
+pub(crate) const PACKED_CHUNK: u8 = 4;
+pub(crate) const AUTHORS_CHUNK: u8 = 5;
+
 /// Bytes of the kind and number.
-pub(crate) const CHUNK_HEAD_BYTES: usize = 1 + 8;
+pub(crate) const CHUNK_HEADER_BYTES: usize = 1 + 8;
 /// Chunks between two positions that a view remembers. Resuming a transfer reads at most this many
 /// again.
-const MARK_CHUNKS: u64 = 64;
+const CHUNKS_PER_CHECKPOINT: u64 = 64;
 
 /// How a snapshot carries its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,13 +119,14 @@ pub struct SnapshotProgress {
 /// The store at one applied point. While the view exists, nothing in it is removed from disk, so
 /// drop it as soon as it has been read.
 pub struct SnapshotView {
-    pin: Pin,
-    _hold: DictionaryPin,
+    pin: GenerationPin,
+    /// Prevents recompression while the view exists.
+    _dictionary_guard: DictionaryPin,
     header: SnapshotHeader,
     metadata: Vec<MetadataEntry>,
     /// Positions between the chunks that were read so far.
-    marks: Mutex<Vec<Cursor>>,
-    made: AtomicU64,
+    checkpoints: Mutex<Vec<ChunkCursor>>,
+    chunks_read: AtomicU64,
 }
 
 impl Store {
@@ -131,16 +136,17 @@ impl Store {
     /// # Errors
     /// [`StoreFault`] if the engine cannot write it.
     pub fn snapshot(&self) -> Result<SnapshotView, StoreFault> {
-        let live: Arc<Live> = self.live();
-        // A job that misses the hold is among the items that are awaited below.
-        let hold = live.dictionaries.pin();
-        let (pin, (header, metadata, items)) = Pin::new(live.clone(), |core| {
+        let live: Arc<LiveGeneration> = self.live();
+        // A job that misses the guard is among the items that are awaited below.
+        let dictionary_guard = live.dictionaries.pin();
+
+        let (pin, (header, metadata, pushed_count)) = GenerationPin::new(live.clone(), |core| {
             let (index, raft) = match &core.applied {
                 Some(point) => (point.index, point.raft.clone()),
                 None => (0, Bytes::new()),
             };
             let header = SnapshotHeader {
-                format: FORMAT,
+                format: PLAIN_FORMAT,
                 cluster_id: live.cluster_id,
                 index,
                 raft,
@@ -149,16 +155,17 @@ impl Store {
                 bytes_estimate: core.state.live_bytes(),
             };
             let metadata = core.state.metadata().collect();
-            (header, metadata, live.queue.pushed())
+            (header, metadata, live.queue.pushed_count())
         });
-        live.wait_written(items)?;
+
+        live.wait_written(pushed_count)?;
         Ok(SnapshotView {
             pin,
-            _hold: hold,
+            _dictionary_guard: dictionary_guard,
             header,
             metadata,
-            marks: Mutex::default(),
-            made: AtomicU64::new(0),
+            checkpoints: Mutex::default(),
+            chunks_read: AtomicU64::new(0),
         })
     }
 }
@@ -172,7 +179,7 @@ impl SnapshotView {
     /// The header of the snapshot in an encoding.
     pub fn header_in(&self, encoding: SnapshotEncoding) -> SnapshotHeader {
         let format = match encoding {
-            SnapshotEncoding::Plain => FORMAT,
+            SnapshotEncoding::Plain => PLAIN_FORMAT,
             SnapshotEncoding::Packed => PACKED_FORMAT,
         };
         SnapshotHeader {
@@ -189,18 +196,23 @@ impl SnapshotView {
     /// The records, in the order of their revisions. They are the same every time. Ends at the
     /// first error.
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), StoreFault>> {
-        let newest = self.header.revision;
+        let last_revision = self.header.revision;
         let blocks = self.blocks(Bound::Included(&Key::FIRST_BLOCK.to_bytes()));
-        let refusal = self.pin.live().check_whole().err();
-        let blocks = refusal.map(Err).into_iter().chain(blocks);
+
+        // Known damage is reported before any record.
+        let known_damage = self.pin.live().check_intact().err();
+        let blocks = known_damage.map(Err).into_iter().chain(blocks);
+
         let records =
             blocks.flat_map(
-                |pair| match records_of(pair, &self.pin.live().dictionaries) {
+                |pair| match decode_records(pair, &self.pin.live().dictionaries) {
                     Ok(records) => records.into_iter().map(Ok).collect(),
                     Err(fault) => vec![Err(self.pin.live().record_damage(fault))],
                 },
             );
-        records.filter(move |record| !matches!(record, Ok((at, _)) if at.main > newest))
+        records.filter(
+            move |record| !matches!(record, Ok((revision, _)) if revision.main > last_revision),
+        )
     }
 
     /// The authors of the revisions that are not compacted, in groups as [`Authorship::encode`]
@@ -215,7 +227,7 @@ impl SnapshotView {
     /// The chunks of the plain snapshot, of about `max_bytes` each. A chunk is larger only if a
     /// single metadata entry or block of records is. The last chunk is the trailer.
     pub fn chunks(&self, max_bytes: usize) -> Chunks<'_> {
-        self.chunks_at(self.beginning(SnapshotEncoding::Plain), max_bytes)
+        self.chunks_at(self.initial_cursor(SnapshotEncoding::Plain), max_bytes)
     }
 
     /// The chunks after those that a receiver has; `None` if it has different ones. `max_bytes`
@@ -225,10 +237,10 @@ impl SnapshotView {
     /// [`StoreFault`] if the store cannot be read.
     pub fn chunks_after(
         &self,
-        has: &SnapshotProgress,
+        progress: &SnapshotProgress,
         max_bytes: usize,
     ) -> Result<Option<Chunks<'_>>, StoreFault> {
-        self.resume(SnapshotEncoding::Plain, has, max_bytes)
+        self.resume(SnapshotEncoding::Plain, progress, max_bytes)
     }
 
     /// The chunks in an encoding: those after what the receiver has, or all if it has none or
@@ -239,68 +251,78 @@ impl SnapshotView {
     pub fn chunks_in(
         &self,
         encoding: SnapshotEncoding,
-        has: Option<&SnapshotProgress>,
+        progress: Option<&SnapshotProgress>,
         max_bytes: usize,
     ) -> Result<Chunks<'_>, StoreFault> {
-        let rest = has.map_or(Ok(None), |has| self.resume(encoding, has, max_bytes))?;
-        Ok(rest.unwrap_or_else(|| self.chunks_at(self.beginning(encoding), max_bytes)))
+        if let Some(progress) = progress
+            && let Some(remaining) = self.resume(encoding, progress, max_bytes)?
+        {
+            return Ok(remaining);
+        }
+        Ok(self.chunks_at(self.initial_cursor(encoding), max_bytes))
     }
 
     fn resume(
         &self,
         encoding: SnapshotEncoding,
-        has: &SnapshotProgress,
+        progress: &SnapshotProgress,
         max_bytes: usize,
     ) -> Result<Option<Chunks<'_>>, StoreFault> {
-        let is_passed = |mark: &&Cursor| mark.encoding == encoding && mark.number <= has.chunks;
-        let passed = self.marks.lock().iter().rfind(is_passed).cloned();
-        let mut chunks = self.chunks_at(
-            passed.unwrap_or_else(|| self.beginning(encoding)),
-            max_bytes,
-        );
-        while chunks.at.number < has.chunks && !chunks.ended {
+        // Start at the last checkpoint that the receiver has reached.
+        let checkpoint = self
+            .checkpoints
+            .lock()
+            .iter()
+            .rfind(|cursor| cursor.encoding == encoding && cursor.chunk_number <= progress.chunks)
+            .cloned();
+        let cursor = checkpoint.unwrap_or_else(|| self.initial_cursor(encoding));
+        let mut chunks = self.chunks_at(cursor, max_bytes);
+
+        while chunks.cursor.chunk_number < progress.chunks && !chunks.is_finished {
             chunks.next_chunk()?;
         }
-        let same = !chunks.ended && chunks.at.hasher.finalize() == has.hash;
-        Ok(same.then_some(chunks))
+
+        let hash_matches = !chunks.is_finished && chunks.cursor.hasher.finalize() == progress.hash;
+        Ok(hash_matches.then_some(chunks))
     }
 
     /// Number of chunks read so far, without the trailer.
     pub fn made(&self) -> u64 {
-        self.made.load(Ordering::Relaxed)
+        self.chunks_read.load(Ordering::Relaxed)
     }
 
-    fn beginning(&self, encoding: SnapshotEncoding) -> Cursor {
-        Cursor {
+    fn initial_cursor(&self, encoding: SnapshotEncoding) -> ChunkCursor {
+        ChunkCursor {
             encoding,
             packer: BlockPacker::default(),
-            metadata: 0,
-            from: Bound::Included(Key::FIRST_BLOCK.to_bytes()),
+            metadata_count: 0,
+            blocks_from: Bound::Included(Key::FIRST_BLOCK.to_bytes()),
             authors_from: self.header.compacted,
-            number: 0,
-            records: 0,
+            chunk_number: 0,
+            record_count: 0,
             hasher: self.header_in(encoding).hasher(),
         }
     }
 
-    fn chunks_at(&self, at: Cursor, max_bytes: usize) -> Chunks<'_> {
-        let blocks = self.blocks(at.from.as_ref());
+    fn chunks_at(&self, cursor: ChunkCursor, max_bytes: usize) -> Chunks<'_> {
+        let blocks = self.blocks(cursor.blocks_from.as_ref());
         Chunks {
             view: self,
             max_bytes,
             blocks: blocks.peekable(),
-            at,
-            ended: false,
+            cursor,
+            is_finished: false,
         }
     }
 
     /// The blocks with records up to the revision of the view.
-    fn blocks(&self, from: Bound<&Bytes>) -> Blocks<'_> {
+    fn blocks(&self, from: Bound<&Bytes>) -> BlockIter<'_> {
         let end = Key::Block(Revision {
             main: self.header.revision,
             sub: i64::MAX,
         })
         .to_bytes();
+
         let range = (from.map(|key| &key[..]), Bound::Included(&end[..]));
         Box::new(self.pin.live().engine.scan(range).map(|pair| {
             let (key, value) = pair?;
@@ -312,18 +334,18 @@ impl SnapshotView {
 
 /// A position between two chunks.
 #[derive(Clone)]
-struct Cursor {
+struct ChunkCursor {
     encoding: SnapshotEncoding,
     packer: BlockPacker,
     /// Number of metadata entries, and of records or items before it.
-    metadata: usize,
-    records: u64,
+    metadata_count: usize,
+    record_count: u64,
     /// Where to look for the next block.
-    from: Bound<Bytes>,
+    blocks_from: Bound<Bytes>,
     /// The first revision whose author has not been sent.
     authors_from: i64,
     /// Number of the next chunk.
-    number: u64,
+    chunk_number: u64,
     /// Has processed the header and the chunks before it.
     hasher: blake3::Hasher,
 }
@@ -332,9 +354,9 @@ struct Cursor {
 pub struct Chunks<'a> {
     view: &'a SnapshotView,
     max_bytes: usize,
-    blocks: Peekable<Blocks<'a>>,
-    at: Cursor,
-    ended: bool,
+    blocks: Peekable<BlockIter<'a>>,
+    cursor: ChunkCursor,
+    is_finished: bool,
 }
 
 impl Chunks<'_> {
@@ -342,37 +364,39 @@ impl Chunks<'_> {
     fn metadata_payload(&mut self) -> Vec<u8> {
         let mut payload = Vec::new();
         while payload.len() < self.max_bytes
-            && let Some(entry) = self.view.metadata.get(self.at.metadata)
+            && let Some(entry) = self.view.metadata.get(self.cursor.metadata_count)
         {
             for bytes in [entry.key().to_bytes(), entry.to_bytes()] {
                 put_varint(&mut payload, bytes.len() as u64);
                 payload.extend_from_slice(&bytes);
             }
-            self.at.metadata += 1;
+            self.cursor.metadata_count += 1;
         }
         payload
     }
 
     /// The next records, as many as fit; empty at the end.
     fn records_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
-        let revision = self.view.header.revision;
+        let last_revision = self.view.header.revision;
         let max_bytes = self.max_bytes;
         let mut payload = Vec::new();
-        loop {
-            let is_full = |bytes: usize| !payload.is_empty() && payload.len() + bytes > max_bytes;
-            let fits = |pair: &Result<(Bytes, Block), _>| !matches!(pair, Ok((_, block)) if is_full(block.plain_bytes()));
-            let Some(pair) = self.blocks.next_if(fits) else {
-                break;
-            };
+
+        // The first block is taken whatever its size.
+        while let Some(pair) = self.blocks.next_if(|pair| match pair {
+            Ok((_, block)) => {
+                payload.is_empty() || payload.len() + block.plain_bytes() <= max_bytes
+            }
+            Err(_) => true,
+        }) {
             let (key, block) = pair?;
             for entry in block.unpack(&self.view.pin.live().dictionaries)?.records() {
-                let (at, encoded) = entry?;
-                if at.main <= revision {
-                    put_record(at, encoded, &mut payload);
-                    self.at.records += 1;
+                let (revision, encoded) = entry?;
+                if revision.main <= last_revision {
+                    put_record(revision, encoded, &mut payload);
+                    self.cursor.record_count += 1;
                 }
             }
-            self.at.from = Bound::Excluded(key);
+            self.cursor.blocks_from = Bound::Excluded(key);
         }
         Ok(payload)
     }
@@ -386,24 +410,24 @@ impl Chunks<'_> {
         {
             let (key, block) = pair?;
             // Only the last block can have records that were written after the view was created.
-            let through = self
-                .blocks
-                .peek()
-                .is_none()
-                .then_some(self.view.header.revision);
-            self.at.records +=
-                self.at
-                    .packer
-                    .pack_block(&block, through, &live.dictionaries, &mut payload)?;
-            self.at.from = Bound::Excluded(key);
+            let is_last_block = self.blocks.peek().is_none();
+            let revision_limit = is_last_block.then_some(self.view.header.revision);
+
+            self.cursor.record_count += self.cursor.packer.pack_block(
+                &block,
+                revision_limit,
+                &live.dictionaries,
+                &mut payload,
+            )?;
+            self.cursor.blocks_from = Bound::Excluded(key);
         }
         Ok(payload)
     }
 
     /// The next groups of authors, until there are enough; empty at the end.
     fn authors_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
-        let left = self.at.authors_from..=self.view.header.revision;
-        let mut groups = authors::scan_groups(&*self.view.pin.live().engine, left);
+        let remaining = self.cursor.authors_from..=self.view.header.revision;
+        let mut groups = authors::scan_groups(&*self.view.pin.live().engine, remaining);
         let mut payload = Vec::new();
         while payload.len() < self.max_bytes
             && let Some(group) = groups.next().transpose()?
@@ -411,47 +435,58 @@ impl Chunks<'_> {
             let encoded = Authorship::encode(&group);
             put_varint(&mut payload, encoded.len() as u64);
             payload.extend_from_slice(&encoded);
-            self.at.authors_from = group.last().map_or(i64::MAX, |last| last.revision + 1);
+            self.cursor.authors_from = group.last().map_or(i64::MAX, |last| last.revision + 1);
         }
         Ok(payload)
     }
 
     fn next_chunk(&mut self) -> Result<Bytes, StoreFault> {
-        self.view.pin.live().check_whole()?;
-        self.mark();
+        self.view.pin.live().check_intact()?;
+        self.save_checkpoint();
+
         let metadata = self.metadata_payload();
-        let (kind, payload) = match self.at.encoding {
-            _ if !metadata.is_empty() => (METADATA, metadata),
-            SnapshotEncoding::Plain => (RECORDS, self.records_payload()?),
+        let (kind, payload) = match self.cursor.encoding {
+            _ if !metadata.is_empty() => (METADATA_CHUNK, metadata),
+            SnapshotEncoding::Plain => (RECORDS_CHUNK, self.records_payload()?),
             SnapshotEncoding::Packed => match self.packed_payload()? {
-                none if none.is_empty() => (AUTHORS, self.authors_payload()?),
-                packed => (PACKED, packed),
+                packed if packed.is_empty() => (AUTHORS_CHUNK, self.authors_payload()?),
+                packed => (PACKED_CHUNK, packed),
             },
         };
+
         if !payload.is_empty() {
-            let chunk = seal_chunk(kind, self.at.number, &payload);
-            self.at.number += 1;
-            self.at.hasher.update(&chunk);
-            self.view.made.fetch_max(self.at.number, Ordering::Relaxed);
+            let chunk = seal_chunk(kind, self.cursor.chunk_number, &payload);
+            self.cursor.chunk_number += 1;
+            self.cursor.hasher.update(&chunk);
+            self.view
+                .chunks_read
+                .fetch_max(self.cursor.chunk_number, Ordering::Relaxed);
             return Ok(chunk);
         }
-        self.ended = true;
+
+        self.is_finished = true;
         let mut trailer = Vec::with_capacity(64);
         put_varint(&mut trailer, self.view.metadata.len() as u64);
-        put_varint(&mut trailer, self.at.records);
-        trailer.extend_from_slice(self.at.hasher.finalize().as_bytes());
-        Ok(seal_chunk(TRAILER, self.at.number, &trailer))
+        put_varint(&mut trailer, self.cursor.record_count);
+        trailer.extend_from_slice(self.cursor.hasher.finalize().as_bytes());
+        Ok(seal_chunk(
+            TRAILER_CHUNK,
+            self.cursor.chunk_number,
+            &trailer,
+        ))
     }
 
     /// Remembers this position, if the last one is far enough back.
-    fn mark(&self) {
-        let mut marks = self.view.marks.lock();
-        if marks
+    fn save_checkpoint(&self) {
+        let mut checkpoints = self.view.checkpoints.lock();
+        if checkpoints
             .iter()
-            .rfind(|mark| mark.encoding == self.at.encoding)
-            .is_none_or(|last| last.number + MARK_CHUNKS <= self.at.number)
+            .rfind(|checkpoint| checkpoint.encoding == self.cursor.encoding)
+            .is_none_or(|last| {
+                last.chunk_number + CHUNKS_PER_CHECKPOINT <= self.cursor.chunk_number
+            })
         {
-            marks.push(self.at.clone());
+            checkpoints.push(self.cursor.clone());
         }
     }
 }
@@ -460,51 +495,54 @@ impl Iterator for Chunks<'_> {
     type Item = Result<Bytes, StoreFault>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.ended {
+        if self.is_finished {
             return None;
         }
+
         let chunk = self
             .next_chunk()
             .map_err(|fault| self.view.pin.live().record_damage(fault));
-        self.ended |= chunk.is_err();
+        self.is_finished |= chunk.is_err();
         Some(chunk)
     }
 }
 
-fn records_of(
+fn decode_records(
     pair: Result<(Bytes, Block), StoreFault>,
     dictionaries: &Dictionaries,
 ) -> Result<Vec<(Revision, Record)>, StoreFault> {
     let (_, block) = pair?;
-    let decode = |entry: Result<(Revision, &[u8]), Damage>| {
-        let (at, encoded) = entry?;
-        Ok((at, RecordView::decode(encoded)?.to_record(at)))
-    };
     let unpacked = block.unpack(dictionaries)?;
-    unpacked.records().map(decode).collect()
+
+    let mut records = Vec::new();
+    for entry in unpacked.records() {
+        let (revision, encoded) = entry?;
+        records.push((revision, RecordView::decode(encoded)?.to_record(revision)));
+    }
+    Ok(records)
 }
 
-fn put_record(at: Revision, encoded: &[u8], payload: &mut Vec<u8>) {
-    put_varint(payload, at.main.cast_unsigned());
-    put_varint(payload, at.sub.cast_unsigned());
+fn put_record(revision: Revision, encoded: &[u8], payload: &mut Vec<u8>) {
+    put_varint(payload, revision.main.cast_unsigned());
+    put_varint(payload, revision.sub.cast_unsigned());
     put_varint(payload, encoded.len() as u64);
     payload.extend_from_slice(encoded);
 }
 
-/// Encodes a chunk. The checksum of the payload also covers the head.
+/// Encodes a chunk. The checksum of the payload also covers the header.
 pub(crate) fn seal_chunk(kind: u8, number: u64, payload: &[u8]) -> Bytes {
-    let mut head = [kind; CHUNK_HEAD_BYTES];
-    head[1..].copy_from_slice(&number.to_le_bytes());
-    Bytes::from([&head[..], &codec::seal(&head, payload)].concat())
+    let mut header = [kind; CHUNK_HEADER_BYTES];
+    header[1..].copy_from_slice(&number.to_le_bytes());
+    Bytes::from([&header[..], &codec::seal(&header, payload)].concat())
 }
 
 /// Kind, number and payload of a chunk.
 pub(crate) fn unseal_chunk(chunk: &Bytes) -> Result<(u8, u64, Bytes), Damage> {
-    let head = chunk
-        .first_chunk::<CHUNK_HEAD_BYTES>()
+    let header = chunk
+        .first_chunk::<CHUNK_HEADER_BYTES>()
         .ok_or(Damage("a chunk that is too short"))?;
-    let payload = codec::unseal(head, &chunk.slice(CHUNK_HEAD_BYTES..))?;
-    let [kind, number @ ..] = *head;
+    let payload = codec::unseal(header, &chunk.slice(CHUNK_HEADER_BYTES..))?;
+    let [kind, number @ ..] = *header;
     Ok((kind, u64::from_le_bytes(number), payload))
 }
 
@@ -513,7 +551,7 @@ pub(crate) fn unseal_chunk(chunk: &Bytes) -> Result<(u8, u64, Bytes), Damage> {
 /// # Errors
 /// [`SnapshotError::Damaged`] if it is too short.
 pub fn chunk_number(chunk: &Bytes) -> Result<u64, SnapshotError> {
-    match chunk.first_chunk::<CHUNK_HEAD_BYTES>() {
+    match chunk.first_chunk::<CHUNK_HEADER_BYTES>() {
         Some([_, number @ ..]) => Ok(u64::from_le_bytes(*number)),
         None => Err(Damage("a chunk that is too short").into()),
     }

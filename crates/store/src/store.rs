@@ -24,10 +24,10 @@ use crate::{
     directory::{self, StoreDir, open_error},
     engine::{Engine, EngineError, Size},
     error::{OpenError, ReadError, StoreFault},
-    live::{Live, Missing},
-    load::{self, Contents, Reading},
+    live::{LiveGeneration, ValueError},
+    load::{self, LoadMode, StoreContents},
     options::Options,
-    prefetch::{fetch, may_take_long, plan_txn},
+    prefetch::{fetch_values, may_take_long, plan_txn},
     sim::SimDir,
 };
 
@@ -47,23 +47,23 @@ pub struct RangeRead {
 /// an async thread.
 #[derive(Clone)]
 pub struct Store {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<StoreInner>,
 }
 
-pub(crate) struct Inner {
+pub(crate) struct StoreInner {
     pub(crate) options: Options,
     /// Replaced only when a snapshot is installed.
-    pub(crate) live: RwLock<Arc<Live>>,
+    pub(crate) live: RwLock<Arc<LiveGeneration>>,
     /// Locked while entries are applied or a snapshot is installed.
-    pub(crate) applier: Mutex<()>,
+    pub(crate) apply_lock: Mutex<()>,
     /// Locked during a sync.
-    syncing: Mutex<()>,
-    pub(crate) durable: AtomicU64,
+    sync_lock: Mutex<()>,
+    pub(crate) durable_index: AtomicU64,
     /// See `retained::limit_sweeps`.
     pub(crate) sweep_limit: AtomicI64,
-    loaded: Loaded,
+    load_stats: Loaded,
     /// Dropped last, so that everything in the directory is closed before it is unlocked.
-    pub(crate) home: StoreDir,
+    pub(crate) dir: StoreDir,
 }
 
 impl Store {
@@ -73,7 +73,7 @@ impl Store {
     /// # Errors
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
     pub fn open(dir: &Path, options: Options) -> Result<Store, OpenError> {
-        Store::open_in(
+        Store::open_dir(
             StoreDir::open(dir, options.sled.clone(), FORMAT)?,
             options,
             dir,
@@ -85,7 +85,7 @@ impl Store {
     /// # Errors
     /// [`OpenError::Io`] if no thread can be started.
     pub fn in_memory(options: Options) -> Result<Store, OpenError> {
-        Store::open_in(StoreDir::Memory, options, Path::new("memory"))
+        Store::open_dir(StoreDir::Memory, options, Path::new("memory"))
     }
 
     /// Opens the store in a simulated directory.
@@ -93,44 +93,52 @@ impl Store {
     /// # Errors
     /// As [`Store::open`].
     pub fn open_simulated(dir: &SimDir, options: Options) -> Result<Store, OpenError> {
-        Store::open_in(
+        Store::open_dir(
             StoreDir::Simulated(dir.mount()),
             options,
             Path::new("simulated"),
         )
     }
 
-    pub(crate) fn open_in(
-        home: StoreDir,
+    pub(crate) fn open_dir(
+        store_dir: StoreDir,
         options: Options,
         dir: &Path,
     ) -> Result<Store, OpenError> {
-        let durable = home.current().durable_index;
-        let reading = if home.is_verification_required() {
-            Reading::Everything
+        let durable_index = store_dir.current().durable_index;
+        let mode = if store_dir.is_verification_required() {
+            LoadMode::Full
         } else {
-            Reading::Quick
+            LoadMode::Quick
         };
-        let (live, loaded) = open_live(&home, &options, dir, &|engine| {
-            load::read(engine, durable, reading)
+
+        let (live, load_stats) = open_live_generation(&store_dir, &options, dir, &|engine| {
+            load::read_contents(engine, durable_index, mode)
         })?;
-        if reading == Reading::Everything {
-            home.set_verification_required(false)
+
+        if mode == LoadMode::Full {
+            store_dir
+                .set_verification_required(false)
                 .map_err(|error| open_error(dir, error.into()))?;
         }
-        Ok(Store::new(home, options, live, loaded))
+        Ok(Store::new(store_dir, options, live, load_stats))
     }
 
-    pub(crate) fn new(home: StoreDir, options: Options, live: Live, loaded: Loaded) -> Store {
-        let inner = Inner {
+    pub(crate) fn new(
+        store_dir: StoreDir,
+        options: Options,
+        live: LiveGeneration,
+        load_stats: Loaded,
+    ) -> Store {
+        let inner = StoreInner {
             options,
             live: RwLock::new(Arc::new(live)),
-            applier: Mutex::new(()),
-            syncing: Mutex::new(()),
-            durable: AtomicU64::new(home.current().durable_index),
+            apply_lock: Mutex::new(()),
+            sync_lock: Mutex::new(()),
+            durable_index: AtomicU64::new(store_dir.current().durable_index),
             sweep_limit: AtomicI64::new(i64::MAX),
-            loaded,
-            home,
+            load_stats,
+            dir: store_dir,
         };
         Store {
             inner: Arc::new(inner),
@@ -149,7 +157,7 @@ impl Store {
     /// Makes the next open read and verify everything. Call it when damage was found: that open
     /// then fails with [`OpenError::Damaged`], unless it can do without the damaged part.
     pub fn distrust(&self) {
-        if let Err(error) = self.inner.home.set_verification_required(true) {
+        if let Err(error) = self.inner.dir.set_verification_required(true) {
             tracing::warn!("cannot record that the next start has to verify the store: {error}");
         }
     }
@@ -157,7 +165,7 @@ impl Store {
     /// Whether the store has the newest format, 4. Until then it writes only what release 0.1.1 can
     /// read: it neither compresses values nor saves its index. Never blocks on the disk.
     pub fn format_is_current(&self) -> bool {
-        self.inner.home.format().is_current()
+        self.inner.dir.format().is_current()
     }
 
     /// Changes to the newest format, which release 0.1.1 cannot open. Nothing is rewritten.
@@ -165,16 +173,16 @@ impl Store {
     /// # Errors
     /// [`StoreFault`]; the call can be repeated.
     pub fn upgrade_format(&self) -> Result<(), StoreFault> {
-        Ok(self.inner.home.upgrade()?)
+        Ok(self.inner.dir.upgrade()?)
     }
 
-    pub(crate) fn live(&self) -> Arc<Live> {
+    pub(crate) fn live(&self) -> Arc<LiveGeneration> {
         self.inner.live.read().clone()
     }
 
     /// What was found when the store was opened.
     pub fn loaded(&self) -> &Loaded {
-        &self.inner.loaded
+        &self.inner.load_stats
     }
 
     /// The last applied entry; `None` if nothing was applied. Never blocks on the disk.
@@ -185,7 +193,7 @@ impl Store {
     /// The log index up to which the store survives a power cut. The log can be purged up to this
     /// index, but no further. 0 before anything is durable. Never blocks on the disk.
     pub fn durable_index(&self) -> u64 {
-        self.inner.durable.load(Ordering::Acquire)
+        self.inner.durable_index.load(Ordering::Acquire)
     }
 
     /// Current revision. Never blocks on the disk.
@@ -287,8 +295,8 @@ impl Store {
         entries: &[LogEntry<'_>],
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
-        let applier = self.inner.applier.try_lock();
-        assert!(applier.is_some(), "two threads apply entries at once");
+        let apply_guard = self.inner.apply_lock.try_lock();
+        assert!(apply_guard.is_some(), "two threads apply entries at once");
         apply::apply(&self.live(), entries, raft)
     }
 
@@ -299,7 +307,7 @@ impl Store {
     }
 
     pub(crate) fn may_block<'a>(&self, mut commands: impl Iterator<Item = &'a Command>) -> bool {
-        self.live().queue.is_filling()
+        self.live().queue.is_half_full()
             || self.with_state(|state| commands.any(|command| may_take_long(state, command)))
     }
 
@@ -348,10 +356,11 @@ impl Store {
     ) -> Result<RangeRead, E> {
         loop {
             let live = self.live();
-            let (plan, compacted) = live.plan(caller, range)?;
+            let (plan, compacted) = live.plan_read(caller, range)?;
             admit(plan.memory_bytes())?;
+
             let header_revision = plan.header_revision;
-            let values = live.values_for(&plan);
+            let values = live.values_for_plan(&plan);
             match plan.finish_with(|lookup| live.core.read().state.look_up(lookup), &values) {
                 Ok(result) => {
                     return Ok(RangeRead {
@@ -360,9 +369,9 @@ impl Store {
                     });
                 }
                 // A compaction removed a value after the read was planned: plan it again.
-                Err(Missing::Gone(_)) if live.core.read().state.compacted() > compacted => {}
-                Err(missing) => {
-                    return Err(ReadError::from(live.record_damage(missing.into())).into());
+                Err(ValueError::NotFound(_)) if live.core.read().state.compacted() > compacted => {}
+                Err(error) => {
+                    return Err(ReadError::from(live.record_damage(error.into())).into());
                 }
             }
         }
@@ -381,25 +390,25 @@ impl Store {
     ) -> Result<(i64, Level), kv_core::Error> {
         let live = self.live();
         let core = live.core.read();
+
         let (key, range_end) = match request.prefix {
             [] => (Bytes::from_static(&[0]), Bytes::from_static(&[0])),
             prefix => (Bytes::copy_from_slice(prefix), kv_core::prefix_end(prefix)),
         };
         core.state
             .authorize(caller, Request::Read(KeyRange::new(&key, &range_end)))?;
+
         let current = core.state.revision();
         let revision = if request.revision == 0 {
             current
         } else {
             request.revision
         };
-        Ok((
-            current,
-            core.state.level(&LevelRequest {
-                revision,
-                ..*request
-            })?,
-        ))
+        let level = core.state.level(&LevelRequest {
+            revision,
+            ..*request
+        })?;
+        Ok((current, level))
     }
 
     /// Executes a read-only transaction. Its values are prefetched, so that the state is not locked
@@ -443,10 +452,12 @@ impl Store {
         let live = self.live();
         let (revisions, bytes) = {
             let core = live.core.read();
-            let allowed = core.state.authorize(caller, Request::Txn(txn));
-            allowed.map_err(ReadError::from)?;
+            core.state
+                .authorize(caller, Request::Txn(txn))
+                .map_err(ReadError::from)?;
             plan_txn(&core.state, txn)
         };
+
         admit(bytes)?;
         Ok(read_planned_txn(&live, caller, txn, revisions)?)
     }
@@ -457,7 +468,7 @@ impl Store {
     /// # Errors
     /// [`StoreFault`], after which the store must be reopened.
     pub fn drive(&self) -> Result<bool, StoreFault> {
-        self.live().drive()
+        self.live().drive_writer()
     }
 
     /// Makes everything applied before the call durable against a power cut, and returns the
@@ -466,44 +477,48 @@ impl Store {
     /// # Errors
     /// [`StoreFault`]; the durable index stays the same.
     pub fn sync(&self) -> Result<u64, StoreFault> {
-        let _syncing = self.inner.syncing.lock();
+        let _sync_guard = self.inner.sync_lock.lock();
         let live = self.live();
-        let (items, index) = {
+        let (pushed_count, index) = {
             let core = live.core.read();
             (
-                live.queue.pushed(),
+                live.queue.pushed_count(),
                 core.applied.as_ref().map_or(0, |point| point.index),
             )
         };
         if index <= self.durable_index() {
             return Ok(self.durable_index());
         }
-        live.wait_written(items)?;
-        planted!("purge-beyond-durable" => return Ok(crate::planted::claimed(&self.inner.durable, index)));
+
+        live.wait_written(pushed_count)?;
+        planted!("purge-beyond-durable" =>
+            return Ok(crate::planted::mark_durable_unsynced(&self.inner.durable_index, index)));
         live.engine
             .sync()
-            .map_err(|error| live.note(error.into()))?;
-        self.inner.home.record_durable(&live.generation, index)?;
-        self.inner.durable.fetch_max(index, Ordering::AcqRel);
+            .map_err(|error| live.record_fault(error.into()))?;
+
+        self.inner.dir.record_durable(&live.generation, index)?;
+        self.inner.durable_index.fetch_max(index, Ordering::AcqRel);
         Ok(self.durable_index())
     }
 }
 
 /// Opens the live generation, if `read` can build its state.
-pub(crate) fn open_live(
-    home: &StoreDir,
+pub(crate) fn open_live_generation(
+    store_dir: &StoreDir,
     options: &Options,
     dir: &Path,
-    read: &dyn Fn(&dyn Engine) -> Result<Contents, StoreFault>,
-) -> Result<(Live, Loaded), OpenError> {
-    let (engine, generation, mut contents) = home
-        .open_live(&|engine| read(engine).map_err(engine_error))
+    read: &dyn Fn(&dyn Engine) -> Result<StoreContents, StoreFault>,
+) -> Result<(LiveGeneration, Loaded), OpenError> {
+    let (engine, generation, mut contents) = store_dir
+        .open_live(&|engine| read(engine).map_err(into_engine_error))
         .map_err(|error| open_error(dir, error))?;
     contents
-        .tidy(&*engine)
-        .map_err(|fault| open_error(dir, engine_error(fault)))?;
+        .delete_discarded(&*engine)
+        .map_err(|fault| open_error(dir, into_engine_error(fault)))?;
+
     let meta = &mut contents.meta;
-    let loaded = contents.loaded.clone();
+    let load_stats = contents.stats.clone();
     if let (Some(found), Some(expected)) = (meta.cluster_id, options.cluster_id)
         && found != expected
     {
@@ -514,26 +529,28 @@ pub(crate) fn open_live(
         });
     }
     meta.cluster_id = meta.cluster_id.or(options.cluster_id);
-    if !matches!(home, StoreDir::Memory) {
+
+    if !matches!(store_dir, StoreDir::Memory) {
         tracing::info!(
             dir = %dir.display(),
-            keys = loaded.keys,
-            records = loaded.records,
+            keys = load_stats.keys,
+            records = load_stats.records,
             revision = meta.revision,
-            duration_ms = loaded.duration.as_millis(),
+            duration_ms = load_stats.duration.as_millis(),
             "store open"
         );
     }
-    let live = Live::start(engine, generation, contents, home, options).map_err(|fault| {
-        OpenError::Io {
+
+    let live = LiveGeneration::start(engine, generation, contents, store_dir, options).map_err(
+        |fault| OpenError::Io {
             dir: dir.to_owned(),
             reason: fault.to_string(),
-        }
-    })?;
-    Ok((live, loaded))
+        },
+    )?;
+    Ok((live, load_stats))
 }
 
-fn engine_error(fault: StoreFault) -> EngineError {
+fn into_engine_error(fault: StoreFault) -> EngineError {
     match fault {
         StoreFault::Engine(error) => error,
         StoreFault::Damaged(reason) => EngineError::Corrupt(reason),
@@ -550,12 +567,13 @@ fn engine_error(fault: StoreFault) -> EngineError {
 /// Executes a read-only transaction after prefetching these revisions. The permissions may have
 /// changed since it was planned.
 fn read_planned_txn(
-    live: &Live,
+    live: &LiveGeneration,
     caller: &Caller,
     txn: &Txn,
     revisions: Vec<Revision>,
 ) -> Result<Outcome, ReadError> {
-    let fetched = fetch(live, revisions).map_err(|fault| live.record_damage(fault))?;
+    let fetched = fetch_values(live, revisions).map_err(|fault| live.record_damage(fault))?;
+
     let core = live.core.read();
     core.state.authorize(caller, Request::Txn(txn))?;
     let values = CurrentValues {
@@ -566,5 +584,5 @@ fn read_planned_txn(
     Ok(core
         .state
         .read_txn(&values, txn)
-        .map_err(|missing| live.record_damage(missing.into()))?)
+        .map_err(|error| live.record_damage(error.into()))?)
 }

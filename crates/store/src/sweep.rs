@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use kv_core::{Revision, State};
 
-use crate::saved_index::Saving;
+use crate::saved_index::IndexSave;
 
 /// Keys examined per slice, while the state is locked (about 0.1 ms).
 const KEYS_PER_SLICE: usize = 512;
@@ -22,7 +22,7 @@ const RECORDS_PER_SLICE: usize = 512;
 /// Maximum estimated number of blocks touched per slice. Each costs a read and a write.
 const BLOCKS_PER_SLICE: usize = 128;
 /// How many revisions a block is assumed to span.
-const BLOCK_REVISIONS: i64 = 16;
+const REVISIONS_PER_BLOCK: i64 = 16;
 
 /// The result of a step of the sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,18 +37,19 @@ pub enum SweepStep {
 
 /// The progress of work that must not overlap.
 #[derive(Debug)]
-pub(crate) struct Upkeep {
-    pub(crate) sweep: Sweep,
-    pub(crate) saving: Option<Saving>,
+pub(crate) struct MaintenanceState {
+    pub(crate) sweep: SweepState,
+    /// The save of the key index that is in progress, if any.
+    pub(crate) index_save: Option<IndexSave>,
 }
 
 /// Progress of the sweep.
 #[derive(Debug)]
-pub(crate) struct Sweep {
+pub(crate) struct SweepState {
     /// The compacted revision below which no garbage is left.
-    done: i64,
+    completed_revision: i64,
     /// The compacted revision of the current pass.
-    target: Option<i64>,
+    target_revision: Option<i64>,
     cursor: Option<Bytes>,
     /// Whether the current pass has examined all keys.
     has_scanned_all: bool,
@@ -58,11 +59,11 @@ pub(crate) struct Sweep {
     is_scanning: bool,
 }
 
-impl Sweep {
-    pub(crate) fn new(done: i64) -> Sweep {
-        Sweep {
-            done,
-            target: None,
+impl SweepState {
+    pub(crate) fn new(completed_revision: i64) -> SweepState {
+        SweepState {
+            completed_revision,
+            target_revision: None,
             cursor: None,
             has_scanned_all: false,
             backlog: VecDeque::new(),
@@ -72,7 +73,7 @@ impl Sweep {
 
     /// Whether there may be garbage.
     pub(crate) fn is_due(&self, state: &State) -> bool {
-        self.target.is_some() || self.done < state.compacted()
+        self.target_revision.is_some() || self.completed_revision < state.compacted()
     }
 
     pub(crate) fn is_scanning(&self) -> bool {
@@ -88,7 +89,8 @@ impl Sweep {
         // A compaction during a pass affects only the keys examined after it, and gets its own pass
         // later. The current pass is not restarted: with many keys it would never end before the
         // next compaction.
-        self.target.get_or_insert(state.compacted());
+        self.target_revision.get_or_insert(state.compacted());
+
         let swept = state.sweep(self.cursor.take(), KEYS_PER_SLICE);
         self.backlog.extend(swept.dropped);
         self.has_scanned_all = swept.next.is_none();
@@ -96,7 +98,7 @@ impl Sweep {
     }
 
     /// Begins the removal, if the round has collected enough; false otherwise.
-    pub(crate) fn end_scan(&mut self) -> bool {
+    pub(crate) fn try_finish_scan(&mut self) -> bool {
         self.is_scanning = !self.has_scanned_all && self.backlog.len() < RECORDS_PER_ROUND;
         if !self.is_scanning {
             self.backlog.make_contiguous().sort_unstable();
@@ -105,28 +107,42 @@ impl Sweep {
     }
 
     /// The next records to remove, sorted, and the compacted revision if they complete its pass.
-    pub(crate) fn slice(&mut self) -> (Vec<Revision>, Option<i64>) {
-        let mut blocks = 0;
-        let mut last = None;
-        let fits = |at: &&Revision| {
-            let block = at.main / BLOCK_REVISIONS;
-            blocks += usize::from(last.replace(block) != Some(block));
-            blocks <= BLOCKS_PER_SLICE
-        };
-        let count = self
-            .backlog
-            .iter()
-            .take(RECORDS_PER_SLICE)
-            .take_while(fits)
-            .count();
+    pub(crate) fn next_slice(&mut self) -> (Vec<Revision>, Option<i64>) {
+        let count = self.next_slice_len();
         let dropped = self.backlog.drain(..count).collect();
         if self.has_backlog() {
             return (dropped, None);
         }
+
+        // The round is over. The next one begins with a scan.
         self.backlog = VecDeque::new();
         self.is_scanning = true;
-        let through = self.target.take_if(|_| self.has_scanned_all);
-        self.done = through.unwrap_or(self.done);
-        (dropped, through)
+        if self.has_scanned_all
+            && let Some(completed) = self.target_revision.take()
+        {
+            self.completed_revision = completed;
+            return (dropped, Some(completed));
+        }
+        (dropped, None)
+    }
+
+    /// The number of records at the front of the backlog that fit within the limits of one slice.
+    fn next_slice_len(&self) -> usize {
+        let mut record_count = 0;
+        let mut block_count = 0;
+        let mut last_block = None;
+
+        for revision in self.backlog.iter().take(RECORDS_PER_SLICE) {
+            let block = revision.main / REVISIONS_PER_BLOCK;
+            if last_block != Some(block) {
+                last_block = Some(block);
+                block_count += 1;
+            }
+            if block_count > BLOCKS_PER_SLICE {
+                break;
+            }
+            record_count += 1;
+        }
+        record_count
     }
 }

@@ -7,7 +7,7 @@ use kv_core::{
     internals::{ClockStep, ClockSteps},
 };
 
-use crate::{Store, authors::scan_groups, error::StoreFault, live::Live};
+use crate::{Store, authors::scan_groups, error::StoreFault, live::LiveGeneration};
 
 /// The revisions immediately before and after a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Authorship>, StoreFault> {
         let live = self.live();
-        read(&live, revisions, limit).map_err(|fault| live.record_damage(fault))
+        uncompacted_authors(&live, revisions, limit).map_err(|fault| live.record_damage(fault))
     }
 
     /// Finds a time, in milliseconds since 1970, by bisection. It assumes that no clock has gone
@@ -41,7 +41,7 @@ impl Store {
     /// # Errors
     /// As [`Store::authors`].
     pub fn around(&self, unix_ms: u64) -> Result<Around, StoreFault> {
-        self.bisect(|one| one.unix_ms <= unix_ms)
+        self.bisect(|authorship| authorship.unix_ms <= unix_ms)
     }
 
     /// Binary search for the boundary after the last revision that satisfies `is_past`.
@@ -54,9 +54,13 @@ impl Store {
             let middle = low.midpoint(high);
             match self.authors(middle..=high, 1)?.pop() {
                 Some(found) if is_past(&found) => low = found.revision + 1,
-                found => (high, next) = (middle - 1, found.or(next)),
+                found => {
+                    high = middle - 1;
+                    next = found.or(next);
+                }
             }
         }
+
         let current = next.as_ref().map_or(newest, |next| next.revision - 1);
         let is_empty_store =
             current == kv_core::State::FIRST_REVISION && current >= self.compacted();
@@ -69,14 +73,14 @@ impl Store {
 }
 
 /// Authors that are read at a time.
-const SCANNED_MAX: usize = 1 << 16;
+const AUTHORS_PER_READ: usize = 1 << 16;
 
 /// Maps times to revisions even if clocks have stepped back. Reuse the value: it reads each
 /// revision's author only once.
 #[derive(Debug, Clone, Default)]
-pub struct Times {
+pub struct TimeResolver {
     scanned_through: i64,
-    clock: ClockSteps,
+    clock_steps: ClockSteps,
 }
 
 /// A time that may mean any of several revisions.
@@ -88,22 +92,24 @@ pub struct AmbiguousTime {
     pub revisions: RangeInclusive<i64>,
 }
 
-impl Times {
+impl TimeResolver {
     /// Reads the times of new revisions, and returns all steps for a reader whose clock shows
     /// `now_ms`.
     ///
     /// # Errors
     /// As [`Store::authors`].
-    pub fn steps(&mut self, store: &Store, now_ms: u64) -> Result<ClockSteps, StoreFault> {
+    pub fn clock_steps(&mut self, store: &Store, now_ms: u64) -> Result<ClockSteps, StoreFault> {
         let newest = store.revision();
         while self.scanned_through < newest {
-            let authors = store.authors(self.scanned_through + 1..=newest, SCANNED_MAX)?;
-            authors
-                .iter()
-                .for_each(|one| self.clock.observe((one.revision, one.unix_ms)));
+            let authors = store.authors(self.scanned_through + 1..=newest, AUTHORS_PER_READ)?;
+            for authorship in &authors {
+                self.clock_steps
+                    .observe((authorship.revision, authorship.unix_ms));
+            }
             self.scanned_through = authors.last().map_or(newest, |last| last.revision);
         }
-        let mut clock = self.clock.clone();
+
+        let mut clock = self.clock_steps.clone();
         clock.observe_reader_clock(newest, now_ms);
         Ok(clock)
     }
@@ -112,45 +118,55 @@ impl Times {
     ///
     /// # Errors
     /// As [`Store::authors`].
-    pub fn around(
+    pub fn resolve(
         &mut self,
         store: &Store,
         unix_ms: u64,
         now_ms: u64,
     ) -> Result<Result<Around, AmbiguousTime>, StoreFault> {
-        let clock = self.steps(store, now_ms)?;
+        let clock = self.clock_steps(store, now_ms)?;
         planted!("clock-steps-ignored" => let clock = ClockSteps::default());
-        let stamp = |one: &Authorship| (one.revision, one.unix_ms);
-        let find =
-            |unix_ms| store.bisect(|one| clock.monotonic_time_ms(stamp(one), now_ms) <= unix_ms);
-        let last_of = |found: &Around| {
+
+        let revision_and_time = |authorship: &Authorship| (authorship.revision, authorship.unix_ms);
+        let locate = |unix_ms| {
+            store.bisect(|authorship| {
+                clock.monotonic_time_ms(revision_and_time(authorship), now_ms) <= unix_ms
+            })
+        };
+        let revision_before = |found: &Around| {
             found
                 .next
                 .as_ref()
                 .map_or(store.revision(), |next| next.revision - 1)
         };
-        let found = find(unix_ms)?;
-        let last = last_of(&found);
+
+        let found = locate(unix_ms)?;
+        let last = revision_before(&found);
         let neighbours = [
-            store.authors(last..=last, 1)?.first().map(stamp),
-            found.next.as_ref().map(stamp),
+            store
+                .authors(last..=last, 1)?
+                .first()
+                .map(revision_and_time),
+            found.next.as_ref().map(revision_and_time),
         ];
         let Some(step) = clock.find_ambiguous_step(unix_ms, neighbours, now_ms) else {
             return Ok(Ok(found));
         };
-        let first = last_of(&find(step.to_ms.saturating_sub(1))?).min(last);
+
+        // The time is ambiguous: report all revisions that the clock step affects.
+        let first = revision_before(&locate(step.to_ms.saturating_sub(1))?).min(last);
         let end = if step.was_correction(now_ms) {
             step.revision - 1
         } else {
-            last_of(&find(step.from_ms)?)
+            revision_before(&locate(step.from_ms)?)
         };
         let revisions = first..=end.max(last);
         Ok(Err(AmbiguousTime { step, revisions }))
     }
 }
 
-fn read(
-    live: &Live,
+fn uncompacted_authors(
+    live: &LiveGeneration,
     revisions: RangeInclusive<i64>,
     limit: usize,
 ) -> Result<Vec<Authorship>, StoreFault> {
@@ -160,24 +176,25 @@ fn read(
 
 /// Includes the authors of compacted revisions that are not swept yet.
 pub(crate) fn stored_authors(
-    live: &Live,
+    live: &LiveGeneration,
     revisions: RangeInclusive<i64>,
     limit: usize,
 ) -> Result<Vec<Authorship>, StoreFault> {
     let from = *revisions.start();
     // The queue first: an author leaves it only once the engine has it.
     let queued = live.queue.authors(&(from..=*revisions.end()), limit);
-    let through = queued
+    let last_stored = queued
         .first()
         .map_or(*revisions.end(), |first| first.revision - 1);
-    let mut found = Vec::new();
-    let mut stored = scan_groups(&*live.engine, from..=through);
-    while found.len() < limit
+
+    let mut authors = Vec::new();
+    let mut stored = scan_groups(&*live.engine, from..=last_stored);
+    while authors.len() < limit
         && let Some(group) = stored.next()
     {
-        found.append(&mut group?);
+        authors.append(&mut group?);
     }
-    found.extend(queued);
-    found.truncate(limit);
-    Ok(found)
+    authors.extend(queued);
+    authors.truncate(limit);
+    Ok(authors)
 }

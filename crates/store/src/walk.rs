@@ -12,22 +12,22 @@ use crate::{
 };
 
 /// Consecutive revisions.
-pub type Span = Range<Revision>;
+pub type RevisionSpan = Range<Revision>;
 
 /// A revision above that of every record.
-pub(crate) const END: Revision = Revision {
+pub(crate) const REVISION_END: Revision = Revision {
     main: i64::MAX,
     sub: 0,
 };
 
 /// The span of one revision.
-pub(crate) fn only(at: Revision) -> Span {
-    let sub = at.sub.saturating_add(1);
-    at..Revision { sub, ..at }
+pub(crate) fn single_span(revision: Revision) -> RevisionSpan {
+    let sub = revision.sub.saturating_add(1);
+    revision..Revision { sub, ..revision }
 }
 
 /// The first revision after those of a transaction.
-pub(crate) fn after(main: i64) -> Revision {
+pub(crate) fn revision_after(main: i64) -> Revision {
     Revision {
         main: main.saturating_add(1),
         sub: 0,
@@ -35,7 +35,7 @@ pub(crate) fn after(main: i64) -> Revision {
 }
 
 /// Whether one of these ascending spans overlaps another span.
-pub(crate) fn overlap(spans: &[Span], other: &Span) -> bool {
+pub(crate) fn overlaps_any(spans: &[RevisionSpan], other: &RevisionSpan) -> bool {
     let next = spans.partition_point(|span| span.end <= other.start);
     spans.get(next).is_some_and(|span| span.start < other.end)
 }
@@ -44,7 +44,7 @@ pub(crate) fn overlap(spans: &[Span], other: &Span) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BlockExtent {
     /// From the block's key to the next block's key.
-    pub(crate) span: Span,
+    pub(crate) span: RevisionSpan,
     pub(crate) stored_bytes: u64,
 }
 
@@ -58,29 +58,34 @@ impl BlockExtent {
 /// keys of all blocks.
 pub(crate) fn block_extents(
     engine: &dyn Engine,
-    spans: &[Span],
+    spans: &[RevisionSpan],
     end: Revision,
 ) -> Result<Vec<BlockExtent>, EngineError> {
-    let mut found = Vec::new();
-    let mut close = |open: Option<(Revision, u64)>, end| {
-        let extent = open.map(|(start, stored_bytes)| BlockExtent {
-            span: start..end,
-            stored_bytes,
-        });
-        found.extend(extent.filter(|extent| overlap(spans, &extent.span)));
+    let mut extents = Vec::new();
+    let mut finish_block = |previous: Option<(Revision, u64)>, end| {
+        if let Some((start, stored_bytes)) = previous
+            && overlaps_any(spans, &(start..end))
+        {
+            extents.push(BlockExtent {
+                span: start..end,
+                stored_bytes,
+            });
+        }
     };
-    let mut open = None;
+
+    // A block ends where the next one begins.
+    let mut previous = None;
     let from = Key::FIRST_BLOCK.to_bytes();
     engine.lengths(
         (Bound::Included(&from), Bound::Unbounded),
         &mut |key, bytes| {
             if let Ok(Key::Block(first)) = Key::from_bytes(key) {
-                close(open.replace((first, bytes)), first);
+                finish_block(previous.replace((first, bytes)), first);
             }
         },
     )?;
-    close(open, end);
-    Ok(found)
+    finish_block(previous, end);
+    Ok(extents)
 }
 
 /// The first key of a range.
@@ -113,26 +118,29 @@ pub(crate) fn last_key(
 }
 
 /// Like [`Engine::scan`], but yields an unreadable value as an error beside its key, and continues.
-pub(crate) fn pairs(
+pub(crate) fn scan_past_damage(
     engine: &dyn Engine,
     mut from: Bound<Bytes>,
-    through: Bytes,
+    last_key: Bytes,
 ) -> impl Iterator<Item = Result<(Bytes, Result<Bytes, StoreFault>), EngineError>> {
     let mut scan = None;
     std::iter::from_fn(move || {
         let range = (
             from.as_ref().map(|key| &key[..]),
-            Bound::Included(&through[..]),
+            Bound::Included(&last_key[..]),
         );
+
         let pair = match scan.get_or_insert_with(|| engine.scan(range)).next()? {
             Ok((key, value)) => Ok((key, Ok(value))),
             Err(damage @ EngineError::Corrupt(_)) => {
+                // Look up the damaged value's key, and restart the scan after it.
                 scan = None;
                 let key = first_key(engine, range).transpose()?;
                 key.map(|key| (key, Err(damage.into())))
             }
             Err(error) => Err(error),
         };
+
         if let Ok((key, _)) = &pair {
             from = Bound::Excluded(key.clone());
         }
@@ -142,9 +150,11 @@ pub(crate) fn pairs(
 
 /// Separates damage (the inner error), which the caller can handle, from other faults (the outer
 /// error).
-pub(crate) fn intact<T>(read: Result<T, StoreFault>) -> Result<Result<T, String>, StoreFault> {
-    match read {
-        Err(StoreFault::Damaged(why)) => Ok(Err(why)),
-        read => read.map(Ok),
+pub(crate) fn catch_damage<T>(
+    result: Result<T, StoreFault>,
+) -> Result<Result<T, String>, StoreFault> {
+    match result {
+        Err(StoreFault::Damaged(reason)) => Ok(Err(reason)),
+        result => result.map(Ok),
     }
 }

@@ -19,52 +19,53 @@ use crate::{
     damage::DamageTracker,
     engine::{Batch, Engine, EngineError},
     error::StoreFault,
-    job::Edit,
-    meta::Meta,
-    queue::{Change, Item, Queue},
-    removal::{Removal, put_block},
-    saved_index::{self, Staleness, replay_ns},
+    job::BatchEdit,
+    meta::MetaRecord,
+    queue::{QueueItem, StoreChange, WriteQueue},
+    removal::{RecordRemoval, put_block},
+    saved_index::{self, IndexStaleness, estimate_replay_ns},
 };
 
 /// The metric with the duration of writing a batch, which has etcd's name.
 pub const COMMIT_DURATION: &str = "etcd_disk_backend_commit_duration_seconds";
 /// How long to wait before writing to a full disk again.
-const SPACE_RETRY: Duration = Duration::from_millis(250);
+const NO_SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) struct Writer {
-    queue: Arc<Queue>,
+pub(crate) struct EngineWriter {
+    queue: Arc<WriteQueue>,
     engine: Arc<dyn Engine>,
     /// The meta record as it is in the engine.
-    meta: Meta,
+    meta: MetaRecord,
     /// Empty between batches.
     builder: BlockBuilder,
-    staleness: Arc<Staleness>,
-    pub(crate) findings: Arc<Mutex<DamageTracker>>,
+    index_staleness: Arc<IndexStaleness>,
+    pub(crate) damage: Arc<Mutex<DamageTracker>>,
 }
 
 /// A batch that is being prepared.
-struct Prepared {
+struct PendingBatch {
     batch: Batch,
     /// The meta record after it.
-    meta: Meta,
+    meta: MetaRecord,
+    /// The estimated time that the batch adds to the next start.
     replay_ns: u64,
 }
 
-impl Writer {
+impl EngineWriter {
     pub(crate) fn new(
-        queue: Arc<Queue>,
+        queue: Arc<WriteQueue>,
         engine: Arc<dyn Engine>,
-        meta: Meta,
+        meta: MetaRecord,
         builder: BlockBuilder,
-        staleness: Arc<Staleness>,
-    ) -> Writer {
-        Writer {
+        index_staleness: Arc<IndexStaleness>,
+    ) -> EngineWriter {
+        EngineWriter {
             queue,
             engine,
             meta,
             builder,
-            staleness,
-            findings: Arc::default(),
+            index_staleness,
+            damage: Arc::default(),
         }
     }
 
@@ -78,8 +79,8 @@ impl Writer {
 
     /// Writes one batch without waiting for more items; false if nothing was written.
     pub(crate) fn step(&mut self) -> Result<bool, StoreFault> {
-        match self.queue.ready_batch() {
-            Some(items) => self.take(&items),
+        match self.queue.try_next_batch() {
+            Some(items) => self.process_batch(&items),
             None => Ok(false),
         }
     }
@@ -88,33 +89,35 @@ impl Writer {
     pub(crate) fn run(&mut self) {
         // Waiting callers must be notified when this thread ends, even because of a failed
         // assertion.
-        let last_word = LastWord(self.queue.clone());
+        let exit_guard = WriterExitGuard(self.queue.clone());
+
         // The engine may have to rebuild its index.
-        let mut upkeep_due = Some(Instant::now());
-        while let Some(items) = self.queue.next_batch(upkeep_due) {
-            if !items.is_empty() && !matches!(self.take(&items), Ok(true)) {
+        let mut next_maintenance = Some(Instant::now());
+        while let Some(items) = self.queue.next_batch(next_maintenance) {
+            if !items.is_empty() && !matches!(self.process_batch(&items), Ok(true)) {
                 break;
             }
-            if upkeep_due.is_none_or(|due| due <= Instant::now()) {
-                match self.upkeep() {
-                    Ok(pause) => upkeep_due = pause.map(|pause| Instant::now() + pause),
+
+            if next_maintenance.is_none_or(|due| due <= Instant::now()) {
+                match self.maintain_engine() {
+                    Ok(delay) => next_maintenance = delay.map(|delay| Instant::now() + delay),
                     Err(_) => break,
                 }
             }
         }
-        drop(last_word);
+        drop(exit_guard);
     }
 
     /// Lets the engine do background work. Returns how long to wait before the next call.
-    fn upkeep(&self) -> Result<Option<Duration>, StoreFault> {
+    fn maintain_engine(&self) -> Result<Option<Duration>, StoreFault> {
         match self.engine.upkeep() {
             // There may be space again later. The next write reports the error.
-            Err(EngineError::NoSpace { .. }) => Ok(Some(SPACE_RETRY)),
-            result => result.map_err(|error| self.give_up(error.into())),
+            Err(EngineError::NoSpace { .. }) => Ok(Some(NO_SPACE_RETRY_INTERVAL)),
+            result => result.map_err(|error| self.fail_permanently(error.into())),
         }
     }
 
-    fn give_up(&self, fault: StoreFault) -> StoreFault {
+    fn fail_permanently(&self, fault: StoreFault) -> StoreFault {
         tracing::error!("the store no longer accepts writes: {fault}");
         self.queue.fail(fault.clone());
         fault
@@ -122,43 +125,50 @@ impl Writer {
 
     /// Writes the items and removes them from the queue; false if the queue was closed while the
     /// disk was full.
-    fn take(&mut self, items: &[Arc<Item>]) -> Result<bool, StoreFault> {
-        let written = self.write(items).map_err(|fault| self.give_up(fault))?;
+    fn process_batch(&mut self, items: &[Arc<QueueItem>]) -> Result<bool, StoreFault> {
+        let written = self
+            .write_with_retry(items)
+            .map_err(|fault| self.fail_permanently(fault))?;
         if written {
-            self.queue.batch_written(items.len());
+            self.queue.complete_batch(items.len());
             match self.builder.compressor.train_if_due(&*self.engine) {
                 // If the disk is full, the dictionary is discarded.
                 Ok(()) | Err(StoreFault::NoSpace { .. }) => {}
-                Err(fault) => return Err(self.give_up(fault)),
+                Err(fault) => return Err(self.fail_permanently(fault)),
             }
         }
         Ok(written)
     }
 
     /// Writes the items in one batch; false if the queue was closed while the disk was full.
-    fn write(&mut self, items: &[Arc<Item>]) -> Result<bool, StoreFault> {
-        let mut warned = false;
+    fn write_with_retry(&mut self, items: &[Arc<QueueItem>]) -> Result<bool, StoreFault> {
+        let mut has_warned = false;
         loop {
-            let written = self.prepare(items).and_then(|prepared| {
-                let began = Instant::now();
-                self.engine.batch(&prepared.batch)?;
-                metrics::histogram!(COMMIT_DURATION).record(began.elapsed());
-                Ok(prepared)
+            let result = self.prepare_batch(items).and_then(|pending| {
+                let start = Instant::now();
+                self.engine.batch(&pending.batch)?;
+                metrics::histogram!(COMMIT_DURATION).record(start.elapsed());
+                Ok(pending)
             });
-            match written {
-                Ok(Prepared {
+
+            match result {
+                Ok(PendingBatch {
                     meta, replay_ns, ..
                 }) => {
-                    self.staleness.add(replay_ns, meta.tally.records);
+                    self.index_staleness
+                        .record_changes(replay_ns, meta.record_tally.records);
                     self.meta = meta;
                     return Ok(true);
                 }
                 Err(fault @ StoreFault::NoSpace { .. }) => {
-                    if !warned {
+                    if !has_warned {
                         tracing::warn!("the store is waiting for disk space: {fault}");
-                        warned = true;
+                        has_warned = true;
                     }
-                    if !self.queue.wait_for_space(fault, SPACE_RETRY) {
+                    if !self
+                        .queue
+                        .wait_for_disk_space(fault, NO_SPACE_RETRY_INTERVAL)
+                    {
                         return Ok(false);
                     }
                 }
@@ -167,49 +177,59 @@ impl Writer {
         }
     }
 
-    fn prepare(&mut self, items: &[Arc<Item>]) -> Result<Prepared, StoreFault> {
-        let mut prepared = Prepared {
+    fn prepare_batch(&mut self, items: &[Arc<QueueItem>]) -> Result<PendingBatch, StoreFault> {
+        let mut pending = PendingBatch {
             batch: Batch::default(),
             meta: self.meta.clone(),
             replay_ns: 0,
         };
-        self.put_records(items, &mut prepared);
+
+        self.put_records(items, &mut pending);
         for item in items {
-            self.change(&item.change, &mut prepared)?;
+            self.apply_change(&item.change, &mut pending)?;
         }
-        let Prepared { batch, meta, .. } = &mut prepared;
-        let new = items.iter().flat_map(|item| &item.authors).cloned();
-        authors::append(&*self.engine, new.collect(), batch)?;
+
+        let PendingBatch { batch, meta, .. } = &mut pending;
+        let new_authors = items.iter().flat_map(|item| &item.authors).cloned();
+        authors::append(&*self.engine, new_authors.collect(), batch)?;
+
+        // Only the last change of each metadata key is written.
         let changes = items.iter().flat_map(|item| &item.metadata);
         let mut metadata = BTreeMap::new();
         metadata.extend(changes.map(|change| (&change.key, &change.value)));
         for (key, value) in metadata {
             put_metadata(&*self.engine, key, value.as_ref(), meta, batch)?;
         }
+
         batch.put(Key::Meta.to_bytes(), meta.encode());
-        Ok(prepared)
+        Ok(pending)
     }
 
-    fn put_records(&mut self, items: &[Arc<Item>], prepared: &mut Prepared) {
-        let Prepared { batch, meta, .. } = prepared;
+    fn put_records(&mut self, items: &[Arc<QueueItem>], pending: &mut PendingBatch) {
+        let PendingBatch { batch, meta, .. } = pending;
         for item in items.iter().filter(|item| !item.records.is_empty()) {
-            prepared.replay_ns += replay_ns(item.records.len(), item.bytes as usize, 0);
-            for (at, record) in item.records.iter() {
-                meta.tally.add(*at);
-                if let Some(full) = self.builder.push(*at, record) {
-                    put_block(&full, meta, batch);
+            pending.replay_ns += estimate_replay_ns(item.records.len(), item.bytes as usize, 0);
+            for (revision, record) in item.records.iter() {
+                meta.record_tally.add(*revision);
+                if let Some(full_block) = self.builder.push(*revision, record) {
+                    put_block(&full_block, meta, batch);
                 }
             }
         }
-        self.builder
-            .finish()
-            .for_each(|draft| put_block(&draft, meta, batch));
+
+        for draft in self.builder.finish() {
+            put_block(&draft, meta, batch);
+        }
     }
 
-    fn change(&mut self, change: &Change, prepared: &mut Prepared) -> Result<(), StoreFault> {
-        let Prepared { batch, meta, .. } = prepared;
+    fn apply_change(
+        &mut self,
+        change: &StoreChange,
+        pending: &mut PendingBatch,
+    ) -> Result<(), StoreFault> {
+        let PendingBatch { batch, meta, .. } = pending;
         match change {
-            Change::Applied {
+            StoreChange::Applied {
                 point,
                 revision,
                 compacted,
@@ -219,39 +239,53 @@ impl Writer {
                 meta.applied = Some(point.clone());
                 meta.compacted = *compacted;
             }
-            Change::IndexPart { part, keys } => {
+            StoreChange::IndexPart { part, keys } => {
                 saved_index::put_part(*part, keys, &mut self.builder.compressor, meta, batch);
             }
-            Change::IndexSaved { through, parts } => {
-                saved_index::publish(&*self.engine, *through, *parts, meta, batch)?;
+            StoreChange::IndexSaved {
+                last_revision,
+                part_count,
+            } => {
+                saved_index::publish(&*self.engine, *last_revision, *part_count, meta, batch)?;
             }
-            Change::Job(job) => {
-                let edit = Edit {
+            StoreChange::Job(job) => {
+                let edit = BatchEdit {
                     engine: &*self.engine,
                     builder: &mut self.builder,
                     meta,
                     batch,
                 };
-                if !job.0(edit) {
+                let should_write = job.0(edit);
+                if !should_write {
+                    // Roll back what the job has prepared.
                     self.builder.finish().for_each(drop);
                     *meta = self.meta.clone();
                     *batch = Batch::default();
                 }
             }
-            Change::Swept { dropped, through } => {
-                meta.swept = through.unwrap_or(meta.swept);
+            StoreChange::Swept {
+                dropped,
+                completed_revision,
+            } => {
+                meta.swept_revision = completed_revision.unwrap_or(meta.swept_revision);
                 authors::sweep(&*self.engine, meta.compacted, batch)?;
-                self.remove(dropped, prepared)?;
+                self.remove_records(dropped, pending)?;
             }
         }
         Ok(())
     }
 
-    fn remove(&mut self, dropped: &[Revision], prepared: &mut Prepared) -> Result<(), StoreFault> {
-        let Prepared { batch, meta, .. } = prepared;
-        prepared.replay_ns += replay_ns(0, 0, saved_index::note_dropped(dropped, meta, batch));
-        let removal = Removal {
-            findings: &self.findings,
+    fn remove_records(
+        &mut self,
+        dropped: &[Revision],
+        pending: &mut PendingBatch,
+    ) -> Result<(), StoreFault> {
+        let PendingBatch { batch, meta, .. } = pending;
+        let swept_count = saved_index::record_swept(dropped, meta, batch);
+        pending.replay_ns += estimate_replay_ns(0, 0, swept_count);
+
+        let removal = RecordRemoval {
+            damage: &self.damage,
             engine: &*self.engine,
             builder: &mut self.builder,
             meta,
@@ -266,27 +300,30 @@ fn put_metadata(
     engine: &dyn Engine,
     key: &[u8],
     value: Option<&Bytes>,
-    meta: &mut Meta,
+    meta: &mut MetaRecord,
     batch: &mut Batch,
 ) -> Result<(), StoreFault> {
-    let stored = Key::Metadata(key).to_bytes();
-    if let Some(old) = engine.get(&stored)? {
-        meta.metadata.remove(key, &codec::unseal(&stored, &old)?);
+    let engine_key = Key::Metadata(key).to_bytes();
+    if let Some(old) = engine.get(&engine_key)? {
+        meta.metadata_tally
+            .remove(key, &codec::unseal(&engine_key, &old)?);
     }
+
     match value {
         Some(value) => {
-            meta.metadata.add(key, value);
-            let sealed = codec::seal(&stored, value);
-            batch.put(stored, sealed);
+            meta.metadata_tally.add(key, value);
+            let sealed = codec::seal(&engine_key, value);
+            batch.put(engine_key, sealed);
         }
-        None => batch.delete(stored),
+        None => batch.delete(engine_key),
     }
     Ok(())
 }
 
-struct LastWord(Arc<Queue>);
+/// Fails the queue when dropped, which wakes all threads that wait for the writer.
+struct WriterExitGuard(Arc<WriteQueue>);
 
-impl Drop for LastWord {
+impl Drop for WriterExitGuard {
     fn drop(&mut self) {
         self.0.fail(StoreFault::Engine(EngineError::Stopped(
             "the writer thread has ended".into(),
@@ -310,27 +347,30 @@ mod tests {
 
     /// An engine whose disk can be full or broken.
     #[derive(Default)]
-    struct Moody {
+    struct FaultyEngine {
         inner: MemEngine,
-        full: AtomicBool,
-        broken: AtomicBool,
+        is_full: AtomicBool,
+        is_broken: AtomicBool,
     }
 
-    impl Engine for Moody {
+    impl Engine for FaultyEngine {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
             self.inner.get(key)
         }
+
         fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
             self.inner.scan(range)
         }
+
         fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
             self.inner.last(range)
         }
+
         fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
-            if self.broken.load(Ordering::SeqCst) {
+            if self.is_broken.load(Ordering::SeqCst) {
                 return Err(EngineError::Io("broken".into()));
             }
-            if self.full.load(Ordering::SeqCst) {
+            if self.is_full.load(Ordering::SeqCst) {
                 return Err(EngineError::NoSpace {
                     free_bytes: 1,
                     needed_bytes: 2,
@@ -338,15 +378,17 @@ mod tests {
             }
             self.inner.batch(batch)
         }
+
         fn sync(&self) -> Result<(), EngineError> {
             Ok(())
         }
+
         fn size(&self) -> Result<Size, EngineError> {
             self.inner.size()
         }
     }
 
-    fn item(main: i64) -> Item {
+    fn put_item(main: i64) -> QueueItem {
         let kv = KeyValue {
             key: "k".into(),
             mod_revision: main,
@@ -356,56 +398,61 @@ mod tests {
             index: main.cast_unsigned(),
             raft: Bytes::new(),
         };
-        let change = Change::Applied {
+        let change = StoreChange::Applied {
             point,
             revision: main,
             compacted: -1,
         };
+
         let effects = Effects {
             records: vec![(Revision { main, sub: 0 }, Record::Put(kv))],
             metadata: Vec::new(),
         };
-        Item::new(effects, change)
+        QueueItem::new(effects, change)
     }
 
-    fn start(engine: &Arc<Moody>) -> (Arc<Queue>, JoinHandle<()>) {
-        let queue = Arc::new(Queue::default());
+    fn start_writer(engine: &Arc<FaultyEngine>) -> (Arc<WriteQueue>, JoinHandle<()>) {
+        let queue = Arc::new(WriteQueue::default());
         let builder = BlockBuilder::new(StoreFormat::new(true), Arc::default(), usize::MAX);
-        let staleness = Arc::new(Staleness::new(0, 0, 0));
-        let writer = Writer::new(
+        let staleness = Arc::new(IndexStaleness::new(0, 0, 0));
+        let writer = EngineWriter::new(
             queue.clone(),
             engine.clone(),
-            Meta::empty(None),
+            MetaRecord::empty(None),
             builder,
             staleness,
         );
+
         let thread = writer.start().expect("starts");
         (queue, thread)
     }
 
     #[test]
     fn writes_continue_once_there_is_space_again() {
-        let engine = Arc::new(Moody::default());
-        engine.full.store(true, Ordering::SeqCst);
-        let (queue, thread) = start(&engine);
-        queue.push(item(2));
+        let engine = Arc::new(FaultyEngine::default());
+        engine.is_full.store(true, Ordering::SeqCst);
+        let (queue, thread) = start_writer(&engine);
+
+        queue.push(put_item(2));
         assert!(matches!(
             queue.wait_written(1),
             Err(StoreFault::NoSpace { .. })
         ));
-        queue.push(item(3));
+        queue.push(put_item(3));
         assert!(
-            queue.find(Revision { main: 2, sub: 0 }).is_some(),
+            queue.find_record(Revision { main: 2, sub: 0 }).is_some(),
             "still readable"
         );
-        engine.full.store(false, Ordering::SeqCst);
+
+        engine.is_full.store(false, Ordering::SeqCst);
         // Fails until the writer has retried.
         while queue.wait_written(2).is_err() {
             thread::yield_now();
         }
+
         assert!(queue.fault().is_none());
         assert!(
-            queue.find(Revision { main: 2, sub: 0 }).is_none(),
+            queue.find_record(Revision { main: 2, sub: 0 }).is_none(),
             "in the engine now"
         );
         assert!(
@@ -413,18 +460,24 @@ mod tests {
                 .expect("reads")
                 .is_some()
         );
+
         queue.close(false);
         thread.join().expect("ends");
     }
 
     #[test]
     fn a_broken_engine_stops_the_writer_and_every_caller_gets_the_error() {
-        let engine = Arc::new(Moody::default());
-        engine.broken.store(true, Ordering::SeqCst);
-        let (queue, thread) = start(&engine);
-        queue.push(item(2));
+        let engine = Arc::new(FaultyEngine::default());
+        engine.is_broken.store(true, Ordering::SeqCst);
+        let (queue, thread) = start_writer(&engine);
+
+        queue.push(put_item(2));
         assert!(matches!(queue.wait_written(1), Err(StoreFault::Engine(_))));
-        assert!(matches!(queue.admit(), Err(StoreFault::Engine(_))));
+        assert!(matches!(
+            queue.wait_for_capacity(),
+            Err(StoreFault::Engine(_))
+        ));
+
         thread.join().expect("ends");
         let reason = queue.fault().expect("failed").to_string();
         assert!(
@@ -434,14 +487,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_queued_is_written_before_it_closes_unless_discarded() {
+    fn closing_the_queue_flushes_it_unless_discarded() {
         for discard in [false, true] {
-            let engine = Arc::new(Moody::default());
-            engine.full.store(discard, Ordering::SeqCst);
-            let (queue, thread) = start(&engine);
-            queue.push(item(2));
+            let engine = Arc::new(FaultyEngine::default());
+            engine.is_full.store(discard, Ordering::SeqCst);
+            let (queue, thread) = start_writer(&engine);
+
+            queue.push(put_item(2));
             queue.close(discard);
             thread.join().expect("ends");
+
             let meta = engine.get(&Key::Meta.to_bytes()).expect("reads");
             assert_eq!(meta.is_none(), discard);
         }

@@ -102,7 +102,7 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
 /// if a clock was set back.
 pub(super) fn settled_times(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
-    let clock = node.inner.times.lock().steps(node.store(), now_ms)?;
+    let clock = node.inner.times.lock().clock_steps(node.store(), now_ms)?;
     Ok(move |one: &Authorship| clock.monotonic_time_ms((one.revision, one.unix_ms), now_ms))
 }
 
@@ -244,7 +244,7 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
             node.inner
                 .times
                 .lock()
-                .around(node.store(), unix_ms, now_ms)
+                .resolve(node.store(), unix_ms, now_ms)
         })
         .await;
     around.map_err(ApiError::from)?.map_err(|AmbiguousTime { step, revisions }| {

@@ -73,7 +73,7 @@ impl Monitor {
 
     fn sample(&self) -> Sample {
         let log = self.wal.stats();
-        let (done, is_pending) = kv_store::internals::written(&self.store);
+        let (done, is_pending) = kv_store::internals::write_progress(&self.store);
         let flushed = self
             .raft
             .watch_log_progress()

@@ -15,7 +15,7 @@ use futures::{Stream, stream::FuturesUnordered};
 use kv_core::Revision;
 use kv_store::{
     Store,
-    internals::repair::{self, RepairRecords, Span},
+    internals::repair::{self, RepairRecords, RevisionSpan},
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -36,7 +36,7 @@ const RECORDS_TIMEOUT: Duration = Duration::from_secs(20);
 struct Request {
     cluster_id: u64,
     /// The requested ranges of revisions, in ascending order.
-    spans: Vec<Span>,
+    spans: Vec<RevisionSpan>,
     /// False if the caller only needs to build its key index.
     with_values: bool,
 }
@@ -181,7 +181,7 @@ impl Peers {
     pub(crate) async fn fetch(
         &self,
         member: &Member,
-        spans: &[Span],
+        spans: &[RevisionSpan],
         with_values: bool,
         copies: &mut RepairRecords,
     ) -> bool {
@@ -219,7 +219,7 @@ impl Peers {
     async fn call(
         &self,
         member: &Member,
-        spans: Vec<Span>,
+        spans: Vec<RevisionSpan>,
         with_values: bool,
     ) -> Result<Answer, ControlError> {
         let request = Request {

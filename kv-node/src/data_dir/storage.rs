@@ -235,5 +235,5 @@ pub(crate) fn has_whole_log(wal: &Wal, store: &Store, identity: &Identity) -> bo
         }
         next += entries.len() as u64;
     }
-    last.index >= kv_store::internals::repair::reached_index(store)
+    last.index >= kv_store::internals::repair::known_applied_index(store)
 }

@@ -19,7 +19,7 @@ use std::{
 
 use kv_archive::internals::ParentHistory;
 use kv_core::{Alarm, AlarmKind, Caller, Command, Outcome, Source};
-use kv_store::{Store, StoreFault, internals::Times};
+use kv_store::{Store, StoreFault, internals::TimeResolver};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
@@ -143,7 +143,7 @@ pub(crate) struct NodeInner {
     /// When this node was last known to lead, if it has an archive.
     pub(crate) led_at: Mutex<Option<Instant>>,
     /// Held while the times of new revisions are read.
-    pub(crate) times: Mutex<Times>,
+    pub(crate) times: Mutex<TimeResolver>,
     /// Whether the node was started with `--standby-of`.
     pub(crate) is_to_follow: bool,
     pub(crate) started: Instant,

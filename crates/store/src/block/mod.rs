@@ -138,7 +138,7 @@ impl Block {
                 // Sharing any other buffer would keep unrelated records in memory.
                 let has_own_memory = frame.has_single_record && frame.coding != Coding::Plain;
                 return Ok(if has_own_memory {
-                    record.share_key_value(revision, &entries.bytes)
+                    record.to_shared_key_value(revision, &entries.bytes)
                 } else {
                     record.to_key_value(revision)
                 });

@@ -43,7 +43,7 @@ use crate::{
     },
     error::OpenError,
     load::SCHEMA,
-    options::Tuning,
+    options::MaintenanceThresholds,
     sim::SimDir,
 };
 
@@ -185,10 +185,10 @@ impl StoreDir {
         }
     }
 
-    pub(crate) fn tuning(&self) -> Tuning {
+    pub(crate) fn tuning(&self) -> MaintenanceThresholds {
         match self {
-            StoreDir::Memory | StoreDir::Disk(_) => Tuning::REAL,
-            StoreDir::Simulated(_) => Tuning::SIMULATED,
+            StoreDir::Memory | StoreDir::Disk(_) => MaintenanceThresholds::PRODUCTION,
+            StoreDir::Simulated(_) => MaintenanceThresholds::SIMULATED,
         }
     }
 

@@ -22,9 +22,9 @@ use crate::{
     engine::{Batch, Engine},
     erase_state::{DictionaryRetirement, EraseLedger, EraseStage},
     error::StoreFault,
-    job::Edit,
+    job::BatchEdit,
     leftover,
-    live::Live,
+    live::LiveGeneration,
     removal::put_block,
 };
 
@@ -37,12 +37,12 @@ const SLICE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// The dictionaries to retire: all, unless an earlier pass has left a choice. The compaction must
 /// have been swept.
 pub(super) fn choose_retirement(
-    live: &Live,
+    live: &LiveGeneration,
     compacted: i64,
 ) -> Result<DictionaryRetirement, StoreFault> {
-    live.edit(move |edit| {
-        if !leftover::all(edit.engine)?.is_empty() {
-            return Err(Damage(leftover::WHY).into());
+    live.run_job(move |edit| {
+        if !leftover::list_all(edit.engine)?.is_empty() {
+            return Err(Damage(leftover::DAMAGE_REASON).into());
         }
 
         let compressor = &mut edit.builder.compressor;
@@ -60,12 +60,12 @@ pub(super) fn choose_retirement(
 /// Switches to a dictionary that is trained on blocks from all over the store. Where it fits badly,
 /// the compressor learns others during the walk.
 pub(super) fn train_replacement(
-    live: &Live,
+    live: &LiveGeneration,
     retiring: BTreeSet<u32>,
     sample_bytes: usize,
 ) -> Result<EraseStage, StoreFault> {
     // In a job, because readers would queue up behind a writer that waits for the listing.
-    let keys = live.edit(|edit| sample_block_keys(edit.engine))?;
+    let keys = live.run_job(|edit| sample_block_keys(edit.engine))?;
 
     let mut sample = TrainingSample::default();
     for (position, key) in keys.iter().enumerate() {
@@ -83,7 +83,7 @@ pub(super) fn train_replacement(
         }
     }
 
-    live.edit(move |edit| {
+    live.run_job(move |edit| {
         edit.builder
             .compressor
             .begin_retiring(edit.engine, &retiring, &sample)?;
@@ -123,11 +123,11 @@ fn sample_block_keys(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
 
 /// A slice of the walk; `None` while a snapshot is open.
 pub(super) fn recompress_slice(
-    edit: Edit<'_>,
+    edit: BatchEdit<'_>,
     from: Revision,
     last_revision: i64,
 ) -> Result<Option<EraseStage>, StoreFault> {
-    let Edit {
+    let BatchEdit {
         engine,
         builder,
         meta,
@@ -161,7 +161,7 @@ pub(super) fn recompress_slice(
         bytes += block.stored_bytes();
         if let Some(draft) = block.recompress(&mut builder.compressor)? {
             bytes += block.plain_bytes() as u64;
-            meta.blocks
+            meta.block_tally
                 .remove(block.first_revision(), block.stored_bytes());
             put_block(&draft, meta, batch);
         }
@@ -171,8 +171,8 @@ pub(super) fn recompress_slice(
 
 /// Follows a complete walk; `None` while a snapshot is open. No crash keeps this batch without
 /// those of the walk.
-pub(super) fn retire_dictionaries(edit: Edit<'_>) -> Result<Option<EraseStage>, StoreFault> {
-    let Edit {
+pub(super) fn retire_dictionaries(edit: BatchEdit<'_>) -> Result<Option<EraseStage>, StoreFault> {
+    let BatchEdit {
         engine, builder, ..
     } = edit;
     if builder.compressor.dictionaries().is_pinned() {

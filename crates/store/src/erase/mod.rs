@@ -19,7 +19,7 @@ use crate::{
     engine::EngineError,
     erase_state::{EraseLedger, ErasePass, EraseState, ScheduleAction},
     error::StoreFault,
-    live::Live,
+    live::LiveGeneration,
 };
 
 /// Erases everything that was compacted before the call, and frees all disk space that the store
@@ -92,7 +92,7 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
     };
 
     // A job would wait for space in the queue, and backups behind it.
-    if store.inner.home.free_bytes().map_err(EngineError::from)?
+    if store.inner.dir.free_bytes().map_err(EngineError::from)?
         <= store.inner.options.sled.reserve_bytes
     {
         return Ok(EraseStep::Idle);
@@ -100,7 +100,7 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
 
     // Write the second replicas of dictionaries, which a store of an earlier release lacks.
     if !erase_state.has_dictionary_replicas && !live.dictionaries.numbers().is_empty() {
-        live.edit(|edit| {
+        live.run_job(|edit| {
             edit.builder
                 .compressor
                 .dictionaries()
@@ -112,7 +112,7 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
     let compacted = live.core.read().state.compacted();
     if erase_state.pass.is_none() && needs_erase_pass(&live, compacted)? {
         match EraseLedger::read(&*live.engine)?.next_action(now.as_secs(), delay.as_secs()) {
-            ScheduleAction::StartDelay => live.edit(move |edit| {
+            ScheduleAction::StartDelay => live.run_job(move |edit| {
                 EraseLedger::update(edit.engine, edit.batch, |ledger| {
                     ledger.pending_since_s = Some(now.as_secs())
                 })
@@ -137,7 +137,7 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
 /// Whether a compaction has not been erased completely.
 ///
 /// A pass also removes a lost dictionary, once its frames have been repaired or swept.
-fn needs_erase_pass(live: &Live, compacted: i64) -> Result<bool, StoreFault> {
+fn needs_erase_pass(live: &LiveGeneration, compacted: i64) -> Result<bool, StoreFault> {
     let ledger = EraseLedger::read(&*live.engine)?;
     Ok(ledger.erased_revision < compacted
         || ledger.retirement.is_some()

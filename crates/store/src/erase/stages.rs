@@ -10,9 +10,9 @@ use crate::{
     engine::EngineError,
     erase_state::{EraseLedger, ErasePass, EraseStage},
     error::StoreFault,
-    live::Live,
-    meta::Meta,
-    saved_index::Saving,
+    live::LiveGeneration,
+    meta::MetaRecord,
+    saved_index::IndexSave,
     sweep::SweepStep,
 };
 
@@ -39,7 +39,7 @@ pub(super) enum ErasePace {
 /// Runs the stages of a pass on one generation of a store.
 pub(super) struct EraseWorker<'a> {
     pub(super) store: &'a Store,
-    pub(super) live: &'a Arc<Live>,
+    pub(super) live: &'a Arc<LiveGeneration>,
     pub(super) pace: ErasePace,
 }
 
@@ -70,11 +70,11 @@ impl EraseWorker<'_> {
             EraseStage::Recompress {
                 from,
                 last_revision,
-            } => self
-                .live
-                .edit(move |edit| dictionary_rotation::recompress_slice(edit, from, last_revision)),
+            } => self.live.run_job(move |edit| {
+                dictionary_rotation::recompress_slice(edit, from, last_revision)
+            }),
             EraseStage::RetireDictionaries => {
-                self.live.edit(dictionary_rotation::retire_dictionaries)
+                self.live.run_job(dictionary_rotation::retire_dictionaries)
             }
             EraseStage::BeginIndexSave => self.begin_index_save(),
             EraseStage::SaveIndex => self.save_index().map(Some),
@@ -87,7 +87,7 @@ impl EraseWorker<'_> {
     /// Does not wait for the sweeps of later compactions, which may never end.
     fn sweep(&self, compacted: i64) -> Result<Option<EraseStage>, StoreFault> {
         if let Some(meta) = self.live.engine.get(&Key::Meta.to_bytes())?
-            && Meta::decode(&meta)?.swept >= compacted
+            && MetaRecord::decode(&meta)?.swept_revision >= compacted
         {
             return Ok(Some(EraseStage::TrainDictionary));
         }
@@ -107,7 +107,7 @@ impl EraseWorker<'_> {
         }
 
         self.check_space()?;
-        let sample_bytes = self.store.inner.home.tuning().sample_bytes;
+        let sample_bytes = self.store.inner.dir.tuning().sample_bytes;
         dictionary_rotation::train_replacement(self.live, retirement.dictionaries, sample_bytes)
     }
 
@@ -117,7 +117,7 @@ impl EraseWorker<'_> {
         let free_bytes = self
             .store
             .inner
-            .home
+            .dir
             .free_bytes()
             .map_err(EngineError::from)?;
         let reserve_bytes = self.store.inner.options.sled.reserve_bytes;
@@ -150,7 +150,7 @@ impl EraseWorker<'_> {
             return Ok(Some(EraseStage::BeginFileRewrite));
         }
 
-        let mut upkeep = self.live.upkeep.lock();
+        let mut upkeep = self.live.maintenance.lock();
         if upkeep.sweep.has_backlog() {
             drop(upkeep);
             return Ok(match self.store.sweep_step()? {
@@ -160,20 +160,20 @@ impl EraseWorker<'_> {
         }
 
         // A save that is in progress began after the sweep, because the two never overlap.
-        if upkeep.saving.is_none() {
-            upkeep.saving = Some(Saving::new(&self.live.core.read().state));
-            self.live.staleness.reset();
+        if upkeep.index_save.is_none() {
+            upkeep.index_save = Some(IndexSave::new(&self.live.core.read().state));
+            self.live.index_staleness.reset();
         }
         Ok(Some(EraseStage::SaveIndex))
     }
 
     fn save_index(&self) -> Result<EraseStage, StoreFault> {
         self.store.save_index_step()?;
-        if self.live.upkeep.lock().saving.is_some() {
+        if self.live.maintenance.lock().index_save.is_some() {
             return Ok(EraseStage::SaveIndex);
         }
 
-        self.live.wait_written(self.live.queue.pushed())?;
+        self.live.wait_written(self.live.queue.pushed_count())?;
         Ok(EraseStage::BeginFileRewrite)
     }
 
@@ -182,7 +182,7 @@ impl EraseWorker<'_> {
         if self.pace == ErasePace::Background {
             // In a job, because an idle writer would not notice the work.
             self.live
-                .edit(|edit| Ok(edit.engine.begin_defragmenting()?))?;
+                .run_job(|edit| Ok(edit.engine.begin_defragmenting()?))?;
         }
         Ok(EraseStage::RewriteFiles)
     }
@@ -204,12 +204,12 @@ impl EraseWorker<'_> {
     }
 
     pub(super) fn has_other_generations(&self) -> Result<bool, EngineError> {
-        Ok(self.store.inner.home.has_other_generations()?)
+        Ok(self.store.inner.dir.has_other_generations()?)
     }
 
     fn finish_pass(&self, pass: ErasePass) -> Result<(), StoreFault> {
         let erased = pass.fault.is_none().then_some(pass.compacted);
-        let update_result = self.live.edit(move |edit| {
+        let update_result = self.live.run_job(move |edit| {
             EraseLedger::update(edit.engine, edit.batch, |ledger| {
                 ledger.pending_since_s = None;
                 if let Some(erased) = erased {

@@ -44,7 +44,7 @@ fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
     let entries: Vec<_> = (first..).zip(commands.into_iter().map(Some)).collect();
     store.apply(&entries, Bytes::new()).unwrap();
     let live = store.live();
-    live.wait_written(live.queue.pushed()).unwrap();
+    live.wait_written(live.queue.pushed_count()).unwrap();
 }
 
 /// The text that all objects of a kind share.
@@ -375,7 +375,7 @@ fn erase_delay_survives_restarts_and_a_wrong_clock_and_the_pass_runs_once() {
     while erase_step(&store, 11 * DAY, DAY).unwrap() == EraseStep::Worked {}
     assert!(find_traces(&store, SECRET).is_empty());
 
-    let pushed_before = store.live().queue.pushed();
+    let pushed_before = store.live().queue.pushed_count();
     for days in 12..20 {
         assert_eq!(
             erase_step(&store, days * DAY, DAY).unwrap(),
@@ -383,7 +383,7 @@ fn erase_delay_survives_restarts_and_a_wrong_clock_and_the_pass_runs_once() {
         );
     }
     assert!(erase(&store).unwrap());
-    assert_eq!(store.live().queue.pushed(), pushed_before);
+    assert_eq!(store.live().queue.pushed_count(), pushed_before);
 }
 
 #[test]
@@ -519,7 +519,7 @@ fn either_copy_of_a_dictionary_restores_the_other() {
         let damaged = open_store(&dir);
         assert_eq!(hash(&copy_by_snapshot(&damaged)), hash(&store));
 
-        let repair_result = damaged.live().edit(|edit| {
+        let repair_result = damaged.live().run_job(|edit| {
             edit.builder
                 .compressor
                 .dictionaries()

@@ -1,27 +1,29 @@
 //! Rewrites damaged blocks from records in memory and records fetched from peers.
 //!
-//! Unless a sweep has a backlog, the key index lists exactly the records that `meta::Tally` counts.
-//! The new block gets exactly those records, so neither that tally nor the saved index changes.
-//! Compacted records that are not swept yet are needed too. If all peers have swept them, the
-//! repair waits for the local sweep, which knows whether an open snapshot still needs them.
+//! Unless a sweep has a backlog, the key index lists exactly the records that `meta::RecordTally`
+//! counts. The new block gets exactly those records, so neither that tally nor the saved index
+//! changes. Compacted records that are not swept yet are needed too. If all peers have swept them,
+//! the repair waits for the local sweep, which knows whether an open snapshot still needs them.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 use kv_core::{Record, Revision, internals::UnsweptWrite};
 
-use super::Progress;
+use super::RepairProgress;
 use crate::{
     StoreFault,
     codec::Key,
-    job::Edit,
+    job::BatchEdit,
     leftover,
-    live::Live,
+    live::LiveGeneration,
+    maintenance::{drain_sweep_backlog, save_index_durably},
     record::{self, RecordView},
     removal::put_block,
-    repair_records::{RepairRecords, unpack},
-    upkeep::{finish_backlog, save_whole},
-    walk::{self, BlockExtent, Span, after, intact, only, overlap},
+    repair_records::{RepairRecords, read_block},
+    walk::{
+        self, BlockExtent, RevisionSpan, catch_damage, overlaps_any, revision_after, single_span,
+    },
 };
 
 /// Limits on the blocks repaired in one step. All their records are held in memory, and sweeps wait
@@ -30,101 +32,115 @@ const BLOCKS_MAX: usize = 512;
 const STORED_BYTES_MAX: u64 = 16 << 20;
 /// Keys examined per acquisition of the state's lock.
 const KEYS_PER_LOCK: usize = 4096;
-/// Maximum length of [`Progress::keys`].
-const NAMED_KEYS_MAX: usize = 100;
+/// Maximum length of [`RepairProgress::missing_keys`].
+const REPORTED_KEYS_MAX: usize = 100;
 
-/// Repairs the next damaged blocks from revision `from` on. `may_save` is false if the store's
-/// format has no saved index.
+/// Repairs the next damaged blocks from revision `from` on. `can_save_index` is false if the
+/// store's format has no saved index.
 pub(super) fn repair(
-    live: &Live,
+    live: &LiveGeneration,
     from: Revision,
-    copies: &RepairRecords,
-    may_save: bool,
-    progress: &mut Progress,
+    peer_records: &RepairRecords,
+    can_save_index: bool,
+    progress: &mut RepairProgress,
 ) -> Result<(), StoreFault> {
-    if live.findings.lock().block_revisions().next().is_none() {
+    if live.damage.lock().block_revisions().next().is_none() {
         return Ok(());
     }
-    let mut upkeep = live.upkeep.lock();
-    if !finish_backlog(live, &mut upkeep)? {
+
+    let mut maintenance = live.maintenance.lock();
+    if !drain_sweep_backlog(live, &mut maintenance)? {
         return Ok(());
     }
-    let (mut extents, covered) = locate(live)?;
+
+    let (mut extents, saved_revision) = locate_damaged_blocks(live)?;
     extents.retain(|extent| extent.span.end > from);
-    let later = extents.split_off(fitting(&extents));
-    progress.next = later.first().map(|extent| extent.span.start);
-    let writes = writes_in(live, &extents);
+    let deferred = extents.split_off(count_within_limits(&extents));
+    progress.resume_from = deferred.first().map(|extent| extent.span.start);
+
+    let writes = expected_writes(live, &extents);
     for extent in &extents {
-        let [start, end] = [extent.span.start, extent.span.end]
-            .map(|at| writes.partition_point(|write| write.revision() < at));
-        repair_block(live, extent, &writes[start..end], copies, progress)?;
+        let start = writes.partition_point(|write| write.revision() < extent.span.start);
+        let end = writes.partition_point(|write| write.revision() < extent.span.end);
+        repair_block(live, extent, &writes[start..end], peer_records, progress)?;
     }
+
     // A restart reads all blocks that are newer than the saved index, and could not load the store
     // if one were still damaged.
     let is_uncovered = writes
         .last()
-        .is_some_and(|write| write.revision().main > covered);
-    if may_save && is_uncovered && !progress.wanted.is_empty() {
-        save_whole(live, &mut upkeep)?;
+        .is_some_and(|write| write.revision().main > saved_revision);
+    if can_save_index && is_uncovered && !progress.missing_spans.is_empty() {
+        save_index_durably(live, &mut maintenance)?;
     }
     Ok(())
 }
 
 /// Returns the damaged blocks, and the revision through which the index is saved. Also merges the
 /// findings into one per block.
-fn locate(live: &Live) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
-    let findings = live.findings.clone();
+fn locate_damaged_blocks(live: &LiveGeneration) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
+    let damage = live.damage.clone();
     // Runs on the writer's thread, because only that thread knows where the last block ends.
-    live.edit(move |edit| {
-        let mut revisions = leftover::all(edit.engine)?;
-        revisions.extend(findings.lock().block_revisions());
-        let spans: Vec<Span> = revisions.into_iter().map(only).collect();
-        let extents = walk::block_extents(edit.engine, &spans, after(edit.meta.revision))?;
-        let mut findings = findings.lock();
-        let Some(why) = findings.first_error().cloned() else {
+    live.run_job(move |edit| {
+        let mut revisions = leftover::list_all(edit.engine)?;
+        revisions.extend(damage.lock().block_revisions());
+        let spans: Vec<RevisionSpan> = revisions.into_iter().map(single_span).collect();
+        let extents = walk::block_extents(edit.engine, &spans, revision_after(edit.meta.revision))?;
+
+        let mut damage = damage.lock();
+        let Some(reason) = damage.first_error().cloned() else {
             return Ok((Vec::new(), 0));
         };
         for extent in &extents {
-            findings.record(extent.key(), &why);
-            findings.remove_blocks(&(only(extent.span.start).end..extent.span.end));
+            damage.record(extent.key(), &reason);
+            damage.remove_blocks(&(single_span(extent.span.start).end..extent.span.end));
         }
+
         // Findings below the first located block refer to blocks that have since been removed.
-        let gone = Revision::default()
-            ..extents
-                .first()
-                .map_or(walk::END, |extent| extent.span.start);
-        findings.remove_blocks(&gone);
-        leftover::unmark(edit.engine, &gone, edit.batch)?;
-        Ok((extents, edit.meta.saved.map_or(0, |saved| saved.through)))
+        let first_located = extents
+            .first()
+            .map_or(walk::REVISION_END, |extent| extent.span.start);
+        let removed_span = Revision::default()..first_located;
+        damage.remove_blocks(&removed_span);
+        leftover::unmark(edit.engine, &removed_span, edit.batch)?;
+
+        Ok((
+            extents,
+            edit.meta.saved_index.map_or(0, |saved| saved.last_revision),
+        ))
     })
 }
 
 /// The number of leading blocks that fit within the limits of one step.
-fn fitting(extents: &[BlockExtent]) -> usize {
+fn count_within_limits(extents: &[BlockExtent]) -> usize {
     let mut bytes = 0;
-    let fits = |extent: &&BlockExtent| {
-        let has_room = bytes < STORED_BYTES_MAX;
+    let mut count = 0;
+    for extent in extents.iter().take(BLOCKS_MAX) {
+        if bytes >= STORED_BYTES_MAX {
+            break;
+        }
         bytes += extent.stored_bytes;
-        has_room
-    };
-    extents.iter().take(BLOCKS_MAX).take_while(fits).count()
+        count += 1;
+    }
+    count
 }
 
 /// The writes that these blocks must contain according to the key index, sorted by revision.
-fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<UnsweptWrite> {
-    let spans: Vec<Span> = extents.iter().map(|extent| extent.span.clone()).collect();
-    let wanted = |at| overlap(&spans, &only(at));
+fn expected_writes(live: &LiveGeneration, extents: &[BlockExtent]) -> Vec<UnsweptWrite> {
+    let spans: Vec<RevisionSpan> = extents.iter().map(|extent| extent.span.clone()).collect();
+
     let mut writes = Vec::new();
-    let mut next = Some(Bytes::new());
-    while let Some(from) = next {
-        next = UnsweptWrite::collect(
+    let mut cursor = Some(Bytes::new());
+    while let Some(from) = cursor {
+        cursor = UnsweptWrite::collect(
             &live.core.read().state,
             &from,
             KEYS_PER_LOCK,
-            wanted,
+            |revision| overlaps_any(&spans, &single_span(revision)),
             &mut writes,
         );
     }
+
     writes.sort_unstable_by_key(UnsweptWrite::revision);
     writes
 }
@@ -132,79 +148,86 @@ fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<UnsweptWrite> {
 /// Rewrites one block if a matching record is available for each of `writes`. Otherwise adds the
 /// missing range to `progress`.
 fn repair_block(
-    live: &Live,
+    live: &LiveGeneration,
     extent: &BlockExtent,
     writes: &[UnsweptWrite],
-    copies: &RepairRecords,
-    progress: &mut Progress,
+    peer_records: &RepairRecords,
+    progress: &mut RepairProgress,
 ) -> Result<(), StoreFault> {
     // The read error may have been transient, so try the stored block first.
-    let own = intact(own_records(live, extent))?.unwrap_or_default();
-    let is_intact = !own.is_empty()
-        && own
+    let local_records = catch_damage(read_local_records(live, extent))?.unwrap_or_default();
+    let is_intact = !local_records.is_empty()
+        && local_records
             .keys()
             .copied()
             .eq(writes.iter().map(UnsweptWrite::revision));
-    if is_intact && leftover::within(&*live.engine, &extent.span)?.is_empty() {
-        live.findings.lock().remove_blocks(&extent.span);
+    if is_intact && leftover::list_in_span(&*live.engine, &extent.span)?.is_empty() {
+        live.damage.lock().remove_blocks(&extent.span);
         return Ok(());
     }
+
     let mut records = Vec::new();
     let mut missing = Vec::new();
     for write in writes {
-        let at = write.revision();
-        let matches = |encoded: &Bytes| {
-            RecordView::decode(encoded).is_ok_and(|view| write.matches(view.head()))
-        };
+        let revision = write.revision();
         let sources = [
-            own.get(&at).cloned(),
-            from_memory(live, write),
-            copies.whole(at),
+            local_records.get(&revision).cloned(),
+            encode_from_memory(live, write),
+            peer_records.complete_record(revision),
         ];
-        match sources.into_iter().flatten().find(matches) {
-            Some(encoded) => records.push((at, encoded)),
+        let matching = sources.into_iter().flatten().find(|encoded| {
+            RecordView::decode(encoded).is_ok_and(|view| write.matches(view.head()))
+        });
+        match matching {
+            Some(encoded) => records.push((revision, encoded)),
             None => missing.push(write),
         }
     }
+
     if let (Some(first), Some(last)) = (missing.first(), missing.last()) {
         progress
-            .wanted
-            .push(first.revision()..only(last.revision()).end);
+            .missing_spans
+            .push(first.revision()..single_span(last.revision()).end);
         let keys = missing
             .iter()
             .filter(|write| write.is_retained)
             .map(|write| write.key.clone());
         progress
-            .keys
-            .extend(keys.take(NAMED_KEYS_MAX - progress.keys.len()));
+            .missing_keys
+            .extend(keys.take(REPORTED_KEYS_MAX - progress.missing_keys.len()));
         return Ok(());
     }
+
     let old = extent.clone();
-    if live.edit(move |edit| replace(edit, &old, &records))? {
-        live.findings.lock().remove_blocks(&extent.span);
-        progress.repaired += 1;
+    if live.run_job(move |edit| replace_block(edit, &old, &records))? {
+        live.damage.lock().remove_blocks(&extent.span);
+        progress.repaired_count += 1;
     }
     Ok(())
 }
 
-fn own_records(live: &Live, extent: &BlockExtent) -> Result<BTreeMap<Revision, Bytes>, StoreFault> {
-    let block = unpack(&*live.engine, &live.dictionaries, extent.span.start)?;
+fn read_local_records(
+    live: &LiveGeneration,
+    extent: &BlockExtent,
+) -> Result<BTreeMap<Revision, Bytes>, StoreFault> {
+    let block = read_block(&*live.engine, &live.dictionaries, extent.span.start)?;
     let records = block.iter().flat_map(|block| block.records());
-    let owned =
-        records.map(|entry| entry.map(|(at, encoded)| (at, Bytes::copy_from_slice(encoded))));
+    let owned = records
+        .map(|entry| entry.map(|(revision, encoded)| (revision, Bytes::copy_from_slice(encoded))));
     Ok(owned.collect::<Result<_, _>>()?)
 }
 
 /// Encodes a record without reading its block: a deletion from the key index, or a put from the
 /// value cache.
-fn from_memory(live: &Live, write: &UnsweptWrite) -> Option<Bytes> {
+fn encode_from_memory(live: &LiveGeneration, write: &UnsweptWrite) -> Option<Bytes> {
     let record = if write.is_deletion() {
         Record::Delete {
             key: write.key.clone(),
         }
     } else {
-        Record::Put(live.cached(write.revision())?)
+        Record::Put(live.cached_value(write.revision())?)
     };
+
     let mut encoded = Vec::new();
     record::encode(write.revision(), &record, &mut encoded);
     Some(encoded.into())
@@ -212,28 +235,38 @@ fn from_memory(live: &Live, write: &UnsweptWrite) -> Option<Bytes> {
 
 /// Replaces the block `old` with `records` in one batch. Returns false if another job has changed
 /// the block since it was located.
-fn replace(
-    edit: Edit<'_>,
+fn replace_block(
+    edit: BatchEdit<'_>,
     old: &BlockExtent,
     records: &[(Revision, Bytes)],
 ) -> Result<bool, StoreFault> {
     let key = old.key();
     let end = Key::Block(old.span.end).to_bytes();
-    let mut found = Vec::new();
     let range = (Bound::Included(&key[..]), Bound::Excluded(&end[..]));
-    edit.engine
-        .lengths(range, &mut |other, bytes| found.push((other == key, bytes)))?;
+
+    // The range must still hold exactly one block, with the same key and size.
+    let mut found = Vec::new();
+    edit.engine.lengths(range, &mut |stored_key, bytes| {
+        found.push((stored_key == key, bytes))
+    })?;
     if found != [(true, old.stored_bytes)] {
         return Ok(false);
     }
+
     leftover::unmark(edit.engine, &old.span, edit.batch)?;
-    edit.meta.blocks.remove(old.span.start, old.stored_bytes);
-    if records.first().is_none_or(|(at, _)| *at != old.span.start) {
+    edit.meta
+        .block_tally
+        .remove(old.span.start, old.stored_bytes);
+    if records
+        .first()
+        .is_none_or(|(revision, _)| *revision != old.span.start)
+    {
         edit.batch.delete(key);
     }
-    for (at, encoded) in records {
-        if let Some(full) = edit.builder.push_encoded(*at, encoded) {
-            put_block(&full, edit.meta, edit.batch);
+
+    for (revision, encoded) in records {
+        if let Some(full_block) = edit.builder.push_encoded(*revision, encoded) {
+            put_block(&full_block, edit.meta, edit.batch);
         }
     }
     for draft in edit.builder.finish() {

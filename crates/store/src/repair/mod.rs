@@ -9,10 +9,11 @@
 //! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:
 //!
 //! 1. **Detect.** A read, a sweep or the scrub fails to verify a block, and records it in
-//!    `damage::Findings`. The node polls [`pieces`], and runs a [`search`] for further damage.
+//!    `damage::Findings`. The node polls [`damaged_piece_count`], and runs a [`scan_for_damage`]
+//!    for further damage.
 //! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from
 //!    the index, and takes puts from the value cache. The remaining revisions are returned in
-//!    [`Progress::wanted`].
+//!    [`RepairProgress::missing_spans`].
 //! 3. **Fetch.** The node requests those revisions from a peer, which answers with
 //!    [`read_for_peer`], and collects the pages in [`RepairRecords`]. A record never changes, so
 //!    any member can supply it, without a leader or a quorum.
@@ -25,11 +26,11 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `blocks` | steps 2 and 4 |
-//! | `others` | dictionaries, metadata and other pieces, which are repaired without a peer |
+//! | `non_blocks` | dictionaries, metadata and other pieces, which are repaired without a peer |
 //! | `unloaded` | a store whose key index cannot be built at startup |
 
 mod blocks;
-mod others;
+mod non_blocks;
 #[cfg(test)]
 mod tests;
 mod unloaded;
@@ -38,61 +39,67 @@ use bytes::Bytes;
 use kv_core::{Command, Revision};
 
 pub(crate) use self::unloaded::open;
-pub use self::unloaded::{Loading, keep_replaced, load, unloaded, was_distrusted};
+pub use self::unloaded::{LoadOutcome, load, load_error, preserve_replaced_files, was_distrusted};
 use crate::{
     Store, StoreFault,
     compression::Dictionaries,
-    prefetch::{check_readable, planned_up_to},
+    prefetch::{check_readable, plan_prefetch_with_limit},
 };
 pub use crate::{
-    repair_records::{Page, RepairRecords},
-    scrub::{search, wants_search},
-    upkeep::save_index_if_cheap,
-    walk::Span,
+    maintenance::save_index_if_cheap,
+    repair_records::{RepairPage, RepairRecords},
+    scrub::{needs_damage_scan, scan_for_damage},
+    walk::RevisionSpan,
 };
 
 /// The result of a [`step`].
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct RepairProgress {
     /// The number of pieces that were rewritten or dropped.
-    pub repaired: usize,
+    pub repaired_count: usize,
     /// The revisions to fetch from a peer, as ascending spans.
-    pub wanted: Vec<Span>,
+    pub missing_spans: Vec<RevisionSpan>,
     /// A sample of the missing records' keys. Empty if all those records are compacted, in which
     /// case the sweep will remove them.
-    pub keys: Vec<Bytes>,
+    pub missing_keys: Vec<Bytes>,
     /// The `from` of the next step, if this step reached its limit before the last damaged block.
-    pub next: Option<Revision>,
+    pub resume_from: Option<Revision>,
 }
 
 /// Repairs a limited number of blocks starting at revision `from`, and all other damaged pieces.
-/// `copies` holds the records fetched from peers so far, and may be empty.
+/// `peer_records` holds the records fetched from peers so far, and may be empty.
 ///
 /// A piece that has become readable again is only removed from the findings. If a block stays
 /// damaged, the saved index is extended to cover it, so that the store can still be opened.
 ///
 /// # Errors
 /// If the store cannot write.
-pub fn step(store: &Store, from: Revision, copies: &RepairRecords) -> Result<Progress, StoreFault> {
+pub fn step(
+    store: &Store,
+    from: Revision,
+    peer_records: &RepairRecords,
+) -> Result<RepairProgress, StoreFault> {
     let live = store.live();
-    let mut progress = Progress::default();
-    others::repair(store, &live, &mut progress)?;
+    let mut progress = RepairProgress::default();
+
+    non_blocks::repair(store, &live, &mut progress)?;
     blocks::repair(
         &live,
         from,
-        copies,
+        peer_records,
         store.format_is_current(),
         &mut progress,
     )?;
-    if progress.repaired > 0 {
+
+    if progress.repaired_count > 0 {
         live.sync_engine()?;
     }
     Ok(progress)
 }
 
 /// The number of pieces that are known to be damaged. Never blocks on the disk.
-pub fn pieces(store: &Store) -> usize {
-    store.live().findings.lock().count()
+pub fn damaged_piece_count(store: &Store) -> usize {
+    store.live().damage.lock().count()
 }
 
 /// Returns and clears the last disk error from which the engine recovered by itself. Never blocks
@@ -102,37 +109,42 @@ pub fn take_absorbed_error(store: &Store) -> Option<String> {
     Some(format!("the index of the store: {error}"))
 }
 
-/// A log index that the store is known to have applied, even if it is [`unloaded()`].
-pub fn reached_index(store: &Store) -> u64 {
-    let durable = store.inner.home.current().durable_index;
+/// A log index that the store is known to have applied, even if it is unloaded.
+pub fn known_applied_index(store: &Store) -> u64 {
+    let durable = store.inner.dir.current().durable_index;
     store.live().applied_index().max(durable)
 }
 
 /// Serves a peer's repair request: reads the first page of the records in ascending `spans`. Also
-/// works on an [`unloaded()`] store.
+/// works on an unloaded store.
 ///
 /// # Errors
 /// If nothing can be read. Damaged blocks are left out.
-pub fn read_for_peer(store: &Store, spans: &[Span], with_values: bool) -> Result<Page, StoreFault> {
-    if unloaded(store).is_some() {
-        return unloaded::inspect(store, |engine| {
-            Page::read(engine, &Dictionaries::load(engine)?, spans, with_values)
+pub fn read_for_peer(
+    store: &Store,
+    spans: &[RevisionSpan],
+    with_values: bool,
+) -> Result<RepairPage, StoreFault> {
+    if load_error(store).is_some() {
+        return unloaded::inspect_engine(store, |engine| {
+            RepairPage::read(engine, &Dictionaries::load(engine)?, spans, with_values)
         });
     }
+
     let live = store.live();
-    Page::read(&*live.engine, &live.dictionaries, spans, with_values)
+    RepairPage::read(&*live.engine, &live.dictionaries, spans, with_values)
 }
 
 /// The revisions of the values that `command` would read if it were applied now. Never blocks on
 /// the disk.
-pub fn needed_by(store: &Store, command: &Command) -> Vec<Revision> {
-    store.with_state(|state| planned_up_to(state, [command].into_iter(), usize::MAX))
+pub fn revisions_read_by(store: &Store, command: &Command) -> Vec<Revision> {
+    store.with_state(|state| plan_prefetch_with_limit(state, [command].into_iter(), usize::MAX))
 }
 
-/// Reads the values of [`needed_by`] into the cache.
+/// Reads the values of [`revisions_read_by`] into the cache.
 ///
 /// # Errors
 /// If one of the values is damaged.
-pub fn check(store: &Store, needed: &[Revision]) -> Result<(), StoreFault> {
-    check_readable(&store.live(), needed)
+pub fn verify_values(store: &Store, revisions: &[Revision]) -> Result<(), StoreFault> {
+    check_readable(&store.live(), revisions)
 }

@@ -14,7 +14,7 @@ use crate::{
 
 const KEYS: usize = 40;
 
-struct Member {
+struct TestMember {
     dir: SimDir,
     store: Store,
 }
@@ -47,31 +47,34 @@ fn delete(number: usize) -> Command {
     })
 }
 
-impl Member {
-    fn open(dir: SimDir) -> Member {
+impl TestMember {
+    fn open(dir: SimDir) -> TestMember {
         let store = internals::open_simulated(&dir, options(), FORMAT).unwrap();
-        Member { dir, store }
+        TestMember { dir, store }
     }
 
     /// Key `n` is at revision `n + 2`.
-    fn filled(per_block: usize) -> Member {
-        let member = Member::open(SimDir::new());
+    fn populated(keys_per_block: usize) -> TestMember {
+        let member = TestMember::open(SimDir::new());
         let puts: Vec<_> = (0..KEYS).map(|number| put(number, false)).collect();
-        puts.chunks(per_block)
-            .for_each(|block| member.apply(block).unwrap());
+        for block in puts.chunks(keys_per_block) {
+            member.apply(block).unwrap();
+        }
         member
     }
 
-    fn after_power_cut(self) -> Member {
+    fn crash_and_reopen(self) -> TestMember {
         self.dir.crash(0);
-        Member::open(self.dir)
+        TestMember::open(self.dir)
     }
 
     fn apply(&self, commands: &[Command]) -> Result<(), StoreFault> {
         let first = self.store.applied().map_or(1, |point| point.index + 1);
-        let sent =
-            |command: &Command| Some(command.clone().sent(Caller::Anonymous, 1, String::new()));
-        let entries: Vec<_> = (first..).zip(commands.iter().map(sent)).collect();
+        let commands = commands
+            .iter()
+            .map(|command| Some(command.clone().sent(Caller::Anonymous, 1, String::new())));
+        let entries: Vec<_> = (first..).zip(commands).collect();
+
         self.store.apply(&entries, Bytes::new())?;
         self.store.sync().map(drop)
     }
@@ -87,20 +90,20 @@ impl Member {
         self.store.live().sync_engine().unwrap();
     }
 
-    fn keys(&self) -> Vec<Bytes> {
+    fn engine_keys(&self) -> Vec<Bytes> {
         let live = self.store.live();
         let pairs = live.engine.scan((Bound::Unbounded, Bound::Unbounded));
         pairs.map(|pair| pair.unwrap().0).collect()
     }
 
-    /// A second call undoes it.
-    fn flip_block(&self, number: usize) {
-        let mut blocks = self.keys();
+    /// Flips a bit in a block. A second call undoes it.
+    fn flip_bit_in_block(&self, number: usize) {
+        let mut blocks = self.engine_keys();
         blocks.retain(|key| matches!(Key::from_bytes(key), Ok(Key::Block(_))));
-        self.dir.flip(&blocks[number % blocks.len()]);
+        self.dir.flip_bit(&blocks[number % blocks.len()]);
     }
 
-    fn reads(&self, number: usize) -> bool {
+    fn can_read_key(&self, number: usize) -> bool {
         let range = Range {
             key: key(number),
             ..Range::default()
@@ -108,38 +111,41 @@ impl Member {
         self.store.range(&range).is_ok()
     }
 
-    fn search(&self) {
+    fn scan_for_damage(&self) {
         let mut scrub = Scrub::default();
-        while search(&self.store, &mut scrub, 1000).unwrap() {}
+        while scan_for_damage(&self.store, &mut scrub, 1000).unwrap() {}
     }
 
-    fn repair_from(&self, peers: &[&Member]) -> Progress {
-        self.search();
-        let step = |copies: &RepairRecords| step(&self.store, Revision::default(), copies).unwrap();
-        step(&borrow(
-            peers,
-            &step(&RepairRecords::default()).wanted,
-            true,
-        ))
+    fn repair_from(&self, peers: &[&TestMember]) -> RepairProgress {
+        self.scan_for_damage();
+
+        let progress = step(&self.store, Revision::default(), &RepairRecords::default()).unwrap();
+        let peer_records = fetch_from_peers(peers, &progress.missing_spans, true);
+        step(&self.store, Revision::default(), &peer_records).unwrap()
     }
 
-    fn load_from(&self, peers: &[&Member]) -> Loading {
-        let load =
-            |copies: &RepairRecords| load(&self.store, "simulated".as_ref(), copies).unwrap();
+    fn load_from(&self, peers: &[&TestMember]) -> LoadOutcome {
+        let load = |peer_records: &RepairRecords| {
+            load(&self.store, "simulated".as_ref(), peer_records).unwrap()
+        };
         match load(&RepairRecords::default()) {
-            Loading::Lacks(gaps) => load(&borrow(peers, &gaps, false)),
-            Loading::Done => panic!("it needs no help"),
+            LoadOutcome::NeedsRecords(gaps) => load(&fetch_from_peers(peers, &gaps, false)),
+            LoadOutcome::Loaded => panic!("it needs no help"),
         }
     }
 
-    /// Also with and without its saved index, which checks all tallies.
-    fn assert_equals(&self, twin: &Member) {
-        self.search();
+    /// Reopens a copy with and without its saved index, which checks all tallies, and compares it.
+    fn assert_equals(&self, reference: &TestMember) {
+        self.scan_for_damage();
         assert_eq!(self.store.damage(), None);
+
         let copy = self.dir.fork();
         for _ in 0..2 {
             let store = Store::open_simulated(&copy, options()).unwrap();
-            assert_eq!(store.hash_kv(0).unwrap(), twin.store.hash_kv(0).unwrap());
+            assert_eq!(
+                store.hash_kv(0).unwrap(),
+                reference.store.hash_kv(0).unwrap()
+            );
             assert!(
                 store
                     .snapshot()
@@ -152,84 +158,96 @@ impl Member {
     }
 }
 
-fn borrow(peers: &[&Member], spans: &[Span], with_values: bool) -> RepairRecords {
-    let mut copies = RepairRecords::default();
+fn fetch_from_peers(
+    peers: &[&TestMember],
+    spans: &[RevisionSpan],
+    with_values: bool,
+) -> RepairRecords {
+    let mut peer_records = RepairRecords::default();
     for peer in peers {
-        copies
-            .add(
-                &read_for_peer(&peer.store, spans, with_values)
-                    .unwrap()
-                    .bytes,
-            )
-            .unwrap();
+        let page = read_for_peer(&peer.store, spans, with_values).unwrap();
+        peer_records.add(&page.bytes).unwrap();
     }
-    copies
+    peer_records
 }
 
 #[test]
-fn a_block_is_put_together_from_peers_that_each_have_a_part() {
-    let [ours, a, b] = [10, 3, 4].map(Member::filled);
-    ours.flip_block(0);
-    a.flip_block(0);
-    b.flip_block(1);
-    assert_eq!(ours.repair_from(&[&a]).keys, [0, 1, 2].map(key));
-    assert!(!ours.reads(0) && ours.reads(10));
-    assert_eq!(ours.repair_from(&[&a, &b]).repaired, 1);
-    ours.assert_equals(&Member::filled(1));
+fn block_is_rebuilt_from_partial_copies_on_several_peers() {
+    let [local, a, b] = [10, 3, 4].map(TestMember::populated);
+    local.flip_bit_in_block(0);
+    a.flip_bit_in_block(0);
+    b.flip_bit_in_block(1);
+
+    assert_eq!(local.repair_from(&[&a]).missing_keys, [0, 1, 2].map(key));
+    assert!(!local.can_read_key(0) && local.can_read_key(10));
+
+    assert_eq!(local.repair_from(&[&a, &b]).repaired_count, 1);
+    local.assert_equals(&TestMember::populated(1));
 }
 
 #[test]
-fn a_record_that_contradicts_the_index_is_refused() {
-    let ours = Member::filled(1);
-    let stranger = Member::open(SimDir::new());
-    stranger.apply(&[put(7, false)]).unwrap();
-    ours.flip_block(0);
-    assert_eq!(ours.repair_from(&[&stranger]).keys, [key(0)]);
+fn record_that_contradicts_the_index_is_rejected() {
+    let local = TestMember::populated(1);
+    let diverged = TestMember::open(SimDir::new());
+    diverged.apply(&[put(7, false)]).unwrap();
+    local.flip_bit_in_block(0);
+
+    assert_eq!(local.repair_from(&[&diverged]).missing_keys, [key(0)]);
 }
 
 #[test]
 fn an_entry_that_needs_a_damaged_value_is_applied_after_the_repair() {
-    let [ours, peer] = [5, 7].map(Member::filled);
+    let [local, peer] = [5, 7].map(TestMember::populated);
     let commands = [put(20, false), put(0, true)];
-    ours.flip_block(0);
-    assert!(matches!(ours.apply(&commands), Err(StoreFault::Damaged(_))));
+    local.flip_bit_in_block(0);
+    assert!(matches!(
+        local.apply(&commands),
+        Err(StoreFault::Damaged(_))
+    ));
+
     peer.apply(&commands).unwrap();
-    ours.repair_from(&[&peer]);
-    ours.apply(&commands).unwrap();
-    ours.assert_equals(&peer);
+    local.repair_from(&[&peer]);
+    local.apply(&commands).unwrap();
+    local.assert_equals(&peer);
 }
 
 #[test]
 fn without_peers_the_store_opens_and_a_compaction_removes_the_damage() {
-    let [ours, twin] = [2, 2].map(Member::filled);
-    ours.flip_block(KEYS / 2 - 1);
-    assert_eq!(ours.repair_from(&[]).keys, [38, 39].map(key));
-    let ours = ours.after_power_cut();
-    assert_eq!(ours.store.keys(), KEYS);
-    assert!(!ours.reads(39) && ours.reads(37));
-    for member in [&ours, &twin] {
+    let [local, reference] = [2, 2].map(TestMember::populated);
+    local.flip_bit_in_block(KEYS / 2 - 1);
+    assert_eq!(local.repair_from(&[]).missing_keys, [38, 39].map(key));
+
+    let local = local.crash_and_reopen();
+    assert_eq!(local.store.keys(), KEYS);
+    assert!(!local.can_read_key(39) && local.can_read_key(37));
+
+    for member in [&local, &reference] {
         member.apply(&[delete(38), put(39, false)]).unwrap();
         member.compact();
         member.sweep();
     }
-    ours.repair_from(&[]);
-    ours.assert_equals(&twin);
+
+    local.repair_from(&[]);
+    local.assert_equals(&reference);
 }
 
 #[test]
 fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
-    let [ours, twin] = [5, 5].map(Member::filled);
-    ours.flip_block(0);
-    for member in [&ours, &twin] {
+    let [local, reference] = [5, 5].map(TestMember::populated);
+    local.flip_bit_in_block(0);
+    for member in [&local, &reference] {
         member.apply(&[delete(0), put(39, false)]).unwrap();
         member.compact();
         member.sweep();
     }
-    ours.flip_block(0);
-    let ours = ours.after_power_cut();
-    assert_eq!(ours.store.keys(), KEYS - 1);
+
+    local.flip_bit_in_block(0);
+    let local = local.crash_and_reopen();
+    assert_eq!(local.store.keys(), KEYS - 1);
+
     assert!(
-        ours.store
+        local
+            .store
             .snapshot()
             .unwrap()
             .records()
@@ -238,69 +256,77 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
             .is_err()
     );
     assert!(
-        ours.store
+        local
+            .store
             .snapshot()
             .unwrap()
             .chunks(1000)
             .any(|chunk| chunk.is_err())
     );
-    ours.repair_from(&[]);
-    ours.assert_equals(&twin);
+
+    local.repair_from(&[]);
+    local.assert_equals(&reference);
 }
 
 #[test]
 fn pieces_that_are_not_blocks_need_no_peer() {
-    let [ours, twin] = [5, 5].map(Member::filled);
+    let [local, reference] = [5, 5].map(TestMember::populated);
     let grant = LeaseGrant {
         id: 1,
         ttl_s: 60,
         now_ms: 5,
     };
-    ours.apply(&[Command::LeaseGrant(grant)]).unwrap();
-    assert!(ours.store.save_index().unwrap());
-    let mut keys = ours.keys();
+    local.apply(&[Command::LeaseGrant(grant)]).unwrap();
+    assert!(local.store.save_index().unwrap());
+
+    let mut keys = local.engine_keys();
     keys.retain(|key| !matches!(Key::from_bytes(key), Ok(Key::Block(_))));
-    keys.iter().for_each(|key| ours.dir.flip(key));
-    ours.search();
-    assert_eq!(pieces(&ours.store), keys.len());
-    ours.repair_from(&[]);
-    ours.assert_equals(&twin);
+    keys.iter().for_each(|key| local.dir.flip_bit(key));
+    local.scan_for_damage();
+    assert_eq!(damaged_piece_count(&local.store), keys.len());
+
+    local.repair_from(&[]);
+    local.assert_equals(&reference);
 }
 
 #[test]
-fn members_that_do_not_know_their_keys_help_each_other() {
-    let members = [(10, 0), (3, 1), (4, 9)].map(|(per_block, damaged)| {
-        let member = Member::filled(per_block);
-        member.flip_block(damaged);
-        member.after_power_cut()
+fn unloaded_members_load_with_records_from_each_other() {
+    let members = [(10, 0), (3, 1), (4, 9)].map(|(keys_per_block, damaged)| {
+        let member = TestMember::populated(keys_per_block);
+        member.flip_bit_in_block(damaged);
+        member.crash_and_reopen()
     });
     let [a, b, c] = &members;
+
     assert!(a.apply(&[put(0, false)]).is_err());
     assert_ne!(
         a.load_from(&[b]),
-        Loading::Done,
+        LoadOutcome::Loaded,
         "three records are missing"
     );
-    for (ours, peers) in [(a, [b, c]), (b, [a, c]), (c, [a, b])] {
-        assert_eq!(ours.load_from(&peers), Loading::Done);
-        ours.repair_from(&peers);
-        ours.assert_equals(&Member::filled(1));
+
+    for (local, peers) in [(a, [b, c]), (b, [a, c]), (c, [a, b])] {
+        assert_eq!(local.load_from(&peers), LoadOutcome::Loaded);
+        local.repair_from(&peers);
+        local.assert_equals(&TestMember::populated(1));
     }
 }
 
 #[test]
-fn unknown_keys_can_come_from_a_peer_that_has_swept_less() {
-    let [ours, peer] = [KEYS, 3].map(Member::filled);
-    for member in [&ours, &peer] {
+fn unloaded_member_loads_from_a_peer_that_has_swept_less() {
+    let [local, peer] = [KEYS, 3].map(TestMember::populated);
+    for member in [&local, &peer] {
         member.apply(&[put(1, false), put(2, false)]).unwrap();
         member.compact();
     }
-    ours.sweep();
-    ours.flip_block(0);
-    let ours = ours.after_power_cut();
-    assert_eq!(ours.load_from(&[&peer]), Loading::Done);
-    ours.repair_from(&[&peer]);
-    ours.assert_equals(&peer);
+
+    local.sweep();
+    local.flip_bit_in_block(0);
+    let local = local.crash_and_reopen();
+
+    assert_eq!(local.load_from(&[&peer]), LoadOutcome::Loaded);
+    local.repair_from(&[&peer]);
+    local.assert_equals(&peer);
 }
 
 proptest! {
@@ -308,34 +334,36 @@ proptest! {
 
     #[test]
     fn damage_between_writes_sweeps_and_restarts_is_repaired(steps in prop::collection::vec((0..9, 0..KEYS), 1..40)) {
-        let [mut ours, peer] = [3, 7].map(Member::filled);
+        let [mut local, peer] = [3, 7].map(TestMember::populated);
+
         for (step, number) in steps {
-            let members = [&ours, &peer];
+            let members = [&local, &peer];
             let both = members.iter().copied();
             match step {
                 0 => both.for_each(|member| member.apply(&[put(number, false), put(number / 2, false)]).unwrap()),
                 1 => both.for_each(|member| member.apply(&[delete(number)]).unwrap()),
-                2 => both.for_each(Member::compact),
-                3 => ours.sweep(),
+                2 => both.for_each(TestMember::compact),
+                3 => local.sweep(),
                 4 => peer.sweep(),
-                5 | 6 => ours.flip_block(number),
-                7 => prop_assert!(ours.repair_from(&[&peer]).keys.is_empty()),
+                5 | 6 => local.flip_bit_in_block(number),
+                7 => prop_assert!(local.repair_from(&[&peer]).missing_keys.is_empty()),
                 _ => {
-                    ours.repair_from(&[]);
-                    ours = ours.after_power_cut();
-                    prop_assert_eq!(unloaded(&ours.store), None);
+                    local.repair_from(&[]);
+                    local = local.crash_and_reopen();
+                    prop_assert_eq!(load_error(&local.store), None);
                 }
             }
         }
-        ours.sweep();
-        ours.repair_from(&[&peer]);
-        ours.assert_equals(&peer);
+
+        local.sweep();
+        local.repair_from(&[&peer]);
+        local.assert_equals(&peer);
     }
 
     #[test]
-    fn no_page_causes_a_panic(tail in prop::collection::vec(0..4_u8, 0..60)) {
-        let mut copies = RepairRecords::default();
-        let _ = copies.add(&codec::seal(b"records", &tail));
-        prop_assert_eq!(copies.heads(Revision::default()..crate::walk::END).count(), copies.count());
+    fn malformed_page_never_panics(payload in prop::collection::vec(0..4_u8, 0..60)) {
+        let mut peer_records = RepairRecords::default();
+        let _ = peer_records.add(&codec::seal(b"records", &payload));
+        prop_assert_eq!(peer_records.record_heads(Revision::default()..crate::walk::REVISION_END).count(), peer_records.count());
     }
 }

@@ -17,37 +17,39 @@ use crate::{
     OpenError, Options, Store, StoreFault,
     directory::StoreDir,
     engine::{Engine, EngineError},
-    load::{self, Reading},
+    load::{self, LoadMode},
     repair_records::RepairRecords,
-    scrub::search,
-    store::open_live,
-    walk::Span,
+    scrub::scan_for_damage,
+    store::open_live_generation,
+    walk::RevisionSpan,
 };
 
 /// Opens a store despite damage. After [`Store::distrust`], also verifies every value, so that all
 /// damaged pieces are known.
-pub(crate) fn open(home: StoreDir, options: Options, dir: &Path) -> Result<Store, OpenError> {
-    let read = |home: &StoreDir| {
-        let durable = home.current().durable_index;
-        open_live(home, &options, dir, &|engine| {
-            load::read(engine, durable, Reading::Quick)
+pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<Store, OpenError> {
+    let try_open = |store_dir: &StoreDir| {
+        let durable_index = store_dir.current().durable_index;
+        open_live_generation(store_dir, &options, dir, &|engine| {
+            load::read_contents(engine, durable_index, LoadMode::Quick)
         })
     };
-    let (mut live, loaded) = match read(&home) {
+
+    let (mut live, stats) = match try_open(&store_dir) {
         Err(OpenError::Damaged { reason, .. }) => {
-            let (mut live, loaded) = read(&StoreDir::Memory)?;
-            live.note(StoreFault::Damaged(reason.clone()));
-            live.unloaded = Some(reason);
-            let store = Store::new(home, options, live, loaded);
-            store.inner.durable.store(0, Ordering::Release);
+            let (mut live, stats) = try_open(&StoreDir::Memory)?;
+            live.record_fault(StoreFault::Damaged(reason.clone()));
+            live.load_error = Some(reason);
+            let store = Store::new(store_dir, options, live, stats);
+            store.inner.durable_index.store(0, Ordering::Release);
             return Ok(store);
         }
         opened => opened?,
     };
-    live.was_distrusted = home.is_verification_required();
-    let store = Store::new(home, options, live, loaded);
+
+    live.was_distrusted = store_dir.is_verification_required();
+    let store = Store::new(store_dir, options, live, stats);
     if was_distrusted(&store) {
-        verify(&store).map_err(|fault| OpenError::Io {
+        verify_all_values(&store).map_err(|fault| OpenError::Io {
             dir: dir.to_owned(),
             reason: fault.to_string(),
         })?;
@@ -55,20 +57,20 @@ pub(crate) fn open(home: StoreDir, options: Options, dir: &Path) -> Result<Store
     Ok(store)
 }
 
-fn verify(store: &Store) -> Result<(), StoreFault> {
+fn verify_all_values(store: &Store) -> Result<(), StoreFault> {
     let mut scrub = Default::default();
-    while search(store, &mut scrub, u64::MAX)? {}
+    while scan_for_damage(store, &mut scrub, u64::MAX)? {}
     Ok(store
         .inner
-        .home
+        .dir
         .set_verification_required(false)
         .map_err(EngineError::from)?)
 }
 
 /// The reason why the state could not be built; `None` if the store is loaded. An unloaded store
 /// must not be read.
-pub fn unloaded(store: &Store) -> Option<String> {
-    store.live().unloaded.clone()
+pub fn load_error(store: &Store) -> Option<String> {
+    store.live().load_error.clone()
 }
 
 /// Whether [`Store::distrust`] was called before this open.
@@ -78,89 +80,104 @@ pub fn was_distrusted(store: &Store) -> bool {
 
 /// The result of [`load()`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Loading {
+pub enum LoadOutcome {
     /// The state is loaded. The damaged blocks have yet to be repaired.
-    Done,
+    Loaded,
     /// The store needs the records of these spans, without their values. If the list is empty,
     /// records from peers cannot help.
-    Lacks(Vec<Span>),
+    NeedsRecords(Vec<RevisionSpan>),
 }
 
-/// Retries building the state of an [`unloaded`] store, with records from peers in place of damaged
+/// Retries building the state of an unloaded store, with records from peers in place of damaged
 /// blocks. The stored tally verifies that they are exactly the records that the blocks contained.
 ///
 /// # Errors
 /// As [`Store::open`], except for damage.
-pub fn load(store: &Store, dir: &Path, copies: &RepairRecords) -> Result<Loading, OpenError> {
+pub fn load(
+    store: &Store,
+    dir: &Path,
+    peer_records: &RepairRecords,
+) -> Result<LoadOutcome, OpenError> {
     let inner = &store.inner;
-    let durable = inner.home.current().durable_index;
-    let lacking = RefCell::new(Vec::new());
-    let read = |engine: &dyn Engine| {
+    let durable_index = inner.dir.current().durable_index;
+    let missing_spans = RefCell::new(Vec::new());
+
+    let opened = open_live_generation(&inner.dir, &inner.options, dir, &|engine| {
         let mut gaps = Vec::new();
-        let contents = load::read_with(engine, durable, Reading::Quick, copies, &mut gaps);
+        let contents = load::read_with_peer_records(
+            engine,
+            durable_index,
+            LoadMode::Quick,
+            peer_records,
+            &mut gaps,
+        );
         // Keep the first gaps reported, because the engine tries the most promising copy of its
         // index first.
-        if lacking.borrow().is_empty() {
-            lacking.replace(gaps);
+        if missing_spans.borrow().is_empty() {
+            missing_spans.replace(gaps);
         }
         contents
-    };
-    match open_live(&inner.home, &inner.options, dir, &read) {
+    });
+
+    match opened {
         Ok((live, _)) => {
             *inner.live.write() = Arc::new(live);
             inner
-                .durable
-                .store(inner.home.current().durable_index, Ordering::Release);
-            Ok(Loading::Done)
+                .durable_index
+                .store(inner.dir.current().durable_index, Ordering::Release);
+            Ok(LoadOutcome::Loaded)
         }
-        Err(OpenError::Damaged { .. }) => Ok(Loading::Lacks(lacking.take())),
+        Err(OpenError::Damaged { .. }) => Ok(LoadOutcome::NeedsRecords(missing_spans.take())),
         Err(error) => Err(error),
     }
 }
 
 /// Reads from the engine inside its verification callback, and then fails the verification, so that
 /// the engine deletes nothing.
-pub(super) fn inspect<T>(
+pub(super) fn inspect_engine<T>(
     store: &Store,
     read: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
 ) -> Result<T, StoreFault> {
-    let seen = RefCell::new(None);
+    let result = RefCell::new(None);
     let Err(error) = store
         .inner
-        .home
+        .dir
         .open_live::<std::convert::Infallible>(&|engine| {
             if load::load_meta(engine, 0)
                 .is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id)
             {
-                seen.replace(Some(read(engine)));
+                result.replace(Some(read(engine)));
             }
             Err(EngineError::Stopped(
                 "the store may belong to another cluster".into(),
             ))
         });
-    seen.take().unwrap_or(Err(error.into()))
+
+    result.take().unwrap_or(Err(error.into()))
 }
 
-/// After a snapshot has replaced an [`unloaded`] store, moves its files to the first free
+/// After a snapshot has replaced an unloaded store, moves its files to the first free
 /// `<dir>.damaged-N`. The next open would delete them.
 ///
 /// # Errors
 /// If they cannot be moved.
-pub fn keep_replaced(store: &Store, dir: &Path) -> io::Result<Option<PathBuf>> {
-    if !matches!(store.inner.home, StoreDir::Disk(_)) || unloaded(store).is_some() {
+pub fn preserve_replaced_files(store: &Store, dir: &Path) -> io::Result<Option<PathBuf>> {
+    if !matches!(store.inner.dir, StoreDir::Disk(_)) || load_error(store).is_some() {
         return Ok(None);
     }
-    let live = format!("generation-{}", store.inner.home.current().generation);
+
+    let live_name = format!("generation-{}", store.inner.dir.current().generation);
     let mut names = (1_u64..).map(|number| dir.with_extension(format!("damaged-{number}")));
-    let aside = names
+    let target_dir = names
         .find(|name| !name.exists())
         .expect("there are enough numbers");
+
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        if name != *live && name.to_string_lossy().starts_with("generation-") {
-            fs::create_dir_all(&aside)?;
-            fs::rename(dir.join(&name), aside.join(&name))?;
+        if name != *live_name && name.to_string_lossy().starts_with("generation-") {
+            fs::create_dir_all(&target_dir)?;
+            fs::rename(dir.join(&name), target_dir.join(&name))?;
         }
     }
-    Ok(aside.exists().then_some(aside))
+    Ok(target_dir.exists().then_some(target_dir))
 }

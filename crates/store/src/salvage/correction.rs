@@ -9,26 +9,37 @@ use kv_wal::internals::bit_flip::{self, CRC32C};
 use crate::codec::{self, ENVELOPE_BYTES, Layout};
 
 /// The valid value that differs from a damaged one in one bit, if there is one.
-pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {
-    let (head, payload) = value.split_at_checked(ENVELOPE_BYTES)?;
-    let mut sealed = [Layout::Plain, Layout::Frames]
+pub(super) fn correct_flipped_bit(key: &[u8], value: &[u8]) -> Option<Bytes> {
+    let (envelope, payload) = value.split_at_checked(ENVELOPE_BYTES)?;
+    let mut candidates = [Layout::Plain, Layout::Frames]
         .map(|layout| codec::seal_with_layout(layout, key, payload))
         .into_iter();
-    let distance = |other: &Bytes| {
-        head.iter()
-            .zip(other)
-            .map(|(a, b)| (a ^ b).count_ones())
-            .sum::<u32>()
-    };
-    if let Some(with_right_head) = sealed.clone().find(|other| distance(other) == 1) {
-        return Some(with_right_head);
+
+    // If the flipped bit is in the envelope, sealing the payload again restores the value.
+    if let Some(corrected) = candidates
+        .clone()
+        .find(|candidate| hamming_distance(envelope, candidate) == 1)
+    {
+        return Some(corrected);
     }
-    let computed = sealed.find(|other| other[0] == head[0])?;
-    let syndrome = (&head[1..]).get_u32_le() ^ (&computed[1..]).get_u32_le();
+
+    // Otherwise the difference between the stored and the computed checksum locates the bit. An
+    // envelope consists of the layout byte and the checksum.
+    let computed = candidates.find(|candidate| candidate[0] == envelope[0])?;
+    let syndrome = (&envelope[1..]).get_u32_le() ^ (&computed[1..]).get_u32_le();
     let bit = bit_flip::find(CRC32C, syndrome, payload.len())?;
+
     let mut corrected = value.to_vec();
     bit_flip::flip(&mut corrected[ENVELOPE_BYTES..], bit);
     Some(corrected.into())
+}
+
+/// The number of differing bits, up to the end of the shorter slice.
+fn hamming_distance(left: &[u8], right: &[u8]) -> u32 {
+    left.iter()
+        .zip(right)
+        .map(|(a, b)| (a ^ b).count_ones())
+        .sum()
 }
 
 #[cfg(test)]
@@ -36,14 +47,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_single_bit_is_found_and_two_are_not_mistaken_for_one() {
-        let right = codec::seal_with_layout(Layout::Frames, b"key", b"a payload of some length");
-        for bit in 0..8 * right.len() {
-            let mut wrong = right.to_vec();
-            wrong[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(correct(b"key", &wrong).as_ref(), Some(&right), "bit {bit}");
-            wrong[(bit / 8 + 7) % right.len()] ^= 4;
-            assert_eq!(correct(b"key", &wrong), None, "bit {bit}");
+    fn one_flipped_bit_is_corrected_but_two_are_not() {
+        let original = codec::seal_with_layout(Layout::Frames, b"key", b"a payload of some length");
+        for bit in 0..8 * original.len() {
+            let mut corrupted = original.to_vec();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(
+                correct_flipped_bit(b"key", &corrupted).as_ref(),
+                Some(&original),
+                "bit {bit}"
+            );
+
+            corrupted[(bit / 8 + 7) % original.len()] ^= 4;
+            assert_eq!(correct_flipped_bit(b"key", &corrupted), None, "bit {bit}");
         }
     }
 }

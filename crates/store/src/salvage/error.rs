@@ -13,7 +13,7 @@ pub enum SalvageError {
     Unusable(String),
     /// A later release has written the store.
     #[error(transparent)]
-    Newer(OpenError),
+    NewerVersion(OpenError),
     /// Not damage, but for example a missing permission, or no scratch space.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -21,12 +21,12 @@ pub enum SalvageError {
 
 pub(super) type Result<T> = std::result::Result<T, SalvageError>;
 
-pub(super) fn unusable(error: impl ToString) -> SalvageError {
+pub(super) fn unusable_error(error: impl ToString) -> SalvageError {
     SalvageError::Unusable(error.to_string())
 }
 
 /// Turns an error that is caused by damage into `None`.
-pub(super) fn tolerate<T>(result: Result<T>) -> Result<Option<T>> {
+pub(super) fn ignore_damage<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(SalvageError::Unusable(_)) => Ok(None),
         result => result.map(Some),
@@ -52,6 +52,6 @@ impl From<EngineError> for SalvageError {
 
 impl From<Damage> for SalvageError {
     fn from(damage: Damage) -> SalvageError {
-        unusable(damage)
+        unusable_error(damage)
     }
 }

@@ -2,7 +2,8 @@
 //! track of what cannot be trusted.
 //!
 //! ```text
-//! Remains ─→ Candidate, one for each copy of the index ─→ Salvage ─→ apply, skip ─→ losses, records, authors
+//! CandidateSearch ─→ Candidate (one per index copy) ─→ Salvage ─→ apply, mark_log_gap
+//!                                                              ─→ losses, records, authors
 //! ```
 //!
 //! The rule: a key that is not reported has its right value. Only the index of keys is in memory.
@@ -11,17 +12,17 @@
 //! checksum cannot both find that revision and verify it, and small blocks, such as most deletions,
 //! are only in the index, like leases and users.
 
-mod base;
+mod base_state;
+mod candidates;
 mod correction;
-mod dependence;
+mod dependencies;
 mod error;
 mod output;
-mod remains;
+mod reader;
 mod replay;
 mod spill;
-mod stored;
 
+pub use candidates::{Candidate, CandidateSearch};
 pub use error::SalvageError;
-pub use output::Losses;
-pub use remains::{Candidate, Remains};
+pub use output::LossReport;
 pub use replay::Salvage;

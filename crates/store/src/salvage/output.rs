@@ -10,26 +10,26 @@ use kv_core::{Authorship, KeyRange, MetadataEntry, Record, Revision};
 use kv_process::words::count;
 
 use super::{
-    base::start_of,
+    base_state::first_revision,
     error::Result,
-    replay::{Fidelity, Salvage, visit_live},
+    replay::{Salvage, StateAccuracy, visit_live_keys},
 };
 
 const ALL_KEYS: KeyRange<'static> = KeyRange::From(&[]);
 
 /// How a salvage differs from what the node had.
 #[derive(Debug, Default)]
-pub struct Losses {
+pub struct LossReport {
     /// The number of keys in the backup.
-    pub keys: usize,
+    pub key_count: usize,
     /// Keys that are not in the backup, but existed or may have, in order.
-    pub lost: Vec<Bytes>,
+    pub lost_keys: Vec<Bytes>,
     /// Keys in the backup that may have been changed or deleted since, in order.
-    pub doubtful: Vec<Bytes>,
+    pub doubtful_keys: Vec<Bytes>,
     /// Revisions in which writes of unknown keys are missing.
     pub unknown_revisions: Vec<RangeInclusive<i64>>,
-    /// Whether keys may be missing that `lost` does not name.
-    pub has_unnamed_keys: bool,
+    /// Whether keys may be missing that `lost_keys` does not name.
+    pub has_unknown_keys: bool,
     /// Whether leases, users and roles may be missing or out of date.
     pub is_metadata_doubtful: bool,
     /// The number of records that the store has lost.
@@ -40,74 +40,79 @@ pub struct Losses {
     pub problems: Vec<String>,
 }
 
-impl Losses {
-    /// Whether there are none.
-    pub fn is_whole(&self) -> bool {
+impl LossReport {
+    /// Whether nothing is lost or in doubt.
+    pub fn is_lossless(&self) -> bool {
         self.problems.is_empty() && self.has_all_writes()
     }
 
     /// Whether all keys and their history are there, and beyond doubt.
     pub fn has_all_writes(&self) -> bool {
         self.missing_records == 0
-            && self.lost.is_empty()
-            && self.doubtful.is_empty()
-            && !self.has_unnamed_keys
+            && self.lost_keys.is_empty()
+            && self.doubtful_keys.is_empty()
+            && !self.has_unknown_keys
     }
 }
 
 impl Salvage {
     /// The losses after the last entry. Unless `is_end_certain`, further entries may have followed
     /// it.
-    pub fn losses(&self, is_end_certain: bool) -> Losses {
-        let findings = &self.findings;
-        let is_blind = !is_end_certain || self.fidelity == Fidelity::Unknown;
-        let is_all_doubtful = is_blind || self.sources.stored.dictionaries.is_corrected;
-        let mains = |range: &Range<Revision>| {
-            range.start.main..=range.end.main - i64::from(range.end.sub == 0)
-        };
-        let compacted = self.whole_from();
-        let absent = self
-            .doubts
+    pub fn losses(&self, is_end_certain: bool) -> LossReport {
+        let report = &self.report;
+        let is_unverifiable = !is_end_certain || self.accuracy == StateAccuracy::Unknown;
+        let is_all_doubtful = is_unverifiable || self.sources.reader.dictionaries.is_corrected;
+        let compacted = self.first_complete_revision();
+
+        let absent_keys = self
+            .doubtful_keys
             .iter()
             .filter(|key| self.state.created(key).is_none());
-        let mut losses = Losses {
-            lost: absent.cloned().collect(),
-            unknown_revisions: findings.unknown.iter().map(mains).collect(),
-            has_unnamed_keys: is_blind || !findings.unknown.is_empty(),
-            is_metadata_doubtful: is_blind,
-            missing_records: findings.missing_records,
+        let mut losses = LossReport {
+            lost_keys: absent_keys.cloned().collect(),
+            unknown_revisions: report.unknown_spans.iter().map(main_revisions).collect(),
+            has_unknown_keys: is_unverifiable || !report.unknown_spans.is_empty(),
+            is_metadata_doubtful: is_unverifiable,
+            missing_records: report.missing_records,
             compacted,
-            problems: self.problems(compacted),
-            ..Losses::default()
+            problems: self.describe_problems(compacted),
+            ..LossReport::default()
         };
-        visit_live(&self.state, ALL_KEYS, |key, at| {
-            if findings.is_unreadable(at) {
-                return losses.lost.push(Bytes::copy_from_slice(key));
+
+        visit_live_keys(&self.state, ALL_KEYS, |key, revision| {
+            if report.is_unreadable(revision) {
+                losses.lost_keys.push(Bytes::copy_from_slice(key));
+                return;
             }
-            losses.keys += 1;
-            if is_all_doubtful || at < findings.outdated_before || self.doubts.contains(key) {
-                losses.doubtful.push(Bytes::copy_from_slice(key));
+            losses.key_count += 1;
+            if is_all_doubtful
+                || revision < report.outdated_before
+                || self.doubtful_keys.contains(key)
+            {
+                losses.doubtful_keys.push(Bytes::copy_from_slice(key));
             }
         });
-        losses.lost.sort();
+
+        losses.lost_keys.sort();
         losses
     }
 
     /// The revision from which on history is right, but for the keys that are reported.
-    fn whole_from(&self) -> i64 {
-        if self.fidelity != Fidelity::Exact {
+    fn first_complete_revision(&self) -> i64 {
+        if self.accuracy != StateAccuracy::Exact {
             return self.state.revision() + 1;
         }
+
         let mut from = self.state.compacted();
         self.state
             .visit_writes(ALL_KEYS, usize::MAX, i64::MAX, |_, write| {
-                if self.findings.is_unreadable(write.at) {
+                if self.report.is_unreadable(write.at) {
                     from = from.max(write.at.main + 1);
                 }
                 // Until this write, reads would miss a key that is not reported as lost.
                 if write
                     .previous
-                    .is_some_and(|previous| self.findings.is_unreadable(previous))
+                    .is_some_and(|previous| self.report.is_unreadable(previous))
                 {
                     from = from.max(write.at.main);
                 }
@@ -116,114 +121,147 @@ impl Salvage {
         from
     }
 
-    fn problems(&self, compacted: i64) -> Vec<String> {
-        let findings = &self.findings;
-        let is_history_cut = compacted > self.state.compacted();
+    fn describe_problems(&self, compacted: i64) -> Vec<String> {
+        let report = &self.report;
         let mut problems = Vec::new();
-        let mut note = |is_so: bool, text: &str| problems.extend(is_so.then(|| text.to_owned()));
-        let records = count(findings.missing_records as usize, "write");
-        note(
-            findings.missing_records > 0,
-            &format!("{records} in the store cannot be read"),
-        );
-        let blocks = count(findings.corrected_blocks, "block");
-        note(
-            findings.corrected_blocks > 0,
-            &format!("a wrong bit was corrected in {blocks} of values"),
-        );
-        note(
-            self.sources.stored.dictionaries.is_corrected,
-            "a wrong bit was corrected in a dictionary, which any value may need",
-        );
-        note(
-            findings.lacks_metadata,
-            "the store's leases, users and roles cannot be verified",
-        );
-        note(
-            findings.lacks_authors,
-            "the authors of some revisions are lost",
-        );
-        note(
-            !findings.stand_in_leases.is_empty(),
-            "keys whose lease is gone no longer expire",
-        );
-        let commands = count(self.uncertain_entries as usize, "command");
-        note(
-            self.uncertain_entries > 0,
-            &format!("the result of {commands} in the log depends on what is lost"),
-        );
-        note(
-            is_history_cut,
-            &format!("history before revision {compacted} is incomplete, and is left out"),
-        );
+
+        if report.missing_records > 0 {
+            let records = count(report.missing_records as usize, "write");
+            problems.push(format!("{records} in the store cannot be read"));
+        }
+        if report.corrected_blocks > 0 {
+            let blocks = count(report.corrected_blocks, "block");
+            problems.push(format!("a wrong bit was corrected in {blocks} of values"));
+        }
+        if self.sources.reader.dictionaries.is_corrected {
+            problems.push(
+                "a wrong bit was corrected in a dictionary, which any value may need".to_owned(),
+            );
+        }
+
+        if report.lacks_metadata {
+            problems.push("the store's leases, users and roles cannot be verified".to_owned());
+        }
+        if report.lacks_authors {
+            problems.push("the authors of some revisions are lost".to_owned());
+        }
+        if !report.placeholder_leases.is_empty() {
+            problems.push("keys whose lease is gone no longer expire".to_owned());
+        }
+
+        if self.uncertain_entries > 0 {
+            let commands = count(self.uncertain_entries as usize, "command");
+            problems.push(format!(
+                "the result of {commands} in the log depends on what is lost"
+            ));
+        }
+        if compacted > self.state.compacted() {
+            problems.push(format!(
+                "history before revision {compacted} is incomplete, and is left out"
+            ));
+        }
         problems
     }
 
     /// Whether anything but the state suggests that authentication was enabled.
-    pub fn has_traces_of_auth(&self) -> bool {
-        self.has_seen_user || self.findings.lacks_auth_settings
+    pub fn has_evidence_of_auth(&self) -> bool {
+        self.has_seen_user || self.report.lacks_auth_settings
     }
 
     /// Leases, users and roles, in the order of their keys.
     pub fn metadata(&self) -> Vec<MetadataEntry> {
-        let stand_ins = &self.findings.stand_in_leases;
-        let is_real = |entry: &MetadataEntry| !matches!(entry, MetadataEntry::Lease { id, .. } if stand_ins.contains(id));
-        self.state.metadata().filter(is_real).collect()
+        let placeholders = &self.report.placeholder_leases;
+        self.state
+            .metadata()
+            .filter(|entry| match entry {
+                MetadataEntry::Lease { id, .. } => !placeholders.contains(id),
+                _ => true,
+            })
+            .collect()
     }
 
-    /// The records in order, after a compaction at [`Losses::compacted`].
+    /// The records in order, after a compaction at [`LossReport::compacted`].
     pub fn records(&self, compacted: i64) -> impl Iterator<Item = Result<(Revision, Record)>> {
-        let stored = &self.sources.stored;
-        let blocks = stored
-            .blocks
+        let reader = &self.sources.reader;
+        let blocks = reader
+            .block_starts
             .iter()
-            .filter(|first| !self.findings.is_unreadable(**first));
-        let old = blocks.flat_map(|first| each(stored.block(*first).map(|block| block.content)));
-        let is_kept = move |(at, record): &(Revision, Record)| {
-            at.main >= compacted
-                || self.state.previous(record.key(), start_of(compacted + 1)) == Some(*at)
-        };
-        old.chain(self.sources.spill.records())
-            .filter(move |read| read.as_ref().map_or(true, is_kept))
-            .map(|read| read.map(|(at, record)| (at, self.without_stand_in(record))))
+            .filter(|first| !self.report.is_unreadable(**first));
+        let stored_items = blocks.flat_map(|first| {
+            into_item_results(reader.read_block(*first).map(|block| block.content))
+        });
+
+        stored_items
+            .chain(self.sources.spill.records())
+            .filter(move |result| match result {
+                Ok((revision, record)) => self.survives_compaction(*revision, record, compacted),
+                Err(_) => true,
+            })
+            .map(|result| {
+                result.map(|(revision, record)| (revision, self.detach_placeholder_lease(record)))
+            })
     }
 
-    fn without_stand_in(&self, mut record: Record) -> Record {
+    fn survives_compaction(&self, revision: Revision, record: &Record, compacted: i64) -> bool {
+        revision.main >= compacted
+            || self
+                .state
+                .previous(record.key(), first_revision(compacted + 1))
+                == Some(revision)
+    }
+
+    fn detach_placeholder_lease(&self, mut record: Record) -> Record {
         if let Record::Put(kv) = &mut record
-            && self.findings.stand_in_leases.contains(&kv.lease)
+            && self.report.placeholder_leases.contains(&kv.lease)
         {
             kv.lease = 0;
         }
         record
     }
 
-    /// The authors from [`Losses::compacted`] on, in groups.
+    /// The authors from [`LossReport::compacted`] on, in groups.
     pub fn authors(&self, compacted: i64) -> impl Iterator<Item = Result<Vec<Authorship>>> {
-        let stored = &self.sources.stored;
+        let reader = &self.sources.reader;
         let revisions = compacted..=self.state.revision();
-        let old = stored
+        let stored_items = reader
             .author_groups
             .iter()
-            .flat_map(|group| each(stored.authors(*group)));
-        let mut all = old
+            .flat_map(|group| into_item_results(reader.read_authors(*group)));
+        let mut authors = stored_items
             .chain(self.authors.iter().cloned().map(Ok))
-            .filter(move |read| {
-                read.as_ref()
-                    .map_or(true, |one| revisions.contains(&one.revision))
+            .filter(move |result| match result {
+                Ok(authorship) => revisions.contains(&authorship.revision),
+                Err(_) => true,
             })
             .peekable();
+
+        // Collect each run of authors of the same group. An error belongs to no group.
         std::iter::from_fn(move || {
-            let group = all.peek()?.as_ref().ok().map(Authorship::group);
-            let is_member =
-                |read: &Result<Authorship>| read.as_ref().ok().map(Authorship::group) == group;
-            Some(std::iter::from_fn(|| all.next_if(is_member)).collect())
+            let group = group_number(authors.peek()?);
+            let members =
+                std::iter::from_fn(|| authors.next_if(|next| group_number(next) == group));
+            Some(members.collect())
         })
     }
 }
 
-fn each<T>(read: Result<Vec<T>>) -> Vec<Result<T>> {
-    read.map_or_else(
-        |error| vec![Err(error)],
-        |all| all.into_iter().map(Ok).collect(),
-    )
+fn group_number(authorship: &Result<Authorship>) -> Option<i64> {
+    authorship.as_ref().ok().map(Authorship::group)
+}
+
+/// The main revisions that a span of records touches.
+fn main_revisions(span: &Range<Revision>) -> RangeInclusive<i64> {
+    let last = if span.end.sub == 0 {
+        span.end.main - 1
+    } else {
+        span.end.main
+    };
+    span.start.main..=last
+}
+
+fn into_item_results<T>(result: Result<Vec<T>>) -> Vec<Result<T>> {
+    match result {
+        Ok(items) => items.into_iter().map(Ok).collect(),
+        Err(error) => vec![Err(error)],
+    }
 }

@@ -10,54 +10,54 @@ use kv_core::{
 };
 
 use super::{
-    base::{self, Blanks, Findings},
-    dependence::{Dependence, Needs},
-    error::{Result, SalvageError, tolerate, unusable},
-    remains::Candidate,
-    spill::Spill,
-    stored::Stored,
+    base_state::{self, DamageReport, EmptyValues},
+    candidates::Candidate,
+    dependencies::{CommandDependencies, RequiredState},
+    error::{Result, SalvageError, ignore_damage, unusable_error},
+    reader::SalvageReader,
+    spill::SpillFile,
 };
 use crate::MemEngine;
 
 /// How well a state matches the one that the node had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fidelity {
+pub(super) enum StateAccuracy {
     /// Even a plain put may have had another result.
     Unknown,
     /// Users, leases and alarms are right. Keys and the numbers of revisions may differ.
-    Metadata,
+    MetadataOnly,
     /// Everything is right, although some values may be unreadable.
     Exact,
 }
 
-impl Fidelity {
+impl StateAccuracy {
     /// Whether a command that can be applied at all has the effect that it had on the node.
-    fn suffices_for(self, needs: Needs) -> bool {
+    fn is_sufficient_for(self, required: RequiredState) -> bool {
         match self {
-            Fidelity::Unknown => false,
-            Fidelity::Metadata => needs == Needs::Metadata,
-            Fidelity::Exact => true,
+            StateAccuracy::Unknown => false,
+            StateAccuracy::MetadataOnly => required == RequiredState::Metadata,
+            StateAccuracy::Exact => true,
         }
     }
 }
 
 /// The records of the store, and those that the log has added.
-pub(super) struct Sources {
-    pub(super) stored: Stored,
-    pub(super) spill: Spill,
+pub(super) struct RecordSources {
+    pub(super) reader: SalvageReader,
+    pub(super) spill: SpillFile,
 }
 
-impl Values for Sources {
+impl Values for RecordSources {
     type Error = SalvageError;
 
-    fn get(&self, at: Revision) -> Result<KeyValue> {
-        match self
-            .spill
-            .get(at)
-            .unwrap_or_else(|| self.stored.record(at))?
-        {
+    fn get(&self, revision: Revision) -> Result<KeyValue> {
+        let record = match self.spill.get(revision) {
+            Some(spilled) => spilled?,
+            None => self.reader.read_record(revision)?,
+        };
+        match record {
             Record::Put(kv) => Ok(kv),
-            Record::Delete { .. } => Err(unusable("a deletion in place of a value")),
+            Record::Delete { .. } => Err(unusable_error("a deletion in place of a value")),
         }
     }
 }
@@ -65,12 +65,12 @@ impl Values for Sources {
 /// What could be read of a store, and the entries that were applied to it.
 pub struct Salvage {
     pub(super) state: State,
-    pub(super) sources: Sources,
-    pub(super) findings: Findings,
+    pub(super) sources: RecordSources,
+    pub(super) report: DamageReport,
     pub(super) authors: Vec<Authorship>,
-    pub(super) fidelity: Fidelity,
+    pub(super) accuracy: StateAccuracy,
     /// Keys that may have another value, or exist although they do not here.
-    pub(super) doubts: BTreeSet<Bytes>,
+    pub(super) doubtful_keys: BTreeSet<Bytes>,
     pub(super) uncertain_entries: u64,
     /// Whether a user has logged in, so that authentication was enabled.
     pub(super) has_seen_user: bool,
@@ -84,36 +84,38 @@ impl Salvage {
         scratch: &Path,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Salvage> {
-        let mut stored = match candidate {
-            Some(candidate) => Stored::list(candidate.engine.clone())?,
-            None => Stored::list(Arc::new(MemEngine::default()))?,
+        let mut reader = match candidate {
+            Some(candidate) => SalvageReader::open(candidate.engine.clone())?,
+            None => SalvageReader::open(Arc::new(MemEngine::default()))?,
         };
-        let (state, mut findings) = match candidate {
-            Some(found) => base::read(
-                &mut stored,
-                found.meta.as_ref(),
-                found.engine.is_complete,
+        let (state, mut report) = match candidate {
+            Some(candidate) => base_state::read_state(
+                &mut reader,
+                candidate.meta.as_ref(),
+                candidate.engine.is_complete,
                 progress,
             )?,
             None => Default::default(),
         };
-        let fidelity = if findings.lacks_metadata {
-            Fidelity::Unknown
-        } else if findings.unknown.is_empty() {
-            Fidelity::Exact
+
+        let accuracy = if report.lacks_metadata {
+            StateAccuracy::Unknown
+        } else if report.unknown_spans.is_empty() {
+            StateAccuracy::Exact
         } else {
-            Fidelity::Metadata
+            StateAccuracy::MetadataOnly
         };
+
         Ok(Salvage {
             state,
-            sources: Sources {
-                stored,
-                spill: Spill::create(scratch)?,
+            sources: RecordSources {
+                reader,
+                spill: SpillFile::create(scratch)?,
             },
-            doubts: std::mem::take(&mut findings.corrected_keys),
-            findings,
+            doubtful_keys: std::mem::take(&mut report.corrected_keys),
+            report,
             authors: Vec::new(),
-            fidelity,
+            accuracy,
             uncertain_entries: 0,
             has_seen_user: false,
         })
@@ -125,105 +127,119 @@ impl Salvage {
     }
 
     /// Notes that entries are missing here, which may have changed anything.
-    pub fn skip(&mut self) {
-        self.fidelity = Fidelity::Unknown;
+    pub fn mark_log_gap(&mut self) {
+        self.accuracy = StateAccuracy::Unknown;
     }
 
     /// Applies the next entry. One that needs a lost value is left out.
-    pub fn apply(&mut self, logged: &LogCommand<'_>) -> Result<()> {
-        let command = &*logged.resolve_command(&self.state);
+    pub fn apply(&mut self, log_command: &LogCommand<'_>) -> Result<()> {
+        let command = &*log_command.resolve_command(&self.state);
         self.has_seen_user |= matches!(command.split().0, Caller::User { .. });
         // What a standby accepts depends on its revision.
         if self.uncertain_entries > 0 && matches!(command.bare(), Command::Standby(_)) {
-            self.skip();
+            self.mark_log_gap();
         }
-        let dependence = Dependence::of(command, self.state.auth().is_enabled());
-        let Some(records) = tolerate(self.execute(logged, command, dependence.needs))? else {
-            self.doubt(&dependence, &[]);
+
+        let dependencies =
+            CommandDependencies::from_command(command, self.state.auth().is_enabled());
+        let Some(records) =
+            ignore_damage(self.execute(log_command, command, dependencies.required))?
+        else {
+            self.mark_keys_doubtful(&dependencies, &[]);
             return Ok(());
         };
-        let has_stand_in = dependence
+
+        let uses_placeholder_lease = dependencies
             .puts
             .iter()
-            .any(|put| self.findings.stand_in_leases.contains(&put.lease));
-        if has_stand_in || !self.fidelity.suffices_for(dependence.needs) {
-            self.doubt(&dependence, &records);
-        } else if dependence.needs < Needs::Values {
-            self.settle(command, &records);
+            .any(|put| self.report.placeholder_leases.contains(&put.lease));
+        if uses_placeholder_lease || !self.accuracy.is_sufficient_for(dependencies.required) {
+            self.mark_keys_doubtful(&dependencies, &records);
+        } else if dependencies.required < RequiredState::Values {
+            self.mark_keys_trusted(command, &records);
         }
-        for (at, record) in &records {
-            self.sources.spill.push(*at, record)?;
+
+        for (revision, record) in &records {
+            self.sources.spill.push(*revision, record)?;
         }
         Ok(())
     }
 
     fn execute(
         &mut self,
-        logged: &LogCommand<'_>,
+        log_command: &LogCommand<'_>,
         command: &Command,
-        needs: Needs,
+        required: RequiredState,
     ) -> Result<Vec<(Revision, Record)>> {
         let attribution = self.state.attribute(command);
-        let before = self.state.revision();
+        let previous_revision = self.state.revision();
         let mut effects = Effects::default();
-        let outcome = if needs == Needs::Values {
+        let outcome = if required == RequiredState::Values {
             self.state.apply(&self.sources, command, &mut effects)?
         } else {
-            self.state.apply(&Blanks, command, &mut effects)?
+            self.state.apply(&EmptyValues, command, &mut effects)?
         };
-        if let Some(authors) = logged.copied_authors() {
-            let written = before + 1..=outcome.revision;
+
+        if let Some(authors) = log_command.copied_authors() {
+            let written = previous_revision + 1..=outcome.revision;
             self.authors.extend(
                 authors
                     .iter()
-                    .filter(|one| written.contains(&one.revision))
+                    .filter(|authorship| written.contains(&authorship.revision))
                     .cloned(),
             );
-        } else if let Some(origin) = logged.origin() {
+        } else if let Some(origin) = log_command.origin() {
             attribution.finish(origin, &outcome, &mut self.authors);
         }
         Ok(effects.records)
     }
 
-    /// Doubts every key that a command has written, or might have.
-    fn doubt(&mut self, dependence: &Dependence<'_>, records: &[(Revision, Record)]) {
+    /// Marks as doubtful every key that a command has written, or might have.
+    fn mark_keys_doubtful(
+        &mut self,
+        dependencies: &CommandDependencies<'_>,
+        records: &[(Revision, Record)],
+    ) {
         self.uncertain_entries += 1;
-        self.fidelity = self.fidelity.min(Fidelity::Metadata);
+        self.accuracy = self.accuracy.min(StateAccuracy::MetadataOnly);
+
         let written = records.iter().map(|(_, record)| record.key());
-        let keys = written.chain(dependence.puts.iter().map(|put| &put.key));
-        self.doubts
+        let keys = written.chain(dependencies.puts.iter().map(|put| &put.key));
+        self.doubtful_keys
             .extend(keys.map(|key| Bytes::copy_from_slice(key)));
-        for range in &dependence.deletions {
-            visit_live(&self.state, *range, |key, _| {
-                self.doubts.insert(Bytes::copy_from_slice(key));
+
+        for range in &dependencies.deletions {
+            visit_live_keys(&self.state, *range, |key, _| {
+                self.doubtful_keys.insert(Bytes::copy_from_slice(key));
             });
         }
     }
 
     /// Trusts the keys again that a command has certainly written.
-    fn settle(&mut self, command: &Command, records: &[(Revision, Record)]) {
+    fn mark_keys_trusted(&mut self, command: &Command, records: &[(Revision, Record)]) {
         let ends_lease = matches!(
             command.bare(),
             Command::LeaseRevoke(_) | Command::LeaseExpire(_)
         );
-        for (at, record) in records {
+
+        for (revision, record) in records {
             let key = record.key();
             if !ends_lease {
-                self.doubts.remove(key);
+                self.doubtful_keys.remove(key);
             } else if self
                 .state
-                .previous(key, *at)
-                .is_some_and(|put| put < self.findings.outdated_before)
+                .previous(key, *revision)
+                .is_some_and(|put| put < self.report.outdated_before)
             {
                 // A lost write may have taken the key off the lease.
-                self.doubts.insert(key.clone());
+                self.doubtful_keys.insert(key.clone());
             }
         }
     }
 }
 
-/// Shows `visit` the keys of a range that exist, with the revisions of their values.
-pub(super) fn visit_live(
+/// Calls `visit` for the keys of a range that exist, with the revisions of their values.
+pub(super) fn visit_live_keys(
     state: &State,
     keys: KeyRange<'_>,
     mut visit: impl FnMut(&[u8], Revision),

@@ -12,50 +12,57 @@ use kv_core::{Record, Revision};
 use super::error::Result;
 use crate::record::{self, RecordView};
 
-pub(super) struct Spill {
+pub(super) struct SpillFile {
     file: File,
     /// Each record, and where it ends.
-    ends: Vec<(Revision, u64)>,
+    end_offsets: Vec<(Revision, u64)>,
 }
 
-impl Spill {
-    pub(super) fn create(scratch: &Path) -> io::Result<Spill> {
-        let path = scratch.join("records");
+impl SpillFile {
+    pub(super) fn create(scratch_dir: &Path) -> io::Result<SpillFile> {
+        let path = scratch_dir.join("records");
         let file = kv_process::private::create_new(&path)?;
         fs::remove_file(path)?;
-        Ok(Spill {
+        Ok(SpillFile {
             file,
-            ends: Vec::new(),
+            end_offsets: Vec::new(),
         })
     }
 
-    fn start(&self, place: usize) -> u64 {
-        self.ends[..place].last().map_or(0, |(_, end)| *end)
+    fn start_offset(&self, position: usize) -> u64 {
+        self.end_offsets[..position]
+            .last()
+            .map_or(0, |(_, end)| *end)
     }
 
-    pub(super) fn push(&mut self, at: Revision, record: &Record) -> io::Result<()> {
+    pub(super) fn push(&mut self, revision: Revision, record: &Record) -> io::Result<()> {
         let mut encoded = Vec::new();
-        record::encode(at, record, &mut encoded);
-        let start = self.start(self.ends.len());
+        record::encode(revision, record, &mut encoded);
+
+        let start = self.start_offset(self.end_offsets.len());
         self.file.write_all_at(&encoded, start)?;
-        self.ends.push((at, start + encoded.len() as u64));
+        self.end_offsets
+            .push((revision, start + encoded.len() as u64));
         Ok(())
     }
 
-    fn read(&self, place: usize) -> Result<(Revision, Record)> {
-        let (at, end) = self.ends[place];
-        let start = self.start(place);
+    fn read(&self, position: usize) -> Result<(Revision, Record)> {
+        let (revision, end) = self.end_offsets[position];
+        let start = self.start_offset(position);
         let mut encoded = vec![0; (end - start) as usize];
         self.file.read_exact_at(&mut encoded, start)?;
-        Ok((at, RecordView::decode(&encoded)?.to_record(at)))
+        Ok((revision, RecordView::decode(&encoded)?.to_record(revision)))
     }
 
-    pub(super) fn get(&self, at: Revision) -> Option<Result<Record>> {
-        let place = self.ends.binary_search_by_key(&at, |(at, _)| *at).ok()?;
-        Some(self.read(place).map(|(_, record)| record))
+    pub(super) fn get(&self, revision: Revision) -> Option<Result<Record>> {
+        let position = self
+            .end_offsets
+            .binary_search_by_key(&revision, |(stored, _)| *stored)
+            .ok()?;
+        Some(self.read(position).map(|(_, record)| record))
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = Result<(Revision, Record)>> {
-        (0..self.ends.len()).map(|place| self.read(place))
+        (0..self.end_offsets.len()).map(|position| self.read(position))
     }
 }

@@ -14,21 +14,21 @@ use crate::{
     codec::{self, ENVELOPE_BYTES, Key, put_varint},
     compression::Coding,
     current::FIRST_GENERATION,
-    load::{Reading, load},
-    meta::Meta,
+    load::{LoadMode, load},
+    meta::MetaRecord,
     sim::SimDir,
 };
 
-const IN_MEMORY: &str = "nothing fails in memory";
+const INFALLIBLE_IN_MEMORY: &str = "nothing fails in memory";
 
 /// A store that was written to and swept after its index was saved.
-struct Sample {
+struct SampleStore {
     pairs: Vec<(Bytes, Bytes)>,
     /// The slices of that index, with few keys each.
     slices: Vec<Vec<u8>>,
 }
 
-static SAMPLE: LazyLock<Sample> = LazyLock::new(sample);
+static SAMPLE: LazyLock<SampleStore> = LazyLock::new(build_sample);
 
 /// Starts a store with intact blocks from this saved index, first with the checksums of its own,
 /// then with correct ones.
@@ -38,17 +38,20 @@ static SAMPLE: LazyLock<Sample> = LazyLock::new(sample);
 /// # Panics
 /// If the start fails, or gives a state that the blocks contradict.
 pub fn saved_index(input: &[u8]) {
-    let engine = engine_with(input, false);
-    let unchanged = load(&engine, 0, Reading::Quick).expect("the blocks are intact");
-    let expected = load(&engine, 0, Reading::Everything)
+    let engine = engine_from_input(input, false);
+    let unchanged = load(&engine, 0, LoadMode::Quick).expect("the blocks are intact");
+    let expected = load(&engine, 0, LoadMode::Full)
         .expect("the blocks are intact")
         .state;
     assert_eq!(unchanged.state, expected);
 
     let corrected =
-        load(&engine_with(input, true), 0, Reading::Quick).expect("the blocks are intact");
-    if corrected.meta.saved.is_some() {
-        assert_eq!(save_again(&corrected.state), save_again(&expected));
+        load(&engine_from_input(input, true), 0, LoadMode::Quick).expect("the blocks are intact");
+    if corrected.meta.saved_index.is_some() {
+        assert_eq!(
+            check_round_trip(&corrected.state),
+            check_round_trip(&expected)
+        );
     } else {
         assert_eq!(corrected.state, expected);
     }
@@ -59,43 +62,46 @@ pub fn saved_index(input: &[u8]) {
 /// # Panics
 /// If a start would not use one of them.
 pub fn saved_index_seeds() -> Vec<Vec<u8>> {
-    let part = |coding: Coding, keys: &[u8], stored: &[u8]| {
+    let encode_part = |coding: Coding, keys: &[u8], stored: &[u8]| {
         let mut head = Vec::new();
         put_varint(&mut head, coding.to_number());
         put_varint(&mut head, keys.len() as u64);
         [&head[..], stored].concat()
     };
+
     let keys = SAMPLE.slices.concat();
-    let compressed = zstd::bulk::compress(&keys, 1).expect(IN_MEMORY);
-    let forms = [
-        vec![part(Coding::Plain, &keys, &keys)],
+    let compressed = zstd::bulk::compress(&keys, 1).expect(INFALLIBLE_IN_MEMORY);
+    let encodings = [
+        vec![encode_part(Coding::Plain, &keys, &keys)],
         SAMPLE
             .slices
             .iter()
-            .map(|keys| part(Coding::Plain, keys, keys))
+            .map(|keys| encode_part(Coding::Plain, keys, keys))
             .collect(),
-        vec![part(Coding::Zstd, &keys, &compressed)],
+        vec![encode_part(Coding::Zstd, &keys, &compressed)],
     ];
-    let dropped = &pair(|key| matches!(key, Key::Dropped(_))).1[ENVELOPE_BYTES..];
-    let seeds = forms.map(|parts| join([dropped.to_vec()].into_iter().chain(parts)));
+
+    let dropped = &find_sample_pair(|key| matches!(key, Key::Dropped(_))).1[ENVELOPE_BYTES..];
+    let seeds = encodings.map(|parts| join([dropped.to_vec()].into_iter().chain(parts)));
+
     for seed in &seeds {
-        let loaded = load(&engine_with(seed, true), 0, Reading::Quick).expect(IN_MEMORY);
-        assert!(loaded.meta.saved.is_some());
+        let loaded =
+            load(&engine_from_input(seed, true), 0, LoadMode::Quick).expect(INFALLIBLE_IN_MEMORY);
+        assert!(loaded.meta.saved_index.is_some());
     }
     seeds.into()
 }
 
 /// Checks that a state can be saved and restored. Returns the revisions of its writes, in order.
-fn save_again(state: &State) -> Vec<Revision> {
+fn check_round_trip(state: &State) -> Vec<Revision> {
     let mut restorer = Restorer::new();
     let mut revisions = Vec::new();
-    for slice in slices(state) {
-        let keep = |at| {
-            revisions.push(at);
-            true
-        };
+    for slice in save_index_slices(state) {
         restorer
-            .push_saved(&slice, keep)
+            .push_saved(&slice, |revision| {
+                revisions.push(revision);
+                true
+            })
             .expect("what was saved can be read");
     }
     for entry in state.metadata() {
@@ -103,6 +109,7 @@ fn save_again(state: &State) -> Vec<Revision> {
             .push_metadata(entry)
             .expect("the entries are in order");
     }
+
     assert_eq!(
         restorer
             .finish(state.revision(), state.compacted())
@@ -113,16 +120,23 @@ fn save_again(state: &State) -> Vec<Revision> {
     revisions
 }
 
-fn slices(state: &State) -> Vec<Vec<u8>> {
-    let save = |cursor| state.save_keys(cursor, state.revision(), 2);
-    let all = std::iter::successors(Some(save(None)), |last| {
-        Some(save(Some(last.next.clone()?)))
-    });
-    all.map(|slice| slice.bytes).collect()
+fn save_index_slices(state: &State) -> Vec<Vec<u8>> {
+    const KEYS_PER_SLICE: usize = 2;
+
+    let mut saved_slices = Vec::new();
+    let mut cursor = None;
+    loop {
+        let slice = state.save_keys(cursor, state.revision(), KEYS_PER_SLICE);
+        saved_slices.push(slice.bytes);
+        cursor = slice.next;
+        if cursor.is_none() {
+            return saved_slices;
+        }
+    }
 }
 
 /// The first pair of a kind in the sample.
-fn pair(is_kind: fn(Key<'_>) -> bool) -> &'static (Bytes, Bytes) {
+fn find_sample_pair(is_kind: fn(Key<'_>) -> bool) -> &'static (Bytes, Bytes) {
     let found = SAMPLE
         .pairs
         .iter()
@@ -130,46 +144,59 @@ fn pair(is_kind: fn(Key<'_>) -> bool) -> &'static (Bytes, Bytes) {
     found.expect("the sample has every kind")
 }
 
-fn engine_with(input: &[u8], corrects_checksums: bool) -> MemEngine {
+/// The sample's engine, with its saved index replaced by the fuzzer's input.
+fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
     let payloads = pieces(input);
-    let mut meta = Meta::decode(&pair(|key| key == Key::Meta).1).expect(IN_MEMORY);
-    let saved = meta.saved.as_mut().expect("the sample has a saved index");
-    saved.parts = payloads.len().saturating_sub(1) as u32;
-    let copy = saved.copy;
+    let mut meta = MetaRecord::decode(&find_sample_pair(|key| key == Key::Meta).1)
+        .expect(INFALLIBLE_IN_MEMORY);
+    let saved = meta
+        .saved_index
+        .as_mut()
+        .expect("the sample has a saved index");
+    saved.part_count = payloads.len().saturating_sub(1) as u32;
+    let copy = saved.copy_number;
 
     let mut batch = Batch::default();
     for (key, value) in &SAMPLE.pairs {
         batch.put(key.clone(), value.clone());
     }
     batch.put(Key::Meta.to_bytes(), meta.encode());
-    let dropped = pair(|key| matches!(key, Key::Dropped(_))).clone();
-    let (_, own_part) = pair(|key| matches!(key, Key::IndexPart { .. }));
-    let parts = (0..).map(|part| (Key::IndexPart { copy, part }.to_bytes(), own_part.clone()));
-    for ((key, own), payload) in [dropped].into_iter().chain(parts).zip(payloads) {
+
+    let dropped = find_sample_pair(|key| matches!(key, Key::Dropped(_))).clone();
+    let (_, original_part) = find_sample_pair(|key| matches!(key, Key::IndexPart { .. }));
+    let parts = (0..).map(|part| {
+        (
+            Key::IndexPart { copy, part }.to_bytes(),
+            original_part.clone(),
+        )
+    });
+    for ((key, original), payload) in [dropped].into_iter().chain(parts).zip(payloads) {
         let value = if corrects_checksums {
             codec::seal(&key, payload)
         } else {
-            [&own[..ENVELOPE_BYTES], payload].concat().into()
+            [&original[..ENVELOPE_BYTES], payload].concat().into()
         };
         batch.put(key, value);
     }
+
     let engine = MemEngine::default();
-    engine.batch(&batch).expect(IN_MEMORY);
+    engine.batch(&batch).expect(INFALLIBLE_IN_MEMORY);
     engine
 }
 
-fn sample() -> Sample {
+fn build_sample() -> SampleStore {
     let dir = SimDir::new();
     let options = Options {
         drive: Drive::Caller,
         ..Options::default()
     };
-    let store = Store::open_simulated(&dir, options).expect(IN_MEMORY);
+    let store = Store::open_simulated(&dir, options).expect(INFALLIBLE_IN_MEMORY);
+
     let apply = |command| {
         let index = store.applied().map_or(1, |point| point.index + 1);
         store
             .apply(&[(index, Some(command))], Bytes::new())
-            .expect(IN_MEMORY);
+            .expect(INFALLIBLE_IN_MEMORY);
     };
     let put = |key: &'static str, lease| {
         apply(Command::Put(Put {
@@ -179,6 +206,7 @@ fn sample() -> Sample {
             ..Put::default()
         }));
     };
+
     apply(Command::LeaseGrant(LeaseGrant {
         id: 7,
         ttl_s: 60,
@@ -194,15 +222,20 @@ fn sample() -> Sample {
         key: "/pods/b".into(),
         ..DeleteRange::default()
     }));
-    assert!(store.save_index().expect(IN_MEMORY));
-    let slices = store.with_state(slices);
+
+    assert!(store.save_index().expect(INFALLIBLE_IN_MEMORY));
+    let slices = store.with_state(save_index_slices);
+
     put("/pods/ab", 7);
     put("new", 0);
     apply(Command::Compact(Compact { revision: 5 }));
-    while store.sweep_step().expect(IN_MEMORY) == SweepStep::Removed {}
-    store.sync().expect(IN_MEMORY);
+    while store.sweep_step().expect(INFALLIBLE_IN_MEMORY) == SweepStep::Removed {}
+    store.sync().expect(INFALLIBLE_IN_MEMORY);
+
     let engine = dir.engine(FIRST_GENERATION.generation);
     let pairs = engine.scan((Bound::Unbounded, Bound::Unbounded));
-    let pairs = pairs.map(|pair| pair.expect(IN_MEMORY)).collect();
-    Sample { pairs, slices }
+    let pairs = pairs
+        .map(|pair| pair.expect(INFALLIBLE_IN_MEMORY))
+        .collect();
+    SampleStore { pairs, slices }
 }

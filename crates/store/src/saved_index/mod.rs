@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! Key::IndexPart   coding varint, plain length varint, a slice of `State::save_keys`
-//! Key::Dropped     { main varint, sub varint }*    what one batch of a sweep removed, each relative to the one before
+//! Key::Dropped     { main varint, sub varint }*    what one batch of a sweep removed,
+//!                                                  each relative to the one before
 //! Key::Meta        names the copy, once all its parts are written
 //! ```
 //!
@@ -22,5 +23,5 @@ mod tests;
 mod write;
 
 pub(crate) use read::read;
-pub(crate) use schedule::{Staleness, replay_ns};
-pub(crate) use write::{Saving, discard, note_dropped, publish, put_part};
+pub(crate) use schedule::{IndexStaleness, estimate_replay_ns};
+pub(crate) use write::{IndexSave, discard, publish, put_part, record_swept};

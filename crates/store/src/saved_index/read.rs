@@ -11,7 +11,7 @@ use crate::{
     compression::{Coding, Dictionaries},
     engine::Engine,
     error::StoreFault,
-    meta::{SavedIndex, Tally},
+    meta::{RecordTally, SavedIndex},
 };
 
 /// Gives `restorer` the saved writes that were not swept since, and adds them to `tally`. Returns
@@ -20,77 +20,85 @@ pub(crate) fn read(
     engine: &dyn Engine,
     saved: SavedIndex,
     restorer: &mut Restorer,
-    tally: &mut Tally,
+    tally: &mut RecordTally,
 ) -> Result<usize, StoreFault> {
-    let dropped = Dropped::read(engine)?;
-    // Parts are compressed without one.
+    let swept = SweptRevisions::read(engine)?;
+    // Parts are compressed without a dictionary.
     let dictionaries = Dictionaries::default();
-    for part in 0..saved.parts {
+
+    for part in 0..saved.part_count {
         let key = Key::IndexPart {
-            copy: saved.copy,
+            copy: saved.copy_number,
             part,
         }
         .to_bytes();
         let value = engine.get(&key)?.ok_or(Damage("a part is missing"))?;
         let payload = codec::unseal(&key, &value)?;
+
         let mut input = &payload[..];
         let coding = Coding::from_number(take_varint(&mut input)?)?;
         let plain_bytes = usize::try_from(take_varint(&mut input)?).unwrap_or(usize::MAX);
         let keys = dictionaries.decompress(coding, &payload.slice_ref(input), plain_bytes)?;
-        let keep = |at| {
-            let is_kept = !dropped.contains(at);
+
+        let pushed = restorer.push_saved(&keys, |revision| {
+            let is_kept = !swept.contains(revision);
             if is_kept {
-                tally.add(at);
+                tally.add(revision);
             }
             is_kept
-        };
-        let pushed = restorer.push_saved(&keys, keep);
+        });
         pushed.map_err(|error| StoreFault::Damaged(error.to_string()))?;
     }
-    Ok(dropped.count)
+    Ok(swept.count)
 }
 
 /// A set of revisions. After a large compaction there are millions, mostly neighbours, so each is a
 /// bit.
 #[derive(Default)]
-struct Dropped {
+struct SweptRevisions {
+    /// Bitmaps of 64 consecutive main revisions, by `main / 64` and sub-revision.
     words: HashMap<(i64, i64), u64, FixedState>,
     count: usize,
 }
 
-impl Dropped {
-    fn read(engine: &dyn Engine) -> Result<Dropped, StoreFault> {
-        let mut dropped = Dropped::default();
+impl SweptRevisions {
+    fn read(engine: &dyn Engine) -> Result<SweptRevisions, StoreFault> {
+        let mut swept = SweptRevisions::default();
         let from = Key::Dropped(Revision::default()).to_bytes();
         let to = Key::FIRST_AUTHORS.to_bytes();
         for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
             let (key, value) = pair?;
-            let Key::Dropped(mut at) = Key::from_bytes(&key)? else {
+            let Key::Dropped(mut revision) = Key::from_bytes(&key)? else {
                 return Err(Damage("an invalid key of swept revisions").into());
             };
+
             let payload = codec::unseal(&key, &value)?;
             let mut input = &payload[..];
-            dropped.insert(at);
+            swept.insert(revision);
             while !input.is_empty() {
-                at = take_revision(at, &mut input)?;
-                dropped.insert(at);
+                revision = take_revision(revision, &mut input)?;
+                swept.insert(revision);
             }
         }
-        Ok(dropped)
+        Ok(swept)
     }
 
-    fn place(at: Revision) -> ((i64, i64), u64) {
-        ((at.main >> 6, at.sub), 1 << (at.main & 63))
+    /// The key of a revision's word, and the mask of its bit.
+    fn word_and_mask(revision: Revision) -> ((i64, i64), u64) {
+        (
+            (revision.main >> 6, revision.sub),
+            1 << (revision.main & 63),
+        )
     }
 
-    fn insert(&mut self, at: Revision) {
-        let (word, bit) = Dropped::place(at);
-        *self.words.entry(word).or_default() |= bit;
+    fn insert(&mut self, revision: Revision) {
+        let (word, mask) = SweptRevisions::word_and_mask(revision);
+        *self.words.entry(word).or_default() |= mask;
         self.count += 1;
     }
 
-    fn contains(&self, at: Revision) -> bool {
-        let (word, bit) = Dropped::place(at);
-        self.words.get(&word).is_some_and(|bits| bits & bit != 0)
+    fn contains(&self, revision: Revision) -> bool {
+        let (word, mask) = SweptRevisions::word_and_mask(revision);
+        self.words.get(&word).is_some_and(|bits| bits & mask != 0)
     }
 }

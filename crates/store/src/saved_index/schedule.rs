@@ -4,55 +4,56 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What a start spends on a record that is not in the saved index, besides a nanosecond for each
 /// byte.
-const RECORD_NS: u64 = 2_000;
+const RECORD_REPLAY_NS: u64 = 2_000;
 /// What it spends on one that is there, but was swept since.
-const DROPPED_NS: u64 = 300;
+const SWEPT_RECORD_NS: u64 = 300;
 /// The index is saved once a start would spend this much for each record of the store. Saving it
 /// then costs about a tenth of the writes that made it necessary, whatever the size of the store.
-const TOLERATED_NS: u64 = 300;
+const TOLERATED_NS_PER_RECORD: u64 = 300;
 
 /// Roughly how much longer a start takes because of these changes.
-pub(crate) fn replay_ns(records: usize, bytes: usize, dropped: usize) -> u64 {
-    records as u64 * RECORD_NS + bytes as u64 + dropped as u64 * DROPPED_NS
+pub(crate) fn estimate_replay_ns(record_count: usize, bytes: usize, swept_records: usize) -> u64 {
+    record_count as u64 * RECORD_REPLAY_NS + bytes as u64 + swept_records as u64 * SWEPT_RECORD_NS
 }
 
 /// How far the saved index is behind.
 #[derive(Debug)]
-pub(crate) struct Staleness {
+pub(crate) struct IndexStaleness {
     /// Less than this is never worth saving.
-    floor_ns: u64,
+    threshold_min_ns: u64,
+    /// The estimated time that a start spends on the changes since the last save.
     replay_ns: AtomicU64,
-    records: AtomicU64,
+    record_count: AtomicU64,
 }
 
-impl Staleness {
-    pub(crate) fn new(floor_ns: u64, replay_ns: u64, records: u64) -> Staleness {
-        Staleness {
-            floor_ns,
+impl IndexStaleness {
+    pub(crate) fn new(threshold_min_ns: u64, replay_ns: u64, record_count: u64) -> IndexStaleness {
+        IndexStaleness {
+            threshold_min_ns,
             replay_ns: replay_ns.into(),
-            records: records.into(),
+            record_count: record_count.into(),
         }
     }
 
     /// Notes changes, after which the store has this many records.
-    pub(crate) fn add(&self, replay_ns: u64, records: u64) {
+    pub(crate) fn record_changes(&self, replay_ns: u64, record_count: u64) {
         self.replay_ns.fetch_add(replay_ns, Ordering::Relaxed);
-        self.records.store(records, Ordering::Relaxed);
+        self.record_count.store(record_count, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_due(&self) -> bool {
-        let tolerated = self
-            .records
+    pub(crate) fn is_save_due(&self) -> bool {
+        let tolerated_ns = self
+            .record_count
             .load(Ordering::Relaxed)
-            .saturating_mul(TOLERATED_NS);
-        self.replay_ns.load(Ordering::Relaxed) > tolerated.max(self.floor_ns)
+            .saturating_mul(TOLERATED_NS_PER_RECORD);
+        self.replay_ns.load(Ordering::Relaxed) > tolerated_ns.max(self.threshold_min_ns)
     }
 
     /// Whether anything has changed since the last copy, and the store has at most this many
     /// records.
-    pub(crate) fn is_behind_within(&self, records: u64) -> bool {
+    pub(crate) fn is_stale_and_small(&self, records_max: u64) -> bool {
         self.replay_ns.load(Ordering::Relaxed) > 0
-            && self.records.load(Ordering::Relaxed) <= records
+            && self.record_count.load(Ordering::Relaxed) <= records_max
     }
 
     /// Called when a copy is begun.

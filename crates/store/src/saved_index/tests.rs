@@ -8,8 +8,8 @@ use crate::{
     Batch, Drive, Engine, OpenError, Options, ReadError, Store, SweepStep,
     codec::Key,
     current::FIRST_GENERATION,
-    load::{Reading, load},
-    meta::Meta,
+    load::{LoadMode, load},
+    meta::MetaRecord,
     sim::SimDir,
 };
 
@@ -32,8 +32,10 @@ fn open(dir: &SimDir) -> Store {
 fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
     let first = store.applied().map_or(1, |point| point.index + 1);
     // The keys of authors lie next to those of the index.
-    let sent = |command: Command| Some(command.sent(Caller::Anonymous, 1, "10.0.0.1".to_owned()));
-    let entries: Vec<_> = (first..).zip(commands.into_iter().map(sent)).collect();
+    let commands = commands
+        .into_iter()
+        .map(|command| Some(command.sent(Caller::Anonymous, 1, "10.0.0.1".to_owned())));
+    let entries: Vec<_> = (first..).zip(commands).collect();
     store.apply(&entries, Bytes::new()).unwrap();
 }
 
@@ -50,7 +52,7 @@ fn put(number: usize, lease: i64) -> Command {
     })
 }
 
-fn filled() -> (SimDir, Store) {
+fn populated_store() -> (SimDir, Store) {
     let dir = SimDir::new();
     let store = open(&dir);
     apply(&store, (0..KEYS).map(|number| put(number, 0)));
@@ -61,7 +63,7 @@ fn engine(dir: &SimDir) -> Arc<dyn Engine> {
     dir.mount().engine(FIRST_GENERATION.generation)
 }
 
-fn keys_of(dir: &SimDir, is_wanted: impl Fn(Key<'_>) -> bool) -> Vec<Bytes> {
+fn engine_keys(dir: &SimDir, is_wanted: impl Fn(Key<'_>) -> bool) -> Vec<Bytes> {
     let engine = engine(dir);
     let keys = engine
         .scan((Bound::Unbounded, Bound::Unbounded))
@@ -72,14 +74,14 @@ fn keys_of(dir: &SimDir, is_wanted: impl Fn(Key<'_>) -> bool) -> Vec<Bytes> {
 
 fn has_saved_index(dir: &SimDir) -> bool {
     let meta = engine(dir).get(&Key::Meta.to_bytes()).unwrap();
-    meta.is_some_and(|meta| Meta::decode(&meta).unwrap().saved.is_some())
+    meta.is_some_and(|meta| MetaRecord::decode(&meta).unwrap().saved_index.is_some())
 }
 
 #[derive(Debug, Clone)]
 enum Step {
     Put {
         from: usize,
-        every: usize,
+        stride: usize,
         lease: i64,
     },
     Delete {
@@ -96,9 +98,9 @@ enum Step {
     Crash(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
-        4 => (0..KEYS, 5..200_usize, 0..3_i64).prop_map(|(from, every, lease)| Step::Put { from, every, lease }),
+        4 => (0..KEYS, 5..200_usize, 0..3_i64).prop_map(|(from, stride, lease)| Step::Put { from, stride, lease }),
         2 => (0..KEYS, 1..700_usize).prop_map(|(from, keys)| Step::Delete { from, keys }),
         2 => (1..3_i64).prop_map(Step::Grant),
         1 => (1..3_i64).prop_map(Step::Revoke),
@@ -110,11 +112,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn take(step: &Step, store: &Store) {
+fn run_step(step: &Step, store: &Store) {
     match *step {
-        Step::Put { from, every, lease } => apply(
+        Step::Put {
+            from,
+            stride,
+            lease,
+        } => apply(
             store,
-            (from..KEYS).step_by(every).map(|number| put(number, lease)),
+            (from..KEYS)
+                .step_by(stride)
+                .map(|number| put(number, lease)),
         ),
         Step::Delete { from, keys } => {
             let range_end = key(from + keys);
@@ -143,54 +151,65 @@ fn take(step: &Step, store: &Store) {
                 revision: store.revision(),
             })],
         ),
-        Step::Sweep(steps) => (0..steps).for_each(|_| _ = store.sweep_step().unwrap()),
-        Step::Save(steps) => (0..steps).for_each(|_| _ = store.save_index_step().unwrap()),
+        Step::Sweep(steps) => {
+            for _ in 0..steps {
+                store.sweep_step().unwrap();
+            }
+        }
+        Step::Save(steps) => {
+            for _ in 0..steps {
+                store.save_index_step().unwrap();
+            }
+        }
         Step::Sync => _ = store.sync().unwrap(),
         Step::Crash(_) => while store.drive().unwrap() {},
     }
 }
 
-fn assert_both_readings_agree(dir: &SimDir) {
+fn assert_load_modes_agree(dir: &SimDir) {
     let copy = dir.fork();
-    let quick = load(&*engine(&copy), 0, Reading::Quick).unwrap();
+    let quick = load(&*engine(&copy), 0, LoadMode::Quick).unwrap();
     assert_eq!(
-        quick.meta.saved.is_some(),
+        quick.meta.saved_index.is_some(),
         has_saved_index(dir),
         "the saved index was not rejected"
     );
-    let whole = load(&*engine(&copy), 0, Reading::Everything).unwrap();
-    assert!(quick.state == whole.state, "the states differ");
+
+    let full = load(&*engine(&copy), 0, LoadMode::Full).unwrap();
+    assert!(quick.state == full.state, "the states differ");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn the_saved_index_gives_the_state_that_the_blocks_give(steps in prop::collection::vec(step(), 10..40)) {
-        let (dir, mut store) = filled();
+    fn loading_the_saved_index_matches_a_full_load(steps in prop::collection::vec(step_strategy(), 10..40)) {
+        let (dir, mut store) = populated_store();
         for step in &steps {
-            take(step, &store);
+            run_step(step, &store);
             if let Step::Crash(kept) = step {
                 dir.crash(*kept);
-                assert_both_readings_agree(&dir);
+                assert_load_modes_agree(&dir);
                 store = open(&dir);
             }
         }
+
         store.sync().unwrap();
-        assert_both_readings_agree(&dir);
+        assert_load_modes_agree(&dir);
     }
 }
 
-fn sweep(store: &Store) {
-    take(&Step::Compact, store);
+fn compact_and_sweep(store: &Store) {
+    run_step(&Step::Compact, store);
     while store.sweep_step().unwrap() == SweepStep::Removed {}
 }
 
 #[test]
-fn a_new_copy_leaves_nothing_of_earlier_ones() {
-    let (dir, store) = filled();
+fn saving_the_index_deletes_earlier_copies() {
+    let (dir, store) = populated_store();
     assert!(store.save_index().unwrap());
-    take(
+
+    run_step(
         &Step::Delete {
             from: 1,
             keys: KEYS,
@@ -198,16 +217,21 @@ fn a_new_copy_leaves_nothing_of_earlier_ones() {
         &store,
     );
     apply(&store, [put(0, 0)]);
-    sweep(&store);
-    let of_index = || {
-        keys_of(&dir, |key| {
+    compact_and_sweep(&store);
+
+    let index_keys = || {
+        engine_keys(&dir, |key| {
             matches!(key, Key::IndexPart { .. } | Key::Dropped(_))
         })
     };
-    assert!(of_index().len() > 2);
-    assert_both_readings_agree(&dir);
+    assert!(index_keys().len() > 2);
+    assert_load_modes_agree(&dir);
+
     assert!(store.save_index().unwrap());
-    assert_eq!(of_index(), [Key::IndexPart { copy: 1, part: 0 }.to_bytes()]);
+    assert_eq!(
+        index_keys(),
+        [Key::IndexPart { copy: 1, part: 0 }.to_bytes()]
+    );
     assert!(
         !store.save_index_step().unwrap(),
         "a quiet store saves nothing"
@@ -216,15 +240,17 @@ fn a_new_copy_leaves_nothing_of_earlier_ones() {
 }
 
 #[test]
-fn blocks_that_a_sweep_has_thinned_are_merged() {
+fn sweep_merges_small_blocks() {
     let dir = SimDir::new();
     let store = open(&dir);
     for number in 0..200 {
         apply(&store, [put(number, 0), put(KEYS, 0)]);
         store.drive().unwrap();
     }
-    let blocks = || keys_of(&dir, |key| matches!(key, Key::Block(_))).len();
-    assert_eq!(blocks(), 200);
+
+    let block_count = || engine_keys(&dir, |key| matches!(key, Key::Block(_))).len();
+    assert_eq!(block_count(), 200);
+
     let range_end = key(KEYS + 1);
     let key = key(0);
     let all = Range {
@@ -233,29 +259,32 @@ fn blocks_that_a_sweep_has_thinned_are_merged() {
         ..Range::default()
     };
     let before = store.range(&all).unwrap();
-    sweep(&store);
-    assert!(blocks() <= 4, "{} blocks", blocks());
+
+    compact_and_sweep(&store);
+    assert!(block_count() <= 4, "{} blocks", block_count());
     assert_eq!(store.range(&all).unwrap(), before);
-    assert_both_readings_agree(&dir);
+    assert_load_modes_agree(&dir);
 }
 
 /// A store with a saved index, in which the first value of a kind has a flipped bit, or is missing.
-fn damaged(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
-    let (dir, store) = filled();
+fn damaged_store(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
+    let (dir, store) = populated_store();
     assert!(store.save_index().unwrap());
-    take(
+    run_step(
         &Step::Delete {
             from: 2_000,
             keys: 10,
         },
         &store,
     );
-    sweep(&store);
+    compact_and_sweep(&store);
     drop(store);
+
     let engine = engine(&dir);
-    let key = keys_of(&dir, is_kind).remove(0);
+    let key = engine_keys(&dir, is_kind).remove(0);
     let mut value = engine.get(&key).unwrap().unwrap().to_vec();
     *value.last_mut().unwrap() ^= 1;
+
     let mut batch = Batch::default();
     if is_missing {
         batch.delete(key)
@@ -274,22 +303,22 @@ fn a_damaged_saved_index_is_discarded() {
     ];
     for is_kind in kinds {
         for is_missing in [false, true] {
-            let dir = damaged(is_kind, is_missing);
+            let dir = damaged_store(is_kind, is_missing);
             assert_eq!(open(&dir).keys(), KEYS - 10);
-            assert!(!has_saved_index(&dir) && keys_of(&dir, is_kind).is_empty());
+            assert!(!has_saved_index(&dir) && engine_keys(&dir, is_kind).is_empty());
         }
     }
 }
 
 #[test]
-fn a_missing_block_is_noticed_at_the_start() {
-    let dir = damaged(|key| matches!(key, Key::Block(_)), true);
+fn missing_block_fails_the_open() {
+    let dir = damaged_store(|key| matches!(key, Key::Block(_)), true);
     assert!(matches!(try_open(&dir), Err(OpenError::Damaged { .. })));
 }
 
 #[test]
 fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() {
-    let dir = damaged(|key| matches!(key, Key::Block(_)), false);
+    let dir = damaged_store(|key| matches!(key, Key::Block(_)), false);
     let store = open(&dir);
     let read = |number| {
         store.range(&Range {
@@ -297,8 +326,10 @@ fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() 
             ..Range::default()
         })
     };
+
     assert!(matches!(read(0), Err(ReadError::StoreFault(_))));
     assert_eq!(read(KEYS - 1).unwrap().result.count, 1);
+
     store.distrust();
     drop(store);
     for _ in 0..2 {

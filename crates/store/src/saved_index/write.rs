@@ -10,7 +10,7 @@ use crate::{
     codec::{self, Key, put_varint},
     compression::Compressor,
     engine::{Batch, Engine, EngineError},
-    meta::{Meta, SavedIndex},
+    meta::{MetaRecord, SavedIndex},
 };
 
 /// Keys that are saved while the state is locked once (about 0.2 ms).
@@ -18,38 +18,41 @@ const KEYS_PER_PART: usize = 2048;
 
 /// A copy in progress. Nothing may be swept while it exists.
 #[derive(Debug)]
-pub(crate) struct Saving {
-    pub(crate) through: i64,
+pub(crate) struct IndexSave {
+    /// The last revision that the copy contains.
+    pub(crate) last_revision: i64,
     /// The number of parts so far.
-    pub(crate) parts: u32,
+    pub(crate) part_count: u32,
     cursor: Option<Bytes>,
 }
 
-impl Saving {
-    pub(crate) fn new(state: &State) -> Saving {
-        Saving {
-            through: state.revision(),
-            parts: 0,
+impl IndexSave {
+    pub(crate) fn new(state: &State) -> IndexSave {
+        IndexSave {
+            last_revision: state.revision(),
+            part_count: 0,
             cursor: None,
         }
     }
 
     /// The number and bytes of the next part; `None` after the last one.
     pub(crate) fn next_part(&mut self, state: &State) -> Option<(u32, Bytes)> {
-        if self.parts > 0 && self.cursor.is_none() {
+        if self.part_count > 0 && self.cursor.is_none() {
             return None;
         }
-        let saved = state.save_keys(self.cursor.take(), self.through, KEYS_PER_PART);
+
+        let saved = state.save_keys(self.cursor.take(), self.last_revision, KEYS_PER_PART);
         self.cursor = saved.next;
-        self.parts += 1;
-        Some((self.parts - 1, saved.bytes.into()))
+        self.part_count += 1;
+        Some((self.part_count - 1, saved.bytes.into()))
     }
 }
 
 /// The number of the copy that is being written. The previous one stays in use until it is
 /// complete.
-fn next_copy(meta: &Meta) -> u64 {
-    meta.saved.map_or(0, |saved| saved.copy.wrapping_add(1))
+fn next_copy_number(meta: &MetaRecord) -> u64 {
+    meta.saved_index
+        .map_or(0, |saved| saved.copy_number.wrapping_add(1))
 }
 
 /// Adds a part of the next copy to a batch.
@@ -57,15 +60,16 @@ pub(crate) fn put_part(
     part: u32,
     keys: &[u8],
     compressor: &mut Compressor,
-    meta: &Meta,
+    meta: &MetaRecord,
     batch: &mut Batch,
 ) {
-    let (coding, stored) = compressor.compress(keys);
-    let mut payload = Vec::with_capacity(stored.len() + 8);
+    let (coding, compressed) = compressor.compress(keys);
+    let mut payload = Vec::with_capacity(compressed.len() + 8);
     put_varint(&mut payload, coding.to_number());
     put_varint(&mut payload, keys.len() as u64);
-    payload.extend_from_slice(&stored);
-    let copy = next_copy(meta);
+    payload.extend_from_slice(&compressed);
+
+    let copy = next_copy_number(meta);
     let key = Key::IndexPart { copy, part }.to_bytes();
     batch.put(key.clone(), codec::seal(&key, &payload));
 }
@@ -74,34 +78,41 @@ pub(crate) fn put_part(
 /// interrupted ones.
 pub(crate) fn publish(
     engine: &dyn Engine,
-    through: i64,
-    parts: u32,
-    meta: &mut Meta,
+    last_revision: i64,
+    part_count: u32,
+    meta: &mut MetaRecord,
     batch: &mut Batch,
 ) -> Result<(), EngineError> {
-    let copy = next_copy(meta);
-    meta.saved = Some(SavedIndex {
-        copy,
-        parts,
-        through,
+    let copy_number = next_copy_number(meta);
+    meta.saved_index = Some(SavedIndex {
+        copy_number,
+        part_count,
+        last_revision,
     });
-    let kept = Key::IndexPart { copy, part: 0 }..Key::IndexPart { copy, part: parts };
-    remove(engine, batch, |key| {
-        Key::from_bytes(key).is_ok_and(|key| kept.contains(&key))
+
+    let kept_keys = Key::IndexPart {
+        copy: copy_number,
+        part: 0,
+    }..Key::IndexPart {
+        copy: copy_number,
+        part: part_count,
+    };
+    remove_index_keys(engine, batch, |key| {
+        Key::from_bytes(key).is_ok_and(|key| kept_keys.contains(&key))
     })
 }
 
 /// Removes all copies.
 pub(crate) fn discard(
     engine: &dyn Engine,
-    meta: &mut Meta,
+    meta: &mut MetaRecord,
     batch: &mut Batch,
 ) -> Result<(), EngineError> {
-    meta.saved = None;
-    remove(engine, batch, |_| false)
+    meta.saved_index = None;
+    remove_index_keys(engine, batch, |_| false)
 }
 
-fn remove(
+fn remove_index_keys(
     engine: &dyn Engine,
     batch: &mut Batch,
     is_kept: impl Fn(&[u8]) -> bool,
@@ -120,14 +131,18 @@ fn remove(
 
 /// Notes in the batch of a sweep which of its sorted revisions the saved index has. Returns their
 /// number.
-pub(crate) fn note_dropped(dropped: &[Revision], meta: &Meta, batch: &mut Batch) -> usize {
-    let Some(saved) = meta.saved else { return 0 };
-    let dropped = &dropped[..dropped.partition_point(|at| at.main <= saved.through)];
+pub(crate) fn record_swept(dropped: &[Revision], meta: &MetaRecord, batch: &mut Batch) -> usize {
+    let Some(saved) = meta.saved_index else {
+        return 0;
+    };
+    let dropped =
+        &dropped[..dropped.partition_point(|revision| revision.main <= saved.last_revision)];
+
     if let Some(&first) = dropped.first() {
         let mut payload = Vec::with_capacity(2 * dropped.len());
-        dropped
-            .windows(2)
-            .for_each(|two| put_revision(two[0], two[1], &mut payload));
+        for pair in dropped.windows(2) {
+            put_revision(pair[0], pair[1], &mut payload);
+        }
         let key = Key::Dropped(first).to_bytes();
         batch.put(key.clone(), codec::seal(&key, &payload));
     }

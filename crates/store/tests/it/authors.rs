@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use kv_core::{Author, Authorship, Caller, Command, Compact, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
 
-use crate::common::{options, sweep, transfer_in};
+use crate::common::{options, sweep, transfer_view};
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -24,33 +24,37 @@ fn put() -> Command {
 }
 
 /// Ten clients take turns, and each revision takes 10 ms.
-fn expected(revisions: RangeInclusive<i64>) -> Vec<Authorship> {
-    let of = |revision: i64| Authorship {
-        revision,
-        unix_ms: START_MS + 10 * revision.cast_unsigned(),
-        author: Author::Client {
-            user: "".into(),
-            address: format!("10.0.0.{}", revision % 10).into(),
-        },
-    };
-    revisions.map(of).collect()
+fn expected_authors(revisions: RangeInclusive<i64>) -> Vec<Authorship> {
+    revisions
+        .map(|revision| Authorship {
+            revision,
+            unix_ms: START_MS + 10 * revision.cast_unsigned(),
+            author: Author::Client {
+                user: "".into(),
+                address: format!("10.0.0.{}", revision % 10).into(),
+            },
+        })
+        .collect()
 }
 
-fn write_through(store: &Store, last: i64) {
-    for one in expected(store.revision() + 1..=last) {
-        let address = format!("10.0.0.{}", one.revision % 10);
-        apply(store, put().sent(Caller::Anonymous, one.unix_ms, address));
-        if one.revision % 100 == 0 {
+fn write_up_to(store: &Store, last: i64) {
+    for authorship in expected_authors(store.revision() + 1..=last) {
+        let address = format!("10.0.0.{}", authorship.revision % 10);
+        apply(
+            store,
+            put().sent(Caller::Anonymous, authorship.unix_ms, address),
+        );
+        if authorship.revision % 100 == 0 {
             store.sync().expect("syncs");
         }
     }
 }
 
-fn authors(store: &Store) -> Vec<Authorship> {
+fn all_authors(store: &Store) -> Vec<Authorship> {
     store.authors(0..=i64::MAX, usize::MAX).expect("reads")
 }
 
-fn by_hand() -> Options {
+fn caller_driven_options() -> Options {
     Options {
         drive: Drive::Caller,
         ..options()
@@ -60,40 +64,42 @@ fn by_hand() -> Options {
 #[test]
 fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(dir.path(), by_hand()).expect("opens");
-    write_through(&store, 1_050);
+    let store = Store::open(dir.path(), caller_driven_options()).expect("opens");
+    write_up_to(&store, 1_050);
     assert_eq!(
-        authors(&store),
-        expected(2..=1_050),
+        all_authors(&store),
+        expected_authors(2..=1_050),
         "the last ones are queued"
     );
     assert_eq!(
         store.authors(999..=1_003, 4).expect("reads"),
-        expected(999..=1_002)
+        expected_authors(999..=1_002)
     );
     drop(store);
 
-    let store = Store::open(dir.path(), by_hand()).expect("opens");
-    write_through(&store, 1_200);
+    let store = Store::open(dir.path(), caller_driven_options()).expect("opens");
+    write_up_to(&store, 1_200);
     apply(&store, Command::Compact(Compact { revision: 600 }));
     let view = store.snapshot().expect("a view");
-    write_through(&store, 1_300);
+    write_up_to(&store, 1_300);
+
     let copy = Store::in_memory(options()).expect("opens");
-    transfer_in(SnapshotEncoding::Packed, &view, &copy, 1_000);
-    assert_eq!(authors(&copy), expected(600..=1_200));
-    write_through(&copy, 1_300);
+    transfer_view(SnapshotEncoding::Packed, &view, &copy, 1_000);
+    assert_eq!(all_authors(&copy), expected_authors(600..=1_200));
+
+    write_up_to(&copy, 1_300);
     drop(view);
     sweep(&store);
     assert_eq!(
-        (authors(&store), authors(&copy)),
-        (expected(600..=1_300), expected(600..=1_300))
+        (all_authors(&store), all_authors(&copy)),
+        (expected_authors(600..=1_300), expected_authors(600..=1_300))
     );
 
     let older = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
-    transfer_in(SnapshotEncoding::Plain, &view, &older, 10_000);
+    transfer_view(SnapshotEncoding::Plain, &view, &older, 10_000);
     assert_eq!(
-        authors(&older),
+        all_authors(&older),
         [],
         "the previous release could not read them"
     );
@@ -101,10 +107,10 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
 
 #[test]
 fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
-    let used = |with_authors: bool| {
-        let store = Store::in_memory(by_hand()).expect("opens");
+    let measure_sizes = |with_authors: bool| {
+        let store = Store::in_memory(caller_driven_options()).expect("opens");
         if with_authors {
-            write_through(&store, 10_000)
+            write_up_to(&store, 10_000)
         } else {
             for revision in 2..=10_000 {
                 apply(&store, put());
@@ -113,35 +119,47 @@ fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
                 }
             }
         }
-        let size = || {
+
+        let used_bytes = || {
             store
                 .sync()
                 .and_then(|_| store.size())
                 .expect("a size")
                 .used_bytes
         };
-        let before = size();
+        let before = used_bytes();
         apply(&store, Command::Compact(Compact { revision: 10_000 }));
         sweep(&store);
-        (before, size())
+        (before, used_bytes())
     };
-    let with = used(true);
-    let without = used(false);
-    assert!(with.0 - without.0 < 5 * 10_000, "{with:?} {without:?}");
-    assert!(with.1 < without.1 + 1_000, "{with:?} {without:?}");
+
+    let with_authors = measure_sizes(true);
+    let baseline = measure_sizes(false);
+    let (before_sweep, after_sweep) = with_authors;
+    let (baseline_before, baseline_after) = baseline;
+    assert!(
+        before_sweep - baseline_before < 5 * 10_000,
+        "{with_authors:?} {baseline:?}"
+    );
+    assert!(
+        after_sweep < baseline_after + 1_000,
+        "{with_authors:?} {baseline:?}"
+    );
 }
 
 #[test]
-fn a_time_stands_for_the_revision_that_was_current_then() {
+fn timestamp_resolves_to_the_revision_current_at_that_time() {
     let store = Store::in_memory(options()).expect("opens");
-    let around = |revision: u64, later_ms: u64| {
+    // The current and the next revision, `offset_ms` after the time of `revision`.
+    let around = |revision: u64, offset_ms: u64| {
         let around = store
-            .around(START_MS + 10 * revision + later_ms)
+            .around(START_MS + 10 * revision + offset_ms)
             .expect("reads");
         (around.current, around.next.map(|next| next.revision))
     };
     assert_eq!(around(0, 0), (Some(1), None));
-    write_through(&store, 600);
+
+    write_up_to(&store, 600);
     for revision in 1..600_u64 {
         let expected = (
             Some(revision.cast_signed()),
@@ -160,11 +178,13 @@ fn a_time_stands_for_the_revision_that_was_current_then() {
         (around(599, 0), around(700, 0)),
         ((Some(599), Some(600)), (None, None))
     );
-    write_through(&store, 1_000);
+
+    write_up_to(&store, 1_000);
     assert_eq!(
         (around(700, 0), around(901, 0)),
         ((None, Some(901)), (Some(901), Some(902)))
     );
+
     apply(&store, Command::Compact(Compact { revision: 950 }));
     assert_eq!(
         (around(949, 9), around(950, 0)),

@@ -30,16 +30,17 @@ fn value() -> impl Strategy<Value = Bytes> {
 
 fn put() -> impl Strategy<Value = Put> {
     (key(), value(), any::<bool>(), 0..8_u8, lease()).prop_map(
-        |(key, value, prev_kv, rare, lease)| {
-            let ignore_value = rare == 0;
+        |(key, value, prev_kv, variant, lease)| {
+            // One in eight puts ignores the value, one ignores the lease, and three have a lease.
+            let ignore_value = variant == 0;
             let value = if ignore_value { Bytes::new() } else { value };
             Put {
                 key,
                 value,
                 prev_kv,
                 ignore_value,
-                ignore_lease: rare == 1,
-                lease: if rare < 5 { 0 } else { lease },
+                ignore_lease: variant == 1,
+                lease: if variant < 5 { 0 } else { lease },
             }
         },
     )
@@ -65,6 +66,7 @@ pub(crate) fn range(revisions: std::ops::Range<i64>) -> impl Strategy<Value = Ra
         Just(SortTarget::Mod),
         Just(SortTarget::Value)
     ];
+
     (
         key_range(),
         revision,
@@ -98,6 +100,7 @@ fn compare() -> impl Strategy<Value = Compare> {
         Just(CompareResult::NotEqual),
         Just(CompareResult::Greater)
     ];
+
     (key(), target, result).prop_map(|(key, target, result)| Compare {
         key,
         range_end: Bytes::new(),
@@ -159,14 +162,14 @@ pub(crate) fn options() -> Options {
 }
 
 /// A random number generator with a seed.
-pub(crate) struct Numbers(u64);
+pub(crate) struct SeededRng(u64);
 
-impl Numbers {
-    pub(crate) fn new(seed: u64) -> Numbers {
-        Numbers(seed)
+impl SeededRng {
+    pub(crate) fn new(seed: u64) -> SeededRng {
+        SeededRng(seed)
     }
 
-    pub(crate) fn next(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut x = self.0;
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -174,19 +177,20 @@ impl Numbers {
         x ^ (x >> 31)
     }
 
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+    pub(crate) fn next_below(&mut self, bound: u64) -> u64 {
+        self.next_u64() % bound
     }
 }
 
 /// The command at an index of the log.
 pub(crate) fn command_at(index: u64) -> Command {
-    let mut numbers = Numbers::new(index);
-    let key = Bytes::from(format!("key-{:03}", numbers.below(200)));
-    let lease = |number: u64| number.cast_signed() % 20 + 1;
-    match numbers.below(24) {
+    let mut rng = SeededRng::new(index);
+    let key = Bytes::from(format!("key-{:03}", rng.next_below(200)));
+    let lease_id = |number: u64| number.cast_signed() % 20 + 1;
+
+    match rng.next_below(24) {
         20 => Command::LeaseGrant(LeaseGrant {
-            id: lease(index),
+            id: lease_id(index),
             ttl_s: 60,
             now_ms: index * 100,
         }),
@@ -201,7 +205,7 @@ pub(crate) fn command_at(index: u64) -> Command {
         // Rejected if the lease does not exist.
         23 => Command::Put(Put {
             key,
-            lease: lease(numbers.next() % 100),
+            lease: lease_id(rng.next_u64() % 100),
             ..Put::default()
         }),
         0 => Command::DeleteRange(DeleteRange {
@@ -225,10 +229,10 @@ pub(crate) fn command_at(index: u64) -> Command {
             revision: (index / 2).cast_signed(),
         }),
         _ => {
-            let size = if numbers.below(50) == 0 {
+            let size = if rng.next_below(50) == 0 {
                 20_000
             } else {
-                10 + numbers.below(300)
+                10 + rng.next_below(300)
             };
             let value = Bytes::from(vec![
                 b'a' + (index % 26) as u8;
@@ -243,11 +247,11 @@ pub(crate) fn command_at(index: u64) -> Command {
     }
 }
 
-/// Applies the entries of that log from the store's applied point to `through`, in batches.
-pub(crate) fn apply_log(store: &Store, through: u64, batch: u64) {
+/// Applies the entries of that log from the store's applied point to `last_index`, in batches.
+pub(crate) fn apply_log(store: &Store, last_index: u64, batch_size: u64) {
     let mut next = store.applied().map_or(1, |point| point.index + 1);
-    while next <= through {
-        let last = (next + batch - 1).min(through);
+    while next <= last_index {
+        let last = (next + batch_size - 1).min(last_index);
         let entries: Vec<_> = (next..=last)
             .map(|index| (index, Some(command_at(index))))
             .collect();
@@ -264,7 +268,7 @@ pub(crate) fn sweep(store: &Store) {
 }
 
 /// A range of all keys.
-pub(crate) fn all() -> Range {
+pub(crate) fn all_keys() -> Range {
     Range {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -278,26 +282,30 @@ pub(crate) fn metadata(store: &Store) -> Vec<MetadataEntry> {
 }
 
 /// Installs a snapshot of one store in another, as nodes of this release do.
-pub(crate) fn transfer(from: &Store, to: &Store, chunk_bytes: usize) {
-    let view = from.snapshot().expect("a view");
-    transfer_in(SnapshotEncoding::Packed, &view, to, chunk_bytes);
+pub(crate) fn transfer_snapshot(source: &Store, target: &Store, chunk_bytes: usize) {
+    let view = source.snapshot().expect("a view");
+    transfer_view(SnapshotEncoding::Packed, &view, target, chunk_bytes);
 }
 
 /// Installs a view in a store, and returns the bytes that this took.
-pub(crate) fn transfer_in(
+pub(crate) fn transfer_view(
     encoding: SnapshotEncoding,
     view: &SnapshotView,
-    to: &Store,
+    target: &Store,
     chunk_bytes: usize,
 ) -> usize {
-    let mut install = to.begin_install(view.header_in(encoding)).expect("begins");
+    let mut install = target
+        .begin_install(view.header_in(encoding))
+        .expect("begins");
     let mut bytes = 0;
     for chunk in view.chunks_in(encoding, None, chunk_bytes).expect("reads") {
         let chunk = chunk.expect("a chunk");
         install.push(&chunk).expect("is accepted");
         bytes += chunk.len();
     }
-    to.install(install.finish().expect("complete"))
+
+    target
+        .install(install.finish().expect("complete"))
         .expect("installs");
     bytes
 }

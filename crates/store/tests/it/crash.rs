@@ -10,32 +10,34 @@ use std::{
 
 use kv_store::{Store, SweepStep};
 
-use crate::common::{Numbers, all, apply_log, metadata, options};
+use crate::common::{SeededRng, all_keys, apply_log, metadata, options};
 
-const CHILD_DIR: &str = "KV_STORE_CRASH_TEST_DIR";
+const CHILD_DIR_VAR: &str = "KV_STORE_CRASH_TEST_DIR";
 const ROUNDS: u64 = 12;
 /// The log ends here, far beyond what the rounds reach.
 const LOG_END: u64 = 1 << 40;
 /// Maximum number of entries that the child applies beyond the durable index.
-const AHEAD_MAX: u64 = 1_000;
+const UNSYNCED_ENTRIES_MAX: u64 = 1_000;
 
 /// The process that is killed. Until then it applies entries and prints the durable index.
 #[test]
 #[ignore = "started by the test below"]
 fn child() {
-    let dir = std::env::var(CHILD_DIR).expect("the parent says where");
+    let dir = std::env::var(CHILD_DIR_VAR).expect("the parent says where");
     let store = Store::open(Path::new(&dir), options()).expect("opens");
+
     let applier = store.clone();
     thread::spawn(move || {
         for batch in (1..40).cycle() {
             let next = applier.applied().map_or(1, |point| point.index + 1);
             apply_log(&applier, LOG_END.min(next + batch - 1), batch);
             // Stays close to the durable index, so that there are many small syncs.
-            while next > applier.durable_index() + AHEAD_MAX {
+            while next > applier.durable_index() + UNSYNCED_ENTRIES_MAX {
                 thread::yield_now();
             }
         }
     });
+
     let sweeper = store.clone();
     thread::spawn(move || {
         loop {
@@ -45,11 +47,12 @@ fn child() {
             }
         }
     });
-    let mut said = 0;
+
+    let mut last_printed = 0;
     loop {
         let durable = store.sync().expect("syncs");
-        if durable > said {
-            said = durable;
+        if durable > last_printed {
+            last_printed = durable;
             println!("durable {durable}");
             std::io::stdout().flush().expect("the parent listens");
         }
@@ -61,22 +64,26 @@ fn child() {
 fn run_and_kill(dir: &Path, lines: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().expect("this test"))
         .args(["--ignored", "--exact", "crash::child", "--nocapture"])
-        .env(CHILD_DIR, dir)
+        .env(CHILD_DIR_VAR, dir)
         .stdout(Stdio::piped())
         .spawn()
         .expect("starts");
+
     let output = BufReader::new(child.stdout.take().expect("piped"));
-    let mut said = output.lines().map_while(Result::ok).filter_map(|line| {
+    let mut durable_indexes = output.lines().map_while(Result::ok).filter_map(|line| {
         line.strip_prefix("durable ")
             .map(|index| index.parse::<u64>().expect("a number"))
     });
     let mut last = 0;
     for _ in 0..lines {
-        last = said.next().expect("the child runs until it is killed");
+        last = durable_indexes
+            .next()
+            .expect("the child runs until it is killed");
     }
+
     child.kill().expect("kills");
     // Includes what the child printed before the signal arrived.
-    last = said.last().unwrap_or(last);
+    last = durable_indexes.last().unwrap_or(last);
     child.wait().expect("is gone");
     last
 }
@@ -90,18 +97,19 @@ fn a_killed_store_opens_at_or_above_the_durable_index() {
         Err(_) => std::process::id().into(),
     };
     println!("QUORATE_SEED={seed}");
-    let mut numbers = Numbers::new(seed);
+    let mut rng = SeededRng::new(seed);
 
-    let twin = Store::in_memory(options()).expect("opens");
+    let reference = Store::in_memory(options()).expect("opens");
     let mut previous = 0;
     for round in 0..ROUNDS {
-        let durable = run_and_kill(&dir, 1 + numbers.below(25));
+        let durable = run_and_kill(&dir, 1 + rng.next_below(25));
         let store = Store::open(&dir, options()).expect("opens after a kill");
         let applied = store.applied().map_or(0, |point| point.index);
         println!(
             "round {round}: durable {durable}, applied {applied}, keys {}",
             store.keys()
         );
+
         assert!(
             applied >= durable && store.durable_index() >= durable,
             "applied {applied} is below durable {durable}"
@@ -110,21 +118,23 @@ fn a_killed_store_opens_at_or_above_the_durable_index() {
             applied >= previous,
             "the store went back from {previous} to {applied}"
         );
-        apply_log(&twin, applied, 64);
-        assert_eq!(store.revision(), twin.revision());
+
+        apply_log(&reference, applied, 64);
+        assert_eq!(store.revision(), reference.revision());
         assert_eq!(
-            store.range(&all()).expect("reads"),
-            twin.range(&all()).expect("reads")
+            store.range(&all_keys()).expect("reads"),
+            reference.range(&all_keys()).expect("reads")
         );
         assert_eq!(
             store.hash_kv(0).expect("hashes"),
-            twin.hash_kv(0).expect("hashes")
+            reference.hash_kv(0).expect("hashes")
         );
-        assert_eq!(metadata(&store), metadata(&twin));
+        assert_eq!(metadata(&store), metadata(&reference));
         previous = applied;
     }
+
     assert!(
-        metadata(&twin).len() > 2,
+        metadata(&reference).len() > 2,
         "there is a clock, and there are leases"
     );
     assert!(previous > 100, "the rounds make progress");

@@ -10,142 +10,159 @@ use std::{
 use kv_core::{Caller, Command, Op, Put, Range, Txn};
 use kv_store::{HistoryLimits, OpenError, ReadError, Scrub, Store, StoreFault};
 
-use crate::common::{Numbers, all, apply_log, options, sweep};
+use crate::common::{SeededRng, all_keys, apply_log, options, sweep};
 
 const ENTRIES: u64 = 1_500;
 /// Default number of flips.
 const FLIPS: u64 = 150;
 
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+fn list_files(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
-            found.extend(files(&path));
+            paths.extend(list_files(&path));
         } else if fs::metadata(&path).expect("a file").len() > 0 {
-            found.push(path);
+            paths.push(path);
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("makes a directory");
     for entry in fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("an entry");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy(&entry.path(), &target);
+            copy_dir(&entry.path(), &target);
         } else {
             fs::copy(entry.path(), target).expect("copies");
         }
     }
 }
 
-/// Compares all keys with the twin at some revisions, from the compacted to the current one.
-/// Returns false if a read failed.
-fn reads_right(store: &Store, twin: &Store) -> bool {
-    let mut complete = true;
-    for revision in (twin.compacted()..=twin.revision()).rev().step_by(60) {
-        match store.range(&Range { revision, ..all() }) {
+/// Compares all keys with the reference store at some revisions, from the compacted to the current
+/// one. Returns false if a read failed.
+fn verify_reads(store: &Store, reference: &Store) -> bool {
+    let mut all_succeeded = true;
+    for revision in (reference.compacted()..=reference.revision())
+        .rev()
+        .step_by(60)
+    {
+        match store.range(&Range {
+            revision,
+            ..all_keys()
+        }) {
             Ok(read) => assert_eq!(
                 read.result,
-                twin.range(&Range { revision, ..all() })
+                reference
+                    .range(&Range {
+                        revision,
+                        ..all_keys()
+                    })
                     .expect("reads")
                     .result
             ),
-            Err(ReadError::StoreFault(_)) => complete = false,
+            Err(ReadError::StoreFault(_)) => all_succeeded = false,
             Err(error) => panic!("revision {revision}: {error}"),
         }
     }
-    complete
+    all_succeeded
+}
+
+fn is_value_file(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == "values")
 }
 
 #[test]
 fn flipped_bits_are_found_or_harmless() {
     let dir = tempfile::tempdir().expect("a directory");
-    let good = dir.path().join("good");
-    let twin = Store::in_memory(options()).expect("opens");
-    apply_log(&twin, ENTRIES, 64);
+    let intact_dir = dir.path().join("good");
+    let reference = Store::in_memory(options()).expect("opens");
+    apply_log(&reference, ENTRIES, 64);
     {
-        let store = Store::open(&good, options()).expect("opens");
+        let store = Store::open(&intact_dir, options()).expect("opens");
         apply_log(&store, ENTRIES * 3 / 4, 64);
         assert!(store.save_index().expect("saves"));
         apply_log(&store, ENTRIES, 64);
         sweep(&store);
         assert_eq!(store.sync().expect("syncs"), ENTRIES);
     }
-    let given = std::env::var("QUORATE_FLIPS").ok();
-    let flips = given.map_or(FLIPS, |flips| {
+
+    let configured = std::env::var("QUORATE_FLIPS").ok();
+    let flips = configured.map_or(FLIPS, |flips| {
         flips.parse().expect("QUORATE_FLIPS is a number")
     });
-    let mut numbers = Numbers::new(7);
-    let mut refused = 0;
-    let mut faulty = 0;
+    let mut rng = SeededRng::new(7);
+    let mut detected_at_open = 0;
+    let mut detected_by_reads = 0;
     let mut harmless = 0;
+
     for flip in 0..flips {
-        let bad = dir.path().join(format!("bad-{flip}"));
-        copy(&good, &bad);
-        let mut files = files(&bad);
+        let damaged_dir = dir.path().join(format!("bad-{flip}"));
+        copy_dir(&intact_dir, &damaged_dir);
+
+        let mut files = list_files(&damaged_dir);
         // A third of the flips hits the index, a third the values, and a third any file.
-        let data = files.iter().position(|path| match flip % 3 {
+        let target = files.iter().position(|path| match flip % 3 {
             0 => path.ends_with("db"),
-            1 => path
-                .extension()
-                .is_some_and(|extension| extension == "values"),
+            1 => is_value_file(path),
             _ => false,
         });
-        if let Some(data) = data {
-            files = vec![files.swap_remove(data)];
+        if let Some(target) = target {
+            files = vec![files.swap_remove(target)];
         }
-        let file = &files[usize::try_from(numbers.below(files.len() as u64)).expect("small")];
+
+        let file = &files[usize::try_from(rng.next_below(files.len() as u64)).expect("small")];
         let mut bytes = fs::read(file).expect("reads");
-        let at = numbers.below(bytes.len() as u64);
-        bytes[usize::try_from(at).expect("small")] ^= 1 << numbers.below(8);
+        let offset = rng.next_below(bytes.len() as u64);
+        bytes[usize::try_from(offset).expect("small")] ^= 1 << rng.next_below(8);
         fs::write(file, bytes).expect("writes");
-        match Store::open(&bad, options()) {
-            Err(OpenError::Damaged { .. }) => refused += 1,
-            Err(error) => panic!("{}, byte {at}: {error}", file.display()),
-            Ok(store) if reads_right(&store, &twin) => {
-                assert_eq!(store.applied(), twin.applied());
+
+        match Store::open(&damaged_dir, options()) {
+            Err(OpenError::Damaged { .. }) => detected_at_open += 1,
+            Err(error) => panic!("{}, byte {offset}: {error}", file.display()),
+            Ok(store) if verify_reads(&store, &reference) => {
+                assert_eq!(store.applied(), reference.applied());
                 match store.hash_kv(0) {
-                    Err(ReadError::StoreFault(_)) => faulty += 1,
+                    Err(ReadError::StoreFault(_)) => detected_by_reads += 1,
                     hash => {
-                        assert_eq!(hash.expect("hashes"), twin.hash_kv(0).expect("hashes"));
+                        assert_eq!(hash.expect("hashes"), reference.hash_kv(0).expect("hashes"));
                         harmless += 1;
                     }
                 }
             }
-            Ok(_) => faulty += 1,
+            Ok(_) => detected_by_reads += 1,
         }
-        fs::remove_dir_all(&bad).expect("removes");
+        fs::remove_dir_all(&damaged_dir).expect("removes");
     }
+
     println!(
-        "{flips} flips: {refused} detected at open, {faulty} detected by reads, {harmless} harmless"
+        "{flips} flips: {detected_at_open} detected at open, {detected_by_reads} detected by reads, \
+         {harmless} harmless"
     );
-    assert!(refused > 0, "some flips are detected at open");
+    assert!(detected_at_open > 0, "some flips are detected at open");
 }
 
 /// Flips a byte of the first value file, in place.
-fn flip_value(dir: &Path, place: impl FnOnce(u64) -> u64) {
-    let is_values = |path: &PathBuf| {
-        path.extension()
-            .is_some_and(|extension| extension == "values")
-    };
-    let path = files(dir)
+fn corrupt_value_file(dir: &Path, choose_offset: impl FnOnce(u64) -> u64) {
+    let path = list_files(dir)
         .into_iter()
-        .find(is_values)
+        .find(|path| is_value_file(path))
         .expect("a value file");
     let file = fs::File::options()
         .read(true)
         .write(true)
         .open(path)
         .expect("opens");
-    let at = place(file.metadata().expect("a file").len());
+
+    let offset = choose_offset(file.metadata().expect("a file").len());
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at).expect("reads");
-    file.write_all_at(&[!byte[0]], at).expect("writes");
+    file.read_exact_at(&mut byte, offset).expect("reads");
+    file.write_all_at(&[!byte[0]], offset).expect("writes");
 }
 
 fn scrub(store: &Store) -> Result<(), StoreFault> {
@@ -156,41 +173,48 @@ fn scrub(store: &Store) -> Result<(), StoreFault> {
 
 /// If the damage survived a reopen undetected, a node would restart in a loop.
 #[test]
-fn what_a_scrub_finds_is_rejected_or_gone_after_the_next_open() {
+fn damage_found_by_a_scrub_is_rejected_or_gone_after_reopening() {
     let dir = tempfile::tempdir().expect("a directory");
-    let good = dir.path().join("good");
-    let twin = Store::in_memory(options()).expect("opens");
-    apply_log(&twin, ENTRIES, 64);
+    let intact_dir = dir.path().join("good");
+    let reference = Store::in_memory(options()).expect("opens");
+    apply_log(&reference, ENTRIES, 64);
     {
-        let store = Store::open(&good, options()).expect("opens");
+        let store = Store::open(&intact_dir, options()).expect("opens");
         apply_log(&store, ENTRIES, 64);
         store.sync().expect("syncs");
         scrub(&store).expect("intact");
     }
-    let mut numbers = Numbers::new(7);
-    let mut found = 0;
+
+    let mut rng = SeededRng::new(7);
+    let mut detected = 0;
     for flip in 0..12 {
-        let bad = dir.path().join(format!("bad-{flip}"));
-        copy(&good, &bad);
-        let store = Store::open(&bad, options()).expect("opens");
-        flip_value(&bad, |bytes| numbers.below(bytes));
+        let damaged_dir = dir.path().join(format!("bad-{flip}"));
+        copy_dir(&intact_dir, &damaged_dir);
+        let store = Store::open(&damaged_dir, options()).expect("opens");
+        corrupt_value_file(&damaged_dir, |bytes| rng.next_below(bytes));
+
         if scrub(&store).is_ok() {
-            assert!(reads_right(&store, &twin), "flip {flip} was overlooked");
+            assert!(
+                verify_reads(&store, &reference),
+                "flip {flip} was overlooked"
+            );
             continue;
         }
-        found += 1;
+
+        detected += 1;
         store.distrust();
         drop(store);
-        match Store::open(&bad, options()) {
+        match Store::open(&damaged_dir, options()) {
             Ok(store) => scrub(&store).expect("the damaged value is gone"),
             Err(error) => assert!(matches!(error, OpenError::Damaged { .. }), "{error}"),
         }
     }
-    assert!(found > 0, "some flips hit live values");
+
+    assert!(detected > 0, "some flips hit live values");
 }
 
 #[test]
-fn whatever_meets_damage_reports_it() {
+fn every_operation_reports_the_damage_it_encounters() {
     fn put(value: Vec<u8>) -> Option<Command> {
         Some(Command::Put(Put {
             key: "key".into(),
@@ -199,16 +223,19 @@ fn whatever_meets_damage_reports_it() {
             ..Put::default()
         }))
     }
+
     const LIMITS: HistoryLimits = HistoryLimits {
         bytes_max: 1 << 20,
         records_max: 10,
     };
-    let fails: [fn(&Store) -> bool; 10] = [
+
+    // Each returns whether it failed.
+    let operations: [fn(&Store) -> bool; 10] = [
         |store| scrub(store).is_err(),
-        |store| store.range(&all()).is_err(),
+        |store| store.range(&all_keys()).is_err(),
         |store| {
             store
-                .range_pieces_by(&Caller::Node, &all())
+                .range_pieces_by(&Caller::Node, &all_keys())
                 .expect("plans")
                 .next_piece(1)
                 .is_err()
@@ -216,7 +243,7 @@ fn whatever_meets_damage_reports_it() {
         |store| {
             let txn = Txn {
                 compare: Vec::new(),
-                success: vec![Op::Range(all())],
+                success: vec![Op::Range(all_keys())],
                 failure: Vec::new(),
             };
             store.read_txn(&txn).is_err()
@@ -240,19 +267,22 @@ fn whatever_meets_damage_reports_it() {
         },
         |store| store.apply(&[(2, put(Vec::new()))], "".into()).is_err(),
     ];
+
     let dir = tempfile::tempdir().expect("a directory");
-    for (number, fails) in fails.into_iter().enumerate() {
+    for (number, operation_fails) in operations.into_iter().enumerate() {
         let dir = dir.path().join(number.to_string());
-        let mut numbers = Numbers::new(1);
-        let value = (0..2000).map(|_| numbers.next() as u8).collect();
+        let mut rng = SeededRng::new(1);
+        let value = (0..2000).map(|_| rng.next_u64() as u8).collect();
         let store = Store::open(&dir, options()).expect("opens");
         store.apply(&[(1, put(value))], "".into()).expect("applies");
+
         // Opened again, so that the value is in no cache.
         drop(store);
         let store = Store::open(&dir, options()).expect("opens again");
-        flip_value(&dir, |_| 1000);
+        corrupt_value_file(&dir, |_| 1000);
         assert_eq!(store.damage(), None);
-        assert!(fails(&store), "operation {number} succeeds");
+
+        assert!(operation_fails(&store), "operation {number} succeeds");
         assert!(
             store.damage().is_some(),
             "operation {number} reports nothing"

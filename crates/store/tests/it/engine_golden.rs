@@ -10,16 +10,16 @@ use kv_store::{Batch, Engine, MemEngine, SledEngine, SledOptions, ValueLog};
 struct Runner {
     engine: Option<Box<dyn Engine>>,
     /// The directory of an engine that can be reopened, and the function that opens it.
-    place: Option<(tempfile::TempDir, Open)>,
+    storage: Option<(tempfile::TempDir, OpenEngine)>,
 }
 
-type Open = fn(&Path) -> Box<dyn Engine>;
+type OpenEngine = fn(&Path) -> Box<dyn Engine>;
 
 impl Runner {
     fn mem() -> Self {
         Self {
             engine: Some(Box::new(MemEngine::default())),
-            place: None,
+            storage: None,
         }
     }
 
@@ -35,18 +35,18 @@ impl Runner {
         })
     }
 
-    fn on_disk(open: Open) -> Self {
+    fn on_disk(open: OpenEngine) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut runner = Self {
             engine: None,
-            place: Some((dir, open)),
+            storage: Some((dir, open)),
         };
-        runner.open();
+        runner.reopen();
         runner
     }
 
-    fn open(&mut self) {
-        if let Some((dir, open)) = &self.place {
+    fn reopen(&mut self) {
+        if let Some((dir, open)) = &self.storage {
             self.engine = None;
             self.engine = Some(open(dir.path()));
         }
@@ -56,12 +56,12 @@ impl Runner {
         self.engine.as_deref().expect("open")
     }
 
-    fn batch(&self, command: &Command) -> Batch {
+    fn parse_batch(&self, command: &Command) -> Batch {
         let mut batch = Batch::default();
         for arg in &command.args {
             match arg {
-                Argument::KeyValue(key, value) => batch.put(bytes(key), bytes(value)),
-                Argument::Positional(key) => batch.delete(bytes(key)),
+                Argument::KeyValue(key, value) => batch.put(parse_bytes(key), parse_bytes(value)),
+                Argument::Positional(key) => batch.delete(parse_bytes(key)),
                 other => panic!("not a write: {other}"),
             }
         }
@@ -74,6 +74,7 @@ impl Runner {
         let count: usize = args.take_key("count").ok_or("count?")?.parse()?;
         let size: usize = args.take_key("size").ok_or("size?")?.parse()?;
         args.reject_next()?;
+
         let mut batch = Batch::default();
         for i in 0..count {
             batch.put(
@@ -85,13 +86,14 @@ impl Runner {
     }
 
     /// `scan` prints every pair of the range, `count` a summary of them, `last` the last one.
-    fn range(&self, command: &Command) -> Result<String, Box<dyn Error>> {
+    fn run_range_command(&self, command: &Command) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
         let from = args.take_key("from");
         let to = args.take_key("to");
         let after = args.take_key("after");
         let through = args.take_key("through");
         args.reject_next()?;
+
         let lower = bound(from, after);
         let upper = bound(through, to);
         let pairs = match command.name.as_str() {
@@ -101,10 +103,11 @@ impl Runner {
                 .scan((lower, upper))
                 .collect::<Result<Vec<_>, _>>()?,
         };
+
         let mut out = String::new();
         if command.name == "count" {
             assert!(
-                pairs.windows(2).all(|two| two[0].0 < two[1].0),
+                pairs.windows(2).all(|pair| pair[0].0 < pair[1].0),
                 "in key order"
             );
             let bytes: usize = pairs.iter().map(|(_, value)| value.len()).sum();
@@ -119,7 +122,7 @@ impl Runner {
 }
 
 /// The bytes of a string in a script: `\xNN` is one byte, so that keys need not be text.
-fn bytes(text: &str) -> Bytes {
+fn parse_bytes(text: &str) -> Bytes {
     Bytes::from(
         text.chars()
             .map(|c| u8::try_from(u32::from(c)).expect("Latin-1"))
@@ -140,14 +143,14 @@ impl goldenscript::Runner for Runner {
 
     fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         match command.name.as_str() {
-            "batch" => self.engine().batch(&self.batch(command))?,
+            "batch" => self.engine().batch(&self.parse_batch(command))?,
             "fill" => self.fill(command)?,
             "sync" => self.engine().sync()?,
-            "reopen" => self.open(),
-            "scan" | "count" | "last" => return self.range(command),
+            "reopen" => self.reopen(),
+            "scan" | "count" | "last" => return self.run_range_command(command),
             "get" => {
                 let key = command.consume_args().next_pos().ok_or("key?")?;
-                return Ok(match self.engine().get(&bytes(key))? {
+                return Ok(match self.engine().get(&parse_bytes(key))? {
                     Some(value) => format!("{}\n", value.escape_ascii()),
                     None => "none\n".to_owned(),
                 });

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use kv_core::{Command, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
 
-use crate::common::{all, apply_log, sweep, transfer, transfer_in};
+use crate::common::{all_keys, apply_log, sweep, transfer_snapshot, transfer_view};
 
 const ENTRIES: u64 = 1_000;
 
@@ -18,7 +18,7 @@ fn options() -> Options {
     }
 }
 
-fn format_of(dir: &Path) -> String {
+fn read_format_line(dir: &Path) -> String {
     let text = fs::read_to_string(dir.join("CURRENT")).expect("reads");
     text.lines().next().expect("a line").to_owned()
 }
@@ -32,8 +32,8 @@ fn empty_store_of_format_3(dir: &Path) -> Store {
 
 fn assert_equal(a: &Store, b: &Store) {
     assert_eq!(
-        a.range(&all()).expect("reads"),
-        b.range(&all()).expect("reads")
+        a.range(&all_keys()).expect("reads"),
+        b.range(&all_keys()).expect("reads")
     );
     assert_eq!(a.hash_kv(0).expect("hashes"), b.hash_kv(0).expect("hashes"));
 }
@@ -45,60 +45,67 @@ fn used_bytes(store: &Store) -> u64 {
 }
 
 #[test]
-fn nothing_is_compressed_or_saved_before_the_upgrade() {
+fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let twin = Store::in_memory(options()).expect("opens");
+    let reference = Store::in_memory(options()).expect("opens");
     let store = empty_store_of_format_3(dir.path());
-    apply_log(&twin, ENTRIES, 64);
-    transfer(&twin, &store, 10_000);
-    for store in [&store, &twin] {
+
+    apply_log(&reference, ENTRIES, 64);
+    transfer_snapshot(&reference, &store, 10_000);
+    for store in [&store, &reference] {
         apply_log(store, 2 * ENTRIES, 64);
         sweep(store);
     }
+
     assert!(!store.save_index().expect("declines"));
     assert!(used_bytes(&store) > store.live_bytes());
-    assert!(used_bytes(&twin) < twin.live_bytes() / 2);
-    assert_equal(&store, &twin);
+    assert!(used_bytes(&reference) < reference.live_bytes() / 2);
+    assert_equal(&store, &reference);
     drop(store);
-    assert_eq!(format_of(dir.path()), "quorate store 3");
+    assert_eq!(read_format_line(dir.path()), "quorate store 3");
 
     let store = Store::open(dir.path(), options()).expect("opens");
     assert!(!store.format_is_current());
     store.upgrade_format().expect("upgrades");
-    assert_eq!(format_of(dir.path()), "quorate store 4");
+    assert_eq!(read_format_line(dir.path()), "quorate store 4");
     assert!(store.save_index().expect("saves"));
-    for store in [&store, &twin] {
+
+    for store in [&store, &reference] {
         apply_log(store, 3 * ENTRIES, 64);
         sweep(store);
     }
     drop(store);
+
     let store = Store::open(dir.path(), options()).expect("opens");
     assert!(store.format_is_current());
-    assert_equal(&store, &twin);
+    assert_equal(&store, &reference);
     assert_eq!(
         store.live_bytes(),
-        twin.live_bytes(),
+        reference.live_bytes(),
         "quotas count the same"
     );
 }
 
 /// Writes objects that only a dictionary can compress: those of a kind share most of their bytes.
 fn write_objects(store: &Store, kind: u8, count: u64) {
-    let noise = |seed: &[u8], bytes: usize| {
-        let mut noise = vec![0; bytes];
+    let random_bytes = |seed: &[u8], bytes: usize| {
+        let mut buffer = vec![0; bytes];
         blake3::Hasher::new()
             .update(seed)
             .finalize_xof()
-            .fill(&mut noise);
-        noise
+            .fill(&mut buffer);
+        buffer
     };
+
     let first = store.applied().map_or(1, |point| point.index + 1);
     for index in first..first + count {
         // Two of the small objects share a frame.
-        let shared = noise(&[kind], if index % 5 < 2 { 1_500 } else { 3_000 });
+        let shared = random_bytes(&[kind], if index % 5 < 2 { 1_500 } else { 3_000 });
         let put = Put {
             key: format!("object-{index}").into(),
-            value: [noise(&index.to_le_bytes(), 50), shared].concat().into(),
+            value: [random_bytes(&index.to_le_bytes(), 50), shared]
+                .concat()
+                .into(),
             ..Put::default()
         };
         store
@@ -112,12 +119,14 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
 
 /// This many objects take 1.2 MB without a dictionary, and 50 kB with one. They are too few for the
 /// store to learn one from them.
-const PROBES: u64 = 500;
+const PROBE_OBJECTS: u64 = 500;
 
+/// Writes more objects of the last kind, and returns whether a dictionary compressed them.
+///
 /// The size includes sled's file, which grows by up to 300 kB whenever sled decides.
-fn compresses_the_last_kind(store: &Store) -> bool {
+fn compresses_new_objects(store: &Store) -> bool {
     let before = used_bytes(store);
-    write_objects(store, 3, PROBES);
+    write_objects(store, 3, PROBE_OBJECTS);
     used_bytes(store) < before + 600_000
 }
 
@@ -131,33 +140,36 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
     source.upgrade_format().expect("upgrades");
     write_objects(&source, 2, 3_000);
     write_objects(&source, 3, 3_050);
-    let twin = Store::in_memory(options()).expect("opens");
+
+    let reference = Store::in_memory(options()).expect("opens");
     let view = source.snapshot().expect("a view");
-    let plain = transfer_in(SnapshotEncoding::Plain, &view, &twin, 10_000);
-    let stored = used_bytes(&source);
-    assert!(compresses_the_last_kind(&source));
+    let plain_bytes = transfer_view(SnapshotEncoding::Plain, &view, &reference, 10_000);
+    let stored_bytes = used_bytes(&source);
+    assert!(compresses_new_objects(&source));
 
     let current = Store::open(dirs[1].path(), options()).expect("opens");
     let old = empty_store_of_format_3(dirs[2].path());
     for target in [&current, &old] {
-        let packed = transfer_in(SnapshotEncoding::Packed, &view, target, 10_000);
+        let packed_bytes = transfer_view(SnapshotEncoding::Packed, &view, target, 10_000);
         assert!(
-            packed < plain / 2 && (packed as u64) < stored + stored / 10,
-            "{packed} of {plain}, {stored} stored"
+            packed_bytes < plain_bytes / 2
+                && (packed_bytes as u64) < stored_bytes + stored_bytes / 10,
+            "{packed_bytes} of {plain_bytes}, {stored_bytes} stored"
         );
-        assert_equal(target, &twin);
+        assert_equal(target, &reference);
     }
-    assert!(used_bytes(&current) < stored + stored / 10);
+
+    assert!(used_bytes(&current) < stored_bytes + stored_bytes / 10);
     assert!(used_bytes(&old) > old.live_bytes());
 
     assert!(
-        compresses_the_last_kind(&current),
+        compresses_new_objects(&current),
         "it uses the newest dictionary"
     );
-    write_objects(&twin, 3, PROBES);
+    write_objects(&reference, 3, PROBE_OBJECTS);
     drop(current);
     assert_equal(
         &Store::open(dirs[1].path(), options()).expect("opens"),
-        &twin,
+        &reference,
     );
 }

@@ -5,15 +5,17 @@ use kv_core::{Caller, Command, KeyValue, Range, Record, Revision};
 use kv_store::{HistoryError, HistoryLimits, ReadError, Store};
 use proptest::prelude::*;
 
-use crate::common::{command, options, sweep, transfer};
+use crate::common::{command, options, sweep, transfer_snapshot};
 
 #[derive(Debug, Clone)]
 enum Step {
     Apply(Vec<Command>),
     Read {
         from: i64,
+        /// The limits on bytes and on records.
         limits: (usize, usize),
-        letter: u8,
+        /// Selects the keys whose last byte is at least this.
+        suffix_min: u8,
     },
     Sync,
     Sweep,
@@ -21,11 +23,12 @@ enum Step {
     Transfer,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     let limits = prop_oneof![Just((usize::MAX, usize::MAX)), (1..200_usize, 1..8_usize)];
     prop_oneof![
         6 => prop::collection::vec(command(), 1..12).prop_map(Step::Apply),
-        6 => (0..60_i64, limits, b'0'..=b'9').prop_map(|(from, limits, letter)| Step::Read { from, limits, letter }),
+        6 => (0..60_i64, limits, b'0'..=b'9')
+            .prop_map(|(from, limits, suffix_min)| Step::Read { from, limits, suffix_min }),
         2 => Just(Step::Sync),
         1 => Just(Step::Sweep),
         1 => Just(Step::Reopen),
@@ -33,38 +36,44 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+fn is_selected(key: &[u8], suffix_min: u8) -> bool {
+    key.last().is_some_and(|&suffix| suffix >= suffix_min)
+}
+
 /// All of the history from a revision on, in as many calls as necessary.
 fn read_all(
     store: &Store,
     from: i64,
     limits: HistoryLimits,
-    last: u8,
+    suffix_min: u8,
 ) -> Option<Vec<(Revision, Record)>> {
     let mut next = from;
-    let mut read = Vec::new();
+    let mut records = Vec::new();
     loop {
-        let wanted = |key: &[u8]| key.last().is_some_and(|&letter| letter >= last);
-        let history = match store.history(next, wanted, limits) {
+        let history = match store.history(next, |key| is_selected(key, suffix_min), limits) {
             Ok(history) => history,
             Err(HistoryError::Compacted(compacted)) => {
-                assert_eq!((compacted, read.len()), (store.compacted(), 0));
+                assert_eq!((compacted, records.len()), (store.compacted(), 0));
                 return None;
             }
             Err(fault) => panic!("{fault}"),
         };
+
         assert!(history.through >= next - 1, "it makes progress");
-        let within = |(at, _): &(Revision, Record)| (next..=history.through).contains(&at.main);
-        assert!(history.records.iter().all(within));
-        read.extend(history.records);
+        for (revision, _) in &history.records {
+            assert!((next..=history.through).contains(&revision.main));
+        }
+
+        records.extend(history.records);
         if history.through >= store.revision() {
-            return Some(read);
+            return Some(records);
         }
         next = history.through + 1;
     }
 }
 
 /// The result of a read just before the revision.
-fn before(store: &Store, key: &Bytes, main: i64) -> Option<KeyValue> {
+fn value_before(store: &Store, key: &Bytes, main: i64) -> Option<KeyValue> {
     let range = Range {
         key: key.clone(),
         revision: main - 1,
@@ -77,42 +86,78 @@ fn before(store: &Store, key: &Bytes, main: i64) -> Option<KeyValue> {
     }
 }
 
+/// Compares [`Store::previous`] with ordinary reads, for every write from a revision on.
+fn assert_previous_values_match(store: &Store, written: &[(Revision, Record)], from: i64) {
+    let lookups: Vec<_> = written
+        .iter()
+        .filter(|(revision, _)| revision.main >= from)
+        .map(|(revision, record)| (record.key().clone(), revision.main))
+        .collect();
+    let values = store
+        .previous(lookups.iter().map(|(key, main)| (&key[..], *main)))
+        .expect("reads");
+
+    for ((key, main), value) in lookups.iter().zip(values) {
+        assert_eq!(
+            value,
+            value_before(store, key, *main),
+            "{key:?} before {main}"
+        );
+    }
+}
+
+/// Compares [`Store::puts_at`] with an ordinary read of all keys, if the revision can be read.
+fn assert_bulk_read_matches(store: &Store, revision: i64, bytes_max: usize) {
+    let range = Range {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        revision,
+        ..Range::default()
+    };
+    let Ok(pieces) = store.range_pieces_by(&Caller::Node, &range) else {
+        return;
+    };
+
+    let kvs = store
+        .puts_at(pieces.places().to_vec(), revision, bytes_max)
+        .expect("reads");
+    let kvs: Vec<_> = kvs.map(|kv| kv.expect("reads")).collect();
+    assert_eq!(kvs, store.range(&range).expect("reads").result.kvs);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn history_is_what_was_written(steps in prop::collection::vec(step(), 1..30), chunk in 1..4_000_usize) {
+    fn history_matches_the_written_records(steps in prop::collection::vec(step_strategy(), 1..30), chunk_bytes in 1..4_000_usize) {
         let dir = tempfile::tempdir().expect("a directory");
         let mut store = Store::open(dir.path(), options()).expect("opens");
         let mut on_disk = true;
         let mut index = 0;
-        let mut written = Vec::new();
+        let mut written: Vec<(Revision, Record)> = Vec::new();
+
         for step in steps {
             match step {
                 Step::Apply(commands) => {
-                    let entries: Vec<_> = (index + 1..).zip(commands.into_iter().map(Some)).collect();
+                    let commands = commands.into_iter().map(Some);
+                    let entries: Vec<_> = (index + 1..).zip(commands).collect();
                     index += entries.len() as u64;
-                    written.extend(store.apply(&entries, Bytes::new()).expect("applies").records.iter().cloned());
+                    let applied = store.apply(&entries, Bytes::new()).expect("applies");
+                    written.extend(applied.records.iter().cloned());
                 }
-                Step::Read { from, limits: (bytes_max, records_max), letter } => {
-                    let read = read_all(&store, from, HistoryLimits { bytes_max, records_max }, letter);
-                    let wanted = |(at, record): &&(Revision, Record)| {
-                        at.main >= from && record.key().last().is_some_and(|&last| last >= letter)
-                    };
-                    let expected: Vec<_> = written.iter().filter(wanted).cloned().collect();
-                    prop_assert_eq!(read, (from >= store.compacted()).then_some(expected));
-                    let keys = written.iter().filter(|(at, _)| at.main >= from);
-                    let asked: Vec<_> = keys.map(|(at, record)| (record.key().clone(), at.main)).collect();
-                    let answers = store.previous(asked.iter().map(|(key, main)| (&key[..], *main))).expect("reads");
-                    for ((key, main), answer) in asked.iter().zip(answers) {
-                        prop_assert_eq!(answer, before(&store, key, *main), "{:?} before {}", key, main);
-                    }
-                    let all = Range { key: "\0".into(), range_end: "\0".into(), revision: from, ..Range::default() };
-                    if let Ok(pieces) = store.range_pieces_by(&Caller::Node, &all) {
-                        let kvs = store.puts_at(pieces.places().to_vec(), from, bytes_max.saturating_mul(10)).expect("reads");
-                        let kvs: Vec<_> = kvs.map(|kv| kv.expect("reads")).collect();
-                        prop_assert_eq!(kvs, store.range(&all).expect("reads").result.kvs);
-                    }
+                Step::Read { from, limits: (bytes_max, records_max), suffix_min } => {
+                    let limits = HistoryLimits { bytes_max, records_max };
+                    let actual = read_all(&store, from, limits, suffix_min);
+                    let expected: Vec<_> = written
+                        .iter()
+                        .filter(|(revision, _)| revision.main >= from)
+                        .filter(|(_, record)| is_selected(record.key(), suffix_min))
+                        .cloned()
+                        .collect();
+                    prop_assert_eq!(actual, (from >= store.compacted()).then_some(expected));
+
+                    assert_previous_values_match(&store, &written, from);
+                    assert_bulk_read_matches(&store, from, bytes_max.saturating_mul(10));
                 }
                 Step::Sync => drop(store.sync().expect("syncs")),
                 Step::Sweep => sweep(&store),
@@ -123,7 +168,7 @@ proptest! {
                 Step::Reopen => {}
                 Step::Transfer => {
                     let copy = Store::in_memory(options()).expect("opens");
-                    transfer(&store, &copy, chunk);
+                    transfer_snapshot(&store, &copy, chunk_bytes);
                     store = copy;
                     on_disk = false;
                 }
@@ -133,7 +178,7 @@ proptest! {
 }
 
 #[test]
-fn values_in_bulk_that_were_compacted_meanwhile_are_no_damage() {
+fn bulk_read_of_swept_values_reports_compaction_instead_of_damage() {
     let store = Store::in_memory(options()).expect("opens");
     let put = Command::Put(kv_core::Put {
         key: "k".into(),
@@ -143,6 +188,7 @@ fn values_in_bulk_that_were_compacted_meanwhile_are_no_damage() {
     let entries: Vec<_> = (1..).zip([put.clone(), put, compact].map(Some)).collect();
     store.apply(&entries, Bytes::new()).expect("applies");
     sweep(&store);
+
     let mut kvs = store
         .puts_at(vec![Revision { main: 2, sub: 0 }], 2, 1 << 20)
         .expect("reads");
@@ -154,22 +200,23 @@ fn values_in_bulk_that_were_compacted_meanwhile_are_no_damage() {
 }
 
 #[test]
-fn history_is_whole_while_records_move_from_the_queue_to_the_engine() {
+fn history_is_complete_while_records_move_from_the_queue_to_the_engine() {
     let store = Store::in_memory(options()).expect("opens");
     let limits = HistoryLimits {
         bytes_max: 2_000,
         records_max: 1_000,
     };
+
     std::thread::scope(|scope| {
-        let follower = scope.spawn(|| {
+        let reader = scope.spawn(|| {
             let mut next = 2;
             let mut seen = 0;
             while seen < 4_000 {
                 let history = store.history(next, |_| true, limits).expect("reads");
                 let mut expected = next;
-                for (at, _) in &history.records {
+                for (revision, _) in &history.records {
                     assert_eq!(
-                        (at.main, at.sub),
+                        (revision.main, revision.sub),
                         (expected, 0),
                         "each revision once and in order"
                     );
@@ -180,6 +227,7 @@ fn history_is_whole_while_records_move_from_the_queue_to_the_engine() {
                 next = history.through + 1;
             }
         });
+
         for index in 1..=4_000_u64 {
             let put = kv_core::Put {
                 key: Bytes::from(format!("k{:02}", index % 50)),
@@ -190,6 +238,6 @@ fn history_is_whole_while_records_move_from_the_queue_to_the_engine() {
                 .apply(&[(index, Some(Command::Put(put)))], Bytes::new())
                 .expect("applies");
         }
-        follower.join().expect("follows");
+        reader.join().expect("follows");
     });
 }

@@ -1,4 +1,4 @@
-//! Tests the store through its API: its laws, its formats, and what it does after crashes and
+//! Tests the store through its API: its properties, its formats, and what it does after crashes and
 //! damage.
 
 mod authors;
@@ -8,7 +8,7 @@ mod damage;
 mod engine_golden;
 mod formats;
 mod history;
-mod laws;
+mod properties;
 mod retained;
 mod salvage;
 mod space;

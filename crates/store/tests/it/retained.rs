@@ -7,12 +7,12 @@ use kv_store::{Drive, Options, Store, SweepStep, internals::retained};
 
 use crate::common::options;
 
-const ARCHIVED: Position = Position {
+const ARCHIVED_POSITION: Position = Position {
     revision: 5,
     index: 4,
 };
 /// More revisions than one slice of a sweep removes.
-const LAST: i64 = 1_200;
+const LAST_REVISION: i64 = 1_200;
 
 fn open(dir: &Path) -> Store {
     let options = Options {
@@ -20,21 +20,23 @@ fn open(dir: &Path) -> Store {
         ..options()
     };
     let store = Store::open(dir, options).expect("opens");
-    retained::limit_sweeps(&store, ARCHIVED.revision);
+    retained::limit_sweeps(&store, ARCHIVED_POSITION.revision);
     store
 }
 
-/// Overwrites a key up to [`LAST`], and compacts all of that.
+/// Overwrites a key up to [`LAST_REVISION`], and compacts all of that.
 fn compacted_store(dir: &Path) -> Store {
     let put = Command::Put(Put {
         key: "key".into(),
         ..Put::default()
     });
-    let puts = (2..=LAST).map(|revision| {
+    let puts = (2..=LAST_REVISION).map(|revision| {
         put.clone()
             .sent(Caller::Anonymous, revision.cast_unsigned(), String::new())
     });
-    let commands = puts.chain([Command::Compact(Compact { revision: LAST })]);
+    let commands = puts.chain([Command::Compact(Compact {
+        revision: LAST_REVISION,
+    })]);
     let entries: Vec<_> = (1..).zip(commands.map(Some)).collect();
 
     let store = open(dir);
@@ -45,15 +47,16 @@ fn compacted_store(dir: &Path) -> Store {
 
 /// Whether the unarchived revisions can be read. If so, they must be complete.
 fn is_readable(store: &Store) -> bool {
-    let Ok(changes) = retained::changes(store, ARCHIVED, usize::MAX) else {
+    let Ok(changes) = retained::changes(store, ARCHIVED_POSITION, usize::MAX) else {
         return false;
     };
-    let expected = ARCHIVED.revision + 1..=LAST;
+
+    let expected = ARCHIVED_POSITION.revision + 1..=LAST_REVISION;
     assert!(
         changes
             .records
             .iter()
-            .map(|(at, _)| at.main)
+            .map(|(revision, _)| revision.main)
             .eq(expected.clone())
     );
     assert!(
@@ -75,9 +78,9 @@ fn only_the_archive_reads_retained_revisions_until_they_are_released() {
         SweepStep::Pinned
     );
     assert!(is_readable(&store));
-    assert!(store.changes(ARCHIVED, usize::MAX).is_err());
+    assert!(store.changes(ARCHIVED_POSITION, usize::MAX).is_err());
 
-    retained::limit_sweeps(&store, LAST);
+    retained::limit_sweeps(&store, LAST_REVISION);
     assert_eq!(
         retained::sweep_step(&store).expect("sweeps"),
         SweepStep::Removed

@@ -14,7 +14,7 @@ use kv_core::{
 };
 use kv_store::{
     Drive, Options, Store, SweepStep,
-    internals::salvage::{Losses, Remains, Salvage},
+    internals::salvage::{CandidateSearch, LossReport, Salvage},
 };
 use proptest::prelude::*;
 
@@ -34,26 +34,26 @@ fn key(number: u8) -> Bytes {
     vec![b'a' + number].into()
 }
 
-fn put(name: u8, content: u8) -> Put {
+fn put(key_number: u8, value_number: u8) -> Put {
     Put {
-        key: key(name),
-        value: value(content),
+        key: key(key_number),
+        value: value(value_number),
         ..Put::default()
     }
 }
 
-fn delete(name: u8) -> DeleteRange {
+fn delete(key_number: u8) -> DeleteRange {
     DeleteRange {
-        key: key(name),
+        key: key(key_number),
         prev_kv: true,
         ..DeleteRange::default()
     }
 }
 
-fn txn(name: u8, target: CompareTarget, success: Put, failure: DeleteRange) -> Command {
+fn txn(key_number: u8, target: CompareTarget, success: Put, failure: DeleteRange) -> Command {
     Command::Txn(Txn {
         compare: vec![Compare {
-            key: key(name),
+            key: key(key_number),
             range_end: Bytes::new(),
             result: CompareResult::Greater,
             target,
@@ -78,10 +78,10 @@ fn apply(store: &Store, commands: &[Command]) -> Records {
 
 /// Commands before the index is saved, after that, and only in the log.
 #[derive(Debug, Default)]
-struct Life {
-    saved: Vec<Command>,
-    stored: Vec<Command>,
-    logged: Vec<Command>,
+struct Workload {
+    before_save: Vec<Command>,
+    after_save: Vec<Command>,
+    log_only: Vec<Command>,
 }
 
 fn options() -> Options {
@@ -91,42 +91,46 @@ fn options() -> Options {
     }
 }
 
-impl Life {
-    fn truth(&self) -> Records {
-        let all = [&self.saved[..], &self.stored, &self.logged].concat();
+impl Workload {
+    fn expected_records(&self) -> Records {
+        let all = [&self.before_save[..], &self.after_save, &self.log_only].concat();
         apply(&Store::in_memory(options()).expect("opens"), &all)
     }
 
-    fn salvaged(&self, harm: impl FnOnce(&mut Vec<u8>)) -> (Losses, Records) {
+    /// Creates the store, lets `corrupt` modify its value file, and salvages it.
+    fn corrupt_and_salvage(&self, corrupt: impl FnOnce(&mut Vec<u8>)) -> (LossReport, Records) {
         let scratch = tempfile::tempdir().expect("a directory");
         let dir = scratch.path().join("store");
-        let file = self.store_in(&dir);
+        let file = self.create_store(&dir);
         let mut bytes = fs::read(&file).expect("has values");
-        harm(&mut bytes);
+        corrupt(&mut bytes);
         fs::write(file, bytes).expect("writes");
-        let mut remains = Remains::default();
-        remains.search(&dir, 1, scratch.path()).expect("searches");
+
+        let mut search = CandidateSearch::default();
+        search.search(&dir, 1, scratch.path()).expect("searches");
         let mut salvage =
-            Salvage::read(Some(&remains.candidates[0]), scratch.path(), &mut |_, _| {})
+            Salvage::read(Some(&search.candidates[0]), scratch.path(), &mut |_, _| {})
                 .expect("reads");
-        for command in &self.logged {
+        for command in &self.log_only {
             salvage
                 .apply(&LogCommand::Plain(command.clone()))
                 .expect("applies");
         }
+
         let losses = salvage.losses(true);
         let records = salvage.records(losses.compacted).collect::<Result<_, _>>();
         (losses, records.expect("reads again"))
     }
 
     /// Creates the store in `dir`, and returns the path of its value file.
-    fn store_in(&self, dir: &Path) -> PathBuf {
+    fn create_store(&self, dir: &Path) -> PathBuf {
         let store = Store::open(dir, options()).expect("opens");
-        if !apply(&store, &self.saved).is_empty() {
+        if !apply(&store, &self.before_save).is_empty() {
             while store.sweep_step().expect("sweeps") != SweepStep::Clean {}
             assert!(store.save_index().expect("saves"));
         }
-        apply(&store, &self.stored);
+
+        apply(&store, &self.after_save);
         while store.sweep_step().expect("sweeps") != SweepStep::Clean {}
         store.sync().expect("syncs");
         dir.join("generation-1/values/00000001.values")
@@ -135,7 +139,10 @@ impl Life {
 
 fn keys_at(records: &Records, revision: i64) -> BTreeMap<Bytes, KeyValue> {
     let mut keys = BTreeMap::new();
-    for (_, record) in records.iter().filter(|(at, _)| at.main <= revision) {
+    for (_, record) in records
+        .iter()
+        .filter(|(written, _)| written.main <= revision)
+    {
         match record {
             Record::Put(kv) => keys.insert(kv.key.clone(), kv.clone()),
             Record::Delete { key } => keys.remove(key),
@@ -144,16 +151,17 @@ fn keys_at(records: &Records, revision: i64) -> BTreeMap<Bytes, KeyValue> {
     keys
 }
 
-fn flip(content: u8, mask: u8) -> impl FnOnce(&mut Vec<u8>) {
+/// Flips the bits of `mask` in the first byte of a stored value.
+fn flip_bits(value_number: u8, mask: u8) -> impl FnOnce(&mut Vec<u8>) {
     move |bytes| {
-        let value = value(content);
-        let at = bytes.windows(16).rposition(|part| part == &value[..16]);
-        bytes[at.expect("the value is there")] ^= mask;
+        let value = value(value_number);
+        let offset = bytes.windows(16).rposition(|part| part == &value[..16]);
+        bytes[offset.expect("the value is there")] ^= mask;
     }
 }
 
 /// The second value of `b` is number 3, at revision 4.
-fn overwriting() -> Vec<Command> {
+fn puts_with_overwrite() -> Vec<Command> {
     [put(0, 1), put(1, 2), put(1, 3), put(2, 4)]
         .map(Command::Put)
         .into()
@@ -161,14 +169,15 @@ fn overwriting() -> Vec<Command> {
 
 #[test]
 fn the_saved_index_names_a_lost_key_and_its_older_value_is_left_out() {
-    let life = Life {
-        saved: overwriting(),
-        ..Life::default()
+    let workload = Workload {
+        before_save: puts_with_overwrite(),
+        ..Workload::default()
     };
-    let (losses, records) = life.salvaged(flip(3, 0xff));
-    assert_eq!(losses.lost, ["b"]);
+
+    let (losses, records) = workload.corrupt_and_salvage(flip_bits(3, 0xff));
+    assert_eq!(losses.lost_keys, ["b"]);
     assert!(
-        losses.doubtful.is_empty() && !losses.has_unnamed_keys,
+        losses.doubtful_keys.is_empty() && !losses.has_unknown_keys,
         "{losses:?}"
     );
     assert!(
@@ -180,76 +189,99 @@ fn the_saved_index_names_a_lost_key_and_its_older_value_is_left_out() {
 }
 
 #[test]
-fn without_it_all_earlier_keys_are_doubtful() {
-    let life = Life {
-        stored: overwriting(),
-        ..Life::default()
+fn without_a_saved_index_all_earlier_keys_are_doubtful() {
+    let workload = Workload {
+        after_save: puts_with_overwrite(),
+        ..Workload::default()
     };
-    let (losses, _) = life.salvaged(flip(3, 0xff));
-    assert_eq!(losses.doubtful, ["a", "b"]);
+
+    let (losses, _) = workload.corrupt_and_salvage(flip_bits(3, 0xff));
+    assert_eq!(losses.doubtful_keys, ["a", "b"]);
     assert_eq!(losses.unknown_revisions, [4..=4]);
 }
 
 #[test]
-fn one_wrong_bit_is_corrected_and_reported() {
-    let life = Life {
-        stored: overwriting(),
-        ..Life::default()
+fn one_flipped_bit_is_corrected_and_reported() {
+    let workload = Workload {
+        after_save: puts_with_overwrite(),
+        ..Workload::default()
     };
-    let (losses, records) = life.salvaged(flip(3, 4));
-    assert_eq!(losses.doubtful, ["b"]);
-    assert!(records == life.truth());
+
+    let (losses, records) = workload.corrupt_and_salvage(flip_bits(3, 4));
+    assert_eq!(losses.doubtful_keys, ["b"]);
+    assert!(records == workload.expected_records());
 }
 
 #[test]
 fn a_transaction_that_compares_a_lost_value_makes_both_branches_doubtful() {
-    let logged = vec![
+    let log_only = vec![
         txn(1, CompareTarget::Value(Bytes::new()), put(3, 5), delete(0)),
         Command::Put(put(1, 6)),
     ];
-    let life = Life {
-        saved: overwriting(),
-        logged,
-        ..Life::default()
+    let workload = Workload {
+        before_save: puts_with_overwrite(),
+        log_only,
+        ..Workload::default()
     };
-    let (losses, _) = life.salvaged(flip(3, 0xff));
-    assert_eq!(losses.lost, ["d"]);
-    assert_eq!(losses.doubtful, ["a"]);
+
+    let (losses, _) = workload.corrupt_and_salvage(flip_bits(3, 0xff));
+    assert_eq!(losses.lost_keys, ["d"]);
+    assert_eq!(losses.doubtful_keys, ["a"]);
 }
 
 #[test]
-fn a_wrong_bit_in_the_only_index_costs_nothing() {
-    let life = Life {
-        stored: overwriting(),
-        ..Life::default()
+fn flipped_bit_in_the_only_index_loses_no_data() {
+    let workload = Workload {
+        after_save: puts_with_overwrite(),
+        ..Workload::default()
     };
     let dir = tempfile::tempdir().expect("a directory");
-    life.store_in(dir.path());
+    workload.create_store(dir.path());
     fs::remove_file(dir.path().join("generation-1/MANIFEST")).expect("exists");
     let file = dir.path().join("generation-1/index-1/db");
-    let right = fs::read(&file).expect("exists");
-    for at in (5..right.len()).step_by(right.len() / 16) {
-        let mut wrong = right.clone();
-        wrong[at] ^= 4;
-        fs::write(&file, wrong).expect("writes");
+    let original = fs::read(&file).expect("exists");
+
+    for offset in (5..original.len()).step_by(original.len() / 16) {
+        let mut corrupted = original.clone();
+        corrupted[offset] ^= 4;
+        fs::write(&file, corrupted).expect("writes");
+
         let scratch = tempfile::tempdir().expect("a directory");
-        let mut remains = Remains::default();
-        remains
+        let mut search = CandidateSearch::default();
+        search
             .search(dir.path(), 1, scratch.path())
             .expect("searches");
-        let salvage = Salvage::read(remains.candidates.first(), scratch.path(), &mut |_, _| {});
+        let salvage = Salvage::read(search.candidates.first(), scratch.path(), &mut |_, _| {});
         let losses = salvage.expect("reads").losses(true);
+
         assert!(
-            losses.is_whole() && losses.keys == 3,
-            "byte {at}: {losses:?}"
+            losses.is_lossless() && losses.key_count == 3,
+            "byte {offset}: {losses:?}"
         );
     }
 }
 
-fn command((kind, name, other, number): (u8, u8, u8, u8)) -> Command {
-    let id = i64::from(other % 2) + 1;
+/// The random choices from which a command is built.
+#[derive(Debug, Clone, Copy)]
+struct CommandSeed {
+    kind: u8,
+    key_number: u8,
+    other_key: u8,
+    /// A value number or a revision.
+    number: u8,
+}
+
+fn command(seed: CommandSeed) -> Command {
+    let CommandSeed {
+        kind,
+        key_number,
+        other_key,
+        number,
+    } = seed;
+    let id = i64::from(other_key % 2) + 1;
+
     match kind {
-        0 => Command::DeleteRange(delete(name)),
+        0 => Command::DeleteRange(delete(key_number)),
         1 => Command::LeaseGrant(LeaseGrant {
             id,
             ttl_s: 60,
@@ -258,53 +290,78 @@ fn command((kind, name, other, number): (u8, u8, u8, u8)) -> Command {
         2 => Command::LeaseRevoke(LeaseRevoke { id }),
         3 => Command::Put(Put {
             lease: id,
-            ..put(name, number)
+            ..put(key_number, number)
         }),
         4 => Command::Put(Put {
             ignore_value: true,
-            ..put(name, number)
+            ..put(key_number, number)
         }),
         5 => txn(
-            name,
+            key_number,
             CompareTarget::Value(value(number)),
-            put(other, number),
-            delete(name),
+            put(other_key, number),
+            delete(key_number),
         ),
         6 => txn(
-            name,
+            key_number,
             CompareTarget::Mod(number.into()),
-            put(name, number),
-            delete(other),
+            put(key_number, number),
+            delete(other_key),
         ),
         7 => Command::Compact(Compact {
             revision: number.into(),
         }),
-        _ => Command::Put(put(name, number)),
+        _ => Command::Put(put(key_number, number)),
     }
 }
 
-fn steps() -> impl Strategy<Value = Vec<(u8, u8, u8, u8)>> {
-    prop::collection::vec((0..11_u8, 0..6_u8, 0..6_u8, 0..20_u8), 0..20)
+fn seeds() -> impl Strategy<Value = Vec<CommandSeed>> {
+    let seed =
+        (0..11_u8, 0..6_u8, 0..6_u8, 0..20_u8).prop_map(|(kind, key_number, other_key, number)| {
+            CommandSeed {
+                kind,
+                key_number,
+                other_key,
+                number,
+            }
+        });
+    prop::collection::vec(seed, 0..20)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn what_is_not_reported_is_right(parts in [steps(), steps(), steps()], places: [prop::sample::Index; 2]) {
-        let [saved, mut stored, logged] = parts.map(|part| part.into_iter().map(command).collect::<Vec<_>>());
-        stored.insert(0, Command::Put(put(6, 0)));
-        let life = Life { saved, stored, logged };
-        let (losses, records) = life.salvaged(|bytes| places.iter().for_each(|at| *at.get_mut(bytes) ^= 0xff));
-        let truth = life.truth();
-        let last = records.last().map_or(0, |(at, _)| at.main);
+    fn keys_that_are_not_reported_have_correct_values(
+        phases in [seeds(), seeds(), seeds()],
+        offsets: [prop::sample::Index; 2]
+    ) {
+        let [before_save, mut after_save, log_only] =
+            phases.map(|phase| phase.into_iter().map(command).collect::<Vec<_>>());
+        after_save.insert(0, Command::Put(put(6, 0)));
+        let workload = Workload { before_save, after_save, log_only };
+
+        let (losses, records) = workload.corrupt_and_salvage(|bytes| {
+            for offset in &offsets {
+                *offset.get_mut(bytes) ^= 0xff;
+            }
+        });
+
+        let expected_records = workload.expected_records();
+        let last = records.last().map_or(0, |(revision, _)| revision.main);
         for revision in (losses.compacted..=last).chain([i64::MAX]) {
-            let found = keys_at(&records, revision);
-            let right = keys_at(&truth, revision);
-            for key in (0..7).map(key).filter(|key| !losses.doubtful.contains(key)) {
-                let content = |keys: &BTreeMap<Bytes, KeyValue>| keys.get(&key).map(|kv| (kv.value.clone(), kv.lease));
-                let is_excused = !found.contains_key(&key) && (losses.has_unnamed_keys || losses.lost.contains(&key));
-                prop_assert!(is_excused || content(&found) == content(&right), "{key:?} at {revision}: {losses:?}");
+            let actual = keys_at(&records, revision);
+            let expected = keys_at(&expected_records, revision);
+            for key in (0..7).map(key).filter(|key| !losses.doubtful_keys.contains(key)) {
+                let value_and_lease = |keys: &BTreeMap<Bytes, KeyValue>| {
+                    keys.get(&key).map(|kv| (kv.value.clone(), kv.lease))
+                };
+                let is_reported_lost = !actual.contains_key(&key)
+                    && (losses.has_unknown_keys || losses.lost_keys.contains(&key));
+                prop_assert!(
+                    is_reported_lost || value_and_lease(&actual) == value_and_lease(&expected),
+                    "{key:?} at {revision}: {losses:?}"
+                );
             }
         }
     }

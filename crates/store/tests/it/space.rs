@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kv_core::{Command, Compact, DeleteRange, Put};
 use kv_store::Store;
 
-use crate::common::{Numbers, options, sweep};
+use crate::common::{SeededRng, options, sweep};
 
 /// Enough to write more than three times what the store may take.
 const ROUNDS_MIN: u64 = 20;
@@ -30,41 +30,44 @@ const SLACK_BYTES: u64 = 64 << 20;
 /// this, because a busy machine takes longer.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Only ends a test that hangs.
-const DEADLINE: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-fn number(name: &str, default: u64) -> u64 {
-    let given = std::env::var(name).ok();
-    given.map_or(default, |text| {
-        text.parse()
-            .unwrap_or_else(|_| panic!("{name} must be a number"))
-    })
+fn env_number(name: &str, default: u64) -> u64 {
+    match std::env::var(name) {
+        Ok(text) => text
+            .parse()
+            .unwrap_or_else(|_| panic!("{name} must be a number")),
+        Err(_) => default,
+    }
 }
 
 /// The disk usage of a directory, as reported by `du`.
 fn disk_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let bytes = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        // Removed since it was listed.
-        Err(_) => 0,
-    };
-    entries.map(bytes).sum()
+    entries
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+            Ok(metadata) => metadata.blocks() * 512,
+            // Removed since it was listed.
+            Err(_) => 0,
+        })
+        .sum()
 }
 
-/// Values are parts of `noise`, so that compression hides no waste.
-fn change(numbers: &mut Numbers, noise: &Bytes) -> Command {
-    let key = Bytes::from(format!("key-{:04}", numbers.below(KEYS)));
-    if numbers.below(8) == 0 {
+/// Values are parts of `random_bytes`, so that compression hides no waste.
+fn random_write(rng: &mut SeededRng, random_bytes: &Bytes) -> Command {
+    let key = Bytes::from(format!("key-{:04}", rng.next_below(KEYS)));
+    if rng.next_below(8) == 0 {
         return Command::DeleteRange(DeleteRange {
             key,
             ..DeleteRange::default()
         });
     }
-    let exponent = numbers.below(1 << 20) as f64 / f64::from(1 << 20);
-    let start = numbers.below(VALUE_BYTES_MAX as u64) as usize;
-    let value = noise.slice(start..start + VALUE_BYTES_MAX.powf(exponent) as usize);
+
+    let exponent = rng.next_below(1 << 20) as f64 / f64::from(1 << 20);
+    let start = rng.next_below(VALUE_BYTES_MAX as u64) as usize;
+    let value = random_bytes.slice(start..start + VALUE_BYTES_MAX.powf(exponent) as usize);
     Command::Put(Put {
         key,
         value,
@@ -72,91 +75,105 @@ fn change(numbers: &mut Numbers, noise: &Bytes) -> Command {
     })
 }
 
+/// Waits until `dir` takes at most `bound` bytes, and returns how long that took.
+fn wait_for_disk_usage(dir: &Path, bound: u64, timeout: Duration, round: u64) -> Duration {
+    let start = Instant::now();
+    let mut used_bytes = disk_bytes(dir);
+    while used_bytes > bound {
+        assert!(
+            start.elapsed() < timeout,
+            "round {round}: {used_bytes} bytes on disk, but at most {bound} are allowed"
+        );
+        thread::sleep(POLL_INTERVAL);
+        used_bytes = disk_bytes(dir);
+    }
+    start.elapsed()
+}
+
 #[test]
-fn disk_use_is_in_proportion_to_what_can_be_read() {
-    let seconds = number("QUORATE_SOAK_SECONDS", 0);
-    let settle_time_max = if seconds > 0 {
+fn disk_usage_is_proportional_to_live_data() {
+    let soak_seconds = env_number("QUORATE_SOAK_SECONDS", 0);
+    let settle_time_max = if soak_seconds > 0 {
         SETTLE_TIME_MAX
     } else {
-        DEADLINE
+        HANG_TIMEOUT
     };
-    let mut numbers = Numbers::new(number("QUORATE_SEED", 1));
-    let noise: Bytes = (0..2 * VALUE_BYTES_MAX as usize)
-        .map(|_| numbers.next() as u8)
+
+    let mut rng = SeededRng::new(env_number("QUORATE_SEED", 1));
+    let random_bytes: Bytes = (0..2 * VALUE_BYTES_MAX as usize)
+        .map(|_| rng.next_u64() as u8)
         .collect();
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("store");
     let mut store = Store::open(&path, options()).expect("opens");
+
     let start = Instant::now();
     let mut index = 0;
-    let mut written = 0;
-    let mut longest = Duration::ZERO;
+    let mut written_bytes = 0;
+    let mut longest_wait = Duration::ZERO;
     let mut round = 0;
-    while round < ROUNDS_MIN || start.elapsed() < Duration::from_secs(seconds) {
+    while round < ROUNDS_MIN || start.elapsed() < Duration::from_secs(soak_seconds) {
         round += 1;
         for _ in 0..WRITES_PER_ROUND {
             index += 1;
-            let command = change(&mut numbers, &noise);
+            let command = random_write(&mut rng, &random_bytes);
             if let Command::Put(put) = &command {
-                written += put.value.len();
+                written_bytes += put.value.len();
             }
             store
                 .apply(&[(index, Some(command))], Bytes::new())
                 .expect("applies");
         }
+
         index += 1;
         let compact = Command::Compact(Compact {
-            revision: store.revision() - numbers.below(20).cast_signed(),
+            revision: store.revision() - rng.next_below(20).cast_signed(),
         });
         store
             .apply(&[(index, Some(compact))], Bytes::new())
             .expect("applies");
-        if numbers.below(4) == 0 {
+
+        if rng.next_below(4) == 0 {
             drop(store);
             store = Store::open(&path, options()).expect("opens again");
         }
         sweep(&store);
+
         let bound = 2 * store.live_bytes() + SLACK_BYTES;
-        let settled = Instant::now();
-        let mut taken = disk_bytes(&path);
-        while taken > bound {
-            assert!(
-                settled.elapsed() < settle_time_max,
-                "round {round}: {taken} bytes on disk, but at most {bound} are allowed"
-            );
-            thread::sleep(POLL);
-            taken = disk_bytes(&path);
-        }
-        longest = longest.max(settled.elapsed());
+        longest_wait = longest_wait.max(wait_for_disk_usage(&path, bound, settle_time_max, round));
     }
-    let live = store.live_bytes();
+
+    let live_bytes = store.live_bytes();
     store.defragment().expect("frees space");
     // A background thread frees the space of deleted files in small steps.
-    let settled = Instant::now();
-    while disk_bytes(&path) > live + live / 10 + (8 << 20) {
+    let wait_start = Instant::now();
+    while disk_bytes(&path) > live_bytes + live_bytes / 10 + (8 << 20) {
         assert!(
-            settled.elapsed() < settle_time_max,
-            "{} bytes on disk for {live} after defragment",
+            wait_start.elapsed() < settle_time_max,
+            "{} bytes on disk for {live_bytes} after defragment",
             disk_bytes(&path)
         );
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
+
     println!(
-        "{round} rounds, {} MB written, {} MB live; within the bound after at most {longest:.1?}; {} MB after defragment",
-        written >> 20,
-        live >> 20,
+        "{round} rounds, {} MB written, {} MB live; within the bound after at most \
+         {longest_wait:.1?}; {} MB after defragment",
+        written_bytes >> 20,
+        live_bytes >> 20,
         disk_bytes(&path) >> 20
     );
 }
 
 /// With many keys and tiny values, the overhead per key must stay small.
 #[test]
-fn tiny_values_take_little_more_than_themselves() {
+fn tiny_values_have_little_disk_overhead() {
     const KEYS: u64 = 200_000;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("store");
     let store = Store::open(&path, options()).expect("opens");
-    let mut bytes = 0;
+
+    let mut data_bytes = 0;
     for first in (1..=KEYS).step_by(500) {
         let puts: Vec<_> = (first..first + 500)
             .map(|index| {
@@ -165,18 +182,22 @@ fn tiny_values_take_little_more_than_themselves() {
                     value: Bytes::from_static(b"yes"),
                     ..Put::default()
                 };
-                bytes += (put.key.len() + put.value.len()) as u64;
+                data_bytes += (put.key.len() + put.value.len()) as u64;
                 (index, Some(Command::Put(put)))
             })
             .collect();
         store.apply(&puts, Bytes::new()).expect("applies");
     }
     store.sync().expect("syncs");
-    let taken = disk_bytes(&path);
+
+    let used_bytes = disk_bytes(&path);
     println!(
         "{:.1} bytes on disk per key with {} bytes",
-        taken as f64 / KEYS as f64,
-        bytes / KEYS
+        used_bytes as f64 / KEYS as f64,
+        data_bytes / KEYS
     );
-    assert!(taken < 3 * bytes, "{taken} bytes on disk for {bytes}");
+    assert!(
+        used_bytes < 3 * data_bytes,
+        "{used_bytes} bytes on disk for {data_bytes}"
+    );
 }

@@ -14,7 +14,7 @@ use kv_store::{
     SnapshotProgress, Store, StoreFault, SweepStep, sim::SimDir,
 };
 
-use crate::common::{all, apply_log, options, sweep, transfer};
+use crate::common::{all_keys, apply_log, options, sweep, transfer_snapshot};
 
 fn put(key: &str, value: impl Into<Bytes>) -> Option<Command> {
     Some(Command::Put(Put {
@@ -28,7 +28,17 @@ fn open(dir: &Path) -> Store {
     Store::open(dir, options()).expect("opens")
 }
 
-fn generations(dir: &Path) -> Vec<String> {
+/// Applies a compaction at the current revision as the log entry `index`.
+fn compact_all(store: &Store, index: u64) {
+    let compact = Command::Compact(Compact {
+        revision: store.revision(),
+    });
+    store
+        .apply(&[(index, Some(compact))], Bytes::new())
+        .expect("applies");
+}
+
+fn generation_names(dir: &Path) -> Vec<String> {
     let mut names: Vec<_> = fs::read_dir(dir)
         .expect("a directory")
         .map(|entry| {
@@ -45,9 +55,10 @@ fn generations(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn an_empty_store_has_nothing() {
+fn new_store_is_empty() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(&dir.path().join("made/on/the/way"));
+
     assert_eq!(store.applied(), None);
     assert_eq!(
         (
@@ -58,13 +69,13 @@ fn an_empty_store_has_nothing() {
         ),
         (1, -1, 0, 0)
     );
-    assert_eq!(store.range(&all()).expect("reads").result.count, 0);
+    assert_eq!(store.range(&all_keys()).expect("reads").result.count, 0);
     assert_eq!(store.sync().expect("syncs"), 0);
     assert_eq!(store.sweep_step().expect("sweeps"), SweepStep::Clean);
 }
 
 #[test]
-fn applied_and_durable_survive() {
+fn applied_point_and_durable_index_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let entries = vec![(0, None), (1, put("a", "1")), (2, put("a", "2"))];
@@ -76,12 +87,14 @@ fn applied_and_durable_survive() {
             .len(),
         2
     );
+
     assert_eq!(store.durable_index(), 0);
     assert_eq!(store.sync().expect("syncs"), 2);
     store
         .apply(&[(3, None)], Bytes::from_static(b"three"))
         .expect("applies");
     drop(store);
+
     let store = open(dir.path());
     assert_eq!(store.durable_index(), 2);
     assert_eq!(
@@ -91,6 +104,7 @@ fn applied_and_durable_survive() {
             raft: Bytes::from_static(b"three")
         })
     );
+
     let old = Range {
         key: "a".into(),
         revision: 2,
@@ -102,55 +116,63 @@ fn applied_and_durable_survive() {
 
 #[test]
 #[should_panic(expected = "entries follow the applied one")]
-fn a_gap_in_the_log_stops_the_node() {
+fn gap_in_the_log_panics() {
     let store = Store::in_memory(options()).expect("opens");
     store.apply(&[(1, None)], Bytes::new()).expect("applies");
     let _ = store.apply(&[(3, None)], Bytes::new());
 }
 
 #[test]
-fn a_directory_is_open_once() {
+fn open_store_locks_its_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let second = Store::open(dir.path(), options());
     assert!(matches!(second, Err(OpenError::Locked { .. })));
+
     drop(store);
     open(dir.path());
 }
 
 #[test]
-fn a_store_knows_its_cluster() {
+fn store_rejects_another_cluster_id() {
     let dir = tempfile::tempdir().expect("a directory");
-    let of = |cluster_id| Options {
+    let cluster_options = |cluster_id| Options {
         cluster_id: Some(cluster_id),
         ..options()
     };
-    let store = Store::open(dir.path(), of(7)).expect("opens");
+    let store = Store::open(dir.path(), cluster_options(7)).expect("opens");
     apply_log(&store, 10, 10);
     drop(store);
-    let other = Store::open(dir.path(), of(8));
+
+    let reopened = Store::open(dir.path(), cluster_options(8));
     assert!(matches!(
-        other,
+        reopened,
         Err(OpenError::OtherCluster {
             found: 7,
             expected: 8,
             ..
         })
     ));
+
     let store = open(dir.path());
-    let elsewhere = Store::in_memory(of(8)).expect("opens");
-    let refused = elsewhere.begin_install(store.snapshot().expect("a view").header().clone());
+    let foreign_store = Store::in_memory(cluster_options(8)).expect("opens");
+    let install = foreign_store.begin_install(store.snapshot().expect("a view").header().clone());
     assert!(matches!(
-        refused,
+        install,
         Err(SnapshotError::OtherCluster {
             found: 7,
             expected: 8
         })
     ));
-    let unknown = Store::in_memory(options()).expect("opens");
-    transfer(&store, &unknown, 1000);
+
+    let unassigned_store = Store::in_memory(options()).expect("opens");
+    transfer_snapshot(&store, &unassigned_store, 1000);
     assert_eq!(
-        unknown.snapshot().expect("a view").header().cluster_id,
+        unassigned_store
+            .snapshot()
+            .expect("a view")
+            .header()
+            .cluster_id,
         Some(7)
     );
 }
@@ -163,8 +185,9 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
     apply_log(&store, 50, 10);
     store.sync().expect("syncs");
     drop(store);
+
     fs::remove_dir_all(dir.join("generation-1")).expect("removes");
-    for number in 1..3 {
+    let assert_open_fails = || {
         let result = Store::open(&dir, options());
         let Err(error @ OpenError::Damaged { .. }) = result else {
             panic!("opened")
@@ -175,28 +198,32 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
                 .contains("log index 50 had been made durable"),
             "{error}"
         );
-        if number == 1 {
-            assert_eq!(
-                Store::set_aside(&dir).expect("renames"),
-                parent.path().join("store.damaged-1")
-            );
-            let store = open(&dir);
-            apply_log(&store, 60, 10);
-            store.sync().expect("syncs");
-            drop(store);
-            fs::remove_file(dir.join("CURRENT")).expect("removes");
-            assert_eq!(open(&dir).durable_index(), 60);
-            assert_eq!(
-                Store::set_aside(&dir).expect("renames"),
-                parent.path().join("store.damaged-2")
-            );
-            fs::rename(parent.path().join("store.damaged-1"), &dir).expect("renames");
-        }
-    }
+    };
+    assert_open_fails();
+
+    // A new store can take its place, and survives the loss of `CURRENT`.
+    assert_eq!(
+        Store::set_aside(&dir).expect("renames"),
+        parent.path().join("store.damaged-1")
+    );
+    let store = open(&dir);
+    apply_log(&store, 60, 10);
+    store.sync().expect("syncs");
+    drop(store);
+    fs::remove_file(dir.join("CURRENT")).expect("removes");
+    assert_eq!(open(&dir).durable_index(), 60);
+
+    // The first store is still damaged when it is moved back.
+    assert_eq!(
+        Store::set_aside(&dir).expect("renames"),
+        parent.path().join("store.damaged-2")
+    );
+    fs::rename(parent.path().join("store.damaged-1"), &dir).expect("renames");
+    assert_open_fails();
 }
 
 #[test]
-fn a_path_that_is_no_directory_is_an_error() {
+fn opening_a_regular_file_fails() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("file");
     fs::write(&file, "x").expect("writes");
@@ -207,112 +234,109 @@ fn a_path_that_is_no_directory_is_an_error() {
 #[test]
 fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
     let parent = tempfile::tempdir().expect("a directory");
-    let from = open(&parent.path().join("from"));
-    let to = open(&parent.path().join("to"));
-    apply_log(&from, 400, 32);
-    apply_log(&to, 30, 32);
-    let hash = from.hash_kv(0).expect("hashes");
-    let range = from.range(&all()).expect("reads");
-    let view = from.snapshot().expect("a view");
+    let source = open(&parent.path().join("from"));
+    let target = open(&parent.path().join("to"));
+    apply_log(&source, 400, 32);
+    apply_log(&target, 30, 32);
+    let hash = source.hash_kv(0).expect("hashes");
+    let range = source.range(&all_keys()).expect("reads");
+    let view = source.snapshot().expect("a view");
+
     // Writes continue, and everything in the view is compacted.
-    apply_log(&from, 900, 32);
-    let compact = Command::Compact(Compact {
-        revision: from.revision(),
-    });
-    from.apply(&[(901, Some(compact))], Bytes::new())
-        .expect("applies");
+    apply_log(&source, 900, 32);
+    compact_all(&source, 901);
     assert_eq!(
-        from.sweep_step().expect("waits"),
+        source.sweep_step().expect("waits"),
         SweepStep::Pinned,
         "nothing is swept while a view exists"
     );
 
-    let old_view = to.snapshot().expect("a view");
-    let mut install = to.begin_install(view.header().clone()).expect("begins");
+    let old_view = target.snapshot().expect("a view");
+    let mut install = target.begin_install(view.header().clone()).expect("begins");
     for chunk in view.chunks(2_000) {
         install.push(&chunk.expect("a chunk")).expect("is accepted");
     }
     let prepared = install.finish().expect("complete");
     assert_eq!(
-        to.applied().expect("applied").index,
+        target.applied().expect("applied").index,
         30,
         "not before it is installed"
     );
-    to.install(prepared).expect("installs");
+
+    target.install(prepared).expect("installs");
     assert_eq!(
-        to.applied().expect("applied"),
+        target.applied().expect("applied"),
         AppliedPoint {
             index: 400,
             raft: "raft 400".into()
         }
     );
-    assert_eq!(to.durable_index(), 400);
-    assert_eq!(to.hash_kv(0).expect("hashes"), hash);
-    assert_eq!(to.range(&all()).expect("reads"), range);
+    assert_eq!(target.durable_index(), 400);
+    assert_eq!(target.hash_kv(0).expect("hashes"), hash);
+    assert_eq!(target.range(&all_keys()).expect("reads"), range);
 
     // A view of the old contents stays complete. Dropping it deletes the old files.
-    let mut again = Store::in_memory(options())
+    let mut old_install = Store::in_memory(options())
         .expect("opens")
         .begin_install(old_view.header().clone())
         .expect("begins");
-    old_view
-        .chunks(500)
-        .for_each(|chunk| again.push(&chunk.expect("a chunk")).expect("is accepted"));
-    again.finish().expect("complete");
+    for chunk in old_view.chunks(500) {
+        old_install
+            .push(&chunk.expect("a chunk"))
+            .expect("is accepted");
+    }
+    old_install.finish().expect("complete");
     assert_eq!(
-        generations(&parent.path().join("to")),
+        generation_names(&parent.path().join("to")),
         ["generation-1", "generation-2"]
     );
     drop(old_view);
-    assert_eq!(generations(&parent.path().join("to")), ["generation-2"]);
+    assert_eq!(
+        generation_names(&parent.path().join("to")),
+        ["generation-2"]
+    );
 
     // The store continues from there, also after a restart.
     drop(view);
-    apply_log(&to, 900, 50);
-    drop(to);
-    let to = open(&parent.path().join("to"));
-    to.apply(
-        &[(
-            901,
-            Some(Command::Compact(Compact {
-                revision: to.revision(),
-            })),
-        )],
-        Bytes::new(),
-    )
-    .expect("applies");
+    apply_log(&target, 900, 50);
+    drop(target);
+    let target = open(&parent.path().join("to"));
+    compact_all(&target, 901);
     assert_eq!(
-        to.hash_kv(0).expect("hashes"),
-        from.hash_kv(0).expect("hashes")
+        target.hash_kv(0).expect("hashes"),
+        source.hash_kv(0).expect("hashes")
     );
-    sweep(&from);
+    sweep(&source);
     assert_eq!(
-        to.hash_kv(0).expect("hashes"),
-        from.hash_kv(0).expect("hashes")
+        target.hash_kv(0).expect("hashes"),
+        source.hash_kv(0).expect("hashes")
     );
 }
 
 #[test]
 fn an_abandoned_install_leaves_nothing_behind() {
     let parent = tempfile::tempdir().expect("a directory");
-    let from = Store::in_memory(options()).expect("opens");
+    let source = Store::in_memory(options()).expect("opens");
     let dir = parent.path().join("to");
-    let to = open(&dir);
-    apply_log(&from, 300, 32);
-    let view = from.snapshot().expect("a view");
-    let mut install = to.begin_install(view.header().clone()).expect("begins");
+    let target = open(&dir);
+    apply_log(&source, 300, 32);
+    let view = source.snapshot().expect("a view");
+
+    let mut install = target.begin_install(view.header().clone()).expect("begins");
     install
         .push(&view.chunks(500).next().expect("one").expect("a chunk"))
         .expect("is accepted");
     assert!(matches!(install.finish(), Err(SnapshotError::Damaged(_))));
-    assert_eq!(generations(&dir), ["generation-1"]);
+    assert_eq!(generation_names(&dir), ["generation-1"]);
+
     // As if the process had died before it could clean up.
     fs::create_dir(dir.join("generation-9")).expect("makes");
-    drop(to);
-    let to = open(&dir);
-    assert_eq!(generations(&dir), ["generation-1"]);
-    apply_log(&to, 301, 32);
-    let stale = to.begin_install(view.header().clone());
+    drop(target);
+    let target = open(&dir);
+    assert_eq!(generation_names(&dir), ["generation-1"]);
+
+    apply_log(&target, 301, 32);
+    let stale = target.begin_install(view.header().clone());
     assert!(matches!(
         stale,
         Err(SnapshotError::Stale {
@@ -325,64 +349,65 @@ fn an_abandoned_install_leaves_nothing_behind() {
 #[test]
 fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
     const CHUNK_BYTES: usize = 200;
-    let from = Store::in_memory(options()).expect("opens");
-    let to = Store::in_memory(options()).expect("opens");
+    let source = Store::in_memory(options()).expect("opens");
+    let target = Store::in_memory(options()).expect("opens");
     // A sync ends a block, and a chunk has at least one.
     for through in (20..=3_000).step_by(20) {
-        apply_log(&from, through, 32);
-        from.sync().expect("syncs");
+        apply_log(&source, through, 32);
+        source.sync().expect("syncs");
     }
-    let hash = from.hash_kv(0).expect("hashes");
-    let view = from.snapshot().expect("a view");
-    let whole = |chunk: Result<_, _>| chunk.expect("a chunk");
-    let sent: Vec<_> = view.chunks(CHUNK_BYTES).map(whole).collect();
+
+    let hash = source.hash_kv(0).expect("hashes");
+    let view = source.snapshot().expect("a view");
+    let unwrap_chunk = |chunk: Result<_, _>| chunk.expect("a chunk");
+    let sent: Vec<_> = view.chunks(CHUNK_BYTES).map(unwrap_chunk).collect();
     assert!(
         sent.len() > 130,
         "too few chunks for the view to remember positions"
     );
     assert_eq!(view.made(), sent.len() as u64 - 1);
+
     // The sender continues to write, and compacts.
-    apply_log(&from, 3_300, 32);
-    let compact = Command::Compact(Compact {
-        revision: from.revision(),
-    });
-    from.apply(&[(3_301, Some(compact))], Bytes::new())
-        .expect("applies");
+    apply_log(&source, 3_300, 32);
+    compact_all(&source, 3_301);
     assert_eq!(
-        from.sweep_step().expect("waits"),
+        source.sweep_step().expect("waits"),
         SweepStep::Pinned,
         "nothing is swept while a view exists"
     );
 
-    for taken in [0, 1, 63, 64, 65, 128, sent.len() - 1] {
-        let mut install = to.begin_install(view.header().clone()).expect("begins");
-        let push = |install: &mut Install, chunks: &[Bytes]| {
-            chunks
-                .iter()
-                .for_each(|chunk| install.push(chunk).expect("is accepted"));
+    for received in [0, 1, 63, 64, 65, 128, sent.len() - 1] {
+        let mut install = target.begin_install(view.header().clone()).expect("begins");
+        let push_all = |install: &mut Install, chunks: &[Bytes]| {
+            for chunk in chunks {
+                install.push(chunk).expect("is accepted");
+            }
         };
-        push(&mut install, &sent[..taken]);
-        let has = install.progress();
-        assert_eq!(has.chunks, taken as u64);
-        let rest = view.chunks_after(&has, CHUNK_BYTES).expect("reads");
-        let rest: Vec<_> = rest.expect("the same chunks").map(whole).collect();
-        assert!(rest == sent[taken..], "other chunks after {taken}");
+        push_all(&mut install, &sent[..received]);
+        let progress = install.progress();
+        assert_eq!(progress.chunks, received as u64);
+
+        let rest = view.chunks_after(&progress, CHUNK_BYTES).expect("reads");
+        let rest: Vec<_> = rest.expect("the same chunks").map(unwrap_chunk).collect();
+        assert!(rest == sent[received..], "other chunks after {received}");
         assert_eq!(
             kv_store::chunk_number(&rest[0]).expect("has one"),
-            has.chunks
+            progress.chunks
         );
-        push(&mut install, &rest);
+
+        push_all(&mut install, &rest);
         let prepared = install.finish().expect("complete");
-        if taken == 64 {
-            to.install(prepared).expect("installs");
-            assert_eq!(to.hash_kv(0).expect("hashes"), hash);
+        if received == 64 {
+            target.install(prepared).expect("installs");
+            assert_eq!(target.hash_kv(0).expect("hashes"), hash);
         }
     }
+
     // A transfer of chunks that this view did not send is not resumed.
     for (chunks, hash) in [(1, [0; 32]), (10_000, [0; 32])] {
-        let has = SnapshotProgress { chunks, hash };
+        let progress = SnapshotProgress { chunks, hash };
         assert!(
-            view.chunks_after(&has, CHUNK_BYTES)
+            view.chunks_after(&progress, CHUNK_BYTES)
                 .expect("reads")
                 .is_none()
         );
@@ -390,71 +415,72 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
 }
 
 #[test]
-fn readers_see_the_old_content_or_the_new_one() {
+fn snapshot_install_is_atomic_for_readers() {
     let parent = tempfile::tempdir().expect("a directory");
     let store = open(&parent.path().join("to"));
     let source = Store::in_memory(options()).expect("opens");
-    let generation = |round: u64| (0..50).map(move |n| put(&format!("k{n}"), format!("{round}")));
     let stop = AtomicBool::new(false);
+
     thread::scope(|scope| {
         let readers: Vec<_> = (0..2)
             .map(|_| {
                 scope.spawn(|| {
-                    let mut seen = 0;
+                    let mut nonempty_reads: usize = 0;
                     while !stop.load(Ordering::Relaxed) {
-                        let result = store.range(&all()).expect("reads").result;
+                        let result = store.range(&all_keys()).expect("reads").result;
                         assert!(
                             result
                                 .kvs
                                 .windows(2)
-                                .all(|two| two[0].value == two[1].value),
+                                .all(|pair| pair[0].value == pair[1].value),
                             "a mix"
                         );
-                        seen += usize::from(!result.kvs.is_empty());
+                        if !result.kvs.is_empty() {
+                            nonempty_reads += 1;
+                        }
                     }
-                    seen
+                    nonempty_reads
                 })
             })
             .collect();
+
         for round in 0..15 {
             // All keys have the same value in each round. The store receives only complete rounds.
             let first = source.applied().map_or(1, |point| point.index + 1);
-            source
-                .apply(
-                    &(first..).zip(generation(round)).collect::<Vec<_>>(),
-                    Bytes::new(),
-                )
-                .expect("applies");
-            transfer(&source, &store, 700);
+            let puts = (0..50).map(|n| put(&format!("k{n}"), format!("{round}")));
+            let entries: Vec<_> = (first..).zip(puts).collect();
+            source.apply(&entries, Bytes::new()).expect("applies");
+            transfer_snapshot(&source, &store, 700);
         }
+
         stop.store(true, Ordering::Relaxed);
-        assert!(
-            readers
-                .into_iter()
-                .map(|reader| reader.join().expect("no mix"))
-                .sum::<usize>()
-                > 0
-        );
+        let total_reads: usize = readers
+            .into_iter()
+            .map(|reader| reader.join().expect("no mix"))
+            .sum();
+        assert!(total_reads > 0);
     });
 }
 
 #[test]
-fn a_full_disk_stops_writes_and_nothing_else() {
+fn full_disk_rejects_writes_but_serves_reads() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     apply_log(&store, 20, 20);
     store.sync().expect("syncs");
     drop(store);
+
     // No disk has this much free space.
-    let full = Options {
+    let full_disk_options = Options {
         sled: SledOptions {
             reserve_bytes: 1 << 60,
             ..SledOptions::default()
         },
         ..options()
     };
-    let store = Store::open(dir.path(), full).expect("opens");
-    let before = store.range(&all()).expect("reads");
+    let store = Store::open(dir.path(), full_disk_options).expect("opens");
+    let before = store.range(&all_keys()).expect("reads");
+
     let mut index = 20;
     let fault = loop {
         let value = vec![b'x'; 1 << 20];
@@ -464,6 +490,7 @@ fn a_full_disk_stops_writes_and_nothing_else() {
         }
         assert!(index < 100, "the queue is bounded");
     };
+
     assert!(matches!(fault, StoreFault::NoSpace { .. }), "{fault}");
     assert_eq!(
         store.applied().expect("applied").index,
@@ -473,18 +500,20 @@ fn a_full_disk_stops_writes_and_nothing_else() {
     assert!(matches!(store.sync(), Err(StoreFault::NoSpace { .. })));
     assert!(matches!(store.trouble(), Some(StoreFault::NoSpace { .. })));
     assert_eq!(store.durable_index(), 20);
-    let at_before = Range {
+
+    let earlier_range = Range {
         revision: before.header_revision,
-        ..all()
+        ..all_keys()
     };
     assert_eq!(
-        store.range(&at_before).expect("reads").result,
+        store.range(&earlier_range).expect("reads").result,
         before.result
     );
     assert_eq!(
-        store.range(&all()).expect("reads").header_revision,
+        store.range(&all_keys()).expect("reads").header_revision,
         store.revision()
     );
+
     drop(store);
     let store = open(dir.path());
     assert_eq!(
@@ -492,7 +521,7 @@ fn a_full_disk_stops_writes_and_nothing_else() {
         20,
         "the log has the rest"
     );
-    assert_eq!(store.range(&all()).expect("reads"), before);
+    assert_eq!(store.range(&all_keys()).expect("reads"), before);
 }
 
 #[test]
@@ -507,18 +536,21 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
     store
         .apply(&[(3001, Some(compact))], Bytes::new())
         .expect("applies");
+
     let hash = store.hash_kv(0).expect("hashes");
-    let live = store.live_bytes();
-    let gone = Range {
+    let live_bytes = store.live_bytes();
+    let compacted_range = Range {
         revision: 2899,
-        ..all()
+        ..all_keys()
     };
     assert!(matches!(
-        store.range(&gone),
+        store.range(&compacted_range),
         Err(ReadError::Refused(kv_core::Error::Compacted))
     ));
+
     assert_eq!(store.sweep_step().expect("sweeps"), SweepStep::Removed);
     drop(store);
+
     let store = open(dir.path());
     assert!(
         store.loaded().records > 1000,
@@ -526,9 +558,10 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
     );
     assert_eq!(store.sweep_step().expect("continues"), SweepStep::Removed);
     sweep(&store);
-    assert!(store.live_bytes() < live / 10);
+    assert!(store.live_bytes() < live_bytes / 10);
     assert_eq!(store.hash_kv(0).expect("hashes"), hash);
     drop(store);
+
     let store = open(dir.path());
     assert_eq!(store.hash_kv(0).expect("hashes"), hash);
     assert!(
@@ -556,13 +589,10 @@ fn a_sweep_reports_an_open_snapshot() {
         SweepStep::Clean,
         "there is no garbage yet"
     );
-    let compact = Command::Compact(Compact {
-        revision: store.revision(),
-    });
-    store
-        .apply(&[(11, Some(compact))], Bytes::new())
-        .expect("applies");
+
+    compact_all(&store, 11);
     assert_eq!(store.sweep_step().expect("waits"), SweepStep::Pinned);
+
     drop(view);
     assert_eq!(store.sweep_step().expect("sweeps"), SweepStep::Removed);
     assert_eq!(store.sweep_step().expect("nothing"), SweepStep::Clean);
@@ -570,13 +600,14 @@ fn a_sweep_reports_an_open_snapshot() {
 
 /// Each compaction happens while the previous one is still being swept.
 #[test]
-fn frequent_compactions_do_not_keep_the_sweep_from_its_end() {
+fn frequent_compactions_do_not_starve_the_sweep() {
     let store = Store::in_memory(options()).expect("opens");
-    let at_rest: Vec<_> = (1..=3000)
+    let static_entries: Vec<_> = (1..=3000)
         .map(|index| (index, put(&format!("a{index}"), Vec::new())))
         .collect();
-    store.apply(&at_rest, Bytes::new()).expect("applies");
-    let at_rest_bytes = store.live_bytes();
+    store.apply(&static_entries, Bytes::new()).expect("applies");
+    let static_bytes = store.live_bytes();
+
     let mut index = 3000;
     for _ in 0..60 {
         for _ in 0..10 {
@@ -585,19 +616,15 @@ fn frequent_compactions_do_not_keep_the_sweep_from_its_end() {
             store.apply(&[entry], Bytes::new()).expect("applies");
         }
         index += 1;
-        let compact = Command::Compact(Compact {
-            revision: store.revision(),
-        });
-        store
-            .apply(&[(index, Some(compact))], Bytes::new())
-            .expect("applies");
+        compact_all(&store, index);
         assert_eq!(
             store.sweep_step().expect("sweeps"),
             SweepStep::Removed,
             "there is always more"
         );
     }
-    let garbage_bytes = store.live_bytes() - at_rest_bytes;
+
+    let garbage_bytes = store.live_bytes() - static_bytes;
     assert!(
         garbage_bytes < 200_000,
         "{garbage_bytes} of 600,000 bytes are left"
@@ -606,7 +633,7 @@ fn frequent_compactions_do_not_keep_the_sweep_from_its_end() {
 
 /// The node only opens the store again in the same process if it knows why it must.
 #[test]
-fn a_failed_sync_is_known_before_the_next_write() {
+fn failed_sync_is_reported_before_the_next_write() {
     let dir = SimDir::new();
     let options = Options {
         drive: Drive::Caller,
@@ -617,6 +644,7 @@ fn a_failed_sync_is_known_before_the_next_write() {
         .apply(&[(1, put("a", "1"))], Bytes::new())
         .expect("applies");
     assert!(store.drive().expect("writes"));
+
     dir.crash(0);
     assert!(store.trouble().is_none());
     store.sync().expect_err("the power is off");
@@ -624,7 +652,7 @@ fn a_failed_sync_is_known_before_the_next_write() {
 }
 
 #[test]
-fn a_read_knows_its_size_before_it_is_admitted() {
+fn read_admission_receives_the_result_size() {
     let store = Store::in_memory(options()).expect("opens");
     let log = [
         put("a", vec![0; 5000]),
@@ -633,7 +661,8 @@ fn a_read_knows_its_size_before_it_is_admitted() {
     ];
     let entries: Vec<_> = (1..).zip(log).collect();
     store.apply(&entries, Bytes::new()).expect("applies");
-    let list = |limit, revision, count_only| Range {
+
+    let range_request = |limit, revision, count_only| Range {
         key: "a".into(),
         range_end: "z".into(),
         limit,
@@ -641,24 +670,27 @@ fn a_read_knows_its_size_before_it_is_admitted() {
         count_only,
         ..Range::default()
     };
-    let pair = 1 + size_of::<KeyValue>();
+
+    let overhead_bytes = 1 + size_of::<KeyValue>();
     for (range, expected) in [
-        (list(0, 0, false), 3000 + 2 * pair),
-        (list(1, 0, false), 1000 + pair),
-        (list(0, 2, false), 5000 + pair),
-        (list(0, 0, true), 0),
+        (range_request(0, 0, false), 3000 + 2 * overhead_bytes),
+        (range_request(1, 0, false), 1000 + overhead_bytes),
+        (range_request(0, 2, false), 5000 + overhead_bytes),
+        (range_request(0, 0, true), 0),
     ] {
-        let refuse = |bytes| Err(Refusal::Bytes(bytes));
-        let read = store.range_if(&Caller::Node, &range, refuse);
-        assert_eq!(read, Err(Refusal::Bytes(expected)));
+        let reject = |bytes| Err(AdmissionError::Bytes(bytes));
+        let read = store.range_if(&Caller::Node, &range, reject);
+        assert_eq!(read, Err(AdmissionError::Bytes(expected)));
+
         let pieces = store.range_pieces_by(&Caller::Node, &range).expect("plans");
         assert_eq!(pieces.memory_bytes(), expected);
+
         let txn = Txn {
             success: vec![Op::Range(range); 2],
             ..Txn::default()
         };
-        let read = store.read_txn_if(&Caller::Node, &txn, refuse);
-        assert_eq!(read, Err(Refusal::Bytes(2 * expected)));
+        let read = store.read_txn_if(&Caller::Node, &txn, reject);
+        assert_eq!(read, Err(AdmissionError::Bytes(2 * expected)));
     }
 }
 
@@ -673,28 +705,29 @@ fn keys_without_values_come_from_the_index() {
         keys_only: true,
         ..Range::default()
     };
+
     let mut pieces = store.range_pieces_by(&Caller::Node, &range).expect("plans");
     assert_eq!(pieces.memory_bytes(), 2 * (1 + size_of::<KeyValue>()));
-    let whole = store.range(&range).expect("reads").result.kvs;
-    for kvs in [whole, pieces.next_piece(100).expect("reads")] {
-        let found: Vec<_> = kvs
+    let all_at_once = store.range(&range).expect("reads").result.kvs;
+    for kvs in [all_at_once, pieces.next_piece(100).expect("reads")] {
+        let actual: Vec<_> = kvs
             .iter()
             .map(|kv| (&kv.key[..], kv.value.len(), kv.mod_revision))
             .collect();
-        assert_eq!(found, [(&b"a"[..], 0, 2), (&b"b"[..], 0, 3)]);
+        assert_eq!(actual, [(&b"a"[..], 0, 2), (&b"b"[..], 0, 3)]);
         // The keys of fetched records would each have a buffer of their own.
         assert_eq!(kvs[0].key.as_ptr_range().end, kvs[1].key.as_ptr());
     }
 }
 
 #[derive(Debug, PartialEq)]
-enum Refusal {
+enum AdmissionError {
     Bytes(usize),
     Store(String),
 }
 
-impl From<ReadError> for Refusal {
-    fn from(error: ReadError) -> Refusal {
-        Refusal::Store(error.to_string())
+impl From<ReadError> for AdmissionError {
+    fn from(error: ReadError) -> AdmissionError {
+        AdmissionError::Store(error.to_string())
     }
 }

@@ -99,7 +99,7 @@ pub(crate) fn start(
 /// regardless of the archive.
 pub(crate) async fn wait_for_upload(store: &Store) {
     let deadline = Instant::now() + UPLOAD_WAIT_MAX;
-    while retained::revisions(store).is_some() && Instant::now() < deadline {
+    while retained::retained_range(store).is_some() && Instant::now() < deadline {
         sleep(POLL_INTERVAL / 4).await;
     }
 }
@@ -142,7 +142,7 @@ impl Keeper {
         let store = self.node.store();
         let began = Instant::now();
         let mut saved = None;
-        while let Some(kept) = retained::revisions(store) {
+        while let Some(kept) = retained::retained_range(store) {
             if !self.are_needed(&kept).await {
                 return retained::limit_sweeps(store, kept.end);
             }

@@ -24,7 +24,7 @@ const WAITING_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     loop {
         // Erasing begins with a sweep, which would remove what the archive still needs.
-        while retained::revisions(&store).is_some() {
+        while retained::retained_range(&store).is_some() {
             tokio::time::sleep(WAITING_PAUSE).await;
         }
 

@@ -21,7 +21,7 @@ use futures::StreamExt;
 use kv_core::{Command, Revision};
 use kv_store::{
     EngineError, Scrub, Store, StoreFault,
-    internals::repair::{self, Progress, RepairRecords},
+    internals::repair::{self, RepairProgress, RepairRecords},
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -87,12 +87,12 @@ impl Round {
             let mut donors = Vec::new();
             let mut progress = round.step(store, from, &copies).await?;
             let mut offers = peers.offers();
-            while !progress.wanted.is_empty()
+            while !progress.missing_spans.is_empty()
                 && let Some((id, member, offer)) = offers.next().await
             {
                 if offer.has_records()
                     && peers
-                        .fetch(&member, &progress.wanted, true, &mut copies)
+                        .fetch(&member, &progress.missing_spans, true, &mut copies)
                         .await
                 {
                     progress = round.step(store, from, &copies).await?;
@@ -100,10 +100,10 @@ impl Round {
                 donors.extend(offer.has_snapshot(applied).then_some((id, member)));
             }
             if round.missing_keys.is_empty() {
-                round.missing_keys = progress.keys;
+                round.missing_keys = progress.missing_keys;
                 round.donors = donors;
             }
-            next = progress.next;
+            next = progress.resume_from;
         }
         if round.repaired > 0 {
             tracing::warn!(
@@ -119,11 +119,11 @@ impl Round {
         store: &Store,
         from: Revision,
         copies: &RepairRecords,
-    ) -> Result<Progress, StoreFault> {
+    ) -> Result<RepairProgress, StoreFault> {
         let copies = copies.clone();
         let progress = on_disk(store, move |store| repair::step(store, from, &copies)).await?;
-        self.repaired += progress.repaired;
-        metrics::repaired(progress.repaired);
+        self.repaired += progress.repaired_count;
+        metrics::repaired(progress.repaired_count);
         Ok(progress)
     }
 }
@@ -167,13 +167,13 @@ impl Repairer {
     async fn watch(&self) {
         let store = self.node.store();
         loop {
-            metrics::pieces(repair::pieces(store));
+            metrics::pieces(repair::damaged_piece_count(store));
             let incident = self.node.inner.last_error.take_incident();
             if let Some(error) = repair::take_absorbed_error(store).or(incident) {
                 self.node.note_disk_error(error);
             }
             metrics::last_error(self.node.inner.last_error.unix_s());
-            if repair::pieces(store) > 0
+            if repair::damaged_piece_count(store) > 0
                 && let Some(why) = store.damage()
                 && self.repair(&why).await == Outcome::MustReplace
             {
@@ -193,7 +193,7 @@ impl Repairer {
         let mut progress_at = Instant::now();
         let mut reported = Vec::new();
         let mut repaired = 0;
-        while repair::pieces(store) > 0 {
+        while repair::damaged_piece_count(store) > 0 {
             let identity = block_in_place(|| self.local.lock().identity().clone());
             let peers = Peers::of(&identity, &self.client, self.node.inner.peer_logs.history());
             let round = Round::run(store, &peers).await;
@@ -224,7 +224,7 @@ impl Repairer {
 
     /// Sleeps for `duration`, or until the number of damaged pieces changes.
     async fn pause(&self, duration: Duration) {
-        let pieces = || repair::pieces(self.node.store());
+        let pieces = || repair::damaged_piece_count(self.node.store());
         let before = pieces();
         metrics::pieces(before);
         let until = Instant::now() + duration;
@@ -239,7 +239,7 @@ impl Repairer {
         let store = self.node.store();
         loop {
             sleep(POLL_INTERVAL).await;
-            if !repair::wants_search(store) {
+            if !repair::needs_damage_scan(store) {
                 continue;
             }
             if let Some(why) = store.damage() {
@@ -258,7 +258,7 @@ async fn search(store: &Store) -> Result<(), StoreFault> {
     while let Some(mut scrub) = next {
         let began = Instant::now();
         let slice = move |store: &Store| {
-            Ok(repair::search(store, &mut scrub, SEARCH_SLICE_BYTES)?.then_some(scrub))
+            Ok(repair::scan_for_damage(store, &mut scrub, SEARCH_SLICE_BYTES)?.then_some(scrub))
         };
         next = on_disk(store, slice).await?;
         sleep(began.elapsed()).await;
@@ -272,14 +272,14 @@ impl Node {
     /// voters, the check is skipped unless damage is known, to save time.
     pub(crate) fn check_values(&self, command: &Command) -> Result<(), StoreFault> {
         let store = self.store();
-        if self.voters() > 1 && repair::pieces(store) == 0 {
+        if self.voters() > 1 && repair::damaged_piece_count(store) == 0 {
             return Ok(());
         }
-        match &repair::needed_by(store, command)[..] {
+        match &repair::revisions_read_by(store, command)[..] {
             [] => Ok(()),
             // One or two values are read on the worker thread, like a single-key read.
-            few @ ([_] | [_, _]) => repair::check(store, few),
-            many => block_in_place(|| repair::check(store, many)),
+            few @ ([_] | [_, _]) => repair::verify_values(store, few),
+            many => block_in_place(|| repair::verify_values(store, many)),
         }
     }
 

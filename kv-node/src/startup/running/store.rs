@@ -12,7 +12,7 @@ use std::{path::PathBuf, time::Duration};
 use futures::StreamExt;
 use kv_store::{
     Store,
-    internals::repair::{self, Loading, RepairRecords},
+    internals::repair::{self, LoadOutcome, RepairRecords},
 };
 use kv_wal::Wal;
 
@@ -77,7 +77,7 @@ impl Running {
         if let Some(why) = store.damage() {
             self.last_error.note(why, (env.unix_time)());
         }
-        match repair::unloaded(&store) {
+        match repair::load_error(&store) {
             Some(reason) => Ok(opening.complete(store, reason).await?.into()),
             None if repair::was_distrusted(&store) => opening.improve(store).await,
             None => Ok(store.into()),
@@ -150,7 +150,7 @@ impl Opening<'_> {
                 }
                 Remedy::Snapshot if self.replace(&store, &donors).await => {
                     tracing::warn!("a snapshot has replaced the damaged store");
-                    match block_in_place(|| repair::keep_replaced(&store, &self.dir)) {
+                    match block_in_place(|| repair::preserve_replaced_files(&store, &self.dir)) {
                         Ok(Some(kept)) => {
                             tracing::warn!(kept_at = %kept.display(), "the old store is kept until you delete it")
                         }
@@ -177,7 +177,7 @@ impl Opening<'_> {
         donors: &mut Vec<(u64, Member)>,
     ) -> Result<bool, RunError> {
         let mut copies = RepairRecords::default();
-        let Loading::Lacks(gaps) = self.load(store, &copies).await? else {
+        let LoadOutcome::NeedsRecords(gaps) = self.load(store, &copies).await? else {
             return Ok(true);
         };
         let mut offers = self.peers.offers();
@@ -186,7 +186,7 @@ impl Opening<'_> {
             if offer.has_records() {
                 self.peers.fetch(&member, &gaps, false, &mut copies).await;
             }
-            if copies.count() > before && self.load(store, &copies).await? == Loading::Done {
+            if copies.count() > before && self.load(store, &copies).await? == LoadOutcome::Loaded {
                 return Ok(true);
             }
             donors.extend(
@@ -198,7 +198,11 @@ impl Opening<'_> {
         Ok(false)
     }
 
-    async fn load(&self, store: &Store, copies: &RepairRecords) -> Result<Loading, StorageError> {
+    async fn load(
+        &self,
+        store: &Store,
+        copies: &RepairRecords,
+    ) -> Result<LoadOutcome, StorageError> {
         let _paused = self.running.repair_server.pause().await;
         Ok(block_in_place(|| repair::load(store, &self.dir, copies))?)
     }
@@ -217,7 +221,7 @@ impl Opening<'_> {
         })?;
         tracing::error!(kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it from the log");
         let store = self.open().await?;
-        repair::unloaded(&store).map_or(Ok(store), |reason| {
+        repair::load_error(&store).map_or(Ok(store), |reason| {
             Err(StorageError::StoreDamaged(reason).into())
         })
     }

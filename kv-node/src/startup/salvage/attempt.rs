@@ -12,7 +12,7 @@ use kv_backup::{
     internals::{BackupOrigin, write_with_origin},
 };
 use kv_core::{MetadataEntry, internals::role};
-use kv_store::internals::salvage::{Candidate, Losses, Salvage, SalvageError};
+use kv_store::internals::salvage::{Candidate, LossReport, Salvage, SalvageError};
 use kv_wal::internals::SalvagedLog;
 use openraft::EntryPayload;
 
@@ -38,7 +38,7 @@ pub(crate) struct Attempt {
     /// The index of the store; `None` if only the log was used.
     pub(super) source: Option<PathBuf>,
     pub(crate) salvage: Salvage,
-    pub(crate) losses: Losses,
+    pub(crate) losses: LossReport,
     /// The last entry in the store, and the revision there.
     pub(crate) stored_index: u64,
     pub(crate) stored_revision: i64,
@@ -72,7 +72,7 @@ impl Attempt {
             stored_index: stored_index.unwrap_or(0),
             stored_revision: salvage.state().revision(),
             salvage,
-            losses: Losses::default(),
+            losses: LossReport::default(),
             point,
             is_guessed: candidate.is_some() && applied.is_none(),
             replayed: 0,
@@ -110,7 +110,7 @@ impl Attempt {
         if log.uncertain.iter().any(|range| range.end > first) {
             self.problems
                 .push("a later leader may have replaced some entries of the log".into());
-            self.salvage.skip();
+            self.salvage.mark_log_gap();
         }
         // An entry that cannot be read shows as a gap.
         for entry in log
@@ -126,7 +126,7 @@ impl Attempt {
     fn apply(&mut self, entry: Entry) -> Result<(), SalvageError> {
         let index = entry.log_id.index;
         if self.miss_until(index) {
-            self.salvage.skip();
+            self.salvage.mark_log_gap();
         }
         match entry.payload {
             EntryPayload::Blank => {}
@@ -186,13 +186,13 @@ impl Attempt {
         let entries: u64 = self.missing.iter().map(|gap| gap.end - gap.start).sum();
         // A single entry can stand for a whole backup.
         let lacks_start =
-            self.missing.first().is_some_and(|gap| gap.start == 0) || losses.keys == 0;
+            self.missing.first().is_some_and(|gap| gap.start == 0) || losses.key_count == 0;
         (
-            !losses.is_whole(),
+            !losses.is_lossless(),
             lacks_start,
             self.is_guessed,
             entries + losses.missing_records,
-            losses.lost.len() + losses.doubtful.len(),
+            losses.lost_keys.len() + losses.doubtful_keys.len(),
         )
     }
 

@@ -2,7 +2,7 @@
 //! enabled, the backup has it enabled.
 
 use kv_core::{AuthMetadata, MetadataEntry, Secret};
-use kv_store::internals::salvage::{Losses, Salvage};
+use kv_store::internals::salvage::{LossReport, Salvage};
 
 use super::error::Error;
 
@@ -12,14 +12,14 @@ const ROOT: &str = "root";
 /// The leases, users and roles of the backup.
 pub(super) fn metadata(
     salvage: &Salvage,
-    losses: &mut Losses,
+    losses: &mut LossReport,
     without_auth: bool,
 ) -> Result<Vec<MetadataEntry>, Error> {
     let auth = salvage.state().auth();
     let has_root = auth
         .user(ROOT)
         .is_some_and(|user| user.roles.contains(ROOT));
-    let may_be_enabled = auth.is_enabled() || has_root || salvage.has_traces_of_auth();
+    let may_be_enabled = auth.is_enabled() || has_root || salvage.has_evidence_of_auth();
     let mut is_enabled = auth.is_enabled() && !without_auth;
     if losses.is_metadata_doubtful {
         is_enabled = may_be_enabled && !without_auth;

@@ -94,9 +94,9 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
     let mut best = search::best(&site, log.as_ref(), scratch.path(), &mut progress)?;
     if let Some(problem) = best.origin().incomplete {
         best.losses.problems.push(problem);
-        best.losses.has_unnamed_keys = true;
+        best.losses.has_unknown_keys = true;
     }
-    if !best.losses.is_whole() && best.losses.keys == 0 {
+    if !best.losses.is_lossless() && best.losses.key_count == 0 {
         return Err(Error::Nothing(best.losses.problems));
     }
     let metadata = auth::metadata(&best.salvage, &mut best.losses, args.without_auth)?;
@@ -122,7 +122,7 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
     if let Err(error) = printed {
         errln!("the backup was written, but its report cannot be printed: {error}");
     }
-    Ok(if best.losses.is_whole() {
+    Ok(if best.losses.is_lossless() {
         ExitCode::SUCCESS
     } else {
         PARTIAL.into()

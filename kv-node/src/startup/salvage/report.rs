@@ -61,17 +61,17 @@ impl<'a> Report<'a> {
         Report {
             file,
             is_standby: attempt.origin().is_standby,
-            whole: losses.is_whole(),
+            whole: losses.is_lossless(),
             revision: attempt.revision(),
-            keys: losses.keys,
+            keys: losses.key_count,
             source: attempt
                 .source
                 .as_ref()
                 .map(|path| path.display().to_string()),
             replayed_entries: attempt.replayed,
-            lost: &losses.lost,
-            doubtful: &losses.doubtful,
-            unnamed_keys: losses.has_unnamed_keys,
+            lost: &losses.lost_keys,
+            doubtful: &losses.doubtful_keys,
+            unnamed_keys: losses.has_unknown_keys,
             unknown_revisions: revisions.collect(),
             missing_entries: entries.collect(),
             problems: &losses.problems,

@@ -3,7 +3,7 @@
 
 use std::{cmp::Reverse, path::Path};
 
-use kv_store::internals::salvage::{Candidate, Remains, SalvageError};
+use kv_store::internals::salvage::{Candidate, CandidateSearch, SalvageError};
 use kv_wal::internals::SalvagedLog;
 
 use super::{
@@ -45,7 +45,7 @@ fn search(
     scratch: &Path,
     progress: &mut Progress,
 ) -> Result<Attempt, Error> {
-    let mut remains = Remains::default();
+    let mut remains = CandidateSearch::default();
     let mut search = Search {
         context: Context {
             log,
@@ -91,7 +91,7 @@ fn search(
     let Some(mut best) = search.best else {
         return Err(Error::Nothing(failures));
     };
-    if !best.losses.is_whole() {
+    if !best.losses.is_lossless() {
         if remains.candidates.iter().all(Candidate::is_empty) {
             failures.push(
                 "no store has an index with keys that can be read, and value files cannot be used without one"
@@ -112,7 +112,7 @@ impl Search<'_> {
     fn is_done(&self) -> bool {
         self.best
             .as_ref()
-            .is_some_and(|best| best.losses.is_whole())
+            .is_some_and(|best| best.losses.is_lossless())
     }
 
     fn is_foreign(&self, candidate: &Candidate) -> bool {
@@ -126,7 +126,7 @@ impl Search<'_> {
         &mut self,
         store: &Path,
         copies: usize,
-        remains: &mut Remains,
+        remains: &mut CandidateSearch,
     ) -> Result<(), SalvageError> {
         let durable_index = remains.search(store, copies, self.context.scratch)?;
         let own = || {

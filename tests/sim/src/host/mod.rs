@@ -435,14 +435,14 @@ impl Machine {
     /// Flips a bit in some blocks of the store; false if it has none.
     pub(crate) fn damage(&self, blocks: &[usize]) -> bool {
         for block in blocks {
-            kv_store::internals::damage_simulated(&self.store, *block);
+            kv_store::internals::damage_simulated_block(&self.store, *block);
         }
         self.is_damaged()
     }
 
     /// Whether the store has a damaged block, whether or not the node knows.
     pub(crate) fn is_damaged(&self) -> bool {
-        kv_store::internals::is_simulated_damaged(&self.store)
+        kv_store::internals::has_simulated_damage(&self.store)
     }
 
     /// Makes syncs take up to `by_ms` longer than normal; 0 ends this.

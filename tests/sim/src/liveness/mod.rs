@@ -80,8 +80,9 @@ impl Outage {
     async fn wait_out(&self, injector: &Injector, host: &impl Fn(usize) -> Host) -> Outage {
         let written = async || {
             let cluster = injector.cluster.lock().await;
-            let of =
-                |node| Some(kv_store::internals::written(cluster[host(node)].node()?.store()).0);
+            let of = |node| {
+                Some(kv_store::internals::write_progress(cluster[host(node)].node()?.store()).0)
+            };
             (0..self.nodes).map(of).collect::<Vec<_>>()
         };
         sleep(LASTS / 2).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_archive::{ArchiveError, Point};
 use kv_core::internals::{Role, role};
-use kv_store::internals::Times;
+use kv_store::internals::TimeResolver;
 use tokio::time::sleep;
 
 use super::{
@@ -629,10 +629,10 @@ impl World {
             }
         }
         self.archived().await?;
-        let mut times = Times::default();
+        let mut times = TimeResolver::default();
         for (unix_ms, revisions) in moments.into_iter().step_by(2) {
             let in_store = times
-                .around(node.store(), unix_ms, now_ms())
+                .resolve(node.store(), unix_ms, now_ms())
                 .map_err(|fault| fault.to_string())?;
             let in_archive = self
                 .read_archive(None, Point::Time(unix_ms))

@@ -25,7 +25,7 @@
 //! process is killed, all pending writes are lost together: the engine opens with the state after
 //! one of the batches.
 //!
-//! Space: [`upkeep`](Engine::upkeep) cleans files with much garbage (`clean`), and replaces an
+//! Space: [`maintenance`](Engine::upkeep) cleans files with much garbage (`clean`), and replaces an
 //! overgrown index (`rebuild`) or manifest (`checkpoint`), in small slices. When the engine opens,
 //! it determines from the index what is live in each file, so nothing else has to be durable.
 

@@ -6,7 +6,7 @@ use kv_core::{Command, MetadataEntry, Range};
 use kv_store::{ReadError, SnapshotEncoding, Store};
 use proptest::{prelude::*, sample::Index};
 
-use crate::common::{all, command, metadata, options, range, sweep, transfer_in};
+use crate::common::{all_keys, command, metadata, options, range, sweep, transfer_view};
 
 /// An operation on the stores.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ enum Step {
     Snapshot(SnapshotEncoding),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => prop::collection::vec(command(), 1..12).prop_map(Step::Apply),
         4 => range(0..40).prop_map(Step::Read),
@@ -41,7 +41,7 @@ fn encoding() -> impl Strategy<Value = SnapshotEncoding> {
 }
 
 /// The result of a read, for comparison. Stores must also return the same errors.
-fn answer(store: &Store, range: &Range) -> Result<kv_store::RangeRead, kv_core::Error> {
+fn read_range(store: &Store, range: &Range) -> Result<kv_store::RangeRead, kv_core::Error> {
     store.range(range).map_err(|error| match error {
         ReadError::Refused(error) => error,
         fault => panic!("{fault}"),
@@ -54,17 +54,19 @@ fn assert_equal(a: &Store, b: &Store) {
         (a.revision(), a.compacted(), a.keys()),
         (b.revision(), b.compacted(), b.keys())
     );
-    assert_eq!(answer(a, &all()), answer(b, &all()));
+    assert_eq!(read_range(a, &all_keys()), read_range(b, &all_keys()));
     assert_eq!(metadata(a), metadata(b));
+
     for entry in metadata(a) {
         let MetadataEntry::Lease { id, .. } = entry else {
             continue;
         };
-        let keys = |store: &Store| {
+        let lease_keys = |store: &Store| {
             store.with_state(|state| state.lease_keys(id).map(<[u8]>::to_vec).collect::<Vec<_>>())
         };
-        assert_eq!(keys(a), keys(b));
+        assert_eq!(lease_keys(a), lease_keys(b));
     }
+
     assert_eq!(a.hash_kv(0).expect("hashes"), b.hash_kv(0).expect("hashes"));
 }
 
@@ -72,11 +74,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn disk_memory_restart_and_snapshot_agree(steps in prop::collection::vec(step(), 1..25), chunk in 1..4_000_usize) {
+    fn disk_memory_restart_and_snapshot_agree(steps in prop::collection::vec(step_strategy(), 1..25), chunk_bytes in 1..4_000_usize) {
         let dir = tempfile::tempdir().expect("a directory");
         let mut disk = Store::open(dir.path(), options()).expect("opens");
         let memory = Store::in_memory(options()).expect("opens");
         let mut index = 0;
+
         for step in steps {
             match step {
                 Step::Apply(commands) => {
@@ -90,11 +93,12 @@ proptest! {
                         index += 1;
                         entries.push((index, Some(command)));
                     }
+
                     let raft = Bytes::from(format!("raft {index}"));
                     let outcomes = disk.apply(&entries, raft.clone()).expect("applies");
                     prop_assert_eq!(outcomes, memory.apply(&entries, raft).expect("applies"));
                 }
-                Step::Read(range) => prop_assert_eq!(answer(&disk, &range), answer(&memory, &range)),
+                Step::Read(range) => prop_assert_eq!(read_range(&disk, &range), read_range(&memory, &range)),
                 Step::SweepSlice => drop(disk.sweep_step().expect("sweeps")),
                 Step::SaveIndex => drop(disk.save_index().expect("saves")),
                 Step::Sync => prop_assert_eq!(disk.sync().expect("syncs"), index),
@@ -104,13 +108,14 @@ proptest! {
                 }
                 Step::Snapshot(encoding) => {
                     let copy = Store::in_memory(options()).expect("opens");
-                    transfer_in(encoding, &disk.snapshot().expect("a view"), &copy, chunk);
+                    transfer_view(encoding, &disk.snapshot().expect("a view"), &copy, chunk_bytes);
                     if index > 0 {
                         assert_equal(&disk, &copy);
                     }
                 }
             }
         }
+
         assert_equal(&disk, &memory);
         sweep(&disk);
         assert_equal(&disk, &memory);
@@ -121,24 +126,25 @@ proptest! {
     #[test]
     fn slices_of_a_hash_do_not_depend_on_blocks_and_sweeps(
         commands in prop::collection::vec(command(), 20..60),
-        batch in 1..10_usize,
+        batch_size in 1..10_usize,
         bytes_max in 0..300_u64,
     ) {
-        let [one, other] = [(); 2].map(|()| Store::in_memory(options()).expect("opens"));
+        let [unswept, swept] = [(); 2].map(|()| Store::in_memory(options()).expect("opens"));
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
-        one.apply(&entries, Bytes::new()).expect("applies");
-        for entries in entries.chunks(batch) {
-            other.apply(entries, Bytes::new()).expect("applies");
-            other.sync().expect("syncs");
+        unswept.apply(&entries, Bytes::new()).expect("applies");
+        for entries in entries.chunks(batch_size) {
+            swept.apply(entries, Bytes::new()).expect("applies");
+            swept.sync().expect("syncs");
         }
-        sweep(&other);
+        sweep(&swept);
+
         let mut from = 0;
-        let last = one.revision();
-        prop_assert_eq!(one.hash_slice(0..=last, u64::MAX).expect("hashes"), other.hash_kv(0).expect("hashes"));
+        let last = unswept.revision();
+        prop_assert_eq!(unswept.hash_slice(0..=last, u64::MAX).expect("hashes"), swept.hash_kv(0).expect("hashes"));
         while from <= last {
-            let slice = one.hash_slice(from..=last, bytes_max).expect("hashes");
+            let slice = unswept.hash_slice(from..=last, bytes_max).expect("hashes");
             prop_assert!((from..=last).contains(&slice.revision));
-            prop_assert_eq!(other.hash_slice(from..=slice.revision, u64::MAX).expect("hashes"), slice);
+            prop_assert_eq!(swept.hash_slice(from..=slice.revision, u64::MAX).expect("hashes"), slice);
             from = slice.revision + 1;
         }
     }
@@ -146,7 +152,7 @@ proptest! {
     #[test]
     fn a_snapshot_arrives_completely_after_many_interruptions(
         commands in prop::collection::vec(command(), 20..60),
-        lasts in prop::collection::vec(0..40_usize, 1..6),
+        chunks_per_attempt in prop::collection::vec(0..40_usize, 1..6),
         chunk_bytes in 1..400_usize,
         encoding in encoding(),
     ) {
@@ -154,23 +160,30 @@ proptest! {
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
         store.apply(&entries, Bytes::new()).expect("applies");
         let view = store.snapshot().expect("a view");
+
         let target = Store::in_memory(options()).expect("opens");
         let mut install = target.begin_install(view.header_in(encoding)).expect("begins");
+
         // The positions that the view remembers from another receiver must not confuse it.
-        for other in [SnapshotEncoding::Plain, SnapshotEncoding::Packed].into_iter().filter(|other| *other != encoding) {
-            view.chunks_in(other, None, chunk_bytes).expect("reads").for_each(drop);
+        for other in [SnapshotEncoding::Plain, SnapshotEncoding::Packed] {
+            if other != encoding {
+                view.chunks_in(other, None, chunk_bytes).expect("reads").for_each(drop);
+            }
         }
-        let all = view.chunks_in(encoding, None, chunk_bytes).expect("reads").count() as u64;
-        for lasts in lasts.into_iter().chain([usize::MAX]) {
-            let has = install.progress();
+
+        let total_chunks = view.chunks_in(encoding, None, chunk_bytes).expect("reads").count() as u64;
+        for chunk_limit in chunks_per_attempt.into_iter().chain([usize::MAX]) {
+            let progress = install.progress();
             // After the trailer there is nothing to resume.
-            if has.chunks == all {
+            if progress.chunks == total_chunks {
                 break;
             }
-            for chunk in view.chunks_in(encoding, Some(&has), chunk_bytes).expect("reads").take(lasts) {
+            let chunks = view.chunks_in(encoding, Some(&progress), chunk_bytes).expect("reads");
+            for chunk in chunks.take(chunk_limit) {
                 install.push(&chunk.expect("a chunk")).expect("is accepted");
             }
         }
+
         target.install(install.finish().expect("complete")).expect("installs");
         assert_equal(&target, &store);
     }
@@ -178,36 +191,42 @@ proptest! {
     #[test]
     fn a_snapshot_that_was_tampered_with_is_rejected(
         commands in prop::collection::vec(command(), 20..60),
-        tamper in 0..5, at in any::<Index>(), other in any::<Index>(), bit in 0..8_u8,
+        tamper in 0..5, position in any::<Index>(), other in any::<Index>(), bit in 0..8_u8,
         encoding in encoding(),
     ) {
         let store = Store::in_memory(options()).expect("opens");
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
         store.apply(&entries, Bytes::new()).expect("applies");
         let view = store.snapshot().expect("a view");
-        let sent: Vec<Bytes> = view.chunks_in(encoding, None, 200).expect("reads").map(|chunk| chunk.expect("a chunk")).collect();
+        let sent: Vec<Bytes> = view
+            .chunks_in(encoding, None, 200)
+            .expect("reads")
+            .map(|chunk| chunk.expect("a chunk"))
+            .collect();
+
         let mut chunks = sent.clone();
-        let at = at.index(chunks.len());
+        let position = position.index(chunks.len());
         let other = other.index(chunks.len());
         match tamper {
             0 => {
-                let mut bytes = chunks[at].to_vec();
-                let place = other * bytes.len() / chunks.len();
-                bytes[place] ^= 1 << bit;
-                chunks[at] = bytes.into();
+                let mut bytes = chunks[position].to_vec();
+                let offset = other * bytes.len() / chunks.len();
+                bytes[offset] ^= 1 << bit;
+                chunks[position] = bytes.into();
             }
-            1 => chunks.truncate(at),
-            2 => chunks.swap(at, other),
-            3 => drop(chunks.remove(at)),
-            _ => chunks.insert(at, chunks[other].clone()),
+            1 => chunks.truncate(position),
+            2 => chunks.swap(position, other),
+            3 => drop(chunks.remove(position)),
+            _ => chunks.insert(position, chunks[other].clone()),
         }
+
         let target = Store::in_memory(options()).expect("opens");
-        let taken = || {
-            let mut install = target.begin_install(view.header_in(encoding))?;
+        let prepared = target.begin_install(view.header_in(encoding)).and_then(|mut install| {
             chunks.iter().try_for_each(|chunk| install.push(chunk))?;
             install.finish()
-        };
-        prop_assert_eq!(taken().is_err(), chunks != sent);
+        });
+        prop_assert_eq!(prepared.is_err(), chunks != sent);
+        drop(prepared);
         prop_assert_eq!(target.applied(), None);
     }
 }

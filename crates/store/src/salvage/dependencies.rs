@@ -5,7 +5,7 @@ use kv_core::{Command, CompareTarget, DeleteRange, KeyRange, Op, Put, Txn};
 /// What must be right in a state for a command to write the right values. Each includes the ones
 /// before.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Needs {
+pub(super) enum RequiredState {
     /// Users, leases and alarms.
     #[default]
     Metadata,
@@ -15,64 +15,67 @@ pub(super) enum Needs {
     Values,
 }
 
+/// The state that a command depends on, and the writes that it may make.
 #[derive(Default)]
-pub(super) struct Dependence<'a> {
-    pub(super) needs: Needs,
+pub(super) struct CommandDependencies<'a> {
+    pub(super) required: RequiredState,
     /// The puts of all branches.
     pub(super) puts: Vec<&'a Put>,
     pub(super) deletions: Vec<KeyRange<'a>>,
 }
 
-impl<'a> Dependence<'a> {
-    pub(super) fn of(command: &'a Command, has_auth: bool) -> Dependence<'a> {
-        let mut dependence = Dependence::default();
+impl<'a> CommandDependencies<'a> {
+    pub(super) fn from_command(command: &'a Command, has_auth: bool) -> CommandDependencies<'a> {
+        let mut dependencies = CommandDependencies::default();
         match command.bare() {
-            Command::Put(put) => dependence.put(put),
-            Command::DeleteRange(delete) => dependence.delete(delete),
-            Command::Txn(txn) => dependence.txn(txn),
+            Command::Put(put) => dependencies.add_put(put),
+            Command::DeleteRange(delete) => dependencies.add_delete(delete),
+            Command::Txn(txn) => dependencies.add_txn(txn),
             _ => {}
         }
+
         // Using a lease takes permission for all its keys.
         let uses_lease = matches!(command.bare(), Command::LeaseRevoke(_))
-            || dependence.puts.iter().any(|put| put.lease != 0);
+            || dependencies.puts.iter().any(|put| put.lease != 0);
         if has_auth && uses_lease {
-            dependence.need(Needs::Keys);
+            dependencies.require(RequiredState::Keys);
         }
-        dependence
+        dependencies
     }
 
-    fn need(&mut self, needs: Needs) {
-        self.needs = self.needs.max(needs);
+    fn require(&mut self, required: RequiredState) {
+        self.required = self.required.max(required);
     }
 
-    fn put(&mut self, put: &'a Put) {
+    fn add_put(&mut self, put: &'a Put) {
         self.puts.push(put);
         if put.ignore_value || put.ignore_lease {
-            self.need(Needs::Values);
+            self.require(RequiredState::Values);
         }
     }
 
-    fn delete(&mut self, delete: &'a DeleteRange) {
+    fn add_delete(&mut self, delete: &'a DeleteRange) {
         self.deletions
             .push(KeyRange::new(&delete.key, &delete.range_end));
     }
 
-    fn txn(&mut self, txn: &'a Txn) {
+    fn add_txn(&mut self, txn: &'a Txn) {
         for compare in &txn.compare {
-            self.need(match compare.target {
-                CompareTarget::Value(_) | CompareTarget::Lease(_) => Needs::Values,
+            self.require(match compare.target {
+                CompareTarget::Value(_) | CompareTarget::Lease(_) => RequiredState::Values,
                 CompareTarget::Version(_) | CompareTarget::Create(_) | CompareTarget::Mod(_) => {
-                    Needs::Keys
+                    RequiredState::Keys
                 }
             });
         }
+
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
-                Op::Put(put) => self.put(put),
-                Op::DeleteRange(delete) => self.delete(delete),
-                Op::Txn(inner) => self.txn(inner),
+                Op::Put(put) => self.add_put(put),
+                Op::DeleteRange(delete) => self.add_delete(delete),
+                Op::Txn(inner) => self.add_txn(inner),
                 // A revision that cannot be read fails the whole transaction.
-                Op::Range(range) if range.revision != 0 => self.need(Needs::Keys),
+                Op::Range(range) if range.revision != 0 => self.require(RequiredState::Keys),
                 Op::Range(_) => {}
             }
         }

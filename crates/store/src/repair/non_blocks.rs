@@ -5,65 +5,67 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 
-use super::Progress;
+use super::RepairProgress;
 use crate::{
     Store, StoreFault,
     codec::{self, Key},
     engine::Engine,
-    job::Edit,
-    live::Live,
+    job::BatchEdit,
+    live::LiveGeneration,
+    maintenance::save_index_durably,
     meta::MetadataTally,
-    upkeep::save_whole,
-    walk::{self, intact},
+    walk::{self, catch_damage},
 };
 
 pub(super) fn repair(
     store: &Store,
-    live: &Live,
-    progress: &mut Progress,
+    live: &LiveGeneration,
+    progress: &mut RepairProgress,
 ) -> Result<(), StoreFault> {
-    let keys = live.findings.lock().non_block_keys();
+    let keys = live.damage.lock().non_block_keys();
     for key in keys {
         if is_damaged(&*live.engine, &key)? {
             rewrite(store, live, key.clone())?;
             if is_damaged(&*live.engine, &key)? {
                 continue;
             }
-            progress.repaired += 1;
+            progress.repaired_count += 1;
         }
-        live.findings.lock().remove(&key);
+        live.damage.lock().remove(&key);
     }
     Ok(())
 }
 
 fn is_damaged(engine: &dyn Engine, key: &[u8]) -> Result<bool, StoreFault> {
-    let read = || {
-        Ok(engine
-            .get(key)?
-            .map(|value| codec::unseal(key, &value))
-            .transpose()?)
-    };
-    Ok(intact(read())?.is_err())
+    Ok(catch_damage(verify_value(engine, key))?.is_err())
+}
+
+/// Verifies the checksum of a key's value, if it has one.
+fn verify_value(engine: &dyn Engine, key: &[u8]) -> Result<(), StoreFault> {
+    if let Some(value) = engine.get(key)? {
+        codec::unseal(key, &value)?;
+    }
+    Ok(())
 }
 
 /// Tries to rewrite or drop one damaged piece. `Ok` does not mean that it is repaired, so the
 /// caller must verify it again.
-fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
+fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), StoreFault> {
     match Key::from_bytes(&key) {
         // Every batch writes the meta record, so an empty edit suffices.
-        Ok(Key::Meta) => live.edit(|_| Ok(())),
+        Ok(Key::Meta) => live.run_job(|_| Ok(())),
         Ok(Key::Dictionary(_) | Key::DictionaryPiece { .. }) => {
             let dictionaries = live.dictionaries.clone();
-            live.edit(move |edit| dictionaries.repair(edit.engine, edit.batch))
+            live.run_job(move |edit| dictionaries.repair(edit.engine, edit.batch))
         }
         Ok(Key::IndexPart { .. } | Key::Dropped(_)) if store.format_is_current() => {
-            save_whole(live, &mut live.upkeep.lock())
+            save_index_durably(live, &mut live.maintenance.lock())
         }
         Ok(Key::Metadata(_)) => {
-            let entries = metadata_of(live);
-            live.edit(move |edit| restore_metadata(edit, &entries))
+            let entries = in_memory_metadata(live);
+            live.run_job(move |edit| restore_metadata(edit, &entries))
         }
-        Ok(Key::Authors(_) | Key::Erasure) => live.edit(move |edit| {
+        Ok(Key::Authors(_) | Key::Erasure) => live.run_job(move |edit| {
             // The writer may have replaced the value since it was checked.
             if is_damaged(edit.engine, &key)? {
                 edit.batch.delete(key.clone());
@@ -75,7 +77,7 @@ fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
 }
 
 /// The metadata in memory, by their keys in the engine.
-fn metadata_of(live: &Live) -> BTreeMap<Bytes, Bytes> {
+fn in_memory_metadata(live: &LiveGeneration) -> BTreeMap<Bytes, Bytes> {
     let entries: Vec<_> = live.core.read().state.metadata().collect();
     let pairs = entries.iter().map(|entry| {
         let key = Key::Metadata(&entry.key().to_bytes()).to_bytes();
@@ -86,26 +88,31 @@ fn metadata_of(live: &Live) -> BTreeMap<Bytes, Bytes> {
 
 /// Rewrites damaged metadata from `entries`, if the stored tally confirms that the entries match
 /// the engine's state.
-fn restore_metadata(edit: Edit<'_>, entries: &BTreeMap<Bytes, Bytes>) -> Result<(), StoreFault> {
+fn restore_metadata(
+    edit: BatchEdit<'_>,
+    entries: &BTreeMap<Bytes, Bytes>,
+) -> Result<(), StoreFault> {
     let mut tally = MetadataTally::default();
     let mut restored = Vec::new();
     let from = Bound::Included(Key::FIRST_METADATA.to_bytes());
-    for pair in walk::pairs(edit.engine, from, Key::FIRST_BLOCK.to_bytes()) {
-        let (stored, value) = pair?;
-        let Key::Metadata(key) = Key::from_bytes(&stored)? else {
+    for pair in walk::scan_past_damage(edit.engine, from, Key::FIRST_BLOCK.to_bytes()) {
+        let (engine_key, value) = pair?;
+        let Key::Metadata(key) = Key::from_bytes(&engine_key)? else {
             continue;
         };
-        if let Ok(value) = value.and_then(|value| Ok(codec::unseal(&stored, &value)?)) {
+
+        if let Ok(value) = value.and_then(|value| Ok(codec::unseal(&engine_key, &value)?)) {
             tally.add(key, &value);
-        } else if let Some(value) = entries.get(&stored) {
+        } else if let Some(value) = entries.get(&engine_key) {
             tally.add(key, value);
-            restored.push((stored.clone(), codec::seal(&stored, value)));
+            restored.push((engine_key.clone(), codec::seal(&engine_key, value)));
         }
     }
-    if tally == edit.meta.metadata {
-        restored
-            .into_iter()
-            .for_each(|(key, value)| edit.batch.put(key, value));
+
+    if tally == edit.meta.metadata_tally {
+        for (key, value) in restored {
+            edit.batch.put(key, value);
+        }
     }
     Ok(())
 }

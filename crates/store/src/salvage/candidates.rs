@@ -7,13 +7,13 @@ use std::{
     sync::Arc,
 };
 
-use super::error::{Result, SalvageError, tolerate, unusable};
+use super::error::{Result, SalvageError, ignore_damage, unusable_error};
 use crate::{
     AppliedPoint, Engine, OpenError,
     codec::Key,
     current,
     engine::{IndexCopy, ReadOnlyLog},
-    meta::Meta,
+    meta::MetaRecord,
 };
 
 /// A state of a store, whose values have not been read yet.
@@ -24,7 +24,7 @@ pub struct Candidate {
     pub durable_index: u64,
     pub(super) engine: Arc<ReadOnlyLog>,
     /// `None` if it is damaged.
-    pub(super) meta: Option<Meta>,
+    pub(super) meta: Option<MetaRecord>,
 }
 
 impl Candidate {
@@ -49,79 +49,92 @@ impl Candidate {
 
 /// What has been found so far.
 #[derive(Default)]
-pub struct Remains {
+pub struct CandidateSearch {
     /// The distinct states that were found.
     pub candidates: Vec<Candidate>,
     /// Why other index copies yielded no candidate.
     pub failures: Vec<String>,
-    tried: Vec<(PathBuf, IndexCopy)>,
+    attempts: Vec<(PathBuf, IndexCopy)>,
 }
 
-impl Remains {
-    /// Adds the candidates of a store, from up to `copies` copies of each index, and returns its
-    /// durable index. Writes only to `scratch`.
-    pub fn search(&mut self, store: &Path, copies: usize, scratch: &Path) -> Result<u64> {
-        let text = fs::read(store.join("CURRENT")).unwrap_or_default();
-        let durable_index = match current::parse_current(store, &text) {
-            Err(newer @ OpenError::NewerVersion { .. }) => return Err(SalvageError::Newer(newer)),
+impl CandidateSearch {
+    /// Adds the candidates of a store, from up to `copies_max` copies of each index, and returns
+    /// its durable index. Writes only to `scratch_dir`.
+    pub fn search(
+        &mut self,
+        store_dir: &Path,
+        copies_max: usize,
+        scratch_dir: &Path,
+    ) -> Result<u64> {
+        let text = fs::read(store_dir.join("CURRENT")).unwrap_or_default();
+        let durable_index = match current::parse_current(store_dir, &text) {
+            Err(newer @ OpenError::NewerVersion { .. }) => {
+                return Err(SalvageError::NewerVersion(newer));
+            }
             parsed => parsed.map_or(0, |(_, current)| current.durable_index),
         };
-        for dir in self.listed(store, generations(store))? {
-            for copy in self
-                .listed(&dir, IndexCopy::list(&dir))?
-                .into_iter()
-                .take(copies)
-            {
-                self.open(&dir, &copy, durable_index, scratch)?;
+
+        for dir in self.entries_or_empty(store_dir, generation_dirs(store_dir))? {
+            let index_copies = self.entries_or_empty(&dir, IndexCopy::list(&dir))?;
+            for copy in index_copies.into_iter().take(copies_max) {
+                self.try_add_candidate(&dir, &copy, durable_index, scratch_dir)?;
             }
         }
         Ok(durable_index)
     }
 
-    fn listed<T>(&mut self, dir: &Path, entries: io::Result<Vec<T>>) -> io::Result<Vec<T>> {
+    /// Records a failed directory listing and treats it as empty, unless permission was denied.
+    fn entries_or_empty<T>(
+        &mut self,
+        dir: &Path,
+        entries: io::Result<Vec<T>>,
+    ) -> io::Result<Vec<T>> {
         entries.or_else(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
                 return Err(error);
             }
-            self.fail(dir, &error);
+            self.record_failure(dir, &error);
             Ok(Vec::new())
         })
     }
 
     /// Notes why a path is of no use.
-    fn fail(&mut self, path: &Path, reason: &dyn std::fmt::Display) {
+    fn record_failure(&mut self, path: &Path, reason: &dyn std::fmt::Display) {
         let failure = format!("{}: {reason}", path.display());
         if !self.failures.contains(&failure) {
             self.failures.push(failure);
         }
     }
 
-    fn open(
+    fn try_add_candidate(
         &mut self,
         dir: &Path,
         copy: &IndexCopy,
         durable_index: u64,
-        scratch: &Path,
+        scratch_dir: &Path,
     ) -> Result<()> {
         let attempt = (dir.to_owned(), copy.clone());
-        if self.tried.contains(&attempt) {
+        if self.attempts.contains(&attempt) {
             return Ok(());
         }
-        self.tried.push(attempt);
-        let scratch = scratch.join(format!("index-{}", self.tried.len()));
-        fs::create_dir(&scratch)?;
-        let opened = ReadOnlyLog::open(dir, copy, &scratch)?;
+        self.attempts.push(attempt);
+
+        let scratch_dir = scratch_dir.join(format!("index-{}", self.attempts.len()));
+        fs::create_dir(&scratch_dir)?;
+        let opened = ReadOnlyLog::open(dir, copy, &scratch_dir)?;
         // This only frees space early: the caller removes all of its scratch directory.
-        drop(fs::remove_dir_all(scratch));
+        drop(fs::remove_dir_all(scratch_dir));
+
         let path = dir.join(copy.name());
         match opened {
+            // Another copy of the index describes the same state.
             Ok(engine)
                 if self
                     .candidates
                     .iter()
-                    .any(|known| known.engine.has_same_values(&engine)) => {}
+                    .any(|candidate| candidate.engine.has_same_values(&engine)) => {}
             Ok(engine) => {
-                let meta = tolerate(read_meta(&engine))?;
+                let meta = ignore_damage(read_meta(&engine))?;
                 let engine = Arc::new(engine);
                 self.candidates.push(Candidate {
                     path,
@@ -130,34 +143,35 @@ impl Remains {
                     meta,
                 });
             }
-            Err(error) => self.fail(&path, &error),
+            Err(error) => self.record_failure(&path, &error),
         }
         Ok(())
     }
 }
 
-fn read_meta(engine: &ReadOnlyLog) -> Result<Meta> {
+fn read_meta(engine: &ReadOnlyLog) -> Result<MetaRecord> {
     match engine.get(&Key::Meta.to_bytes())? {
-        Some(value) => Ok(Meta::decode(&value)?),
+        Some(value) => Ok(MetaRecord::decode(&value)?),
         None if !engine.is_complete && engine.size()?.used_bytes > 0 => {
-            Err(unusable("no meta record"))
+            Err(unusable_error("no meta record"))
         }
-        None => Ok(Meta::empty(None)),
+        None => Ok(MetaRecord::empty(None)),
     }
 }
 
-fn generations(store: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(store)? {
+fn generation_dirs(store_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut dirs = Vec::new();
+    for entry in fs::read_dir(store_dir)? {
         let entry = entry?;
         if entry
             .file_name()
             .as_encoded_bytes()
             .starts_with(b"generation-")
         {
-            found.push(entry.path());
+            dirs.push(entry.path());
         }
     }
-    found.sort();
-    Ok(found)
+
+    dirs.sort();
+    Ok(dirs)
 }

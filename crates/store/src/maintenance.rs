@@ -1,0 +1,204 @@
+//! Background work that the caller asks for in small steps: sweeping, and saving the index. Only
+//! one of them is under way at a time.
+
+use kv_core::Effects;
+
+use crate::{
+    Store,
+    error::StoreFault,
+    live::LiveGeneration,
+    queue::{QueueItem, StoreChange},
+    saved_index::IndexSave,
+    sweep::{MaintenanceState, SweepStep},
+};
+
+/// Saving an index of this many records takes a fraction of a second.
+const CHEAP_RECORDS_MAX: u64 = 1_000_000;
+
+impl Store {
+    /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if
+    /// the engine is behind.
+    ///
+    /// # Errors
+    /// [`StoreFault`]; the remaining garbage is removed after the next start.
+    pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
+        let live = self.live();
+        sweep_step(&live, &mut live.maintenance.lock())
+    }
+
+    /// Saves a slice of the index of keys, if the saved one is so far behind that a start would be
+    /// slow. Returns false if there is nothing to do, or if a sweep has to continue first.
+    ///
+    /// # Errors
+    /// [`StoreFault`]; the previous saved index stays valid.
+    pub fn save_index_step(&self) -> Result<bool, StoreFault> {
+        let live = self.live();
+        let mut maintenance = live.maintenance.lock();
+        if live.index_staleness.is_save_due() && self.format_is_current() {
+            begin_index_save(&live, &mut maintenance);
+        }
+        continue_index_save(&live, &mut maintenance)
+    }
+
+    /// Saves the whole index of keys now. Returns false if the store has an earlier format, or if a
+    /// sweep has to continue first.
+    ///
+    /// # Errors
+    /// As [`Store::save_index_step`].
+    pub fn save_index(&self) -> Result<bool, StoreFault> {
+        let live = self.live();
+        let mut maintenance = live.maintenance.lock();
+        if self.format_is_current() {
+            begin_index_save(&live, &mut maintenance);
+        }
+
+        let is_saving = maintenance.index_save.is_some();
+        while continue_index_save(&live, &mut maintenance)? {}
+        live.wait_written(live.queue.pushed_count())?;
+        Ok(is_saving)
+    }
+}
+
+/// Saves the index before a stop, unless that takes long. The next start then knows all keys,
+/// whichever block is damaged by then.
+///
+/// # Errors
+/// As [`Store::save_index_step`].
+pub fn save_index_if_cheap(store: &Store) -> Result<(), StoreFault> {
+    let live = store.live();
+    let mut maintenance = live.maintenance.lock();
+    let is_cheap = live.index_staleness.is_stale_and_small(CHEAP_RECORDS_MAX)
+        && !maintenance.sweep.has_backlog();
+    if store.format_is_current() && (is_cheap || store.damage().is_some()) {
+        save_index_durably(&live, &mut maintenance)?;
+    }
+    Ok(())
+}
+
+/// Saves the index through the current revision, durably, unless an open snapshot holds up a sweep.
+pub(crate) fn save_index_durably(
+    live: &LiveGeneration,
+    maintenance: &mut MaintenanceState,
+) -> Result<(), StoreFault> {
+    while continue_index_save(live, maintenance)? {}
+    // The next copy must not be published in the same batch.
+    live.wait_written(live.queue.pushed_count())?;
+
+    drain_sweep_backlog(live, maintenance)?;
+    begin_index_save(live, maintenance);
+    while continue_index_save(live, maintenance)? {}
+    live.sync_engine()
+}
+
+/// Sweeps until index and engine have the same records; false if an open snapshot prevents it.
+pub(crate) fn drain_sweep_backlog(
+    live: &LiveGeneration,
+    maintenance: &mut MaintenanceState,
+) -> Result<bool, StoreFault> {
+    while maintenance.sweep.has_backlog() && sweep_step(live, maintenance)? == SweepStep::Removed {}
+    Ok(!maintenance.sweep.has_backlog())
+}
+
+fn enqueue(live: &LiveGeneration, change: StoreChange) {
+    live.queue.push(QueueItem::new(Effects::default(), change));
+}
+
+fn sweep_step(
+    live: &LiveGeneration,
+    maintenance: &mut MaintenanceState,
+) -> Result<SweepStep, StoreFault> {
+    sweep_step_with_limit(live, maintenance, i64::MAX)
+}
+
+/// Sweeps a slice, unless revisions after `limit` are compacted and still complete.
+pub(crate) fn sweep_step_with_limit(
+    live: &LiveGeneration,
+    maintenance: &mut MaintenanceState,
+    limit: i64,
+) -> Result<SweepStep, StoreFault> {
+    live.wait_for_capacity()?;
+    if !maintenance.sweep.is_due(&live.core.read().state) {
+        return Ok(SweepStep::Clean);
+    }
+    if continue_index_save(live, maintenance)? {
+        return Ok(SweepStep::Removed);
+    }
+
+    // First remove the garbage from the key index.
+    let sweep = &mut maintenance.sweep;
+    if sweep.is_scanning() {
+        let mut core = live.core.write();
+        if live.is_pinned() || core.must_retain_compacted(limit) {
+            return Ok(SweepStep::Pinned);
+        }
+        core.release_compacted();
+        sweep.scan(&mut core.state);
+        drop(core);
+        if !sweep.try_finish_scan() {
+            return Ok(SweepStep::Removed);
+        }
+    }
+
+    // Then remove it from the engine.
+    let dropped = {
+        // Checked with the state locked, as when a pin is set: a later pin waits for what is queued
+        // here.
+        let mut core = live.core.write();
+        if live.is_pinned() || core.must_retain_compacted(limit) {
+            return Ok(SweepStep::Pinned);
+        }
+        core.release_compacted();
+        let (dropped, completed_revision) = sweep.next_slice();
+        enqueue(
+            live,
+            StoreChange::Swept {
+                dropped: dropped.clone(),
+                completed_revision,
+            },
+        );
+        dropped
+    };
+
+    live.evict_from_cache(&dropped);
+    // Sweeps no faster than the engine writes, so that the backlog does not just move into the
+    // queue.
+    live.wait_written(live.queue.pushed_count())?;
+    Ok(SweepStep::Removed)
+}
+
+/// The saved index must list exactly the engine's records, so saving cannot begin while a sweep has
+/// a backlog.
+fn begin_index_save(live: &LiveGeneration, maintenance: &mut MaintenanceState) {
+    if maintenance.index_save.is_none() && !maintenance.sweep.has_backlog() {
+        maintenance.index_save = Some(IndexSave::new(&live.core.read().state));
+        live.index_staleness.reset();
+    }
+}
+
+/// Continues saving the index; false if no save is in progress.
+fn continue_index_save(
+    live: &LiveGeneration,
+    maintenance: &mut MaintenanceState,
+) -> Result<bool, StoreFault> {
+    let Some(index_save) = &mut maintenance.index_save else {
+        return Ok(false);
+    };
+
+    live.wait_for_capacity()?;
+    let part = index_save.next_part(&live.core.read().state);
+    // Queued after all writes that the parts have seen, so no crash keeps the copy without them.
+    match part {
+        Some((part, keys)) => enqueue(live, StoreChange::IndexPart { part, keys }),
+        None => {
+            enqueue(
+                live,
+                StoreChange::IndexSaved {
+                    last_revision: index_save.last_revision,
+                    part_count: index_save.part_count,
+                },
+            );
+            maintenance.index_save = None;
+        }
+    }
+    Ok(true)
+}

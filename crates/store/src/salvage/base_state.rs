@@ -1,0 +1,346 @@
+//! Builds a state from what can be read in a store, and determines what is missing.
+//!
+//! The saved index knows the keys of a damaged block. Without it, the block is a range of revisions
+//! in which any key may have changed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use bytes::Bytes;
+use kv_core::{
+    AuthMetadata, AuthMetadataKey, Caller, Command, Effects, KeyValue, LeaseRevoke, LeaseTerm,
+    MetadataEntry, MetadataKey, Record, Restorer, Revision, Settings, State, Values,
+};
+
+use super::{
+    error::{Result, SalvageError, ignore_damage, unusable_error},
+    reader::SalvageReader,
+};
+use crate::{
+    codec::Key,
+    meta::{MetaRecord, MetadataTally, RecordTally, SavedIndex},
+    saved_index,
+};
+
+/// The revision of the first record of the transaction `main`.
+pub(super) fn first_revision(main: i64) -> Revision {
+    Revision { main, sub: 0 }
+}
+
+/// What is wrong with a store.
+#[derive(Default)]
+pub(super) struct DamageReport {
+    /// The revisions of blocks that cannot be read, in order.
+    pub(super) unreadable_spans: Vec<Range<Revision>>,
+    /// Revisions in which writes of unknown keys are missing, in order.
+    pub(super) unknown_spans: Vec<Range<Revision>>,
+    /// A key whose last write is before this one may have had a later one.
+    pub(super) outdated_before: Revision,
+    pub(super) missing_records: u64,
+    /// The keys whose last write is in a corrected block.
+    pub(super) corrected_keys: BTreeSet<Bytes>,
+    pub(super) corrected_blocks: usize,
+    /// Leases that keys are attached to, but that are lost or have ended. The state has them
+    /// anyway, because it must.
+    pub(super) placeholder_leases: BTreeSet<i64>,
+    pub(super) lacks_metadata: bool,
+    pub(super) lacks_auth_settings: bool,
+    pub(super) lacks_authors: bool,
+}
+
+impl DamageReport {
+    pub(super) fn is_unreadable(&self, revision: Revision) -> bool {
+        let position = self
+            .unreadable_spans
+            .partition_point(|range| range.end <= revision);
+        self.unreadable_spans
+            .get(position)
+            .is_some_and(|range| range.contains(&revision))
+    }
+}
+
+/// The records of a pass over the blocks.
+#[derive(Default)]
+struct BlockScan {
+    restorer: Restorer,
+    tally: RecordTally,
+    last_revision: Revision,
+    lease_by_key: BTreeMap<Bytes, i64>,
+    report: DamageReport,
+}
+
+impl BlockScan {
+    /// Adds the readable records from a revision on.
+    fn read_blocks(
+        &mut self,
+        reader: &SalvageReader,
+        from: Revision,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<()> {
+        for (position, &first) in reader
+            .block_starts
+            .iter()
+            .enumerate()
+            .skip(reader.block_position(from))
+        {
+            progress(position as u64, reader.block_starts.len() as u64);
+            let end = reader
+                .block_starts
+                .get(position + 1)
+                .copied()
+                .unwrap_or(first_revision(i64::MAX));
+
+            let Some(block) = ignore_damage(reader.read_block(first))? else {
+                match self.report.unreadable_spans.last_mut() {
+                    Some(previous) if previous.end == first => previous.end = end,
+                    _ => self.report.unreadable_spans.push(first..end),
+                }
+                continue;
+            };
+
+            if block.is_corrected {
+                self.report.corrected_blocks += 1;
+            }
+            for (revision, record) in block
+                .content
+                .iter()
+                .filter(|(revision, _)| *revision >= from)
+            {
+                self.push(*revision, record, block.is_corrected)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, revision: Revision, record: &Record, is_corrected: bool) -> Result<()> {
+        self.restorer
+            .push(revision, record.head())
+            .map_err(unusable_error)?;
+        self.tally.add(revision);
+        self.last_revision = revision;
+
+        // A clone would keep the value in memory.
+        let copy_key = || Bytes::copy_from_slice(record.key());
+        match record {
+            Record::Put(kv) if kv.lease != 0 => self.lease_by_key.insert(copy_key(), kv.lease),
+            _ => self.lease_by_key.remove(record.key()),
+        };
+
+        if is_corrected && matches!(record, Record::Put(_)) {
+            self.report.corrected_keys.insert(copy_key());
+        } else {
+            self.report.corrected_keys.remove(record.key());
+        }
+        Ok(())
+    }
+}
+
+type MetadataMap = BTreeMap<MetadataKey, MetadataEntry>;
+
+/// Reads all of a store. `meta` is `None` if it is lost, and `is_index_complete` false if blocks
+/// may be missing without a trace.
+pub(super) fn read_state(
+    reader: &mut SalvageReader,
+    meta: Option<&MetaRecord>,
+    is_index_complete: bool,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(State, DamageReport)> {
+    let mut scan = BlockScan::default();
+    scan.read_blocks(reader, Revision::default(), progress)?;
+    let mut report = scan.report;
+
+    // Without the meta record, the newest record or block determines the revision.
+    let last_block = reader
+        .block_starts
+        .last()
+        .map_or(State::FIRST_REVISION, |first| first.main);
+    let fallback_meta = MetaRecord {
+        revision: scan.last_revision.main.max(last_block),
+        ..MetaRecord::empty(None)
+    };
+    report.lacks_metadata = meta.is_none();
+    let meta = meta.unwrap_or(&fallback_meta);
+
+    let end = first_revision(meta.revision.saturating_add(1));
+    for span in &mut report.unreadable_spans {
+        span.end = span.end.min(end);
+    }
+    report.missing_records = meta.record_tally.records.saturating_sub(scan.tally.records);
+    report.lacks_authors = drop_damaged_authors(reader)?;
+
+    let metadata = read_metadata(reader, meta, scan.lease_by_key.into_values(), &mut report)?;
+    let mut state = finish_state(scan.restorer, &metadata, meta)?;
+
+    let has_all_blocks = if meta.saved_index.is_some() {
+        reader.block_tally == meta.block_tally
+    } else {
+        is_index_complete
+    };
+    let lacks_records = scan.tally != meta.record_tally;
+    if lacks_records && has_all_blocks && !report.unreadable_spans.is_empty() {
+        // The missing records are in the unreadable blocks. The saved index may have their keys.
+        let mut unknown_from = Revision::default();
+        if let Some(saved) = meta.saved_index
+            && let Some(restored) =
+                ignore_damage(restore_with_saved_index(reader, saved, &metadata, meta))?
+        {
+            (state, unknown_from) = restored;
+        }
+        record_unknown_spans(unknown_from, meta, &mut report);
+    } else if lacks_records {
+        // Records may be missing anywhere.
+        report
+            .unknown_spans
+            .push(first_revision(State::FIRST_REVISION + 1)..end);
+        report.outdated_before = end;
+    }
+
+    report
+        .placeholder_leases
+        .retain(|id| !revoke_lease_if_unused(&mut state, *id));
+    Ok((state, report))
+}
+
+/// Notes that the keys of the unreadable records from a revision on are unknown.
+fn record_unknown_spans(from: Revision, meta: &MetaRecord, report: &mut DamageReport) {
+    let unknown = report
+        .unreadable_spans
+        .iter()
+        .map(|range| range.start.max(from)..range.end);
+    report.unknown_spans = unknown.filter(|range| !range.is_empty()).collect();
+
+    // Up to the swept revision, superseded records are gone, so the remaining ones are current.
+    let swept_end = first_revision(meta.swept_revision.saturating_add(1));
+    if let Some(last) = report
+        .unknown_spans
+        .last()
+        .filter(|last| last.end > swept_end)
+    {
+        report.outdated_before = last.start;
+    }
+}
+
+/// The state that also has the unreadable records of the saved index, and the first revision that
+/// this does not cover.
+fn restore_with_saved_index(
+    reader: &SalvageReader,
+    saved: SavedIndex,
+    metadata: &MetadataMap,
+    meta: &MetaRecord,
+) -> Result<(State, Revision)> {
+    let mut scan = BlockScan::default();
+    saved_index::read(&*reader.engine, saved, &mut scan.restorer, &mut scan.tally)?;
+    let next = first_revision(saved.last_revision.saturating_add(1));
+    scan.read_blocks(reader, next, &mut |_, _| {})?;
+
+    let is_complete = scan.tally == meta.record_tally;
+    if !is_complete && scan.report.unreadable_spans.is_empty() {
+        return Err(unusable_error("the saved index does not match the tally"));
+    }
+    let unknown_from = if is_complete {
+        first_revision(i64::MAX)
+    } else {
+        next
+    };
+    Ok((finish_state(scan.restorer, metadata, meta)?, unknown_from))
+}
+
+fn finish_state(
+    mut restorer: Restorer,
+    metadata: &MetadataMap,
+    meta: &MetaRecord,
+) -> Result<State> {
+    for entry in metadata.values() {
+        restorer
+            .push_metadata(entry.clone())
+            .map_err(unusable_error)?;
+    }
+    restorer
+        .finish(meta.revision, meta.compacted)
+        .map_err(unusable_error)
+}
+
+/// The readable entries, and placeholders for those without which there can be no state.
+fn read_metadata(
+    reader: &SalvageReader,
+    meta: &MetaRecord,
+    used_leases: impl Iterator<Item = i64>,
+    report: &mut DamageReport,
+) -> Result<MetadataMap> {
+    let mut metadata = MetadataMap::new();
+    let mut tally = MetadataTally::default();
+    for key in &reader.metadata_keys {
+        if let Some(value) = ignore_damage(reader.read_payload(Key::Metadata(key)))?
+            && let Ok(entry) = MetadataEntry::from_bytes(key, &value)
+        {
+            tally.add(key, &value);
+            metadata.insert(entry.key(), entry);
+        }
+    }
+    report.lacks_metadata |= tally != meta.metadata_tally;
+
+    for id in used_leases {
+        metadata.entry(MetadataKey::Lease(id)).or_insert_with(|| {
+            report.placeholder_leases.insert(id);
+            let term = LeaseTerm {
+                ttl_s: LeaseTerm::TTL_S_MIN,
+                expires_at_ms: 0,
+            };
+            MetadataEntry::Lease { id, term }
+        });
+    }
+
+    let settings = MetadataKey::Auth(AuthMetadataKey::Settings);
+    let has_auth_metadata = reader.metadata_keys.contains(&settings.to_bytes())
+        || metadata
+            .keys()
+            .any(|key| matches!(key, MetadataKey::Auth(_)));
+    if has_auth_metadata {
+        metadata.entry(settings).or_insert_with(|| {
+            report.lacks_auth_settings = true;
+            MetadataEntry::Auth(AuthMetadata::Settings(Settings {
+                revision: 2,
+                secret: None,
+                valid_from: 0,
+            }))
+        });
+    }
+    Ok(metadata)
+}
+
+/// Removes the unreadable groups of authors from the reader. Returns whether there were any.
+fn drop_damaged_authors(reader: &mut SalvageReader) -> Result<bool> {
+    let all_groups = std::mem::take(&mut reader.author_groups);
+    for &group in &all_groups {
+        if ignore_damage(reader.read_authors(group))?.is_some() {
+            reader.author_groups.push(group);
+        }
+    }
+    Ok(reader.author_groups != all_groups)
+}
+
+/// Removes a placeholder lease whose keys the saved index knows to be gone. Returns whether it did.
+fn revoke_lease_if_unused(state: &mut State, id: i64) -> bool {
+    let revoke = Command::LeaseRevoke(LeaseRevoke { id }).by(Caller::Node);
+    let is_unused = state.lease_keys(id).next().is_none();
+    is_unused
+        && state
+            .apply(&EmptyValues, &revoke, &mut Effects::default())
+            .is_ok_and(|outcome| outcome.result.is_ok())
+}
+
+/// Values for a command that reads them only for its response.
+pub(super) struct EmptyValues;
+
+impl Values for EmptyValues {
+    type Error = SalvageError;
+
+    fn get(&self, revision: Revision) -> Result<KeyValue> {
+        Ok(KeyValue {
+            mod_revision: revision.main,
+            ..KeyValue::default()
+        })
+    }
+}
