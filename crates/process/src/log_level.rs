@@ -7,9 +7,25 @@ use tracing::level_filters::LevelFilter;
 
 use crate::settings::clean;
 
-/// Modules of `kv_node` that log and have moved, with their former and their current path. Filters
-/// may still name the former.
-const MOVED: &[(&str, &str)] = &[
+/// The former and the current path of a module within its crate.
+type ModuleMove = (&'static str, &'static str);
+
+/// Modules that log and have moved, by crate. Filters may still name the former path.
+const MOVED: &[(&str, &[ModuleMove])] = &[
+    ("kv_archive", &[("ship", "shipper")]),
+    ("kv_node", MOVED_IN_NODE),
+    ("kv_store", &[("home", "directory")]),
+    (
+        "kv_wal",
+        &[
+            ("newest", "newest_segment"),
+            ("real", "real_disk"),
+            ("writer::upkeep", "writer::maintenance"),
+        ],
+    ),
+];
+
+const MOVED_IN_NODE: &[ModuleMove] = &[
     ("auth", "security::auth"),
     ("bootstrap", "cluster::bootstrap"),
     ("cluster::lending", "cluster::peer_repair"),
@@ -87,10 +103,15 @@ pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)
     directives.join(",")
 }
 
-/// The current paths of what a former module of `kv_node` contained.
-fn moved_module_paths(module: &str) -> impl Iterator<Item = String> {
-    let module = module.strip_prefix("kv_node::").unwrap_or_default();
-    MOVED.iter().filter_map(move |(former, current)| {
+/// The current paths of what a former module contained.
+fn moved_module_paths(target: &str) -> impl Iterator<Item = String> {
+    let (crate_name, module) = target.split_once("::").unwrap_or_default();
+    let moves = MOVED
+        .iter()
+        .filter(move |(name, _)| *name == crate_name)
+        .flat_map(|(_, moves)| *moves);
+
+    moves.filter_map(move |(former, current)| {
         let is_in_module = |path: &str| {
             path.strip_prefix(module)
                 .is_some_and(|rest| rest.starts_with("::"))
@@ -104,7 +125,7 @@ fn moved_module_paths(module: &str) -> impl Iterator<Item = String> {
             None if has_moved_out => "",
             None => return None,
         };
-        Some(format!("kv_node::{current}{rest}"))
+        Some(format!("{crate_name}::{current}{rest}"))
     })
 }
 
@@ -140,6 +161,18 @@ mod tests {
             let actual = normalize(input, LevelFilter::INFO, &mut |_| count += 1);
             assert_eq!((actual.as_str(), count), (expected, warnings), "{input:?}");
         }
+    }
+
+    #[test]
+    fn moved_modules_are_looked_up_by_crate() {
+        let paths = |target| moved_module_paths(target).collect::<Vec<_>>();
+
+        assert_eq!(
+            paths("kv_store::home::recovery"),
+            ["kv_store::directory::recovery"]
+        );
+        assert!(paths("kv_wal::home").is_empty());
+        assert!(paths("kv_store").is_empty());
     }
 
     #[test]
