@@ -104,7 +104,7 @@ fn parse_recipient(key: &str) -> Result<Arc<dyn age::Recipient + Send + Sync>, A
     let reason = if key.contains("SECRET") {
         "this is a private key, which nodes must not have: `age-keygen -y FILE` prints the public one"
     } else {
-        "expected a age public key, which begins with age1"
+        "expected an age public key, which begins with age1"
     };
     Err(ArchiveError::Key(reason.to_owned()))
 }

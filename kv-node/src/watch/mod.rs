@@ -3,9 +3,9 @@
 //! May import `format`, `telemetry` and `runtime`. It knows nothing of Raft.
 //!
 //! ```text
-//! apply ─→ Hub::publish ─→ Index: which watches? ─→ inbox of each Feed ─→ Feed::next ─→ gRPC, locks, …
-//!                                                         │ full                ↑
-//!                                                         └→ fell behind ─→ Recent, or Store::history
+//! apply ─→ Hub::publish ─→ Index ─→ inbox of each Feed ─→ Feed::next ─→ gRPC, locks, …
+//!                                         │ full                ↑
+//!                                         └→ fell behind ─→ Recent, or Store::history
 //! ```
 //!
 //! A [`Feed`] holds the watches of one stream. Each watch is either *live*: the hub puts events

@@ -9,8 +9,8 @@
 //! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:
 //!
 //! 1. **Detect.** A read, a sweep or the scrub fails to verify a block, and records it in
-//!    `damage::Findings`. The node polls [`damaged_piece_count`], and runs a [`scan_for_damage`]
-//!    for further damage.
+//!    `damage::DamageReport`. The node polls [`damaged_piece_count`], and runs a
+//!    [`scan_for_damage`] for further damage.
 //! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from
 //!    the index, and takes puts from the value cache. The remaining revisions are returned in
 //!    [`RepairProgress::missing_spans`].

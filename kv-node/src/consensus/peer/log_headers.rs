@@ -70,7 +70,8 @@ pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
 /// this node as its leader from another history would otherwise get a read index that means nothing
 /// in its own log.
 ///
-/// # Errors If the sender follows another term. The sender tries again, which succeeds once a heartbeat has
+/// # Errors
+/// If the sender follows another term. The sender tries again, which succeeds once a heartbeat has
 /// reached it.
 pub(crate) fn check_follower<T>(request: &Request<T>, history: &TermHistory) -> Result<(), Status> {
     planted!("terms-trusted" => return Ok(()));
