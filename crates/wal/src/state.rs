@@ -197,6 +197,12 @@ impl SharedState {
         Some(batch)
     }
 
+    /// Removes the bytes of a batch that could not be written from the queue.
+    pub(crate) fn discard_batch(&mut self, bytes: usize) {
+        self.queued_bytes -= bytes;
+        self.evict();
+    }
+
     /// Records that a batch is durable: its entries can be read from disk, and its bytes have left
     /// the queue.
     pub(crate) fn mark_durable(&mut self, entries: &[WrittenEntry], bytes: usize) {

@@ -483,7 +483,7 @@ impl Writer {
         let mut callbacks = batch.callbacks;
         let failure = {
             let mut state = shared.lock();
-            state.mark_durable(&[], batch.bytes);
+            state.discard_batch(batch.bytes);
             callbacks.extend(state.drain_callbacks());
             state.failure().cloned()
         };
