@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Authorship, Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision,
-    Values, internals::LogCommand,
+    Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision, Values,
+    internals::LogCommand,
 };
 
 use crate::{

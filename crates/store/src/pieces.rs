@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_core::{Caller, Error, KeyLookup, KeyValue, Plan, Range, Revision};
+use kv_core::{Caller, Error, KeyValue, Plan, Range, Revision};
 
 use crate::{
     Store,

@@ -10,7 +10,7 @@
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use kv_core::{Changes, Position, Revision, internals::UnsweptWrite};
+use kv_core::{Changes, Position, internals::UnsweptWrite};
 
 use crate::{
     HistoryError, Store, StoreFault, SweepStep,
