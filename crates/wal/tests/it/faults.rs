@@ -188,7 +188,9 @@ fn after_a_failed_sync_all_waiters_are_notified_in_order() {
 
     // The first write, then its sync.
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
+    let written_bytes = wal.stats().written_bytes;
     assert_eq!(wal.drive(), Driven::Failed);
+    assert_eq!(wal.stats().written_bytes, written_bytes);
 
     let reported: Vec<(u64, bool)> = results.try_iter().collect();
     assert_eq!(
