@@ -31,7 +31,7 @@ pub enum Format {
 /// The last backend that got the request, and the number of failed attempts before it. Stored in
 /// the extensions of a response, which is the balancer's own if that backend failed as well.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Served {
+pub(crate) struct LastAttempt {
     /// The backend.
     pub backend: SocketAddr,
     /// Attempts after the first one.
@@ -57,8 +57,8 @@ impl AccessLog {
 
     fn log(&self, entry: &LogLine) {
         let line = match self.format {
-            Format::Combined => entry.combined(),
-            Format::Json => entry.json(),
+            Format::Combined => entry.to_combined(),
+            Format::Json => entry.to_json(),
         };
         self.lines.push(line.as_bytes());
     }
@@ -120,10 +120,11 @@ impl PendingLine {
             backend: None,
             retries: 0,
             request_id: request_id.to_owned(),
-            referer: text(request.headers(), &REFERER),
-            user_agent: text(request.headers(), &USER_AGENT),
+            referer: header_text(request.headers(), &REFERER),
+            user_agent: header_text(request.headers(), &USER_AGENT),
             complete: false,
         };
+
         PendingLine {
             log,
             started: Instant::now(),
@@ -133,21 +134,22 @@ impl PendingLine {
 
     /// Records the status of the response, and returns the response with a body that is logged when
     /// it ends.
-    pub(crate) fn answered<B: Body>(
+    pub(crate) fn wrap_response<B: Body>(
         mut self: Box<PendingLine>,
         response: Response<B>,
-    ) -> Response<Logged<B>> {
+    ) -> Response<LoggedBody<B>> {
         self.entry.status = response.status().as_u16();
         // The body of such a response is never polled.
         self.entry.complete =
             self.entry.method == Method::HEAD.as_str() || response.body().is_end_stream();
-        if let Some(served) = response.extensions().get::<Served>() {
-            self.entry.backend = Some(served.backend);
-            self.entry.retries = served.retries;
+        if let Some(last_attempt) = response.extensions().get::<LastAttempt>() {
+            self.entry.backend = Some(last_attempt.backend);
+            self.entry.retries = last_attempt.retries;
         }
-        response.map(|body| Logged {
+
+        response.map(|body| LoggedBody {
             body,
-            begun: Some(self),
+            pending_line: Some(self),
         })
     }
 }
@@ -159,34 +161,35 @@ impl Drop for PendingLine {
     }
 }
 
-fn text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+fn header_text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     let value = headers.get(name)?;
     Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
 impl LogLine {
-    fn json(&self) -> String {
+    fn to_json(&self) -> String {
         let mut line = serde_json::to_string(self).unwrap_or_default();
         line.push('\n');
         line
     }
 
-    fn combined(&self) -> String {
-        let text = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), escaped);
+    fn to_combined(&self) -> String {
+        let escape_or_dash = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), escape);
         let backend = self
             .backend
             .map_or("-".to_owned(), |backend| backend.to_string());
+
         format!(
             "{} - - [{}] \"{} {} {}\" {} {} \"{}\" \"{}\" {:.3} {backend} {} {}\n",
             self.client,
             self.time.format("%d/%b/%Y:%H:%M:%S %z"),
             self.method,
-            escaped(&self.path),
+            escape(&self.path),
             self.protocol,
             self.status,
             self.bytes,
-            text(&self.referer),
-            text(&self.user_agent),
+            escape_or_dash(&self.referer),
+            escape_or_dash(&self.user_agent),
             self.duration_ms / 1000.0,
             self.retries,
             self.request_id,
@@ -195,7 +198,7 @@ impl LogLine {
 }
 
 /// Escapes text from clients like nginx, so that it cannot end a field or a line.
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -208,20 +211,23 @@ fn escaped(text: &str) -> String {
 
 /// A response body. When it ends, its request is logged.
 #[derive(Debug)]
-pub(crate) struct Logged<B> {
+pub(crate) struct LoggedBody<B> {
     body: B,
     /// `None` if there is no log.
-    begun: Option<Box<PendingLine>>,
+    pending_line: Option<Box<PendingLine>>,
 }
 
-impl<B> Logged<B> {
+impl<B> LoggedBody<B> {
     /// A body whose request is not logged.
-    pub(crate) fn not(body: B) -> Logged<B> {
-        Logged { body, begun: None }
+    pub(crate) fn passthrough(body: B) -> LoggedBody<B> {
+        LoggedBody {
+            body,
+            pending_line: None,
+        }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Logged<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for LoggedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -231,13 +237,15 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Logged<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
         let frame = Pin::new(&mut this.body).poll_frame(context);
-        if let (Poll::Ready(frame), Some(begun)) = (&frame, &mut this.begun) {
+
+        if let (Poll::Ready(frame), Some(line)) = (&frame, &mut this.pending_line) {
             let data = frame
                 .as_ref()
                 .and_then(|frame| frame.as_ref().ok()?.data_ref());
-            begun.entry.bytes += data.map_or(0, |data| data.len() as u64);
-            begun.entry.complete = frame.is_none() || this.body.is_end_stream();
+            line.entry.bytes += data.map_or(0, |data| data.len() as u64);
+            line.entry.complete = frame.is_none() || this.body.is_end_stream();
         }
+
         frame
     }
 
@@ -255,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_in_the_combined_format() {
+    fn combined_format_has_all_fields_and_escapes_client_text() {
         let entry = LogLine {
             time: DateTime::from_timestamp(971_211_336, 0).unwrap(),
             client: IpAddr::from([127, 0, 0, 1]),
@@ -272,8 +280,9 @@ mod tests {
             user_agent: Some("A \"quoted\"\nname: \u{e9}".into()),
             complete: true,
         };
+
         assert_eq!(
-            entry.combined(),
+            entry.to_combined(),
             "127.0.0.1 - - [10/Oct/2000:20:55:36 +0000] \"GET /a HTTP/1.1\" 200 2326 \"-\" \
              \"A \\x22quoted\\x22\\x0Aname: \\xC3\\xA9\" 0.012 10.0.0.7:3000 1 4bf9\n"
         );

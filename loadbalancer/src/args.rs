@@ -108,15 +108,15 @@ pub struct Args {
     pub access_log_format: Format,
     /// Time between lookups of the names and the member list.
     #[arg(long, value_name = "TIME", default_value = "1s", env = "QUORATE_DISCOVERY_INTERVAL",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub discovery_interval: Duration,
     /// Time between health checks of a backend.
     #[arg(long, value_name = "TIME", default_value = "500ms", env = "QUORATE_CHECK_INTERVAL",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub check_interval: Duration,
     /// Timeout of a health check.
     #[arg(long, value_name = "TIME", default_value = "500ms", env = "QUORATE_CHECK_TIMEOUT",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub check_timeout: Duration,
     /// Consecutive successful checks after which a backend is used again.
     #[arg(long, value_name = "N", default_value_t = 2, env = "QUORATE_RISE",
@@ -133,24 +133,24 @@ pub struct Args {
     pub eject_after: u32,
     /// Length of the first ejection; it doubles each time, up to 30 s.
     #[arg(long, value_name = "TIME", default_value = "1s", env = "QUORATE_EJECT_TIME",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub eject_time: Duration,
     /// Timeout for connecting to a backend.
     #[arg(long, value_name = "TIME", default_value = "1s", env = "QUORATE_CONNECT_TIMEOUT",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub connect_timeout: Duration,
     /// Timeout from the end of an HTTP request until its response begins (gRPC calls have their own
     /// deadlines).
     #[arg(long, value_name = "TIME", default_value = "60s", env = "QUORATE_RESPONSE_TIMEOUT",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub response_timeout: Duration,
     /// Timeout for the first request on a client connection.
     #[arg(long, value_name = "TIME", default_value = "10s", env = "QUORATE_HEADER_TIMEOUT",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub header_timeout: Duration,
     /// Time that requests in flight have to finish after SIGTERM.
     #[arg(long, value_name = "TIME", default_value = "10s", env = "QUORATE_DRAIN_TIMEOUT",
-        value_parser = parse_time)]
+        value_parser = parse_duration)]
     pub drain_timeout: Duration,
     /// Maximum number of client connections per listener; idle ones are closed to make room for new
     /// ones.
@@ -217,12 +217,12 @@ fn parse_web_seed(text: &str) -> Result<Seed, AddressError> {
 }
 
 /// Longer times are probably a mistake.
-const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Parses times such as `500ms`, `2s` or `1.5m`. Rejects zero and times above [`TIME_MAX`].
-fn parse_time(text: &str) -> Result<Duration, String> {
+/// Parses times such as `500ms`, `2s` or `1.5m`. Rejects zero and times above [`DURATION_MAX`].
+fn parse_duration(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
-        Some(time) if !time.is_zero() && time <= TIME_MAX => Ok(time),
+        Some(time) if !time.is_zero() && time <= DURATION_MAX => Ok(time),
         _ => Err("expected a duration such as 500ms, 2s or 1m".into()),
     }
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, futures::OwnedNotified};
 
 use crate::health::{FailureKind, Health, State, Thresholds};
-use crate::history::History;
+use crate::history::RateHistory;
 use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits};
 
 /// Kind of a backend.
@@ -41,7 +41,7 @@ impl Kind {
 
 /// Counters of a backend since its discovery.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct BackendCounters {
     /// Attempts to send it a request.
     pub requests: AtomicU64,
     /// Failed attempts: no connection, a broken connection, no response in time, or status 500
@@ -61,13 +61,13 @@ pub(crate) struct Counters {
 #[derive(Debug, Clone)]
 pub(crate) struct LastCheck {
     /// Whether it succeeded.
-    pub good: bool,
+    pub passed: bool,
     /// The response or the error.
-    pub text: String,
+    pub summary: String,
     /// How long it took.
     pub latency: Duration,
     /// When it ended.
-    pub at: Instant,
+    pub finished_at: Instant,
     /// Whether an HTTP response arrived, with any status.
     pub has_response: bool,
     /// Whether the response declared that slow requests never delay health checks.
@@ -76,14 +76,14 @@ pub(crate) struct LastCheck {
     pub term_id: Option<u64>,
 }
 
-/// What speaks against a backend if none is usable. The least suspect ones get the requests: checks
-/// that fail everywhere must not hide that one instance is frozen.
+/// The evidence against a backend. If none is usable, the least suspect ones get the requests:
+/// checks that fail everywhere must not hide that one instance is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Suspicion {
     /// No evidence against the backend, except possibly the status of its health checks.
     None,
     /// The last health check timed out.
-    Silent,
+    Unresponsive,
     /// Requests to the backend fail.
     Failing,
 }
@@ -100,12 +100,13 @@ pub(crate) struct Backend {
     /// Node or web app.
     pub kind: Kind,
     /// Counters.
-    pub counters: Counters,
+    pub counters: BackendCounters,
     /// Requests per second over the last minute.
-    pub history: Mutex<History>,
+    pub history: Mutex<RateHistory>,
     /// HTTP/2 connections, for gRPC.
     pub http2: Http2Pool,
-    /// HTTP/2 connections for the calls that would fail if they were taken from a silent node.
+    /// HTTP/2 connections that give an unresponsive node a grace period, for the calls that would
+    /// fail if they were interrupted.
     pub http2_with_grace: Http2Pool,
     /// HTTP/1.1 connections, for everything else.
     pub http1: Arc<Http1Pool>,
@@ -119,7 +120,7 @@ pub(crate) struct Backend {
     /// Whether there is a failure or ejection that a success should clear.
     has_failed: AtomicBool,
     /// Whether its last check timed out.
-    is_silent: AtomicBool,
+    is_unresponsive: AtomicBool,
     /// What the last successful check declared, see [`Backend::is_concurrent`].
     is_concurrent: AtomicBool,
     /// Notified at each check that times out while it is down.
@@ -133,6 +134,7 @@ pub(crate) struct Backend {
     cluster_id: AtomicU64,
     /// The ids in the member list that it reported when it was last healthy.
     pub members: Mutex<Vec<u64>>,
+    /// When the backend was discovered.
     epoch: Instant,
     /// How to connect to it.
     pub dial: Dial,
@@ -151,8 +153,8 @@ impl Backend {
         Arc::new(Backend {
             addr: dial.addr,
             kind,
-            counters: Counters::default(),
-            history: Mutex::new(History::default()),
+            counters: BackendCounters::default(),
+            history: Mutex::new(RateHistory::default()),
             http2: Http2Pool::new(dial.clone(), limits),
             http2_with_grace: Http2Pool::new(dial.clone(), limits).with_grace(),
             http1: Arc::new(Http1Pool::new(dial.clone(), limits)),
@@ -162,7 +164,7 @@ impl Backend {
             last_check: Mutex::new(None),
             usable_at_ms: AtomicU64::new(NEVER),
             has_failed: AtomicBool::new(false),
-            is_silent: AtomicBool::new(false),
+            is_unresponsive: AtomicBool::new(false),
             is_concurrent: AtomicBool::new(false),
             frozen: Arc::default(),
             frozen_beyond_grace: Arc::default(),
@@ -183,25 +185,26 @@ impl Backend {
         match self.usable_at_ms.load(Relaxed) {
             0 => true,
             NEVER => false,
-            at => self.epoch.elapsed().as_millis() >= u128::from(at),
+            usable_at_ms => self.epoch.elapsed().as_millis() >= u128::from(usable_at_ms),
         }
     }
 
     /// Whether requests are not restricted in any way.
-    fn is_closed(&self) -> bool {
+    fn is_circuit_closed(&self) -> bool {
         self.usable_at_ms.load(Relaxed) == 0
     }
 
     /// Whether a usable backend takes a request now. In a half open circuit, only one request at a
     /// time is let through.
     #[must_use]
-    pub(crate) fn admits(&self) -> bool {
-        if self.is_closed() {
+    pub(crate) fn try_admit(&self) -> bool {
+        if self.is_circuit_closed() {
             return true;
         }
+
         let mut is_admitted = false;
-        self.judge(|health, now| {
-            is_admitted = health.admits(now);
+        self.update_health(|health, now| {
+            is_admitted = health.try_admit(now);
             false
         });
         is_admitted
@@ -210,7 +213,7 @@ impl Backend {
     /// Whether it gets no requests even if no other backend is up, because it is draining or
     /// belongs to another cluster.
     #[must_use]
-    pub(crate) fn is_barred(&self) -> bool {
+    pub(crate) fn is_excluded(&self) -> bool {
         matches!(self.state().0, State::Draining | State::WrongCluster)
     }
 
@@ -220,21 +223,21 @@ impl Backend {
         self.health.lock().is_last_resort(self.kind == Kind::Web)
     }
 
-    /// What speaks against it as a last resort.
+    /// The evidence against using it as a last resort.
     #[must_use]
     pub(crate) fn suspicion(&self) -> Suspicion {
         match self.health.lock().circuit(Instant::now()) {
             Circuit::Open => Suspicion::Failing,
             // One request at a time finds out whether it has recovered.
             Circuit::HalfOpen if self.in_flight() > 0 => Suspicion::Failing,
-            _ if self.is_silent.load(Relaxed) => Suspicion::Silent,
+            _ if self.is_unresponsive.load(Relaxed) => Suspicion::Unresponsive,
             _ => Suspicion::None,
         }
     }
 
     /// Records whether its last check timed out.
-    pub(crate) fn set_silent(&self, is_silent: bool) {
-        self.is_silent.store(is_silent, Relaxed);
+    pub(crate) fn set_unresponsive(&self, is_unresponsive: bool) {
+        self.is_unresponsive.store(is_unresponsive, Relaxed);
     }
 
     /// Whether it answers health checks during slow requests. Only then do missed checks show that
@@ -245,17 +248,17 @@ impl Backend {
     }
 
     /// Resolves once it is down and does not answer checks at all.
-    pub(crate) fn frozen(&self) -> OwnedNotified {
+    pub(crate) fn wait_until_frozen(&self) -> OwnedNotified {
         Arc::clone(&self.frozen).notified_owned()
     }
 
     /// Resolves once it has been frozen for [`DEFAULT_HOLD`].
-    pub(crate) fn frozen_beyond_grace(&self) -> OwnedNotified {
+    pub(crate) fn wait_until_frozen_beyond_grace(&self) -> OwnedNotified {
         Arc::clone(&self.frozen_beyond_grace).notified_owned()
     }
 
     fn notify_if_frozen(&self) {
-        let is_frozen = self.is_silent.load(Relaxed) && self.health.lock().fails_checks();
+        let is_frozen = self.is_unresponsive.load(Relaxed) && self.health.lock().fails_checks();
         let mut frozen_since = self.frozen_since.lock();
         if !is_frozen {
             *frozen_since = None;
@@ -302,13 +305,14 @@ impl Backend {
 
     /// Reserves a slot for a request. `None` if the limit is reached.
     #[must_use]
-    pub(crate) fn lease(self: &Arc<Self>) -> Option<Lease> {
+    pub(crate) fn try_lease(self: &Arc<Self>) -> Option<BackendLease> {
         if self.in_flight.fetch_add(1, Relaxed) >= self.in_flight_max {
             self.in_flight.fetch_sub(1, Relaxed);
             return None;
         }
+
         self.counters.requests.fetch_add(1, Relaxed);
-        Some(Lease {
+        Some(BackendLease {
             backend: Arc::clone(self),
         })
     }
@@ -337,8 +341,8 @@ impl Backend {
 
     /// Sets whether it belongs to a different cluster than the one served. Returns whether this
     /// changed its state.
-    pub(crate) fn set_foreign(&self, foreign: bool) -> bool {
-        self.judge(|health, now| health.set_foreign(foreign, now))
+    pub(crate) fn set_wrong_cluster(&self, is_wrong_cluster: bool) -> bool {
+        self.update_health(|health, now| health.set_wrong_cluster(is_wrong_cluster, now))
     }
 
     /// The last health check.
@@ -348,30 +352,32 @@ impl Backend {
     }
 
     /// Records a health check. Returns whether it changed the state.
-    pub(crate) fn checked(&self, check: LastCheck) -> bool {
+    pub(crate) fn record_check(&self, check: LastCheck) -> bool {
         self.counters.checks.fetch_add(1, Relaxed);
-        if check.good {
+        if check.passed {
             self.is_concurrent.store(check.is_concurrent, Relaxed);
         } else {
             self.counters.checks_failed.fetch_add(1, Relaxed);
         }
-        let good = check.good;
-        let text = check.text.clone();
+
+        let passed = check.passed;
+        let summary = check.summary.clone();
         *self.last_check.lock() = Some(check);
-        let changed = self.judge(|health, now| health.checked(good, now));
+
+        let changed = self.update_health(|health, now| health.record_check(passed, now));
         self.notify_if_frozen();
         if changed {
             let state = self.state().0.as_str();
-            tracing::info!(backend = %self.addr, kind = self.kind.as_str(), state, check = text, "state changed");
+            tracing::info!(backend = %self.addr, kind = self.kind.as_str(), state, check = summary, "state changed");
         }
         changed
     }
 
     /// Records that it answered a request.
-    pub(crate) fn succeeded(&self) {
+    pub(crate) fn record_success(&self) {
         if self.has_failed.load(Relaxed) {
             self.has_failed.store(false, Relaxed);
-            self.judge(Health::succeeded);
+            self.update_health(Health::record_success);
         }
     }
 
@@ -381,48 +387,52 @@ impl Backend {
     }
 
     /// Records a failed request.
-    pub(crate) fn failed(&self, failure: FailureKind, why: &dyn std::fmt::Display) {
+    pub(crate) fn record_failure(&self, failure: FailureKind, cause: &dyn std::fmt::Display) {
         self.count_error();
-        let changed = self.judge(|health, now| health.failed(failure, now));
+        let changed = self.update_health(|health, now| health.record_failure(failure, now));
         // Set the flag last: otherwise a response that arrives in between could clear it.
         self.has_failed.store(true, Relaxed);
+
         if changed && self.state().0 == State::Ejected {
             self.counters.ejections.fetch_add(1, Relaxed);
-            tracing::warn!(backend = %self.addr, kind = self.kind.as_str(), %why, "ejected");
+            tracing::warn!(backend = %self.addr, kind = self.kind.as_str(), why = %cause, "ejected");
         }
     }
 
     /// Sets whether it is draining, which it is while it is not listed. Returns whether this
     /// changed its state.
     pub(crate) fn set_draining(&self, draining: bool) -> bool {
-        self.judge(|health, now| health.set_draining(draining, now))
+        self.update_health(|health, now| health.set_draining(draining, now))
     }
 
-    fn judge(&self, event: impl FnOnce(&mut Health, Instant) -> bool) -> bool {
+    /// Applies an update to the health, and recomputes when the backend is usable. Returns the
+    /// result of `update`: whether the state has changed.
+    fn update_health(&self, update: impl FnOnce(&mut Health, Instant) -> bool) -> bool {
         let now = Instant::now();
         let mut health = self.health.lock();
-        let changed = event(&mut health, now);
-        let usable_at = match health.state(now).0 {
+        let changed = update(&mut health, now);
+
+        let usable_at_ms = match health.state(now).0 {
             State::Up => 0,
-            State::Ejected | State::HalfOpen => health.admits_from().map_or(NEVER, |until| {
+            State::Ejected | State::HalfOpen => health.next_admission_at().map_or(NEVER, |until| {
                 let ms = until.saturating_duration_since(self.epoch).as_millis();
                 // Rounded up, so that it is never used before the ejection ends.
                 u64::try_from(ms).map_or(NEVER, |ms| ms.saturating_add(1))
             }),
             State::Unchecked | State::Down | State::Draining | State::WrongCluster => NEVER,
         };
-        self.usable_at_ms.store(usable_at, Relaxed);
+        self.usable_at_ms.store(usable_at_ms, Relaxed);
         changed
     }
 }
 
 /// A slot for one request at a backend. It is released on drop, when the response has ended.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct BackendLease {
     backend: Arc<Backend>,
 }
 
-impl Lease {
+impl BackendLease {
     /// The backend.
     #[must_use]
     pub(crate) fn backend(&self) -> &Arc<Backend> {
@@ -430,13 +440,14 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for BackendLease {
     fn drop(&mut self) {
-        let before = self.backend.in_flight.fetch_sub(1, Relaxed);
-        assert!(before > 0, "a lease was released twice");
-        if !self.backend.is_closed() {
-            self.backend.judge(|health, _| {
-                health.ended();
+        let previous_in_flight = self.backend.in_flight.fetch_sub(1, Relaxed);
+        assert!(previous_in_flight > 0, "a lease was released twice");
+
+        if !self.backend.is_circuit_closed() {
+            self.backend.update_health(|health, _| {
+                health.record_request_end();
                 false
             });
         }
@@ -451,10 +462,10 @@ mod tests {
 
     fn failed_check() -> LastCheck {
         LastCheck {
-            good: false,
-            text: String::new(),
+            passed: false,
+            summary: String::new(),
             latency: Duration::ZERO,
-            at: Instant::now(),
+            finished_at: Instant::now(),
             has_response: false,
             is_concurrent: false,
             term_id: None,
@@ -462,7 +473,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_hold_of_gateway_watches_ends_after_a_minute_of_uninterrupted_silence() {
+    async fn grace_period_ends_after_a_minute_of_consecutive_check_timeouts() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 1000));
         let node = Backend::new(
             addr.into(),
@@ -472,7 +483,7 @@ mod tests {
         );
         let start = tokio::time::Instant::now();
 
-        for (at_s, is_silent, ends_hold) in [
+        for (at_s, is_unresponsive, ends_grace) in [
             (0, true, false),
             (59, true, false),
             (61, false, false),
@@ -481,14 +492,14 @@ mod tests {
             (131, true, true),
         ] {
             tokio::time::sleep_until(start + Duration::from_secs(at_s)).await;
-            let frozen = node.frozen();
-            let hold_end = node.frozen_beyond_grace();
+            let frozen = node.wait_until_frozen();
+            let grace_end = node.wait_until_frozen_beyond_grace();
 
-            node.set_silent(is_silent);
-            node.checked(failed_check());
+            node.set_unresponsive(is_unresponsive);
+            node.record_check(failed_check());
 
-            assert_eq!(frozen.now_or_never().is_some(), is_silent, "{at_s} s");
-            assert_eq!(hold_end.now_or_never().is_some(), ends_hold, "{at_s} s");
+            assert_eq!(frozen.now_or_never().is_some(), is_unresponsive, "{at_s} s");
+            assert_eq!(grace_end.now_or_never().is_some(), ends_grace, "{at_s} s");
         }
     }
 }

@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Kind;
-use crate::config::Settings;
+use crate::config::{PoolConfig, Settings};
 use crate::listener::ProxyListener;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
-use crate::redirect::to_https;
+use crate::redirect::redirect_to_https;
 use crate::resolve::Resolve;
 use crate::routes::Routes;
 use crate::search::Search;
@@ -30,7 +30,7 @@ use crate::service_health::ServiceHealth;
 use crate::stats::{Certificates, PublishedPorts, Stats, StatsPool};
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
-const OWN_FILES: usize = 32;
+const RESERVED_FILES: usize = 32;
 /// The least time for calls to the store on shutdown, even if web requests have used up the drain
 /// timeout.
 const STORE_DRAIN_MIN: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ pub enum StartError {
     /// An address could not be bound.
     #[error(
         "{flag} {addr}: {}; choose another ADDR:PORT with {flag}",
-        bind_reason(source)
+        describe_bind_error(source)
     )]
     Bind {
         /// The flag that sets it.
@@ -72,7 +72,7 @@ pub enum StartError {
     },
 }
 
-fn bind_reason(error: &io::Error) -> String {
+fn describe_bind_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "the port is in use by another process".into(),
         io::ErrorKind::PermissionDenied => "no permission to use this port".into(),
@@ -96,129 +96,200 @@ pub struct Balancer {
     tasks: TaskTracker,
 }
 
+/// The sockets of a balancer, which are all bound before anything starts.
+struct BoundListeners {
+    pools: Vec<BoundPool>,
+    stats_listener: TcpListener,
+    stats_addr: SocketAddr,
+    redirect: Option<BoundRedirect>,
+    /// The addresses of all these sockets.
+    addrs: Vec<SocketAddr>,
+}
+
+/// The socket for the clients of a pool.
+struct BoundPool {
+    kind: Kind,
+    config: PoolConfig,
+    listener: TcpListener,
+    listen: SocketAddr,
+}
+
+/// The socket that redirects clients to HTTPS.
+struct BoundRedirect {
+    listener: TcpListener,
+    listen: SocketAddr,
+    https_port: u16,
+}
+
+fn bind_listeners(settings: &Settings) -> Result<BoundListeners, StartError> {
+    let mut addrs = Vec::new();
+    let mut pools = Vec::new();
+    for (kind, config) in [(Kind::Node, &settings.nodes), (Kind::Web, &settings.web)] {
+        if let Some(config) = config {
+            let (listener, listen) = bind(config.flag, config.listen)?;
+            addrs.push(listen);
+            pools.push(BoundPool {
+                kind,
+                config: config.clone(),
+                listener,
+                listen,
+            });
+        }
+    }
+
+    let (stats_listener, stats_addr) = bind("--listen-stats", settings.stats)?;
+    addrs.push(stats_addr);
+
+    let mut redirect = None;
+    if let Some(config) = settings.redirect {
+        let (listener, listen) = bind("--redirect-http", config.listen)?;
+        addrs.push(listen);
+        redirect = Some(BoundRedirect {
+            listener,
+            listen,
+            https_port: config.https_port,
+        });
+    }
+
+    Ok(BoundListeners {
+        pools,
+        stats_listener,
+        stats_addr,
+        redirect,
+        addrs,
+    })
+}
+
 impl Settings {
     /// Binds all listeners and starts the balancer.
     ///
     /// # Errors
     /// [`StartError::Bind`] if a listener cannot be bound. In that case, nothing is started.
     pub async fn start(self, resolver: Arc<dyn Resolve>) -> Result<Balancer, StartError> {
-        let mut bound = Vec::new();
-        for (kind, pool) in [(Kind::Node, &self.nodes), (Kind::Web, &self.web)] {
-            if let Some(pool) = pool {
-                let (listener, addr) = bind(pool.flag, pool.listen)?;
-                bound.push((kind, pool.clone(), listener, addr));
-            }
-        }
-        let (stats_listener, stats_addr) = bind("--listen-stats", self.stats)?;
-        let mut own: Vec<SocketAddr> = bound
-            .iter()
-            .map(|(.., addr)| *addr)
-            .chain([stats_addr])
-            .collect();
-        let redirect = match self.redirect {
-            Some(redirect) => Some((
-                bind("--redirect-http", redirect.listen)?,
-                redirect.https_port,
-            )),
-            None => None,
-        };
-        own.extend(redirect.iter().map(|((_, addr), _)| *addr));
+        let bound = bind_listeners(&self)?;
 
         let budget = FileBudget {
             connections_max: self.listener.connections_max,
             // Each listener has this limit, and each client of a proxy can need a connection to a
             // backend.
-            per_connection: own.len() + bound.len(),
-            reserved: OWN_FILES,
+            per_connection: bound.addrs.len() + bound.pools.len(),
+            reserved: RESERVED_FILES,
         };
         let connections_max = budget.connection_limit(kv_serve::raise_open_files());
 
         let draining = CancellationToken::new();
         let stop = CancellationToken::new();
-        let search = Search::new(self, own, resolver);
-        let port = |tls: Option<ServerTls>| port(&search.settings, tls, connections_max);
-        let (mut nodes, mut web) = (None, None);
+        let background = Search::new(self, bound.addrs, resolver);
+        let new_port = |tls| port_config(&background.settings, tls, connections_max);
+
+        // Start discovery and a proxy for each pool.
+        let mut nodes = None;
+        let mut web = None;
         let mut pools = Vec::new();
         let health = Arc::new(ServiceHealth::default());
-        for (kind, found_by, listener, listen) in bound {
-            let mut port = port(found_by.tls.clone());
-            let is_secure = found_by.tls.is_some();
-            if let (Kind::Web, Some(tls)) = (kind, found_by.tls.clone()) {
+        for BoundPool {
+            kind,
+            config,
+            listener,
+            listen,
+        } in bound.pools
+        {
+            let mut port = new_port(config.tls.clone());
+            let is_secure = config.tls.is_some();
+            if let (Kind::Web, Some(tls)) = (kind, config.tls.clone()) {
                 // The proxy redirects browsers that use plain HTTP.
                 port.security = Security::Either(tls);
             }
-            let pool = Arc::new(Pool::of_listener(kind, port.clients.clone()));
-            let rest = found_by.has_rest().then(|| Arc::clone(&pool));
-            let routes = Arc::new(Routes::new(found_by.files.clone(), rest));
+
+            let pool = Arc::new(Pool::for_listener(kind, port.clients.clone()));
+            let default_pool = config.has_default_backends().then(|| Arc::clone(&pool));
+            let routes = Arc::new(Routes::new(config.files.clone(), default_pool));
             if kind == Kind::Web {
                 health.report_on(&pool, &routes);
             }
-            search.begin(found_by, &pool, &routes, &stop);
+            background.begin(config, &pool, &routes, &stop);
             pools.push(StatsPool {
                 pool: Arc::clone(&pool),
                 listen,
                 routes: Arc::clone(&routes),
                 is_secure,
             });
-            let proxy = Proxy::new(kind, routes, search.settings.access_log.clone(), is_secure)
-                .with_cache(search.settings.has_cache)
-                .with_service_health(&health)
-                .behind(search.settings.trusted_proxies.clone());
-            let started = Some(ProxyListener::start(port, listener, proxy, pool));
+
+            let proxy = Proxy::new(
+                kind,
+                routes,
+                background.settings.access_log.clone(),
+                is_secure,
+            )
+            .with_cache(background.settings.has_cache)
+            .with_service_health(&health)
+            .with_trusted_proxies(background.settings.trusted_proxies.clone());
+            let proxy_listener = Some(ProxyListener::start(port, listener, proxy, pool));
             match kind {
-                Kind::Node => nodes = started,
-                Kind::Web => web = started,
+                Kind::Node => nodes = proxy_listener,
+                Kind::Web => web = proxy_listener,
             }
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
 
-        if let Some(((listener, listen), https_port)) = redirect {
+        if let Some(redirect) = bound.redirect {
             let port = Port {
                 stop: draining.clone(),
-                ..port(None)
+                ..new_port(None)
             };
-            search.tasks.spawn(port.serve(listener, move |_| {
-                move |request: Request<Incoming>| {
-                    std::future::ready(to_https(request.uri(), request.headers(), Some(https_port)))
-                }
-            }));
-            tracing::info!(%listen, https_port, "redirecting to HTTPS");
+            spawn_redirect_server(&background.tasks, port, redirect);
         }
 
         let published = PublishedPorts {
-            console: search.settings.console_port,
-            site: search.settings.site_port,
+            console: background.settings.console_port,
+            site: background.settings.site_port,
         };
-        let certificates = Certificates::monitor(&search.settings);
+        let certificates = Certificates::monitor(&background.settings);
         let stats = Arc::new(Stats::new(pools, draining.clone(), published, certificates));
         let port = Port {
             stop: stop.clone(),
             drain_timeout: Duration::ZERO,
-            ..port(None)
+            ..new_port(None)
         };
-        let shown = Arc::clone(&stats);
-        search.tasks.spawn(port.serve(stats_listener, move |_| {
-            let shown = Arc::clone(&shown);
-            move |request: Request<Incoming>| {
-                std::future::ready(shown.respond(
-                    request.method(),
-                    request.uri(),
-                    request.headers(),
-                ))
-            }
-        }));
-        tracing::info!(listen = %stats_addr, "listening for stats");
+        spawn_stats_server(
+            &background.tasks,
+            port,
+            bound.stats_listener,
+            Arc::clone(&stats),
+        );
+        tracing::info!(listen = %bound.stats_addr, "listening for stats");
+
         Ok(Balancer {
             stats,
-            stats_addr,
+            stats_addr: bound.stats_addr,
             draining,
-            drain_timeout: search.settings.drain_timeout,
+            drain_timeout: background.settings.drain_timeout,
             nodes,
             web,
             stop,
-            tasks: search.tasks,
+            tasks: background.tasks,
         })
     }
+}
+
+fn spawn_redirect_server(tasks: &TaskTracker, port: Port, redirect: BoundRedirect) {
+    let https_port = redirect.https_port;
+    tasks.spawn(port.serve(redirect.listener, move |_| {
+        move |request: Request<Incoming>| {
+            let response = redirect_to_https(request.uri(), request.headers(), Some(https_port));
+            std::future::ready(response)
+        }
+    }));
+    tracing::info!(listen = %redirect.listen, https_port, "redirecting to HTTPS");
+}
+
+fn spawn_stats_server(tasks: &TaskTracker, port: Port, listener: TcpListener, stats: Arc<Stats>) {
+    tasks.spawn(port.serve(listener, move |_| {
+        let stats = Arc::clone(&stats);
+        move |request: Request<Incoming>| {
+            std::future::ready(stats.respond(request.method(), request.uri(), request.headers()))
+        }
+    }));
 }
 
 impl Balancer {
@@ -228,8 +299,8 @@ impl Balancer {
         self.stats
             .pools()
             .iter()
-            .find(|p| p.pool.kind == kind)
-            .map(|p| p.listen)
+            .find(|entry| entry.pool.kind == kind)
+            .map(|entry| entry.listen)
     }
 
     /// Address of the stats listener.
@@ -273,7 +344,7 @@ impl Balancer {
 }
 
 /// The settings of a listener, with the limits from the configuration.
-fn port(settings: &Settings, tls: Option<ServerTls>, connections_max: usize) -> Port {
+fn port_config(settings: &Settings, tls: Option<ServerTls>, connections_max: usize) -> Port {
     Port {
         security: tls.map_or(Security::Plain, Security::Tls),
         clients: Clients::new(connections_max, settings.limits.in_flight_max),
@@ -288,8 +359,8 @@ fn port(settings: &Settings, tls: Option<ServerTls>, connections_max: usize) -> 
 }
 
 fn bind(flag: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
-    let error = |source| StartError::Bind { flag, addr, source };
-    let listener = kv_serve::internals::bind(addr).map_err(error)?;
-    let addr = listener.local_addr().map_err(error)?;
+    let bind_error = |source| StartError::Bind { flag, addr, source };
+    let listener = kv_serve::internals::bind(addr).map_err(bind_error)?;
+    let addr = listener.local_addr().map_err(bind_error)?;
     Ok((listener, addr))
 }

@@ -13,19 +13,19 @@ use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 
-use crate::backend::{Kind, Lease};
+use crate::backend::{BackendLease, Kind};
 use crate::grpc_status::broken_stream_trailers;
-use crate::replay::{BoxError, Progress, Replay};
+use crate::replay::{BoxError, ReplayBuffer, UploadProgress};
 use crate::shares::Share;
 use crate::upstream::{Http1Connection, Http2Body};
 
-type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// A response body. Until it is dropped, the request counts as in flight at its backend.
 #[derive(Debug)]
 pub(crate) enum ProxyBody {
     /// Created by the balancer.
-    Own(Full<Bytes>),
+    Local(Full<Bytes>),
     /// A backend's response.
     Backend(Box<BackendBody>),
     /// A file.
@@ -34,8 +34,8 @@ pub(crate) enum ProxyBody {
 
 impl ProxyBody {
     /// A body created by the balancer.
-    pub(crate) fn own(bytes: impl Into<Bytes>) -> Self {
-        ProxyBody::Own(Full::new(bytes.into()))
+    pub(crate) fn from_bytes(bytes: impl Into<Bytes>) -> Self {
+        ProxyBody::Local(Full::new(bytes.into()))
     }
 }
 
@@ -48,7 +48,7 @@ impl Body for ProxyBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
-            ProxyBody::Own(body) => Pin::new(body)
+            ProxyBody::Local(body) => Pin::new(body)
                 .poll_frame(cx)
                 .map_err(|never| match never {}),
             ProxyBody::Backend(body) => body.poll(cx),
@@ -58,17 +58,17 @@ impl Body for ProxyBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            ProxyBody::Own(body) => body.is_end_stream(),
-            ProxyBody::Backend(body) => body.is_end(),
+            ProxyBody::Local(body) => body.is_end_stream(),
+            ProxyBody::Backend(body) => body.is_end_stream(),
             ProxyBody::File(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            ProxyBody::Own(body) => body.size_hint(),
+            ProxyBody::Local(body) => body.size_hint(),
             ProxyBody::Backend(body) => body
-                .left
+                .remaining_bytes
                 .map_or_else(SizeHint::default, SizeHint::with_exact),
             ProxyBody::File(body) => body.size_hint(),
         }
@@ -77,7 +77,7 @@ impl Body for ProxyBody {
 
 /// Where the body of a backend's response comes from.
 #[derive(Debug)]
-pub(crate) enum Source {
+pub(crate) enum BodySource {
     /// The connection is taken when the body is dropped.
     Http1(Incoming, Option<Http1Connection>),
     /// With the length that the head announces.
@@ -92,15 +92,15 @@ pub(crate) enum Source {
 /// The body of a backend's response.
 #[derive(Debug)]
 pub(crate) struct BackendBody {
-    source: Source,
+    source: BodySource,
     /// The body of the request, which may still be arriving.
-    request: Replay,
+    request: ReplayBuffer,
     /// Held until both the request and the response have ended.
-    in_flight: Option<(Lease, Option<Share>)>,
+    in_flight: Option<(BackendLease, Option<Share>)>,
     /// The bytes that are still to come, if that is known.
-    left: Option<u64>,
+    remaining_bytes: Option<u64>,
     ended: bool,
-    lines: Option<Lines>,
+    lines: Option<LineBuffer>,
     interruption: Option<Interruption>,
 }
 
@@ -118,37 +118,42 @@ impl BackendBody {
     /// etcd's JSON gateway.
     #[must_use]
     pub(crate) fn new(
-        source: Source,
-        request: Replay,
-        in_flight: (Lease, Option<Share>),
+        source: BodySource,
+        request: ReplayBuffer,
+        lease: BackendLease,
+        share: Option<Share>,
         is_gateway: bool,
     ) -> Self {
-        let left = match &source {
-            Source::Http1(body, _) => body.size_hint().exact(),
-            Source::Http2(body, _) if body.is_end_stream() => Some(0),
-            Source::Http2(_, length) => *length,
-            Source::Grpc(_) | Source::Cancelled => None,
+        let remaining_bytes = match &source {
+            BodySource::Http1(body, _) => body.size_hint().exact(),
+            BodySource::Http2(body, _) if body.is_end_stream() => Some(0),
+            BodySource::Http2(_, length) => *length,
+            BodySource::Grpc(_) | BodySource::Cancelled => None,
         };
+
         BackendBody {
             source,
             request,
-            in_flight: Some(in_flight),
-            left,
+            in_flight: Some((lease, share)),
+            remaining_bytes,
             ended: false,
-            lines: (is_gateway && left.is_none()).then(Lines::default),
+            lines: (is_gateway && remaining_bytes.is_none()).then(LineBuffer::default),
             interruption: None,
         }
     }
 
     /// Makes the body end with an error once `interruption` resolves.
-    pub(crate) fn until(mut self, interruption: Option<BoxFuture<'static, ()>>) -> Self {
+    pub(crate) fn with_interruption(
+        mut self,
+        interruption: Option<BoxFuture<'static, ()>>,
+    ) -> Self {
         self.interruption = interruption.map(Interruption);
         self
     }
 
     /// Passes on what has arrived before it looks at the interruption, so that a complete response
     /// stays complete.
-    fn poll_until_interrupted(&mut self, cx: &mut Context<'_>) -> Polled {
+    fn poll_until_interrupted(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let polled = self.poll_source(cx);
         let (Poll::Pending, Some(interruption)) = (&polled, &mut self.interruption) else {
             return polled;
@@ -157,60 +162,73 @@ impl BackendBody {
         ready!(interruption.0.as_mut().poll(cx));
         self.interruption = None;
         Poll::Ready(Some(match self.source {
-            Source::Grpc(_) => Ok(Frame::trailers(broken_stream_trailers())),
+            BodySource::Grpc(_) => Ok(Frame::trailers(broken_stream_trailers())),
             _ => Err("the backend is frozen, or the balancer is stopping".into()),
         }))
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
+    fn poll(&mut self, cx: &mut Context<'_>) -> FramePoll {
         loop {
-            if let Some(line) = self.lines.as_mut().and_then(|lines| lines.next(self.ended)) {
+            if let Some(line) = self
+                .lines
+                .as_mut()
+                .and_then(|lines| lines.next_line(self.ended))
+            {
                 return Poll::Ready(Some(Ok(Frame::data(line))));
             }
             if self.ended {
                 return Poll::Ready(None);
             }
+
             let Some(frame) = ready!(self.poll_until_interrupted(cx)?) else {
                 self.ended = true;
                 continue;
             };
             self.ended = frame.is_trailers();
+
             match (frame.data_ref(), &mut self.lines) {
-                (Some(data), Some(lines)) => lines.add(data),
+                (Some(data), Some(lines)) => lines.push(data),
                 (data, _) => {
                     let bytes = data.map_or(0, Bytes::len) as u64;
-                    self.left = self.left.map(|left| left.saturating_sub(bytes));
+                    self.remaining_bytes = self
+                        .remaining_bytes
+                        .map(|remaining| remaining.saturating_sub(bytes));
                     return Poll::Ready(Some(Ok(frame)));
                 }
             }
         }
     }
 
-    fn poll_source(&mut self, cx: &mut Context<'_>) -> Polled {
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> FramePoll {
         match &mut self.source {
-            Source::Http1(body, _) => Pin::new(body).poll_frame(cx).map_err(|error| {
+            BodySource::Http1(body, _) => Pin::new(body).poll_frame(cx).map_err(|error| {
                 self.count_error();
                 error.into()
             }),
-            Source::Http2(body, _) | Source::Grpc(body) => {
+            BodySource::Http2(body, _) | BodySource::Grpc(body) => {
                 let frame = ready!(body.poll(cx));
-                Poll::Ready(frame.map(|frame| frame.or_else(|error| self.broken(&error))))
+                Poll::Ready(
+                    frame.map(|frame| frame.or_else(|error| self.handle_stream_error(&error))),
+                )
             }
-            Source::Cancelled => Poll::Ready(Some(Err(cancelled()))),
+            BodySource::Cancelled => Poll::Ready(Some(Err(cancel_error()))),
         }
     }
 
     /// How a response ends whose HTTP/2 stream has failed.
-    fn broken(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
+    fn handle_stream_error(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
         // Clients can cause the other resets: with a deadline, or by not reading a response whose
         // memory a node needs.
         if !error.is_reset() || error.reason() == Some(Reason::INTERNAL_ERROR) {
             self.count_error();
         }
+
         match (&self.source, self.lease().backend().kind) {
-            (Source::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
-            (Source::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => Err(cancelled()),
-            (Source::Grpc(_), _) => {
+            (BodySource::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
+            (BodySource::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => {
+                Err(cancel_error())
+            }
+            (BodySource::Grpc(_), _) => {
                 let mut trailers = HeaderMap::new();
                 let text =
                     "the connection to the service was lost: the call may have been executed";
@@ -227,28 +245,33 @@ impl BackendBody {
     /// ejected: it has begun to respond, and if it has died since, the next connection or health
     /// check shows that.
     fn count_error(&self) {
-        if self.request.progress() != Progress::Aborted {
+        if self.request.progress() != UploadProgress::Aborted {
             self.lease().backend().count_error();
         }
     }
 
-    fn lease(&self) -> &Lease {
-        &self
+    fn lease(&self) -> &BackendLease {
+        let (lease, _) = self
             .in_flight
             .as_ref()
-            .expect("the body has not been dropped")
-            .0
+            .expect("the body has not been dropped");
+        lease
     }
 
-    fn is_end(&self) -> bool {
+    fn is_end_stream(&self) -> bool {
         let has_ended = match &self.source {
-            Source::Http1(body, _) => body.is_end_stream(),
+            BodySource::Http1(body, _) => body.is_end_stream(),
             // HTTP/1.1 has no trailers after a body with a length, so hyper does not wait for the
             // end of the stream.
-            Source::Http2(..) if self.left == Some(0) && !self.request.is_http2() => true,
-            Source::Http2(body, _) | Source::Grpc(body) => body.is_end_stream(),
-            Source::Cancelled => false,
+            BodySource::Http2(..)
+                if self.remaining_bytes == Some(0) && !self.request.is_http2() =>
+            {
+                true
+            }
+            BodySource::Http2(body, _) | BodySource::Grpc(body) => body.is_end_stream(),
+            BodySource::Cancelled => false,
         };
+
         (self.ended || has_ended)
             && self
                 .lines
@@ -259,17 +282,17 @@ impl BackendBody {
 
 /// Makes hyper cancel the client's stream too. gRPC clients then know whether their deadline was
 /// the cause.
-fn cancelled() -> BoxError {
+fn cancel_error() -> BoxError {
     h2::Error::from(Reason::CANCEL).into()
 }
 
 impl Drop for BackendBody {
     fn drop(&mut self) {
-        let is_complete = self.is_end();
-        if let Source::Http1(_, connection) = &mut self.source
+        let is_complete = self.is_end_stream();
+        if let BodySource::Http1(_, connection) = &mut self.source
             && let Some(upload) = connection
                 .take()
-                .and_then(|used| used.finish(is_complete, &self.request))
+                .and_then(|connection| connection.finish(is_complete, &self.request))
         {
             // Otherwise a client could occupy any number of connections to a backend that responds
             // early.
@@ -286,56 +309,58 @@ impl Drop for BackendBody {
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Lines are also passed on in parts while all streams together buffer more bytes than this.
 /// Clients that do not read could otherwise take all memory.
-const LINES_BYTES_MAX: usize = 128 << 20;
-static LINES_BYTES: AtomicUsize = AtomicUsize::new(0);
+const BUFFERED_BYTES_MAX: usize = 128 << 20;
+static BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Joins the parts of a stream of JSON messages into lines. Clients of etcd's gateway, such as
 /// OpenStack's etcd3gw, take a chunk for a message.
 #[derive(Debug, Default)]
-struct Lines {
+struct LineBuffer {
     text: BytesMut,
     /// How much of the text has no end of a line.
-    searched: usize,
-    /// What this stream adds to [`LINES_BYTES`].
-    counted: usize,
+    searched_bytes: usize,
+    /// What this stream adds to [`BUFFERED_BYTES`].
+    accounted_bytes: usize,
 }
 
-impl Lines {
-    fn add(&mut self, part: &[u8]) {
+impl LineBuffer {
+    fn push(&mut self, part: &[u8]) {
         self.text.extend_from_slice(part);
     }
 
     /// The next line, if it is complete. At the end, the rest is one.
-    fn next(&mut self, has_ended: bool) -> Option<Bytes> {
+    fn next_line(&mut self, has_ended: bool) -> Option<Bytes> {
         // This includes the line that is returned: the server asks for the next one when the client
         // has read most of it.
-        self.count(self.text.len());
+        self.set_accounted_bytes(self.text.len());
         let is_full =
-            self.text.len() > LINE_BYTES_MAX || LINES_BYTES.load(Relaxed) > LINES_BYTES_MAX;
-        let end = self.text[self.searched..]
+            self.text.len() > LINE_BYTES_MAX || BUFFERED_BYTES.load(Relaxed) > BUFFERED_BYTES_MAX;
+
+        let newline = self.text[self.searched_bytes..]
             .iter()
             .position(|byte| *byte == b'\n');
-        let length = match end {
-            Some(at) => self.searched + at + 1,
+        let length = match newline {
+            Some(offset) => self.searched_bytes + offset + 1,
             None if has_ended || is_full => self.text.len(),
             None => {
-                self.searched = self.text.len();
+                self.searched_bytes = self.text.len();
                 return None;
             }
         };
-        self.searched = 0;
+
+        self.searched_bytes = 0;
         Some(self.text.split_to(length).freeze()).filter(|line| !line.is_empty())
     }
 
-    fn count(&mut self, bytes: usize) {
-        LINES_BYTES.fetch_add(bytes, Relaxed);
-        LINES_BYTES.fetch_sub(std::mem::replace(&mut self.counted, bytes), Relaxed);
+    fn set_accounted_bytes(&mut self, bytes: usize) {
+        BUFFERED_BYTES.fetch_add(bytes, Relaxed);
+        BUFFERED_BYTES.fetch_sub(std::mem::replace(&mut self.accounted_bytes, bytes), Relaxed);
     }
 }
 
-impl Drop for Lines {
+impl Drop for LineBuffer {
     fn drop(&mut self) {
-        self.count(0);
+        self.set_accounted_bytes(0);
     }
 }
 
@@ -345,13 +370,15 @@ mod tests {
 
     #[test]
     fn each_line_is_passed_on_in_one_piece() {
-        let mut lines = Lines::default();
-        let mut passed = Vec::new();
+        let mut lines = LineBuffer::default();
+        let mut output = Vec::new();
+
         for part in ["{1", "}\n{2}\n{", "3", "}\n", "rest"] {
-            lines.add(part.as_bytes());
-            passed.extend(std::iter::from_fn(|| lines.next(false)));
+            lines.push(part.as_bytes());
+            output.extend(std::iter::from_fn(|| lines.next_line(false)));
         }
-        passed.extend(std::iter::from_fn(|| lines.next(true)));
-        assert_eq!(passed, ["{1}\n", "{2}\n", "{3}\n", "rest"]);
+        output.extend(std::iter::from_fn(|| lines.next_line(true)));
+
+        assert_eq!(output, ["{1}\n", "{2}\n", "{3}\n", "rest"]);
     }
 }

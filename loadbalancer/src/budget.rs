@@ -12,31 +12,34 @@ const SAVED_MAX: u64 = 4096;
 /// Allows a retry for every few requests.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
-    /// Requests that have not been used for a retry.
-    saved: AtomicU64,
+    /// Each request deposits one token, and a retry withdraws [`REQUESTS_PER_RETRY`].
+    tokens: AtomicU64,
 }
 
 impl Default for RetryBudget {
     fn default() -> RetryBudget {
         RetryBudget {
-            saved: AtomicU64::new(SAVED_MAX * REQUESTS_PER_RETRY),
+            tokens: AtomicU64::new(SAVED_MAX * REQUESTS_PER_RETRY),
         }
     }
 }
 
 impl RetryBudget {
     /// Records a request.
-    pub(crate) fn save(&self) {
+    pub(crate) fn deposit(&self) {
         // Requests that arrive together may exceed the limit a little.
-        if self.saved.load(Relaxed) < SAVED_MAX * REQUESTS_PER_RETRY {
-            self.saved.fetch_add(1, Relaxed);
+        if self.tokens.load(Relaxed) < SAVED_MAX * REQUESTS_PER_RETRY {
+            self.tokens.fetch_add(1, Relaxed);
         }
     }
 
     /// Whether a request may be retried.
-    pub(crate) fn spend(&self) -> bool {
-        let spend = |saved: u64| saved.checked_sub(REQUESTS_PER_RETRY);
-        self.saved.fetch_update(Relaxed, Relaxed, spend).is_ok()
+    pub(crate) fn try_withdraw(&self) -> bool {
+        self.tokens
+            .fetch_update(Relaxed, Relaxed, |tokens| {
+                tokens.checked_sub(REQUESTS_PER_RETRY)
+            })
+            .is_ok()
     }
 }
 
@@ -47,13 +50,16 @@ mod tests {
     #[test]
     fn every_fifth_request_can_be_retried() {
         let budget = RetryBudget::default();
-        let retries = |budget: &RetryBudget| {
-            std::iter::repeat_with(|| budget.spend())
-                .take_while(|may| *may)
+        let withdraw_all = |budget: &RetryBudget| {
+            std::iter::repeat_with(|| budget.try_withdraw())
+                .take_while(|is_allowed| *is_allowed)
                 .count()
         };
-        assert_eq!(retries(&budget), SAVED_MAX as usize);
-        (0..52).for_each(|_| budget.save());
-        assert_eq!(retries(&budget), 10);
+        assert_eq!(withdraw_all(&budget), SAVED_MAX as usize);
+
+        for _ in 0..52 {
+            budget.deposit();
+        }
+        assert_eq!(withdraw_all(&budget), 10);
     }
 }

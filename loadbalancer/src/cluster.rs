@@ -20,12 +20,12 @@ use crate::terms::Terms;
 
 /// The cluster that is served, once it is known.
 #[derive(Debug, Default)]
-pub(crate) struct Cluster {
-    choice: Mutex<Choice>,
+pub(crate) struct ClusterSelector {
+    choice: Mutex<ClusterChoice>,
 }
 
 #[derive(Debug, Default)]
-struct Choice {
+struct ClusterChoice {
     id: Option<u64>,
     /// Whether a healthy node has confirmed a choice.
     is_confirmed: bool,
@@ -34,8 +34,8 @@ struct Choice {
     terms: Terms,
 }
 
-impl Choice {
-    fn set(&mut self, id: Option<u64>) {
+impl ClusterChoice {
+    fn set_id(&mut self, id: Option<u64>) {
         if self.id != id {
             self.members.clear();
         }
@@ -73,11 +73,15 @@ impl Choice {
     }
 
     /// Lets a cluster with the same id take over if no node of the chosen one responds.
-    fn review_members<'a>(&mut self, mut backends: impl Iterator<Item = &'a Backend> + Clone) {
+    fn switch_members_if_unreachable<'a>(
+        &mut self,
+        mut backends: impl Iterator<Item = &'a Backend> + Clone,
+    ) {
         let has_survivor = backends.clone().any(|backend| {
             let responds = backend.last_check().is_none_or(|check| check.has_response);
-            let is_own = self.shares_member_with(backend) == Some(true) && !self.excludes(backend);
-            is_own && (responds || backend.state().0 != State::Down)
+            let is_in_chosen_cluster =
+                self.shares_member_with(backend) == Some(true) && !self.excludes(backend);
+            is_in_chosen_cluster && (responds || backend.state().0 != State::Down)
         });
         if has_survivor {
             return;
@@ -86,7 +90,7 @@ impl Choice {
         let successor = backends.find(|backend| {
             self.has_other_members(backend)
                 && !self.terms.is_copy(backend.addr)
-                && backend.last_check().is_some_and(|check| check.good)
+                && backend.last_check().is_some_and(|check| check.passed)
         });
         if let Some(successor) = successor {
             tracing::warn!(backend = %successor.addr, "switching to a cluster with the same id and other members");
@@ -95,7 +99,7 @@ impl Choice {
     }
 }
 
-impl Cluster {
+impl ClusterSelector {
     /// The id of the cluster that is served.
     #[must_use]
     pub(crate) fn id(&self) -> Option<u64> {
@@ -111,7 +115,7 @@ impl Cluster {
     /// Records the cluster id that a healthy node reports; 0 means unknown. If the node comes from
     /// a seed, its cluster replaces a provisional choice. Returns whether the id or the state of
     /// the node has changed.
-    pub(crate) fn reported(
+    pub(crate) fn record_cluster_id(
         &self,
         backend: &Backend,
         id: u64,
@@ -121,20 +125,22 @@ impl Cluster {
         let mut choice = self.choice.lock();
         let is_new_id = backend.set_cluster_id(id);
         if !choice.is_confirmed && is_seed && id != 0 {
-            choice.set(Some(id));
+            choice.set_id(Some(id));
         }
         choice.is_confirmed |= choice.id == Some(id);
+
         let lists_members = !backend.members.lock().is_empty();
         let is_doubtful = choice.excludes(backend) || choice.terms.contradicts(check);
         if lists_members && choice.id == Some(id) && !is_doubtful {
             choice.members.clone_from(&backend.members.lock());
         }
-        judge(backend, &choice, is_new_id) || is_new_id
+
+        update_exclusion(backend, &choice, is_new_id) || is_new_id
     }
 
     /// Records the term in a node's health check. Returns whether the state of the node has
     /// changed.
-    pub(crate) fn checked(&self, backend: &Backend, check: &LastCheck) -> bool {
+    pub(crate) fn record_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let mut choice = self.choice.lock();
         if choice.has_other_id(backend) {
             choice.terms.forget(backend.addr);
@@ -142,12 +148,12 @@ impl Cluster {
             let has_other_members = choice.has_other_members(backend);
             choice.terms.record(backend.addr, check, has_other_members);
         }
-        judge(backend, &choice, false)
+        update_exclusion(backend, &choice, false)
     }
 
     /// Whether a successful check must not bring a node up yet, because the node may belong to a
     /// copy. A node that is up stays up, so that an election interrupts nothing.
-    pub(crate) fn must_wait(&self, backend: &Backend, check: &LastCheck) -> bool {
+    pub(crate) fn should_defer_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let choice = self.choice.lock();
         matches!(backend.state().0, State::Unchecked | State::Down)
             && choice.terms.contradicts(check)
@@ -159,33 +165,33 @@ impl Cluster {
         let mut choice = self.choice.lock();
         let seeds = backends.clone().filter(|(_, is_seed)| *is_seed);
         let seeds: Vec<Option<u64>> = seeds.map(|(backend, _)| backend.cluster_id()).collect();
-        let favorite = seeds
+        let most_common_id = seeds
             .iter()
             .flatten()
             .copied()
-            .max_by_key(|id| count(&seeds, *id));
+            .max_by_key(|id| count_seeds(&seeds, *id));
 
-        let mut own = backends
+        let mut chosen_nodes = backends
             .clone()
             .filter(|(backend, _)| backend.cluster_id() == choice.id && !choice.excludes(backend));
-        let is_kept = match (choice.id, favorite) {
-            (Some(_), None) => own.next().is_some(),
-            (Some(id), Some(favorite)) if choice.is_confirmed => {
+        let keeps_choice = match (choice.id, most_common_id) {
+            (Some(_), None) => chosen_nodes.next().is_some(),
+            (Some(id), Some(most_common_id)) if choice.is_confirmed => {
                 // A survivor without a quorum may have the only data, while wiped nodes have formed
                 // an empty cluster.
-                let has_survivor = own.clone().any(|(backend, _)| {
+                let has_survivor = chosen_nodes.clone().any(|(backend, _)| {
                     backend.last_check().is_some_and(|check| check.has_response)
                 });
-                let has_majority = count(&seeds, favorite) * 2 > seeds.len();
-                let is_outvoted = count(&seeds, id) == 0 || (has_majority && !has_survivor);
-                !is_outvoted || own.any(|(backend, _)| backend.state().0 != State::Down)
+                let has_majority = count_seeds(&seeds, most_common_id) * 2 > seeds.len();
+                let is_outvoted = count_seeds(&seeds, id) == 0 || (has_majority && !has_survivor);
+                !is_outvoted || chosen_nodes.any(|(backend, _)| backend.state().0 != State::Down)
             }
             _ => false,
         };
-        if !is_kept {
-            choice.set(favorite);
+        if !keeps_choice {
+            choice.set_id(most_common_id);
         }
-        choice.review_members(backends.clone().map(|(backend, _)| backend));
+        choice.switch_members_if_unreachable(backends.clone().map(|(backend, _)| backend));
 
         let comparable = backends
             .clone()
@@ -194,23 +200,23 @@ impl Cluster {
         choice.terms.retain(&comparable);
 
         for (backend, _) in backends {
-            judge(backend, &choice, false);
+            update_exclusion(backend, &choice, false);
         }
     }
 }
 
 /// How many seeds belong to a cluster.
-fn count(seeds: &[Option<u64>], id: u64) -> usize {
+fn count_seeds(seeds: &[Option<u64>], id: u64) -> usize {
     seeds.iter().filter(|seed| **seed == Some(id)).count()
 }
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
-fn judge(backend: &Backend, choice: &Choice, is_new_id: bool) -> bool {
+fn update_exclusion(backend: &Backend, choice: &ClusterChoice, is_new_id: bool) -> bool {
     if !choice.excludes(backend) {
-        return backend.set_foreign(false);
+        return backend.set_wrong_cluster(false);
     }
 
-    let changed = backend.set_foreign(true);
+    let changed = backend.set_wrong_cluster(true);
     if changed || is_new_id {
         tracing::warn!(
             backend = %backend.addr,

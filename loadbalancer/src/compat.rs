@@ -137,10 +137,10 @@ impl Flags {
     /// # Errors
     /// If a file, a password or a listening address cannot be used; the error names the flag.
     pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
-        self.into_all().run(shutdown)
+        self.into_all_flags().run(shutdown)
     }
 
-    fn into_all(self) -> AllFlags {
+    fn into_all_flags(self) -> AllFlags {
         let Flags { args, options } = self;
         AllFlags {
             args,
@@ -159,7 +159,7 @@ impl Args {
     /// If the certificates, the password or the access log cannot be used; the error names the flag
     /// and the file.
     pub fn into_config(self) -> Result<Config, StartError> {
-        let settings = Flags::from(self).into_all().into_settings()?;
+        let settings = Flags::from(self).into_all_flags().into_settings()?;
         Ok(Config {
             nodes: settings.nodes,
             web: settings.web,
@@ -208,11 +208,13 @@ mod tests {
         ] {
             let expected = format!("{:?}", parse::<AllFlags>(line).into_settings().unwrap());
             let flags: Flags = parse(line);
-            let of_flags = flags.clone().into_all().into_settings().unwrap();
-            let of_config =
+
+            let from_flags = flags.clone().into_all_flags().into_settings().unwrap();
+            let from_config =
                 Settings::from_released(flags.args.into_config().unwrap(), &flags.options);
-            assert_eq!(format!("{of_flags:?}"), expected);
-            assert_eq!(format!("{of_config:?}"), expected);
+
+            assert_eq!(format!("{from_flags:?}"), expected);
+            assert_eq!(format!("{from_config:?}"), expected);
         }
     }
 }

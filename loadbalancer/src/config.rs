@@ -50,12 +50,12 @@ pub struct PoolConfig {
 impl PoolConfig {
     /// Whether there are any backends to serve.
     #[must_use]
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.has_rest() || self.has_routes || !self.files.is_empty()
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.has_default_backends() || self.has_routes || !self.files.is_empty()
     }
 
     /// Whether there are backends for requests that match no path of a service.
-    pub(crate) fn has_rest(&self) -> bool {
+    pub(crate) fn has_default_backends(&self) -> bool {
         !self.seeds.is_empty() || self.service.is_some()
     }
 }

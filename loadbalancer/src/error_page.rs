@@ -6,7 +6,7 @@ use http::StatusCode;
 use crate::resend::SavedForm;
 
 /// Allows only the page's own style, and keeps other sites from framing its button.
-pub(crate) const POLICY: &str =
+pub(crate) const SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
 const STYLE: &str = ":root{color-scheme:light dark}\
@@ -37,6 +37,7 @@ pub(crate) fn render(status: StatusCode, reason: &'static str, advice: &Advice) 
         StatusCode::BAD_REQUEST => "Invalid request",
         _ => "Not supported",
     };
+
     let advice = match advice {
         Advice::CheckAddress => "<p>Check the address.</p>",
         Advice::CheckOutcome => {

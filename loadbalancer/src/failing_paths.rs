@@ -20,7 +20,7 @@ const FAILING_PATHS_MAX: usize = 256;
 pub(crate) struct FailingPaths {
     patterns: Mutex<HashSet<u64>>,
     /// Spares successful requests the hash and the lock while the set is empty.
-    has_any: AtomicBool,
+    has_patterns: AtomicBool,
 }
 
 impl FailingPaths {
@@ -32,19 +32,19 @@ impl FailingPaths {
             patterns.clear();
         }
 
-        self.has_any.store(true, Relaxed);
+        self.has_patterns.store(true, Relaxed);
         patterns.insert(pattern)
     }
 
     /// Records a success.
     pub(crate) fn remove(&self, request: &Parts) {
-        if !self.has_any.load(Relaxed) {
+        if !self.has_patterns.load(Relaxed) {
             return;
         }
 
         let pattern = hash_pattern(request);
         let mut patterns = self.patterns.lock();
         patterns.remove(&pattern);
-        self.has_any.store(!patterns.is_empty(), Relaxed);
+        self.has_patterns.store(!patterns.is_empty(), Relaxed);
     }
 }

@@ -11,9 +11,10 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
 use percent_encoding::percent_decode_str;
 use tower_http::services::ServeDir;
+use tower_http::services::fs::ServeFileSystemResponseBody;
 
-use crate::answer::{ProxyError, own};
 use crate::body::ProxyBody;
+use crate::error_response::{ProxyError, local_response};
 use crate::route_path::{InvalidPath, Path};
 
 /// A folder whose files are served below a path.
@@ -21,7 +22,7 @@ use crate::route_path::{InvalidPath, Path};
 pub struct Files {
     /// The path.
     pub path: Path,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// Why a text does not describe [`Files`].
@@ -43,14 +44,15 @@ impl FromStr for Files {
 
     /// Reads `/assets=./public`.
     fn from_str(text: &str) -> Result<Files, FilesError> {
-        let (path, folder) = text.split_once('=').ok_or(FilesError::Incomplete)?;
-        let folder = path::absolute(folder).map_err(|_| FilesError::Incomplete)?;
-        if !folder.is_dir() {
-            return Err(FilesError::NoFolder(folder));
+        let (path, dir) = text.split_once('=').ok_or(FilesError::Incomplete)?;
+        let dir = path::absolute(dir).map_err(|_| FilesError::Incomplete)?;
+        if !dir.is_dir() {
+            return Err(FilesError::NoFolder(dir));
         }
+
         Ok(Files {
             path: path.parse()?,
-            folder,
+            dir,
         })
     }
 }
@@ -65,43 +67,24 @@ impl Files {
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ProxyError::NotAllowed);
         }
-        if self.path.rest(parts.uri.path()) == Some("") {
+        if self.path.strip_from(parts.uri.path()) == Some("") {
             // Otherwise, links on the page would lead elsewhere.
-            return Ok(redirect(&parts.uri));
+            return Ok(redirect_with_trailing_slash(&parts.uri));
         }
         if !self.is_readable(parts.uri.path()).await {
             return Err(ProxyError::NoFile);
         }
-        let mut headers = parts.headers.clone();
-        let response = loop {
-            let mut request = Request::new(Empty::<bytes::Bytes>::new());
-            *request.method_mut() = parts.method.clone();
-            *request.uri_mut() = self.below(&parts.uri).ok_or(ProxyError::NoFile)?;
-            *request.headers_mut() = headers.clone();
-            let response = ServeDir::new(&self.folder)
-                .try_call(request)
-                .await
-                .map_err(|error| {
-                    tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
-                    ProxyError::NoFile
-                })?;
-            // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole
-            // file if it has changed.
-            let known = headers.remove(IF_RANGE);
-            let is_same =
-                known.is_none_or(|known| response.headers().get(LAST_MODIFIED) == Some(&known));
-            if is_same || headers.remove(RANGE).is_none() {
-                break response;
-            }
-        };
+
+        let response = self.read_file(parts).await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Err(ProxyError::NoFile);
         }
         if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
             // A folder without a slash at the end. `ServeDir` does not know the path that it is
             // below.
-            return Ok(redirect(&parts.uri));
+            return Ok(redirect_with_trailing_slash(&parts.uri));
         }
+
         let mut response =
             response.map(|body| ProxyBody::File(body.map_err(Into::into).boxed_unsync()));
         let headers = response.headers_mut();
@@ -114,39 +97,73 @@ impl Files {
         Ok(response)
     }
 
+    /// Passes a request to [`ServeDir`], and repeats it without `Range` if `If-Range` is outdated.
+    async fn read_file(
+        &self,
+        parts: &Parts,
+    ) -> Result<Response<ServeFileSystemResponseBody>, ProxyError> {
+        let mut headers = parts.headers.clone();
+        loop {
+            let mut request = Request::new(Empty::<bytes::Bytes>::new());
+            *request.method_mut() = parts.method.clone();
+            *request.uri_mut() = self.relative_uri(&parts.uri).ok_or(ProxyError::NoFile)?;
+            *request.headers_mut() = headers.clone();
+            let response = ServeDir::new(&self.dir)
+                .try_call(request)
+                .await
+                .map_err(|error| {
+                    tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
+                    ProxyError::NoFile
+                })?;
+
+            // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole
+            // file if it has changed.
+            let if_range = headers.remove(IF_RANGE);
+            let is_unchanged =
+                if_range.is_none_or(|date| response.headers().get(LAST_MODIFIED) == Some(&date));
+            if is_unchanged || headers.remove(RANGE).is_none() {
+                return Ok(response);
+            }
+        }
+    }
+
     /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe,
     /// could block a thread forever. Hidden files, such as `.env` and `.git`, are not served,
     /// except for `.well-known` (RFC 8615).
     async fn is_readable(&self, path: &str) -> bool {
-        let rest = self
+        let relative = self
             .path
-            .rest(path)
+            .strip_from(path)
             .unwrap_or_default()
             .trim_start_matches('/');
-        let Ok(rest) = percent_decode_str(rest).decode_utf8() else {
+        let Ok(relative) = percent_decode_str(relative).decode_utf8() else {
             return false;
         };
-        let rest = path::Path::new(&*rest);
-        let is_public =
-            |name: &OsStr| name == ".well-known" || !name.as_encoded_bytes().starts_with(b".");
-        let is_below = rest
+
+        let relative = path::Path::new(&*relative);
+        let is_allowed = relative
             .components()
-            .all(|part| matches!(part, path::Component::Normal(name) if is_public(name)));
-        let found = tokio::fs::metadata(self.folder.join(rest)).await;
-        is_below && found.is_ok_and(|found| found.is_file() || found.is_dir())
+            .all(|part| matches!(part, path::Component::Normal(name) if is_public_name(name)));
+        let metadata = tokio::fs::metadata(self.dir.join(relative)).await;
+        is_allowed && metadata.is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
     }
 
     /// The address of a file within the folder.
-    fn below(&self, uri: &Uri) -> Option<Uri> {
-        let rest = self.path.rest(uri.path())?;
+    fn relative_uri(&self, uri: &Uri) -> Option<Uri> {
+        let rest = self.path.strip_from(uri.path())?;
         let path: PathAndQuery = rest.parse().ok()?;
         Some(Uri::from(path))
     }
 }
 
+fn is_public_name(name: &OsStr) -> bool {
+    name == ".well-known" || !name.as_encoded_bytes().starts_with(b".")
+}
+
 /// Leads from a folder to its page: the same address with a slash at the end.
-fn redirect(uri: &Uri) -> Response<ProxyBody> {
-    let mut response = own(StatusCode::PERMANENT_REDIRECT, "text/plain", String::new());
+fn redirect_with_trailing_slash(uri: &Uri) -> Response<ProxyBody> {
+    let mut response = local_response(StatusCode::PERMANENT_REDIRECT, "text/plain", String::new());
+
     // Two slashes at the beginning would name another host.
     let path = uri.path().trim_start_matches('/');
     let query = uri

@@ -1,6 +1,5 @@
 //! The command line of `quorate balancer`, and the settings that it results in.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -15,7 +14,6 @@ use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
 use crate::health::Thresholds;
 use crate::login::Login;
 use crate::resolve::SystemResolver;
-use crate::seed::Seed;
 use crate::tls::ClientRestrictions;
 use crate::upstream::Limits;
 
@@ -68,19 +66,17 @@ impl AllFlags {
         } = self;
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
         let [nodes_tls, web_tls] = args.tls.listeners(client_restrictions)?;
+
         let credentials = args.login.credentials()?;
         let has_user = credentials.is_some();
         let reads_store = has_user || args.web_service.is_some() || args.web_routes;
-        let is_client = !args.seed.is_empty() && reads_store;
-        let store = is_client.then(|| store(&args, credentials)).transpose()?;
-        let open_log = |file: &PathBuf| {
-            let log = AccessLog::open(file, args.access_log_format);
-            log.map_err(|source| StartError::AccessLog {
-                file: file.clone(),
-                source,
-            })
+        let store = if reads_store && !args.seed.is_empty() {
+            Some(new_store_client(&args, credentials)?)
+        } else {
+            None
         };
-        let access_log = args.access_log.as_ref().map(open_log).transpose()?;
+        let access_log = open_access_log(&args)?;
+
         let nodes = PoolConfig {
             flag: "--listen-client",
             listen: args.listen_client,
@@ -99,9 +95,10 @@ impl AllFlags {
             tls: web_tls,
             files: args.web_files,
         };
+
         Ok(Settings {
-            nodes: Some(nodes).filter(PoolConfig::is_wanted),
-            web: Some(web).filter(PoolConfig::is_wanted),
+            nodes: Some(nodes).filter(PoolConfig::is_enabled),
+            web: Some(web).filter(PoolConfig::is_enabled),
             stats: args.listen_stats,
             console_port,
             site_port,
@@ -144,14 +141,31 @@ impl AllFlags {
     }
 }
 
+fn open_access_log(args: &Args) -> Result<Option<AccessLog>, StartError> {
+    let Some(file) = &args.access_log else {
+        return Ok(None);
+    };
+
+    match AccessLog::open(file, args.access_log_format) {
+        Ok(log) => Ok(Some(log)),
+        Err(source) => Err(StartError::AccessLog {
+            file: file.clone(),
+            source,
+        }),
+    }
+}
+
 /// A client with which the balancer itself logs in and reads the store.
-fn store(args: &Args, credentials: Option<Credentials>) -> Result<Client, kv_client::Error> {
-    let scheme = |seed: &Seed| if seed.tls { "" } else { "http://" };
-    let mut config = kv_client::Config::new(
-        args.seed
-            .iter()
-            .map(|seed| format!("{}{seed}", scheme(seed))),
-    );
+fn new_store_client(
+    args: &Args,
+    credentials: Option<Credentials>,
+) -> Result<Client, kv_client::Error> {
+    let endpoints = args.seed.iter().map(|seed| {
+        // A seed with TLS is displayed with its scheme.
+        let scheme = if seed.tls { "" } else { "http://" };
+        format!("{scheme}{seed}")
+    });
+    let mut config = kv_client::Config::new(endpoints);
     config.credentials = credentials;
     config.tls = kv_client::Tls {
         ca: args.tls.backend_cacert.clone(),
@@ -186,17 +200,19 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_seeds() {
+    fn omitted_ports_and_flags_get_their_defaults() {
         let flags = parse(&["--seed", "kv-node,10.0.0.2:12379", "--web-seed", "webapp"]).unwrap();
+
         let args = &flags.args;
-        let shown: Vec<String> = args
+        let seeds: Vec<String> = args
             .seed
             .iter()
             .chain(&args.web_seed)
             .map(ToString::to_string)
             .collect();
-        assert_eq!(shown, ["kv-node:2379", "10.0.0.2:12379", "webapp:3000"]);
+        assert_eq!(seeds, ["kv-node:2379", "10.0.0.2:12379", "webapp:3000"]);
         assert_eq!(args.check_interval, Duration::from_millis(500));
+
         let config = flags.into_settings().unwrap();
         assert_eq!(config.nodes.unwrap().listen.port(), 2379);
     }

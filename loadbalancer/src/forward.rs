@@ -13,14 +13,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use http::request::Parts;
 use http::{Method, Response, StatusCode, Version};
 
-use crate::access_log::Served;
-use crate::answer::{ProxyError, Style, answer, own};
-use crate::backend::{Backend, Kind, Lease};
-use crate::body::{BackendBody, ProxyBody, Source};
+use crate::access_log::LastAttempt;
+use crate::backend::{Backend, BackendLease, Kind};
+use crate::body::{BackendBody, BodySource, ProxyBody};
+use crate::error_response::{ErrorFormat, ProxyError, error_response, local_response};
 use crate::headers;
-use crate::pool::{NoBackend, Picker, Pool};
+use crate::pool::{BackendPicker, PickError, Pool};
 use crate::protocol::Protocol;
-use crate::replay::{Progress, ReplayBody};
+use crate::replay::{ReplayBody, UploadProgress};
 use crate::shares::Share;
 use crate::upstream::Failure;
 
@@ -38,29 +38,39 @@ const ATTEMPTS_MAX: usize = 5;
 const EXECUTIONS_MAX: usize = 2;
 
 /// The response to a request that cannot be forwarded to any backend.
-pub(crate) fn refusal(parts: &Parts, kind: Kind, style: Style) -> Option<Response<ProxyBody>> {
+pub(crate) fn reject_unsupported(
+    parts: &Parts,
+    kind: Kind,
+    format: ErrorFormat,
+) -> Option<Response<ProxyBody>> {
     if parts.method == Method::CONNECT {
-        return Some(answer(ProxyError::Connect, kind, style));
+        return Some(error_response(ProxyError::Connect, kind, format));
     }
-    if headers::has_other_coding(&parts.headers) {
-        return Some(answer(ProxyError::Coding, kind, style));
+    if headers::has_unsupported_transfer_coding(&parts.headers) {
+        return Some(error_response(ProxyError::Coding, kind, format));
     }
-    (style == Style::Grpc && parts.version != Version::HTTP_2)
-        .then(|| answer(ProxyError::GrpcOverHttp1, kind, Style::Json))
+    if format == ErrorFormat::Grpc && parts.version != Version::HTTP_2 {
+        return Some(error_response(
+            ProxyError::GrpcOverHttp1,
+            kind,
+            ErrorFormat::Json,
+        ));
+    }
+    None
 }
 
-/// Tries one backend after the other. `served` tells which one was the last, also after an error.
+/// Tries one backend after the other. `last_attempt` is set even if the result is an error.
 pub(crate) async fn deliver(
     pool: &Pool,
     attempt: Attempt<'_>,
-    served: &mut Option<Served>,
+    last_attempt: &mut Option<LastAttempt>,
 ) -> Result<Response<ProxyBody>, ProxyError> {
     let mut delivery = Delivery {
         pool,
         picker: pool.picker_for(&attempt.parts, attempt.is_read_only),
         share: pool.admit(attempt.visitor.ip)?,
         attempt,
-        served,
+        last_attempt,
         error: ProxyError::NotExecuted,
         retries: 0,
         executions: 0,
@@ -80,15 +90,15 @@ pub(crate) async fn deliver(
 }
 
 /// A response for the client, `None` if the request may be sent again, or a final error.
-type Delivered = Result<Option<Response<ProxyBody>>, ProxyError>;
+type AttemptResult = Result<Option<Response<ProxyBody>>, ProxyError>;
 
 /// The state of a request across its attempts.
 struct Delivery<'a> {
     pool: &'a Pool,
-    picker: Picker<'a>,
+    picker: BackendPicker<'a>,
     share: Option<Share>,
     attempt: Attempt<'a>,
-    served: &'a mut Option<Served>,
+    last_attempt: &'a mut Option<LastAttempt>,
     /// The error to report if no further attempt succeeds.
     error: ProxyError,
     retries: u32,
@@ -98,11 +108,11 @@ struct Delivery<'a> {
 
 impl Delivery<'_> {
     /// Tries each backend at most once.
-    async fn try_backends(&mut self) -> Delivered {
-        let mut failed_on: Option<Arc<Backend>> = None;
+    async fn try_backends(&mut self) -> AttemptResult {
+        let mut failed_backend: Option<Arc<Backend>> = None;
         for _ in 0..ATTEMPTS_MAX {
-            let body = self.attempt.replay.attempt().ok_or(self.error)?;
-            let Some(lease) = self.next_backend(failed_on.take())? else {
+            let body = self.attempt.replay.next_attempt().ok_or(self.error)?;
+            let Some(lease) = self.next_backend(failed_backend.take())? else {
                 break;
             };
             let backend = Arc::clone(lease.backend());
@@ -122,7 +132,7 @@ impl Delivery<'_> {
             if let Some(hold) = &mut self.attempt.hold {
                 hold.record_retry();
             }
-            failed_on = Some(backend);
+            failed_backend = Some(backend);
         }
         Ok(None)
     }
@@ -130,35 +140,35 @@ impl Delivery<'_> {
     /// Chooses a backend. If the request has failed on another one, that counts as a retry.
     fn next_backend(
         &mut self,
-        failed_on: Option<Arc<Backend>>,
-    ) -> Result<Option<Lease>, ProxyError> {
+        failed_backend: Option<Arc<Backend>>,
+    ) -> Result<Option<BackendLease>, ProxyError> {
         let totals = &self.pool.totals;
-        if failed_on.is_some() && !self.pool.retries.spend() {
+        if failed_backend.is_some() && !self.pool.retry_budget.try_withdraw() {
             totals.retries_denied.fetch_add(1, Relaxed);
             return Ok(None);
         }
 
         let lease = match self.picker.next_backend() {
             Ok(lease) => lease,
-            Err(NoBackend::Full) if self.error == ProxyError::NotExecuted => {
+            Err(PickError::Full) if self.error == ProxyError::NotExecuted => {
                 return Err(ProxyError::Full);
             }
             Err(_) => return Ok(None),
         };
 
-        if let Some(backend) = failed_on {
+        if let Some(backend) = failed_backend {
             backend.counters.retries.fetch_add(1, Relaxed);
             totals.retries.fetch_add(1, Relaxed);
             self.retries += 1;
         }
-        *self.served = Some(Served {
+        *self.last_attempt = Some(LastAttempt {
             backend: lease.backend().addr,
             retries: self.retries,
         });
         Ok(Some(lease))
     }
 
-    async fn try_backend(&mut self, lease: Lease, body: ReplayBody) -> Delivered {
+    async fn try_backend(&mut self, lease: BackendLease, body: ReplayBody) -> AttemptResult {
         let backend = lease.backend();
         let end_streams = self.attempt.end_streams;
         // Pings detect a frozen node on the connections of gRPC.
@@ -168,7 +178,7 @@ impl Delivery<'_> {
         let result = tokio::select! {
             biased;
             result = self.attempt.send(backend, body) => result,
-            () = until_replaceable(backend, &self.picker), if may_abandon => Err(Failure::Frozen),
+            () = wait_until_replaceable(backend, &self.picker), if may_abandon => Err(Failure::Frozen),
             () = end_streams.cancelled(), if self.attempt.is_open_ended => return Err(ProxyError::Broken),
         };
         let response = match result {
@@ -177,10 +187,11 @@ impl Delivery<'_> {
         };
 
         outcome::record_response(self.pool, backend, &self.attempt, response.status());
-        if self.retries_after(&response) {
+        if self.should_retry(&response) {
             return Ok(None);
         }
-        Ok(Some(pass_on(
+
+        Ok(Some(into_client_response(
             response,
             &self.attempt,
             lease,
@@ -188,14 +199,18 @@ impl Delivery<'_> {
         )))
     }
 
-    fn handle_failure(&mut self, backend: &Backend, failure: &Failure) -> Delivered {
+    fn handle_failure(&mut self, backend: &Backend, failure: &Failure) -> AttemptResult {
         if matches!(failure, Failure::TooLarge) {
             let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-            return Ok(Some(own(status, "text/plain", format!("{failure}\n"))));
+            return Ok(Some(local_response(
+                status,
+                "text/plain",
+                format!("{failure}\n"),
+            )));
         }
 
         outcome::record_failure(self.pool, backend, &self.attempt, failure);
-        let is_aborted = self.attempt.replay.progress() == Progress::Aborted;
+        let is_aborted = self.attempt.replay.progress() == UploadProgress::Aborted;
         if is_aborted && self.attempt.parts.version != Version::HTTP_2 {
             return Err(ProxyError::BadBody);
         }
@@ -227,25 +242,25 @@ impl Delivery<'_> {
     }
 
     /// Whether a response is a refusal that the client should not get yet.
-    fn retries_after(&self, response: &Response<Source>) -> bool {
+    fn should_retry(&self, response: &Response<BodySource>) -> bool {
         let headers = response.headers();
         // A web app may pass on an error of the store after it has done something itself.
         if self.pool.kind != Kind::Node
-            || !hold::is_refusal(headers)
+            || !hold::is_retryable_rejection(headers)
             || !self.attempt.replay.is_replayable()
         {
             return false;
         }
 
         match self.attempt.hold {
-            Some(hold) => hold.continues_after_refusal() || self.picker.has_usable(),
+            Some(hold) => hold.continues_after_rejection() || self.picker.has_usable(),
             None => hold::is_at_connection_limit(headers) && self.picker.has_usable(),
         }
     }
 
     /// Waits until the nodes should be tried again. Returns `false` if the request has to fail.
     async fn wait_for_node(&mut self) -> bool {
-        let Some(hold) = self.attempt.hold.as_mut().filter(|hold| !hold.is_over()) else {
+        let Some(hold) = self.attempt.hold.as_mut().filter(|hold| !hold.is_expired()) else {
             return false;
         };
 
@@ -274,9 +289,9 @@ impl Delivery<'_> {
 
 /// Resolves once a backend is frozen and another one can take its request. Without one, waiting is
 /// the best chance.
-async fn until_replaceable(backend: &Backend, picker: &Picker<'_>) {
+async fn wait_until_replaceable(backend: &Backend, picker: &BackendPicker<'_>) {
     loop {
-        backend.frozen().await;
+        backend.wait_until_frozen().await;
         if picker.has_usable() {
             return;
         }
@@ -284,23 +299,24 @@ async fn until_replaceable(backend: &Backend, picker: &Picker<'_>) {
 }
 
 /// Turns the response of a backend into that for the client.
-fn pass_on(
-    response: Response<Source>,
+fn into_client_response(
+    response: Response<BodySource>,
     attempt: &Attempt<'_>,
-    lease: Lease,
+    lease: BackendLease,
     share: Option<Share>,
 ) -> Response<ProxyBody> {
     attempt.replay.commit();
+
     let backend = lease.backend();
     let is_gateway = backend.kind == Kind::Node
         && !attempt.is_grpc
         && attempt.parts.uri.path().starts_with("/v3");
     let is_stream =
         attempt.is_open_ended || streams::is_subscription(&attempt.parts, response.headers());
-    let interruption = is_stream.then(|| attempt.interruption(backend));
+    let interruption = is_stream.then(|| attempt.stream_interruption(backend));
 
     response.map(|source| {
-        let body = BackendBody::new(source, attempt.replay.clone(), (lease, share), is_gateway);
-        ProxyBody::Backend(Box::new(body.until(interruption)))
+        let body = BackendBody::new(source, attempt.replay.clone(), lease, share, is_gateway);
+        ProxyBody::Backend(Box::new(body.with_interruption(interruption)))
     })
 }

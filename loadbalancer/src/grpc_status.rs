@@ -37,6 +37,7 @@ pub(crate) fn add_status(headers: &mut HeaderMap, code: tonic::Code, message: &'
             .all(|b| (b' '..=b'~').contains(&b) && b != b'%'),
         "{message:?}"
     );
+
     headers.insert("grpc-status", HeaderValue::from(code as i32));
     headers.insert("grpc-message", HeaderValue::from_static(message));
 }

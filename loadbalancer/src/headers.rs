@@ -35,7 +35,7 @@ static HOP_BY_HOP: [HeaderName; 9] = [
 
 /// The balancer has added these to the request, so the client cannot have them removed by listing
 /// them in `Connection`.
-const ADDED: [&str; 3] = ["cdn-loop", "traceparent", "x-request-id"];
+const BALANCER_HEADERS: [&str; 3] = ["cdn-loop", "traceparent", "x-request-id"];
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
@@ -43,18 +43,22 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     // Most messages have none or one. Comparing names is faster than looking up each of the nine,
     // which hashes it.
-    let is_hop_by_hop = |name: &&HeaderName| HOP_BY_HOP.contains(name);
-    let found: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
+    let found: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| HOP_BY_HOP.contains(name))
+        .cloned()
+        .collect();
+
     for name in found {
         if name == TRANSFER_ENCODING {
             // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, 6.3).
             headers.remove(CONTENT_LENGTH);
         }
         if name == CONNECTION {
-            let named: Vec<HeaderName> = tokens(headers, &CONNECTION)
-                .filter_map(|t| t.parse().ok())
+            let listed: Vec<HeaderName> = tokens(headers, &CONNECTION)
+                .filter_map(|token| token.parse().ok())
                 .collect();
-            for name in named {
+            for name in listed {
                 headers.remove(name);
             }
         }
@@ -64,8 +68,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and
 /// the console of the cluster draws the path of a request with it.
-pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
-    let value = format!("upstream;dur={:.3}", took.as_secs_f64() * 1000.0);
+pub(crate) fn add_server_timing(headers: &mut HeaderMap, duration: Duration) {
+    let value = format!("upstream;dur={:.3}", duration.as_secs_f64() * 1000.0);
     if let Ok(value) = HeaderValue::try_from(value) {
         headers.append(SERVER_TIMING, value);
     }
@@ -75,7 +79,7 @@ pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
 /// upgrades (RFC 9110, 7.8): with one to `h2c`, for example, a client could send requests past the
 /// routes.
 #[must_use]
-pub(crate) fn wants_websocket(parts: &Parts) -> bool {
+pub(crate) fn is_websocket_handshake(parts: &Parts) -> bool {
     has_token(&parts.headers, &UPGRADE, "websocket")
         && has_token(&parts.headers, &CONNECTION, "upgrade")
         && (&parts.method, parts.version) == (&Method::GET, Version::HTTP_11)
@@ -84,10 +88,12 @@ pub(crate) fn wants_websocket(parts: &Parts) -> bool {
 /// Whether a body has a transfer coding besides the chunks that hyper removes. The balancer cannot
 /// pass it on.
 #[must_use]
-pub(crate) fn has_other_coding(headers: &HeaderMap) -> bool {
+pub(crate) fn has_unsupported_transfer_coding(headers: &HeaderMap) -> bool {
     let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
-    let is_other = |coding: &HeaderValue| !coding.as_bytes().eq_ignore_ascii_case(b"chunked");
-    codings.next().is_some_and(is_other) || codings.next().is_some()
+    let Some(first) = codings.next() else {
+        return false;
+    };
+    !first.as_bytes().eq_ignore_ascii_case(b"chunked") || codings.next().is_some()
 }
 
 /// Whether this is gRPC. gRPC-Web does not count, because it is plain HTTP.
@@ -138,8 +144,8 @@ pub(crate) fn tokens<'a>(
 
 /// Whether a comma-separated list has this element.
 #[must_use]
-pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
-    tokens(headers, name).any(|token| token.eq_ignore_ascii_case(wanted))
+pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, expected: &str) -> bool {
+    tokens(headers, name).any(|token| token.eq_ignore_ascii_case(expected))
 }
 
 /// Whether the head is too large for a service with HTTP/2. Above 64 KiB, servers may close the
@@ -148,26 +154,29 @@ pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) ->
 pub(crate) fn is_too_large(head: &Request<()>) -> bool {
     const BYTES_MAX: usize = 60 << 10;
     // As in RFC 9113, 6.5.2.
-    let fields = head
+    const FIELD_OVERHEAD_BYTES: usize = 32;
+
+    let field_sizes = head
         .headers()
         .iter()
-        .map(|(name, value)| name.as_str().len() + value.len() + 32);
+        .map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD_BYTES);
     let url = head.uri();
-    let rest = [
+    let pseudo_headers = [
         url.host(),
         Some(url.path()),
         url.query(),
         Some(head.method().as_str()),
     ];
-    fields
-        .chain(rest.into_iter().flatten().map(str::len))
+
+    field_sizes
+        .chain(pseudo_headers.into_iter().flatten().map(str::len))
         .sum::<usize>()
         > BYTES_MAX
 }
 
 /// A request that is passed on to a backend.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Forwarded<'a> {
+pub(crate) struct ForwardedRequest<'a> {
     /// The head that the client has sent.
     pub parts: &'a Parts,
     /// The length of the body, if the client has announced it.
@@ -176,13 +185,14 @@ pub(crate) struct Forwarded<'a> {
     pub backend: SocketAddr,
 }
 
-impl Forwarded<'_> {
+impl ForwardedRequest<'_> {
     /// The head for HTTP/1.1.
     #[must_use]
     pub(crate) fn to_http1(self, is_websocket: bool) -> Request<()> {
         let host = self.host();
-        let mut headers = self.headers(&host);
+        let mut headers = self.common_headers(&host);
         headers.insert(HOST, host);
+
         if self.length.is_none() {
             // Otherwise hyper would drop the body of a GET.
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -194,14 +204,16 @@ impl Forwarded<'_> {
             headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
             headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
         }
-        self.head(Version::HTTP_11, self.path().into(), headers)
+
+        self.build_head(Version::HTTP_11, self.path().into(), headers)
     }
 
     /// The head for a service that speaks HTTP/2.
     #[must_use]
     pub(crate) fn to_http2(self, scheme: Scheme) -> Request<()> {
         let host = self.host();
-        let mut headers = self.headers(&host);
+        let mut headers = self.common_headers(&host);
+
         // Some servers close the whole connection if a value begins or ends with a space (RFC 9113,
         // 8.2.1).
         for value in headers
@@ -211,25 +223,27 @@ impl Forwarded<'_> {
             *value = HeaderValue::from_bytes(value.as_bytes().trim_ascii())
                 .expect("part of a valid value");
         }
-        self.head(Version::HTTP_2, self.url(scheme, &host), headers)
+
+        self.build_head(Version::HTTP_2, self.url(scheme, &host), headers)
     }
 
     /// The head of a gRPC call to a node, which only needs the client's address.
     #[must_use]
-    pub(crate) fn to_node(self) -> Request<()> {
+    pub(crate) fn to_node_grpc(self) -> Request<()> {
         let url = match self.parts.uri.scheme() {
             Some(_) => self.parts.uri.clone(),
             None => self.url(Scheme::HTTP, &self.host()),
         };
+
         // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper
         // has rejected them.
         let mut headers = self.parts.headers.clone();
         headers.remove(HOST);
         headers.insert("x-forwarded-for", self.client.forwarded_for());
-        self.head(Version::HTTP_2, url, headers)
+        self.build_head(Version::HTTP_2, url, headers)
     }
 
-    fn head(self, version: Version, uri: Uri, headers: HeaderMap) -> Request<()> {
+    fn build_head(self, version: Version, uri: Uri, headers: HeaderMap) -> Request<()> {
         let mut request = Request::new(());
         *request.method_mut() = self.parts.method.clone();
         *request.version_mut() = version;
@@ -270,25 +284,27 @@ impl Forwarded<'_> {
     }
 
     /// The headers that are the same in both versions.
-    fn headers(self, host: &HeaderValue) -> HeaderMap {
-        let sent = &self.parts.headers;
-        let options: HashSet<HeaderName> = tokens(sent, &CONNECTION)
+    fn common_headers(self, host: &HeaderValue) -> HeaderMap {
+        let original = &self.parts.headers;
+        let connection_options: HashSet<HeaderName> = tokens(original, &CONNECTION)
             .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
             .filter_map(|option| option.parse().ok())
             .collect();
-        let is_option =
-            |name: &HeaderName| options.contains(name) && !ADDED.contains(&name.as_str());
-        let mut headers = HeaderMap::with_capacity(sent.len() + 4);
+
+        let mut headers = HeaderMap::with_capacity(original.len() + 4);
         let mut cookies = Vec::new();
-        for (name, value) in sent {
+        for (name, value) in original {
             match *name {
                 HOST | CONTENT_LENGTH | TE => {}
-                _ if HOP_BY_HOP.contains(name) || is_option(name) || self.client.replaces(name) => {
-                }
+                _ if HOP_BY_HOP.contains(name) => {}
+                _ if connection_options.contains(name)
+                    && !BALANCER_HEADERS.contains(&name.as_str()) => {}
+                _ if self.client.replaces(name) => {}
                 COOKIE => cookies.push(value.as_bytes()),
                 _ => drop(headers.append(name, value.clone())),
             }
         }
+
         // HTTP/2 can split the cookies into several headers, but HTTP/1.1 and applications cannot
         // (RFC 9113, 8.2.3).
         if !cookies.is_empty() {
@@ -298,7 +314,7 @@ impl Forwarded<'_> {
                 HeaderValue::from_maybe_shared(joined).expect("made of valid values"),
             );
         }
-        if has_token(sent, &TE, "trailers") {
+        if has_token(original, &TE, "trailers") {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
         // Safe methods normally have no body (RFC 9110, 8.6).
@@ -308,6 +324,7 @@ impl Forwarded<'_> {
         {
             headers.insert(CONTENT_LENGTH, length.into());
         }
+
         self.client
             .describe(self.parts, host.clone(), |name, value| {
                 headers.append(name, value);
@@ -320,7 +337,7 @@ impl Forwarded<'_> {
 mod tests {
     use super::*;
 
-    fn parts(request: http::request::Builder) -> Parts {
+    fn request_parts(request: http::request::Builder) -> Parts {
         request.body(()).expect("valid").into_parts().0
     }
 
@@ -330,8 +347,8 @@ mod tests {
         Visitor::new([10, 0, 0, 9].into(), false)
     }
 
-    fn forwarded<'a>(parts: &'a Parts, client: &'a Visitor) -> Forwarded<'a> {
-        Forwarded {
+    fn forwarded_request<'a>(parts: &'a Parts, client: &'a Visitor) -> ForwardedRequest<'a> {
+        ForwardedRequest {
             parts,
             length: Some(0),
             client,
@@ -340,18 +357,19 @@ mod tests {
     }
 
     fn http1_headers(parts: &Parts) -> Vec<String> {
-        let request = forwarded(parts, &client()).to_http1(false);
-        let line = |(name, value): (_, &HeaderValue)| {
-            format!("{name}: {}", value.as_bytes().escape_ascii())
-        };
-        let mut headers: Vec<String> = request.headers().iter().map(line).collect();
+        let request = forwarded_request(parts, &client()).to_http1(false);
+        let mut headers: Vec<String> = request
+            .headers()
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.as_bytes().escape_ascii()))
+            .collect();
         headers.sort();
         headers
     }
 
     #[test]
     fn http1_request_loses_hop_headers_and_names_the_client() {
-        let parts = parts(
+        let parts = request_parts(
             Request::get("/names?page=2")
                 .header("host", "names.example:8080")
                 .header("connection", "keep-alive, X-Private, X-Request-ID")
@@ -366,6 +384,7 @@ mod tests {
                 .header("forwarded", "for=1.1.1.1;host=elsewhere.example")
                 .header("accept", "*/*"),
         );
+
         assert_eq!(
             http1_headers(&parts),
             [
@@ -382,11 +401,12 @@ mod tests {
 
     #[test]
     fn http2_request_to_http1_takes_authority_and_joins_cookies() {
-        let parts = parts(
+        let parts = request_parts(
             Request::get("http://a.example/x")
                 .header("cookie", "a=1")
                 .header("cookie", "b=2"),
         );
+
         assert_eq!(
             http1_headers(&parts)[..2],
             ["cookie: a=1; b=2", "host: a.example"]
@@ -395,18 +415,19 @@ mod tests {
 
     #[test]
     fn grpc_request_keeps_its_uri_or_gets_one() {
-        let full = parts(
+        let full = request_parts(
             Request::post("http://cluster/etcdserverpb.KV/Put")
                 .header("te", "trailers")
                 .header("x-forwarded-for", "1.1.1.1"),
         );
-        let request = forwarded(&full, &client()).to_node();
+        let request = forwarded_request(&full, &client()).to_node_grpc();
         assert_eq!(request.uri(), "http://cluster/etcdserverpb.KV/Put");
         assert_eq!(request.headers()["te"], "trailers");
         assert_eq!(request.headers()["x-forwarded-for"], "10.0.0.9");
-        let bare = parts(Request::post("/etcdserverpb.KV/Put"));
+
+        let bare = request_parts(Request::post("/etcdserverpb.KV/Put"));
         assert_eq!(
-            forwarded(&bare, &client()).to_node().uri(),
+            forwarded_request(&bare, &client()).to_node_grpc().uri(),
             "http://10.0.0.7:3000/etcdserverpb.KV/Put"
         );
     }
@@ -428,16 +449,17 @@ mod tests {
 
     #[test]
     fn http2_services_get_values_without_outer_spaces() {
-        let parts = parts(Request::get("http://a.example/").header("x-name", " a b\t"));
-        let request = forwarded(&parts, &client()).to_http2(Scheme::HTTP);
+        let parts = request_parts(Request::get("http://a.example/").header("x-name", " a b\t"));
+        let request = forwarded_request(&parts, &client()).to_http2(Scheme::HTTP);
         assert_eq!(request.headers()["x-name"], "a b");
     }
 
     #[test]
     fn an_absolute_url_gives_the_host_and_the_target() {
-        let parts =
-            parts(Request::get("http://user:secret@a.example?b").header("host", "other.example"));
-        let request = forwarded(&parts, &client()).to_http1(false);
+        let parts = request_parts(
+            Request::get("http://user:secret@a.example?b").header("host", "other.example"),
+        );
+        let request = forwarded_request(&parts, &client()).to_http1(false);
         assert_eq!(request.uri().to_string(), "/?b");
         assert_eq!(request.headers()["host"], "a.example");
     }

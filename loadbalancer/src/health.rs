@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use kv_client::{Breaker, BreakerRules, Circuit};
 
 /// The longest that one request keeps others from finding out whether a backend has recovered.
-const TRIAL_MAX: Duration = Duration::from_secs(1);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Thresholds for changing the state of a backend.
 #[derive(Debug, Clone, Copy)]
@@ -95,16 +95,17 @@ pub(crate) enum FailureKind {
 #[derive(Debug)]
 pub(crate) struct Health {
     thresholds: Thresholds,
-    checked: Option<bool>,
+    /// The verdict of the health checks. `None` before the first one.
+    is_healthy: Option<bool>,
     draining: bool,
-    foreign: bool,
-    /// Check results in a row that contradict `checked`.
-    contrary: u32,
+    is_wrong_cluster: bool,
+    /// Check results in a row that contradict `is_healthy`.
+    contradicting_checks: u32,
     breaker: Breaker,
     /// The last failed request.
-    failure: Option<FailureKind>,
-    shown: State,
-    since: Instant,
+    last_failure: Option<FailureKind>,
+    state: State,
+    state_since: Instant,
 }
 
 impl Health {
@@ -113,28 +114,28 @@ impl Health {
     pub(crate) fn new(thresholds: Thresholds, now: Instant) -> Self {
         Health {
             thresholds,
-            checked: None,
+            is_healthy: None,
             draining: false,
-            foreign: false,
-            contrary: 0,
+            is_wrong_cluster: false,
+            contradicting_checks: 0,
             breaker: Breaker::new(BreakerRules {
                 failures_max: thresholds.eject_after,
                 pause_min: thresholds.eject_base,
                 pause_max: thresholds.eject_max,
-                trial_max: TRIAL_MAX,
+                trial_max: TRIAL_TIMEOUT,
             }),
-            failure: None,
-            shown: State::Unchecked,
-            since: now,
+            last_failure: None,
+            state: State::Unchecked,
+            state_since: now,
         }
     }
 
     /// The state at `now`, and when it began.
     pub(crate) fn state(&mut self, now: Instant) -> (State, Instant) {
-        if self.shown == State::Ejected && self.breaker.circuit(now) == Circuit::HalfOpen {
-            self.show(self.breaker.admits_from().unwrap_or(now));
+        if self.state == State::Ejected && self.breaker.circuit(now) == Circuit::HalfOpen {
+            self.update_state(self.breaker.admits_from().unwrap_or(now));
         }
-        (self.shown, self.since)
+        (self.state, self.state_since)
     }
 
     /// The circuit at `now`. Requests open it whatever the checks say.
@@ -145,65 +146,66 @@ impl Health {
 
     /// When an ejected or half open backend may get its next request.
     #[must_use]
-    pub(crate) fn admits_from(&self) -> Option<Instant> {
+    pub(crate) fn next_admission_at(&self) -> Option<Instant> {
         self.breaker.admits_from()
     }
 
     /// Whether it may get a request at `now`. In a half open circuit, this is the trial.
-    pub(crate) fn admits(&mut self, now: Instant) -> bool {
+    pub(crate) fn try_admit(&mut self, now: Instant) -> bool {
         self.breaker.admits(now)
     }
 
     /// Records the result of a health check. Returns whether it changed the state.
-    pub(crate) fn checked(&mut self, good: bool, now: Instant) -> bool {
-        let needed = if good {
+    pub(crate) fn record_check(&mut self, passed: bool, now: Instant) -> bool {
+        let threshold = if passed {
             self.thresholds.rise
         } else {
             self.thresholds.fall
         };
-        match self.checked {
-            Some(current) if current == good => self.contrary = 0,
-            Some(_) if self.contrary + 1 < needed => self.contrary += 1,
-            before => {
-                self.contrary = 0;
-                self.checked = Some(good);
-                if good && before.is_some() {
+        match self.is_healthy {
+            Some(current) if current == passed => self.contradicting_checks = 0,
+            Some(_) if self.contradicting_checks + 1 < threshold => self.contradicting_checks += 1,
+            previous => {
+                self.contradicting_checks = 0;
+                self.is_healthy = Some(passed);
+                if passed && previous.is_some() {
                     self.breaker.succeeded();
                 }
             }
         }
+
         // A check proves that connections work again, but says nothing about failed requests.
-        if good && self.failure == Some(FailureKind::Connect) {
+        if passed && self.last_failure == Some(FailureKind::Connect) {
             self.breaker.succeeded();
         }
-        self.show(now)
+        self.update_state(now)
     }
 
     /// Records that a request has ended, with or without an outcome.
-    pub(crate) fn ended(&mut self) {
+    pub(crate) fn record_request_end(&mut self) {
         self.breaker.trial_ended();
     }
 
     /// Records that a request was answered. Returns whether this changed the state.
-    pub(crate) fn succeeded(&mut self, now: Instant) -> bool {
+    pub(crate) fn record_success(&mut self, now: Instant) -> bool {
         self.breaker.succeeded();
-        self.show(now)
+        self.update_state(now)
     }
 
     /// Records a failed request. Returns whether it changed the state.
-    pub(crate) fn failed(&mut self, failure: FailureKind, now: Instant) -> bool {
-        self.failure = Some(failure);
+    pub(crate) fn record_failure(&mut self, failure: FailureKind, now: Instant) -> bool {
+        self.last_failure = Some(failure);
         match failure {
             FailureKind::Connect => self.breaker.open(now),
             FailureKind::Request => self.breaker.failed(now),
         }
-        self.show(now)
+        self.update_state(now)
     }
 
     /// Whether it fails its health checks, even if it is shown as draining.
     #[must_use]
     pub(crate) fn fails_checks(&self) -> bool {
-        self.checked == Some(false)
+        self.is_healthy == Some(false)
     }
 
     /// Whether it can be tried if no backend is usable. Health checks can be wrong, and failed
@@ -212,10 +214,10 @@ impl Health {
     /// case: the only one that works may have had a bad moment.
     #[must_use]
     pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
-        match self.shown {
+        match self.state {
             State::Draining | State::WrongCluster => false,
             State::Ejected | State::HalfOpen => {
-                !is_service || self.failure == Some(FailureKind::Request)
+                !is_service || self.last_failure == Some(FailureKind::Request)
             }
             State::Unchecked | State::Down | State::Up => true,
         }
@@ -224,22 +226,23 @@ impl Health {
     /// Sets whether it is draining. Returns whether this changed the state.
     pub(crate) fn set_draining(&mut self, draining: bool, now: Instant) -> bool {
         self.draining = draining;
-        self.show(now)
+        self.update_state(now)
     }
 
     /// Sets whether it belongs to another cluster. Returns whether this changed the state.
-    pub(crate) fn set_foreign(&mut self, foreign: bool, now: Instant) -> bool {
-        if self.foreign == foreign {
+    pub(crate) fn set_wrong_cluster(&mut self, is_wrong_cluster: bool, now: Instant) -> bool {
+        if self.is_wrong_cluster == is_wrong_cluster {
             return false;
         }
-        self.foreign = foreign;
-        self.show(now)
+        self.is_wrong_cluster = is_wrong_cluster;
+        self.update_state(now)
     }
 
-    fn show(&mut self, now: Instant) -> bool {
-        let state = match self.checked {
+    /// Recomputes the state. Returns whether it has changed.
+    fn update_state(&mut self, now: Instant) -> bool {
+        let state = match self.is_healthy {
             _ if self.draining => State::Draining,
-            _ if self.foreign => State::WrongCluster,
+            _ if self.is_wrong_cluster => State::WrongCluster,
             Some(false) => State::Down,
             None => State::Unchecked,
             Some(true) => match self.breaker.circuit(now) {
@@ -248,10 +251,11 @@ impl Health {
                 Circuit::HalfOpen => State::HalfOpen,
             },
         };
-        let changed = state != self.shown;
+
+        let changed = state != self.state;
         if changed {
-            self.shown = state;
-            self.since = now;
+            self.state = state;
+            self.state_since = now;
         }
         changed
     }
@@ -261,125 +265,137 @@ impl Health {
 mod tests {
     use super::*;
 
-    fn after(start: Instant, ms: u64) -> Instant {
+    fn after_ms(start: Instant, ms: u64) -> Instant {
         start + Duration::from_millis(ms)
     }
 
-    fn up(start: Instant) -> Health {
+    fn healthy_since(start: Instant) -> Health {
         let mut health = Health::new(Thresholds::default(), start);
-        health.checked(true, start);
+        health.record_check(true, start);
         health
     }
 
     #[test]
-    fn first_check_decides_and_later_ones_need_a_row() {
-        let t = Instant::now();
-        let mut health = Health::new(Thresholds::default(), t);
-        assert_eq!(health.state(t).0, State::Unchecked);
-        assert!(health.checked(true, t));
-        assert_eq!(health.state(t).0, State::Up);
-        assert!(!health.checked(false, after(t, 500)));
-        assert!(!health.checked(true, after(t, 1000)));
-        assert!(!health.checked(false, after(t, 1500)));
-        assert!(health.checked(false, after(t, 2000)));
-        assert_eq!(health.state(after(t, 2000)), (State::Down, after(t, 2000)));
-        assert!(!health.checked(true, after(t, 2500)));
-        assert!(health.checked(true, after(t, 3000)));
-        assert_eq!(health.state(after(t, 3000)).0, State::Up);
+    fn first_check_sets_the_state_and_changes_need_consecutive_results() {
+        let start = Instant::now();
+        let mut health = Health::new(Thresholds::default(), start);
+        assert_eq!(health.state(start).0, State::Unchecked);
+        assert!(health.record_check(true, start));
+        assert_eq!(health.state(start).0, State::Up);
+
+        assert!(!health.record_check(false, after_ms(start, 500)));
+        assert!(!health.record_check(true, after_ms(start, 1000)));
+        assert!(!health.record_check(false, after_ms(start, 1500)));
+        assert!(health.record_check(false, after_ms(start, 2000)));
+        assert_eq!(
+            health.state(after_ms(start, 2000)),
+            (State::Down, after_ms(start, 2000))
+        );
+
+        assert!(!health.record_check(true, after_ms(start, 2500)));
+        assert!(health.record_check(true, after_ms(start, 3000)));
+        assert_eq!(health.state(after_ms(start, 3000)).0, State::Up);
     }
 
     #[test]
-    fn after_an_ejection_one_request_decides() {
-        let t = Instant::now();
+    fn trial_request_ends_or_renews_an_ejection() {
+        let start = Instant::now();
         for (recovered, state) in [(true, State::Up), (false, State::Ejected)] {
-            let mut health = up(t);
-            health.failed(FailureKind::Connect, t);
-            assert_eq!(health.state(t).0, State::Ejected);
-            assert!(!health.admits(after(t, 999)));
+            let mut health = healthy_since(start);
+            health.record_failure(FailureKind::Connect, start);
+            assert_eq!(health.state(start).0, State::Ejected);
+            assert!(!health.try_admit(after_ms(start, 999)));
+
             assert_eq!(
-                health.state(after(t, 1500)),
-                (State::HalfOpen, after(t, 1000))
+                health.state(after_ms(start, 1500)),
+                (State::HalfOpen, after_ms(start, 1000))
             );
-            assert!(health.admits(after(t, 1500)));
-            assert!(!health.admits(after(t, 1500)), "one at a time");
+            assert!(health.try_admit(after_ms(start, 1500)));
+            assert!(!health.try_admit(after_ms(start, 1500)), "one at a time");
+
             if recovered {
-                health.succeeded(after(t, 1600))
+                health.record_success(after_ms(start, 1600))
             } else {
-                health.failed(FailureKind::Request, after(t, 1600))
+                health.record_failure(FailureKind::Request, after_ms(start, 1600))
             };
-            assert_eq!(health.state(after(t, 1600)).0, state);
+            assert_eq!(health.state(after_ms(start, 1600)).0, state);
         }
     }
 
     #[test]
-    fn a_successful_check_proves_that_connections_work() {
-        let t = Instant::now();
+    fn successful_check_ends_only_ejections_for_connect_failures() {
+        let start = Instant::now();
         for (failure, state) in [
             (FailureKind::Connect, State::Up),
             (FailureKind::Request, State::Ejected),
         ] {
-            let mut health = up(t);
+            let mut health = healthy_since(start);
             for _ in 0..5 {
-                health.failed(failure, t);
+                health.record_failure(failure, start);
             }
-            health.checked(true, after(t, 500));
-            assert_eq!(health.state(after(t, 500)).0, state, "{failure:?}");
+
+            health.record_check(true, after_ms(start, 500));
+            assert_eq!(health.state(after_ms(start, 500)).0, state, "{failure:?}");
         }
     }
 
     #[test]
-    fn failures_must_be_in_a_row() {
-        let t = Instant::now();
-        let mut health = up(t);
+    fn only_consecutive_failures_eject() {
+        let start = Instant::now();
+        let mut health = healthy_since(start);
         for _ in 0..4 {
-            assert!(!health.failed(FailureKind::Request, t));
+            assert!(!health.record_failure(FailureKind::Request, start));
         }
-        health.succeeded(t);
+
+        health.record_success(start);
         for _ in 0..4 {
-            assert!(!health.failed(FailureKind::Request, t));
+            assert!(!health.record_failure(FailureKind::Request, start));
         }
-        assert!(health.failed(FailureKind::Request, t));
-        assert_eq!(health.state(t).0, State::Ejected);
+
+        assert!(health.record_failure(FailureKind::Request, start));
+        assert_eq!(health.state(start).0, State::Ejected);
     }
 
     #[test]
-    fn an_answer_or_a_rise_ends_an_ejection() {
-        let t = Instant::now();
-        let mut health = up(t);
-        health.failed(FailureKind::Connect, t);
-        assert!(health.succeeded(t));
-        assert_eq!(health.state(t).0, State::Up);
+    fn successful_request_or_recovered_checks_end_an_ejection() {
+        let start = Instant::now();
+        let mut health = healthy_since(start);
+        health.record_failure(FailureKind::Connect, start);
+        assert!(health.record_success(start));
+        assert_eq!(health.state(start).0, State::Up);
 
-        health.failed(FailureKind::Connect, t);
-        health.checked(false, t);
-        health.checked(false, t);
-        assert_eq!(health.state(t).0, State::Down);
-        health.checked(true, t);
-        assert!(health.checked(true, t));
-        assert_eq!(health.state(t).0, State::Up);
+        health.record_failure(FailureKind::Connect, start);
+        health.record_check(false, start);
+        health.record_check(false, start);
+        assert_eq!(health.state(start).0, State::Down);
+        health.record_check(true, start);
+        assert!(health.record_check(true, start));
+        assert_eq!(health.state(start).0, State::Up);
     }
 
     #[test]
     fn another_cluster_outweighs_successful_checks() {
-        let t = Instant::now();
-        let mut health = Health::new(Thresholds::default(), t);
-        assert!(health.set_foreign(true, t));
-        assert!(!health.checked(true, t));
-        assert_eq!(health.state(t).0, State::WrongCluster);
-        assert!(!health.set_foreign(true, t));
-        assert!(health.set_foreign(false, t));
-        assert_eq!(health.state(t).0, State::Up);
+        let start = Instant::now();
+        let mut health = Health::new(Thresholds::default(), start);
+        assert!(health.set_wrong_cluster(true, start));
+        assert!(!health.record_check(true, start));
+        assert_eq!(health.state(start).0, State::WrongCluster);
+
+        assert!(!health.set_wrong_cluster(true, start));
+        assert!(health.set_wrong_cluster(false, start));
+        assert_eq!(health.state(start).0, State::Up);
     }
 
     #[test]
     fn draining_outweighs_all_other_states() {
-        let t = Instant::now();
-        let mut health = up(t);
-        assert!(health.set_draining(true, t));
-        health.failed(FailureKind::Connect, t);
-        assert_eq!(health.state(t).0, State::Draining);
-        health.succeeded(t);
-        assert!(health.set_draining(false, t));
-        assert_eq!(health.state(t).0, State::Up);
+        let start = Instant::now();
+        let mut health = healthy_since(start);
+        assert!(health.set_draining(true, start));
+        health.record_failure(FailureKind::Connect, start);
+        assert_eq!(health.state(start).0, State::Draining);
+
+        health.record_success(start);
+        assert!(health.set_draining(false, start));
+        assert_eq!(health.state(start).0, State::Up);
     }
 }

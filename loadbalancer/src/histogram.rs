@@ -51,6 +51,7 @@ mod tests {
         for us in [0, 100, 101, 5_000_000, 5_000_001] {
             histogram.observe(Duration::from_micros(us));
         }
+
         let (counts, sum) = histogram.cumulative();
         assert_eq!((counts[0], counts[1], counts[13], counts[14]), (2, 3, 4, 5));
         assert_eq!(sum, 10_000_202);

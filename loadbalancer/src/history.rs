@@ -1,21 +1,22 @@
 //! Requests per second over the last minute, for the stats page.
 
 /// Number of seconds that are kept.
-pub(crate) const SECONDS: usize = 60;
+pub(crate) const WINDOW_SECONDS: usize = 60;
 
-/// The requests in each of the last [`SECONDS`] seconds.
+/// The requests in each of the last [`WINDOW_SECONDS`] seconds.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct RateHistory {
     last_total: u64,
     per_second: std::collections::VecDeque<u32>,
 }
 
-impl History {
+impl RateHistory {
     /// Records the total number of requests at the end of a second.
     pub(crate) fn sample(&mut self, total: u64) {
-        if self.per_second.len() == SECONDS {
+        if self.per_second.len() == WINDOW_SECONDS {
             self.per_second.pop_front();
         }
+
         let delta = total.saturating_sub(self.last_total);
         self.per_second
             .push_back(u32::try_from(delta).unwrap_or(u32::MAX));
@@ -34,14 +35,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_a_minute() {
-        let mut history = History::default();
+    fn history_keeps_the_last_minute() {
+        let mut history = RateHistory::default();
         for second in 1..=100u64 {
             history.sample(second * second);
         }
-        let kept = history.per_second();
-        assert_eq!(kept.len(), SECONDS);
-        assert_eq!(kept.first().copied(), Some(41 * 41 - 40 * 40));
-        assert_eq!(kept.last().copied(), Some(100 * 100 - 99 * 99));
+
+        let rates = history.per_second();
+        assert_eq!(rates.len(), WINDOW_SECONDS);
+        assert_eq!(rates.first().copied(), Some(41 * 41 - 40 * 40));
+        assert_eq!(rates.last().copied(), Some(100 * 100 - 99 * 99));
     }
 }

@@ -16,7 +16,6 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod access_log;
-mod answer;
 mod args;
 mod backend;
 mod balancer;
@@ -30,6 +29,7 @@ mod compat;
 mod config;
 mod discovery;
 mod error_page;
+mod error_response;
 mod failing_paths;
 mod files;
 mod flags;

@@ -37,15 +37,19 @@ impl ProxyListener {
         let proxy = Arc::new(proxy);
         let stop = port.stop.clone();
 
-        let shared = Arc::clone(&proxy);
+        let shared_proxy = Arc::clone(&proxy);
         let task = tokio::spawn(port.serve(listener, move |sender: Sender| {
             let visitor = Visitor::new(sender.address.ip(), sender.is_secure);
-            let connection = Arc::new((Arc::clone(&shared), visitor));
+            let connection = Arc::new((Arc::clone(&shared_proxy), visitor));
             move |request| {
                 let connection = Arc::clone(&connection);
-                async move { connection.0.handle(request, &connection.1).await }
+                async move {
+                    let (proxy, visitor) = &*connection;
+                    proxy.handle(request, visitor).await
+                }
             }
         }));
+
         ProxyListener {
             proxy,
             pool,
@@ -65,7 +69,7 @@ impl ProxyListener {
         self.proxy.end_streams();
         let finished = tokio::select! {
             finished = &mut self.task => return finished.unwrap_or(false),
-            () = until_idle(&self.pool), if self.pool.kind == Kind::Node => true,
+            () = wait_until_idle(&self.pool), if self.pool.kind == Kind::Node => true,
             () = sleep_until(deadline) => false,
         };
 
@@ -76,7 +80,7 @@ impl ProxyListener {
 }
 
 /// Resolves once no request has been in flight for [`DISCONNECT_TIMEOUT`].
-async fn until_idle(pool: &Pool) {
+async fn wait_until_idle(pool: &Pool) {
     let mut idle_since = Instant::now();
     while idle_since.elapsed() < DISCONNECT_TIMEOUT {
         sleep(POLL_INTERVAL).await;

@@ -14,10 +14,10 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 /// Pause after a failed login, because logins are expensive for the nodes.
-const PAUSE: Duration = Duration::from_secs(10);
+const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Timeout for a login, because discovery and health checks wait for it.
-const LOGIN_WITHIN: Duration = Duration::from_secs(3);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The balancer's own user.
 #[derive(Debug, Default)]
@@ -44,52 +44,63 @@ impl Login {
     ///
     /// # Errors
     /// The node's status.
-    pub(crate) async fn members(
+    pub(crate) async fn fetch_members(
         &self,
         channel: &Channel,
     ) -> Result<MemberListResponse, Box<Status>> {
-        let mut answer = self.ask(channel).await;
+        let mut result = self.request_member_list(channel).await;
         // The token may have expired, or authentication may just have been enabled.
-        if let (Err(status), Some(client)) = (&answer, &self.client)
-            && is_refusal(status)
+        if let (Err(status), Some(client)) = (&result, &self.client)
+            && is_auth_error(status)
         {
             client.give_up_token();
-            answer = self.ask(channel).await;
+            result = self.request_member_list(channel).await;
         }
-        match &answer {
+
+        match &result {
             Ok(_) if self.has_warned.swap(false, Relaxed) => {
                 tracing::info!("the member list is available again")
             }
-            Err(status) if is_refusal(status) && !self.has_warned.swap(true, Relaxed) => {
-                self.warn(status)
+            Err(status) if is_auth_error(status) && !self.has_warned.swap(true, Relaxed) => {
+                self.warn_about_rejection(status)
             }
             _ => {}
         }
-        answer
+        result
     }
 
-    async fn ask(&self, channel: &Channel) -> Result<MemberListResponse, Box<Status>> {
+    async fn request_member_list(
+        &self,
+        channel: &Channel,
+    ) -> Result<MemberListResponse, Box<Status>> {
         let mut request = Request::new(MemberListRequest {
             linearizable: false,
         });
         if let Some(token) = self.token().await {
             request.metadata_mut().insert("token", token);
         }
-        let answer = ClusterClient::new(channel.clone())
+
+        let result = ClusterClient::new(channel.clone())
             .member_list(request)
             .await;
-        Ok(answer?.into_inner())
+        Ok(result?.into_inner())
     }
 
     async fn token(&self) -> Option<MetadataValue<tonic::metadata::Ascii>> {
         let client = self.client.as_ref()?;
-        if self.failed_at.lock().is_some_and(|at| at.elapsed() < PAUSE) {
+        if self
+            .failed_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < LOGIN_RETRY_DELAY)
+        {
             return None;
         }
-        let token = tokio::time::timeout(LOGIN_WITHIN, client.token()).await;
+
+        let token = tokio::time::timeout(LOGIN_TIMEOUT, client.token()).await;
         if let Ok(Ok(token)) = token {
             return MetadataValue::try_from(token?.as_bytes()).ok();
         }
+
         *self.failed_at.lock() = Some(Instant::now());
         if let Ok(Err(error @ Error::Rejected { .. })) = token {
             tracing::warn!(%error, "cannot log in with --user");
@@ -97,7 +108,7 @@ impl Login {
         None
     }
 
-    fn warn(&self, status: &Status) {
+    fn warn_about_rejection(&self, status: &Status) {
         let remedy = match self.client {
             None => "specify --user, which needs no role",
             Some(_) => "check --user and its password",
@@ -110,7 +121,7 @@ impl Login {
 }
 
 /// Whether a node rejected the request for lack of valid credentials.
-pub(crate) fn is_refusal(status: &Status) -> bool {
+pub(crate) fn is_auth_error(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument

@@ -54,28 +54,28 @@ impl MemberSource {
     ///
     /// # Errors
     /// The node's status.
-    pub(crate) async fn members(
+    pub(crate) async fn fetch_members(
         &self,
         login: &Login,
     ) -> Result<(u64, Vec<Member>), Box<tonic::Status>> {
-        let response = login.members(&self.channel).await?;
-        let cluster = response.header.map_or(0, |header| header.cluster_id);
-        Ok((cluster, members_of(&response)))
+        let response = login.fetch_members(&self.channel).await?;
+        let cluster_id = response.header.map_or(0, |header| header.cluster_id);
+        Ok((cluster_id, parse_members(&response)))
     }
 
-    /// Like [`MemberSource::members`], but without a login, which would need a quorum. The header
-    /// has the node's own ids.
-    pub(crate) async fn members_without_login(self) -> Option<(ResponseHeader, Vec<Member>)> {
+    /// Like [`MemberSource::fetch_members`], but without a login, which would need a quorum. The
+    /// header has the node's own ids.
+    pub(crate) async fn fetch_members_without_login(self) -> Option<(ResponseHeader, Vec<Member>)> {
         let request = MemberListRequest {
             linearizable: false,
         };
         let response = ClusterClient::new(self.channel).member_list(request).await;
         let response = response.ok()?.into_inner();
-        Some((response.header?, members_of(&response)))
+        Some((response.header?, parse_members(&response)))
     }
 }
 
-fn members_of(response: &MemberListResponse) -> Vec<Member> {
+fn parse_members(response: &MemberListResponse) -> Vec<Member> {
     let members = response.members.iter().take(MEMBERS_MAX);
     members
         .map(|member| Member {
@@ -101,21 +101,26 @@ fn usable_urls(urls: &[String]) -> Vec<Seed> {
 /// only if the seeds use them too, because then everything runs on one machine. Otherwise they
 /// would lead back to the balancer's own container.
 #[must_use]
-pub(crate) fn is_reachable(addr: SocketAddr, seeds_on_loopback: bool, own: &[SocketAddr]) -> bool {
+pub(crate) fn is_reachable(
+    addr: SocketAddr,
+    seeds_on_loopback: bool,
+    listen_addrs: &[SocketAddr],
+) -> bool {
     let ip = addr.ip().to_canonical();
     !ip.is_unspecified()
         && !ip.is_multicast()
-        && !is_own(addr, own)
+        && !is_balancer_addr(addr, listen_addrs)
         && (!ip.is_loopback() || seeds_on_loopback)
 }
 
 /// Whether an address belongs to one of the balancer's own listeners.
 #[must_use]
-pub(crate) fn is_own(addr: SocketAddr, own: &[SocketAddr]) -> bool {
+pub(crate) fn is_balancer_addr(addr: SocketAddr, listen_addrs: &[SocketAddr]) -> bool {
     let ip = addr.ip().to_canonical();
-    own.iter().any(|listener| {
-        let here = listener.ip().is_unspecified() && (ip.is_loopback() || ip.is_unspecified());
-        listener.port() == addr.port() && (here || listener.ip().to_canonical() == ip)
+    listen_addrs.iter().any(|listener| {
+        let matches_wildcard =
+            listener.ip().is_unspecified() && (ip.is_loopback() || ip.is_unspecified());
+        listener.port() == addr.port() && (matches_wildcard || listener.ip().to_canonical() == ip)
     })
 }
 
@@ -134,15 +139,17 @@ mod tests {
             "http://:1",
         ];
         let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
-        let shown: Vec<String> = usable_urls(&urls).iter().map(ToString::to_string).collect();
-        assert_eq!(shown, ["n1:2379", "https://n1:2379", "n1:2379"]);
+
+        let usable: Vec<String> = usable_urls(&urls).iter().map(ToString::to_string).collect();
+        assert_eq!(usable, ["n1:2379", "https://n1:2379", "n1:2379"]);
     }
 
     #[test]
     fn unusable_addresses_are_left_out() {
-        let own: Vec<SocketAddr> = ["0.0.0.0:2379", "127.0.0.1:8080", "10.1.1.1:8404"]
+        let listen_addrs: Vec<SocketAddr> = ["0.0.0.0:2379", "127.0.0.1:8080", "10.1.1.1:8404"]
             .map(|a| a.parse().unwrap())
             .into();
+
         for (addr, on_loopback, expected) in [
             ("0.0.0.0:12379", true, false),
             ("[::]:12379", true, false),
@@ -155,7 +162,7 @@ mod tests {
             ("10.1.1.2:2379", false, true),
         ] {
             assert_eq!(
-                is_reachable(addr.parse().unwrap(), on_loopback, &own),
+                is_reachable(addr.parse().unwrap(), on_loopback, &listen_addrs),
                 expected,
                 "{addr}"
             );

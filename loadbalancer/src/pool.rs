@@ -1,4 +1,4 @@
-//! A pool of backends, used in turn.
+//! A pool of backends, used round-robin.
 //!
 //! Discovery replaces the whole list ([`Pool::publish`]), and requests read it without a lock. Each
 //! request takes a snapshot of the list ([`Pool::picker_for`]) and tries each backend at most once.
@@ -19,9 +19,9 @@ use arc_swap::ArcSwap;
 use kv_client::Circuit;
 use kv_serve::Clients;
 
-use crate::answer::ProxyError;
-use crate::backend::{Backend, Kind, Lease, Suspicion};
+use crate::backend::{Backend, BackendLease, Kind, Suspicion};
 use crate::budget::RetryBudget;
+use crate::error_response::ProxyError;
 use crate::failing_paths::FailingPaths;
 use crate::health::State;
 use crate::histogram::Histogram;
@@ -33,7 +33,7 @@ pub(crate) const BACKENDS_MAX: usize = 64;
 
 /// Why a request got no backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoBackend {
+pub(crate) enum PickError {
     /// No backend is known, or all have been tried.
     Exhausted,
     /// The usable backends, or the pool as a whole, have reached the limit of requests in flight.
@@ -42,7 +42,7 @@ pub(crate) enum NoBackend {
 
 /// Counters of a pool.
 #[derive(Debug, Default)]
-pub(crate) struct Totals {
+pub(crate) struct PoolCounters {
     /// Requests from clients.
     pub requests: AtomicU64,
     /// Requests that were answered from the cache.
@@ -64,10 +64,10 @@ pub(crate) struct Totals {
     pub duration: Histogram,
 }
 
-impl Totals {
+impl PoolCounters {
     /// Counts a request that no backend answered. One that only reads has no effect, so its outcome
     /// is never unknown.
-    pub(crate) fn count(&self, error: ProxyError, is_read_only: bool) {
+    pub(crate) fn count_error(&self, error: ProxyError, is_read_only: bool) {
         let counter = match error {
             ProxyError::Broken | ProxyError::Timeout if is_read_only => &self.undelivered,
             ProxyError::Broken | ProxyError::Timeout => &self.broken,
@@ -86,12 +86,12 @@ pub(crate) struct Pool {
     /// Nodes or web apps.
     pub kind: Kind,
     /// Counters.
-    pub totals: Totals,
+    pub totals: PoolCounters,
     /// Clients of the listener. Together they can have as many requests in flight as the backends
     /// accept.
-    pub visitors: Option<Clients>,
+    pub clients: Option<Clients>,
     /// Limits retries.
-    pub retries: RetryBudget,
+    pub retry_budget: RetryBudget,
     /// Keeps a failing page from ejecting healthy backends.
     pub failing_paths: FailingPaths,
     /// Maximum number of requests in flight to all backends together.
@@ -101,36 +101,36 @@ pub(crate) struct Pool {
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
-    turns: Turns,
+    round_robin: Turns,
 }
 
 impl Pool {
     /// An empty pool for the clients of a listener.
     #[must_use]
-    pub(crate) fn of_listener(kind: Kind, visitors: Clients) -> Self {
-        Pool::new(kind, Some(visitors), usize::MAX)
+    pub(crate) fn for_listener(kind: Kind, clients: Clients) -> Self {
+        Pool::new(kind, Some(clients), usize::MAX)
     }
 
     /// An empty pool for a service with a path, which shares its listener with others.
     #[must_use]
-    pub(crate) fn of_service(in_flight_max: usize) -> Self {
+    pub(crate) fn for_service(in_flight_max: usize) -> Self {
         Pool::new(Kind::Web, None, in_flight_max)
     }
 
-    fn new(kind: Kind, visitors: Option<Clients>, in_flight_max: usize) -> Self {
-        static POOLS: AtomicU64 = AtomicU64::new(0);
+    fn new(kind: Kind, clients: Option<Clients>, in_flight_max: usize) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Pool {
-            id: POOLS.fetch_add(1, Relaxed),
+            id: NEXT_ID.fetch_add(1, Relaxed),
             kind,
-            totals: Totals::default(),
-            visitors,
-            retries: RetryBudget::default(),
+            totals: PoolCounters::default(),
+            clients,
+            retry_budget: RetryBudget::default(),
             failing_paths: FailingPaths::default(),
             in_flight_max,
             shares: Shares::default(),
             response_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
-            turns: Turns::default(),
+            round_robin: Turns::default(),
         }
     }
 
@@ -159,22 +159,24 @@ impl Pool {
             backends.len() <= BACKENDS_MAX,
             "discovery limits the number of backends"
         );
-        // Exclude the free capacity of unusable backends: a single client may use half of the
-        // total, which could be all that is usable.
-        let places = |backend: &Arc<Backend>| {
-            if backend.is_usable() {
-                backend.in_flight_max
-            } else {
-                // Requests in flight to an unusable backend, such as watches, still count.
-                backend.in_flight()
-            }
-        };
+
         // If none is usable, requests are sent to the others.
-        if let Some(visitors) = &self.visitors
+        if let Some(clients) = &self.clients
             && backends.iter().any(|backend| backend.is_usable())
         {
-            visitors.allow_requests(backends.iter().map(places).sum());
+            // Exclude the free capacity of unusable backends: a single client may use half of the
+            // total, which could be all that is usable.
+            let capacities = backends.iter().map(|backend| {
+                if backend.is_usable() {
+                    backend.in_flight_max
+                } else {
+                    // Requests in flight to an unusable backend, such as watches, still count.
+                    backend.in_flight()
+                }
+            });
+            clients.allow_requests(capacities.sum());
         }
+
         self.backends.store(Arc::new(backends));
     }
 
@@ -189,12 +191,13 @@ impl Pool {
     #[must_use]
     pub(crate) fn circuit(&self) -> Circuit {
         let backends = self.backends.load();
-        let any = |state: State| backends.iter().any(|backend| backend.state().0 == state);
+        let has_backend_in =
+            |state: State| backends.iter().any(|backend| backend.state().0 == state);
         if backends.iter().any(|backend| backend.is_last_resort()) {
             Circuit::Closed
-        } else if any(State::HalfOpen) {
+        } else if has_backend_in(State::HalfOpen) {
             Circuit::HalfOpen
-        } else if any(State::Ejected) {
+        } else if has_backend_in(State::Ejected) {
             Circuit::Open
         } else {
             Circuit::Closed
@@ -203,11 +206,11 @@ impl Pool {
 
     /// Number of usable backends.
     #[must_use]
-    pub(crate) fn usable(&self) -> usize {
+    pub(crate) fn usable_count(&self) -> usize {
         self.backends
             .load()
             .iter()
-            .filter(|b| b.is_usable())
+            .filter(|backend| backend.is_usable())
             .count()
     }
 
@@ -227,9 +230,10 @@ impl Pool {
     /// # Errors
     /// [`ProxyError::Full`] if the client has used up its share.
     pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<Share>, ProxyError> {
-        if self.visitors.is_some() {
+        if self.clients.is_some() {
             return Ok(None);
         }
+
         let free = self.in_flight_max.saturating_sub(self.in_flight());
         self.shares
             .take(client, free)
@@ -243,72 +247,76 @@ impl Pool {
         &self,
         request: &http::request::Parts,
         is_read_only: bool,
-    ) -> Picker<'_> {
+    ) -> BackendPicker<'_> {
         self.totals.requests.fetch_add(1, Relaxed);
-        self.retries.save();
-        Picker {
+        self.retry_budget.deposit();
+        BackendPicker {
             pool: self,
             backends: self.backends.load_full(),
-            number: self.turns.take(self.kind, request, is_read_only),
-            passed: 0,
-            on_trial: 0,
+            position: self.round_robin.take(self.kind, request, is_read_only),
+            tried_mask: 0,
+            on_trial_mask: 0,
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn picker(&self) -> Picker<'_> {
+    pub(crate) fn picker(&self) -> BackendPicker<'_> {
         self.picker_for(&http::Request::new(()).into_parts().0, true)
     }
 }
 
 /// Chooses backends for one request.
 #[derive(Debug)]
-pub(crate) struct Picker<'a> {
+pub(crate) struct BackendPicker<'a> {
     pool: &'a Pool,
     backends: Arc<Vec<Arc<Backend>>>,
-    number: usize,
+    /// The request's position in the round-robin order.
+    position: usize,
     /// Bit i is set if backend i has been chosen already or was full.
-    passed: u64,
+    tried_mask: u64,
     /// Bit i is set if another request is finding out whether backend i has recovered.
-    on_trial: u64,
+    on_trial_mask: u64,
 }
 
-impl Picker<'_> {
+impl BackendPicker<'_> {
     /// The next backend to try.
     ///
     /// # Errors
-    /// [`NoBackend`] if there is none left.
-    pub(crate) fn next_backend(&mut self) -> Result<Lease, NoBackend> {
+    /// [`PickError`] if there is none left.
+    pub(crate) fn next_backend(&mut self) -> Result<BackendLease, PickError> {
         if self.pool.in_flight_max < usize::MAX && self.pool.in_flight() >= self.pool.in_flight_max
         {
-            return Err(NoBackend::Full);
+            return Err(PickError::Full);
         }
-        let mut full = false;
+
+        let mut has_full_backend = false;
         loop {
-            let usable = self.mask(|backend| backend.is_usable()) & !self.on_trial;
-            let mut choice = usable;
+            let usable = self.untried_mask(|backend| backend.is_usable()) & !self.on_trial_mask;
+            let mut candidates = usable;
             // If the usable backends are full, their load must not move to the unhealthy ones.
-            if choice == 0 && !full {
-                choice = self.last_resorts();
-                if choice != 0 {
+            if candidates == 0 && !has_full_backend {
+                candidates = self.last_resort_mask();
+                if candidates != 0 {
                     self.pool.totals.all_down_picks.fetch_add(1, Relaxed);
                 }
             }
-            let Some(index) = nth_set_bit(choice, self.number) else {
-                return Err(if full {
-                    NoBackend::Full
+
+            let Some(index) = nth_set_bit(candidates, self.position) else {
+                return Err(if has_full_backend {
+                    PickError::Full
                 } else {
-                    NoBackend::Exhausted
+                    PickError::Exhausted
                 });
             };
-            if usable != 0 && !self.backends[index].admits() {
-                self.on_trial |= 1 << index;
+            if usable != 0 && !self.backends[index].try_admit() {
+                self.on_trial_mask |= 1 << index;
                 continue;
             }
-            self.passed |= 1 << index;
-            match self.backends[index].lease() {
+
+            self.tried_mask |= 1 << index;
+            match self.backends[index].try_lease() {
                 Some(lease) => return Ok(lease),
-                None => full = true,
+                None => has_full_backend = true,
             }
         }
     }
@@ -316,30 +324,34 @@ impl Picker<'_> {
     /// Forgets which backends have been tried, and continues with the current list.
     pub(crate) fn restart(&mut self) {
         self.backends = self.pool.backends.load_full();
-        self.number = self.number.wrapping_add(1);
-        self.passed = 0;
-        self.on_trial = 0;
+        self.position = self.position.wrapping_add(1);
+        self.tried_mask = 0;
+        self.on_trial_mask = 0;
     }
 
     /// Whether a usable backend that answered its last check has not been tried yet.
     pub(crate) fn has_usable(&self) -> bool {
-        self.mask(|backend| backend.is_usable() && backend.suspicion() == Suspicion::None) != 0
+        self.untried_mask(|backend| backend.is_usable() && backend.suspicion() == Suspicion::None)
+            != 0
     }
 
     /// The least suspect of the backends that can be tried if none is usable.
-    fn last_resorts(&self) -> u64 {
-        let at_most =
-            |most| self.mask(|backend| backend.is_last_resort() && backend.suspicion() <= most);
-        let mut masks = [Suspicion::None, Suspicion::Silent, Suspicion::Failing]
-            .into_iter()
-            .map(at_most);
-        masks.find(|mask| *mask != 0).unwrap_or(0)
+    fn last_resort_mask(&self) -> u64 {
+        for level in [Suspicion::None, Suspicion::Unresponsive, Suspicion::Failing] {
+            let mask = self
+                .untried_mask(|backend| backend.is_last_resort() && backend.suspicion() <= level);
+            if mask != 0 {
+                return mask;
+            }
+        }
+        0
     }
 
-    fn mask(&self, wanted: impl Fn(&Backend) -> bool) -> u64 {
+    /// A bit for each backend that has not been tried and satisfies `predicate`.
+    fn untried_mask(&self, predicate: impl Fn(&Backend) -> bool) -> u64 {
         let mut mask = 0;
         for (index, backend) in self.backends.iter().enumerate() {
-            if self.passed & (1 << index) == 0 && wanted(backend) {
+            if self.tried_mask & (1 << index) == 0 && predicate(backend) {
                 mask |= 1 << index;
             }
         }
@@ -353,7 +365,9 @@ fn nth_set_bit(mut mask: u64, n: usize) -> Option<usize> {
     if count == 0 {
         return None;
     }
+
     for _ in 0..n % count {
+        // Clear the lowest set bit.
         mask &= mask - 1;
     }
     Some(mask.trailing_zeros() as usize)
@@ -367,43 +381,46 @@ mod tests {
     use crate::upstream::Limits;
     use std::time::{Duration, Instant};
 
-    fn pool(up: &[bool], in_flight_max: usize) -> Pool {
-        let pool = Pool::of_listener(Kind::Node, Clients::new(1, 1));
-        pool.publish(backends(Kind::Node, up, in_flight_max));
+    fn node_pool(up: &[bool], in_flight_max: usize) -> Pool {
+        let pool = Pool::for_listener(Kind::Node, Clients::new(1, 1));
+        pool.publish(checked_backends(Kind::Node, up, in_flight_max));
         pool
     }
 
-    fn backends(kind: Kind, up: &[bool], in_flight_max: usize) -> Vec<Arc<Backend>> {
+    fn checked_backends(kind: Kind, up: &[bool], in_flight_max: usize) -> Vec<Arc<Backend>> {
         let limits = Limits {
             in_flight_max,
             ..Limits::default()
         };
-        let make = |(i, good): (usize, &bool)| {
-            let addr =
-                std::net::SocketAddr::from(([127, 0, 0, 1], 1000 + u16::try_from(i).unwrap()));
-            let backend = Backend::new(addr.into(), kind, Thresholds::default(), &limits);
-            let check = LastCheck {
-                good: *good,
-                text: String::new(),
-                latency: Duration::ZERO,
-                at: Instant::now(),
-                has_response: true,
-                is_concurrent: false,
-                term_id: None,
-            };
-            backend.checked(check);
-            backend
-        };
-        up.iter().enumerate().map(make).collect()
+
+        up.iter()
+            .enumerate()
+            .map(|(i, &passed)| {
+                let addr =
+                    std::net::SocketAddr::from(([127, 0, 0, 1], 1000 + u16::try_from(i).unwrap()));
+                let backend = Backend::new(addr.into(), kind, Thresholds::default(), &limits);
+                let check = LastCheck {
+                    passed,
+                    summary: String::new(),
+                    latency: Duration::ZERO,
+                    finished_at: Instant::now(),
+                    has_response: true,
+                    is_concurrent: false,
+                    term_id: None,
+                };
+                backend.record_check(check);
+                backend
+            })
+            .collect()
     }
 
-    fn port(lease: &Lease) -> u16 {
+    fn port(lease: &BackendLease) -> u16 {
         lease.backend().addr.port()
     }
 
     #[test]
-    fn turns_are_even_while_one_is_down() {
-        let pool = pool(&[true, false, true, true], 10);
+    fn requests_are_spread_evenly_while_a_backend_is_down() {
+        let pool = node_pool(&[true, false, true, true], 10);
         let mut counts = [0; 4];
         for _ in 0..300 {
             counts[usize::from(port(&pool.picker().next_backend().unwrap())) - 1000] += 1;
@@ -412,25 +429,28 @@ mod tests {
     }
 
     #[test]
-    fn a_request_tries_each_once_then_those_that_are_down() {
-        let pool = pool(&[true, false, true], 10);
+    fn picker_tries_each_healthy_backend_once_before_unhealthy_ones() {
+        let pool = node_pool(&[true, false, true], 10);
         let mut picker = pool.picker();
+
         let first = port(&picker.next_backend().unwrap());
         let second = port(&picker.next_backend().unwrap());
         assert_eq!([first.min(second), first.max(second)], [1000, 1002]);
+
         assert_eq!(port(&picker.next_backend().unwrap()), 1001);
-        assert_eq!(picker.next_backend().err(), Some(NoBackend::Exhausted));
+        assert_eq!(picker.next_backend().err(), Some(PickError::Exhausted));
         assert_eq!(pool.totals.all_down_picks.load(Relaxed), 1);
     }
 
     #[test]
-    fn all_ejected_are_tried_anyway_but_draining_ones_are_not() {
-        let pool = pool(&[true, true], 10);
+    fn ejected_backends_are_a_last_resort_but_draining_ones_are_not() {
+        let pool = node_pool(&[true, true], 10);
         let list = pool.backends();
-        list[0].failed(FailureKind::Connect, &"refused");
-        list[1].failed(FailureKind::Connect, &"refused");
-        assert_eq!(pool.usable(), 0);
+        list[0].record_failure(FailureKind::Connect, &"refused");
+        list[1].record_failure(FailureKind::Connect, &"refused");
+        assert_eq!(pool.usable_count(), 0);
         assert!(pool.picker().next_backend().is_ok());
+
         list[0].set_draining(true);
         for _ in 0..4 {
             assert_eq!(port(&pool.picker().next_backend().unwrap()), 1001);
@@ -439,21 +459,23 @@ mod tests {
 
     #[test]
     fn full_backends_are_skipped_and_then_the_request_is_rejected() {
-        let pool = pool(&[true, true, false], 2);
+        let pool = node_pool(&[true, true, false], 2);
         let held: Vec<_> = (0..4)
             .map(|_| pool.picker().next_backend().unwrap())
             .collect();
-        assert_eq!(pool.picker().next_backend().err(), Some(NoBackend::Full));
+        assert_eq!(pool.picker().next_backend().err(), Some(PickError::Full));
+
         drop(held);
         assert!(pool.picker().next_backend().is_ok());
     }
 
     #[test]
     fn the_limit_of_a_service_applies_to_all_its_backends_together() {
-        let pool = Pool::of_service(1);
-        pool.publish(backends(Kind::Web, &[true, true], 10));
+        let pool = Pool::for_service(1);
+        pool.publish(checked_backends(Kind::Web, &[true, true], 10));
         let held = pool.picker().next_backend().unwrap();
-        assert_eq!(pool.picker().next_backend().err(), Some(NoBackend::Full));
+        assert_eq!(pool.picker().next_backend().err(), Some(PickError::Full));
+
         drop(held);
         assert!(pool.picker().next_backend().is_ok());
     }
@@ -464,14 +486,15 @@ mod tests {
             (FailureKind::Request, Circuit::Closed),
             (FailureKind::Connect, Circuit::Open),
         ] {
-            let pool = Pool::of_service(10);
-            pool.publish(backends(Kind::Web, &[true, true], 10));
+            let pool = Pool::for_service(10);
+            pool.publish(checked_backends(Kind::Web, &[true, true], 10));
             for backend in pool.backends().iter() {
                 for _ in 0..5 {
-                    backend.failed(fault, &"failed");
+                    backend.record_failure(fault, &"failed");
                 }
                 assert_eq!(backend.state().0, State::Ejected);
             }
+
             let is_tried = pool.picker().next_backend().is_ok();
             assert_eq!(
                 (pool.circuit(), is_tried),
@@ -482,10 +505,10 @@ mod tests {
     }
 
     #[test]
-    fn no_backends_at_all() {
+    fn empty_pool_is_exhausted() {
         assert_eq!(
-            Pool::of_service(1).picker().next_backend().err(),
-            Some(NoBackend::Exhausted)
+            Pool::for_service(1).picker().next_backend().err(),
+            Some(PickError::Exhausted)
         );
     }
 

@@ -4,44 +4,53 @@ use http::header::{HOST, LOCATION};
 use http::uri::{Authority, Uri};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
-use crate::answer::own;
 use crate::body::ProxyBody;
+use crate::error_response::local_response;
 
 const HTTPS_PORT: u16 = 443;
 
 /// The response to a request over plain HTTP: the same address over HTTPS, on another port if one
 /// is given.
 #[must_use]
-pub(crate) fn to_https(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Response<ProxyBody> {
+pub(crate) fn redirect_to_https(
+    uri: &Uri,
+    headers: &HeaderMap,
+    port: Option<u16>,
+) -> Response<ProxyBody> {
     let host = uri.authority().map(|host| host.as_str().as_bytes());
-    to_https_at(
+    redirect_to_https_host(
         host.or_else(|| Some(headers.get(HOST)?.as_bytes())),
         uri,
         port,
     )
 }
 
-/// Like [`to_https`], for the host that the client has asked for.
+/// Like [`redirect_to_https`], for the host that the client has asked for.
 #[must_use]
-pub(crate) fn to_https_at(
+pub(crate) fn redirect_to_https_host(
     host: Option<&[u8]>,
     uri: &Uri,
     port: Option<u16>,
 ) -> Response<ProxyBody> {
-    const TEXT: &str = "text/plain; charset=utf-8";
-    let Some(location) = host.and_then(|host| location(host, uri, port)) else {
-        return own(
+    const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+    let Some(location) = host.and_then(|host| https_location(host, uri, port)) else {
+        return local_response(
             StatusCode::BAD_REQUEST,
-            TEXT,
+            PLAIN_TEXT,
             "use HTTPS, or send a Host header to be redirected\n".into(),
         );
     };
-    let mut response = own(StatusCode::PERMANENT_REDIRECT, TEXT, "use HTTPS\n".into());
+
+    let mut response = local_response(
+        StatusCode::PERMANENT_REDIRECT,
+        PLAIN_TEXT,
+        "use HTTPS\n".into(),
+    );
     response.headers_mut().insert(LOCATION, location);
     response
 }
 
-fn location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderValue> {
+fn https_location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderValue> {
     let authority = Authority::try_from(host).ok()?;
     let authority = match port {
         None => authority.to_string(),
@@ -50,6 +59,7 @@ fn location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderValue> {
     };
     // User names do not belong into links.
     let authority = authority.rsplit('@').next()?;
+
     let path = uri.path_and_query().map(|path| path.as_str());
     // `OPTIONS *` has none.
     let path = path.filter(|path| path.starts_with('/')).unwrap_or("/");
@@ -61,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_and_path_stay_the_same() {
+    fn redirect_keeps_host_and_path() {
         for (uri, host, port, expected) in [
             (
                 "/a?b=c",
@@ -101,7 +111,8 @@ mod tests {
             if !host.is_empty() {
                 headers.insert(HOST, host.parse().unwrap());
             }
-            let response = to_https(&uri.parse().unwrap(), &headers, port);
+
+            let response = redirect_to_https(&uri.parse().unwrap(), &headers, port);
             let location = response
                 .headers()
                 .get(LOCATION)

@@ -32,26 +32,28 @@ const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Errors of a forwarded body.
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// A frame that has been read from the client, and is kept for the next attempt.
 #[derive(Debug, Clone)]
-enum Kept {
+enum KeptFrame {
     Data(Bytes),
     /// Small parts, joined.
     Copied(BytesMut),
     Trailers(HeaderMap),
 }
 
+/// What all attempts of a request share.
 #[derive(Debug)]
-struct Shared<B> {
+struct ReplayState<B> {
     source: B,
-    kept: Vec<Kept>,
+    kept_frames: Vec<KeptFrame>,
     kept_bytes: usize,
     replayable: bool,
-    progress: Progress,
+    progress: UploadProgress,
     is_http2: bool,
     /// The length of the whole body, if the client has announced it.
     length: Option<u64>,
     /// When the last part was read.
-    received: Option<Instant>,
+    last_read_at: Option<Instant>,
     /// The attempt that may read the body. Earlier ones, whose tasks may still be running, get an
     /// error.
     attempt: u32,
@@ -59,9 +61,9 @@ struct Shared<B> {
 
 /// How much of the client's body has been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum UploadProgress {
     /// More is expected.
-    Coming,
+    Pending,
     /// The whole body has been read.
     Complete,
     /// The client aborted it.
@@ -70,52 +72,54 @@ pub(crate) enum Progress {
 
 /// The client's body, from which each attempt takes a [`ReplayBody`].
 #[derive(Debug)]
-pub(crate) struct Replay<B = Incoming>(Arc<Mutex<Shared<B>>>);
+pub(crate) struct ReplayBuffer<B = Incoming>(Arc<Mutex<ReplayState<B>>>);
 
-impl<B> Clone for Replay<B> {
+impl<B> Clone for ReplayBuffer<B> {
     fn clone(&self) -> Self {
-        Replay(Arc::clone(&self.0))
+        ReplayBuffer(Arc::clone(&self.0))
     }
 }
 
 /// The body of one attempt.
 #[derive(Debug)]
 pub(crate) struct ReplayBody<B = Incoming> {
-    shared: Arc<Mutex<Shared<B>>>,
+    shared: Arc<Mutex<ReplayState<B>>>,
     attempt: u32,
-    next: usize,
+    /// The index of the next kept frame to send.
+    next_frame: usize,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
+impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
     /// Wraps the body of a request with this version.
     pub(crate) fn new(source: B, version: Version) -> Self {
-        let shared = Shared {
+        let shared = ReplayState {
             is_http2: version == Version::HTTP_2,
             length: source.size_hint().exact(),
-            received: None,
+            last_read_at: None,
             source,
-            kept: Vec::new(),
+            kept_frames: Vec::new(),
             kept_bytes: 0,
             replayable: true,
-            progress: Progress::Coming,
+            progress: UploadProgress::Pending,
             attempt: 0,
         };
-        Replay(Arc::new(Mutex::new(shared)))
+        ReplayBuffer(Arc::new(Mutex::new(shared)))
     }
 
     /// The body from its beginning, for the next attempt. `None` if the beginning has not been
     /// kept.
     #[must_use]
-    pub(crate) fn attempt(&self) -> Option<ReplayBody<B>> {
+    pub(crate) fn next_attempt(&self) -> Option<ReplayBody<B>> {
         let mut shared = self.0.lock();
         if !shared.replayable {
             return None;
         }
+
         shared.attempt += 1;
         Some(ReplayBody {
             shared: Arc::clone(&self.0),
             attempt: shared.attempt,
-            next: 0,
+            next_frame: 0,
         })
     }
 
@@ -127,10 +131,10 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
 
     /// How much of the body has been read.
     #[must_use]
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> UploadProgress {
         let shared = self.0.lock();
-        if shared.progress == Progress::Coming && shared.source.is_end_stream() {
-            return Progress::Complete;
+        if shared.progress == UploadProgress::Pending && shared.source.is_end_stream() {
+            return UploadProgress::Complete;
         }
         shared.progress
     }
@@ -143,7 +147,11 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
 
     /// Waits for something that the backend does once it has the request. `None` after `limit`,
     /// which restarts with each part of the body.
-    pub(crate) async fn within<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
+    pub(crate) async fn with_idle_timeout<F: Future>(
+        &self,
+        limit: Duration,
+        future: F,
+    ) -> Option<F::Output> {
         let mut future = pin!(future);
         let mut since = Instant::now();
         loop {
@@ -153,7 +161,7 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
             since = self
                 .0
                 .lock()
-                .received
+                .last_read_at
                 .filter(|received| *received > since)?;
         }
     }
@@ -164,7 +172,7 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         let mut shared = self.0.lock();
         shared.replayable = false;
         if Arc::strong_count(&self.0) == 1 {
-            shared.forget();
+            shared.clear_frames();
         }
     }
 }
@@ -182,41 +190,50 @@ impl<B> Drop for ReplayBody<B> {
         // The response can last much longer.
         let mut shared = self.shared.lock();
         if !shared.replayable && shared.attempt == self.attempt {
-            shared.forget();
+            shared.clear_frames();
         }
     }
 }
 
-impl<B> Shared<B> {
+impl<B> ReplayState<B> {
     /// Keeps a frame that the current attempt has just read from the source.
-    fn keep(&mut self, frame: &Frame<Bytes>) {
-        match (frame.data_ref(), frame.trailers_ref(), self.kept.last_mut()) {
+    fn keep_frame(&mut self, frame: &Frame<Bytes>) {
+        match (
+            frame.data_ref(),
+            frame.trailers_ref(),
+            self.kept_frames.last_mut(),
+        ) {
             (Some(data), _, Some(last)) if data.len() < SHARED_BYTES_MIN => match last {
-                Kept::Copied(copied) => copied.extend_from_slice(data),
-                _ => self.kept.push(Kept::Copied(BytesMut::from(&data[..]))),
+                KeptFrame::Copied(copied) => copied.extend_from_slice(data),
+                _ => self
+                    .kept_frames
+                    .push(KeptFrame::Copied(BytesMut::from(&data[..]))),
             },
-            (Some(data), ..) => self.kept.push(Kept::Data(data.clone())),
-            (None, Some(trailers), _) => self.kept.push(Kept::Trailers(trailers.clone())),
+            (Some(data), ..) => self.kept_frames.push(KeptFrame::Data(data.clone())),
+            (None, Some(trailers), _) => {
+                self.kept_frames.push(KeptFrame::Trailers(trailers.clone()))
+            }
             (None, None, _) => return,
         }
+
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.kept_bytes += bytes;
-        let kept_by_all = KEPT_BYTES.fetch_add(bytes, Relaxed) + bytes;
-        if self.kept_bytes > REPLAY_BYTES_MAX || kept_by_all > KEPT_BYTES_MAX {
+        let total_kept_bytes = KEPT_BYTES.fetch_add(bytes, Relaxed) + bytes;
+        if self.kept_bytes > REPLAY_BYTES_MAX || total_kept_bytes > KEPT_BYTES_MAX {
             self.replayable = false;
-            self.forget();
+            self.clear_frames();
         }
     }
 
-    fn forget(&mut self) {
-        self.kept = Vec::new();
+    fn clear_frames(&mut self) {
+        self.kept_frames = Vec::new();
         KEPT_BYTES.fetch_sub(std::mem::take(&mut self.kept_bytes), Relaxed);
     }
 }
 
-impl<B> Drop for Shared<B> {
+impl<B> Drop for ReplayState<B> {
     fn drop(&mut self) {
-        self.forget();
+        self.clear_frames();
     }
 }
 
@@ -239,42 +256,46 @@ where
                 "the request was retried on another backend".into()
             )));
         }
-        if let Some(kept) = shared.kept.get(this.next) {
-            this.next += 1;
+
+        // Replay what earlier attempts have read.
+        if let Some(kept) = shared.kept_frames.get(this.next_frame) {
+            this.next_frame += 1;
             return Poll::Ready(Some(Ok(match kept.clone() {
-                Kept::Data(data) => Frame::data(data),
-                Kept::Copied(data) => Frame::data(data.freeze()),
-                Kept::Trailers(trailers) => Frame::trailers(trailers),
+                KeptFrame::Data(data) => Frame::data(data),
+                KeptFrame::Copied(data) => Frame::data(data.freeze()),
+                KeptFrame::Trailers(trailers) => Frame::trailers(trailers),
             })));
         }
-        if !shared.replayable && !shared.kept.is_empty() {
-            shared.forget();
-            this.next = 0;
+        if !shared.replayable && !shared.kept_frames.is_empty() {
+            shared.clear_frames();
+            this.next_frame = 0;
         }
+
+        // Continue with the rest of the client's body.
         let polled = Pin::new(&mut shared.source).poll_frame(cx);
         match polled {
             Poll::Ready(Some(Ok(frame))) => {
-                shared.received = Some(Instant::now());
+                shared.last_read_at = Some(Instant::now());
                 if frame.is_trailers() {
-                    shared.progress = Progress::Complete;
+                    shared.progress = UploadProgress::Complete;
                 }
                 if shared.replayable {
-                    shared.keep(&frame);
-                    this.next = shared.kept.len();
+                    shared.keep_frame(&frame);
+                    this.next_frame = shared.kept_frames.len();
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
             Poll::Ready(Some(Err(error))) => {
-                shared.progress = Progress::Aborted;
+                shared.progress = UploadProgress::Aborted;
                 Poll::Ready(Some(Err(error.into())))
             }
             // hyper reports a reset with the code NO_ERROR like the end of the body.
             Poll::Ready(None) if shared.is_http2 && !shared.source.is_end_stream() => {
-                shared.progress = Progress::Aborted;
+                shared.progress = UploadProgress::Aborted;
                 Poll::Ready(Some(Err("the client has reset the stream".into())))
             }
             Poll::Ready(None) => {
-                shared.progress = Progress::Complete;
+                shared.progress = UploadProgress::Complete;
                 Poll::Ready(None)
             }
             Poll::Pending => Poll::Pending,
@@ -283,7 +304,7 @@ where
 
     fn is_end_stream(&self) -> bool {
         let shared = self.shared.lock();
-        self.next >= shared.kept.len() && shared.source.is_end_stream()
+        self.next_frame >= shared.kept_frames.len() && shared.source.is_end_stream()
     }
 }
 
@@ -294,10 +315,11 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
     use std::convert::Infallible;
 
-    fn source(
-        parts: &[usize],
-    ) -> Replay<impl Body<Data = Bytes, Error = Infallible> + Unpin + use<>> {
-        let frames: Vec<_> = parts
+    /// A body with frames of these lengths, each filled with its index.
+    fn replay_buffer(
+        lengths: &[usize],
+    ) -> ReplayBuffer<impl Body<Data = Bytes, Error = Infallible> + Unpin + use<>> {
+        let frames: Vec<_> = lengths
             .iter()
             .enumerate()
             .map(|(i, len)| {
@@ -307,10 +329,10 @@ mod tests {
                 ])))
             })
             .collect();
-        Replay::new(StreamBody::new(stream::iter(frames)), Version::HTTP_11)
+        ReplayBuffer::new(StreamBody::new(stream::iter(frames)), Version::HTTP_11)
     }
 
-    async fn rest<B>(body: ReplayBody<B>) -> Vec<u8>
+    async fn read_to_end<B>(body: ReplayBody<B>) -> Vec<u8>
     where
         B: Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
@@ -320,58 +342,64 @@ mod tests {
 
     #[tokio::test]
     async fn second_attempt_gets_what_the_first_read_and_the_rest() {
-        let replay = source(&[2, 3, 1]);
-        let mut first = replay.attempt().unwrap();
+        let replay = replay_buffer(&[2, 3, 1]);
+        let mut first = replay.next_attempt().unwrap();
         first.frame().await.unwrap().unwrap();
         first.frame().await.unwrap().unwrap();
-        let second = replay.attempt().unwrap();
+
+        let second = replay.next_attempt().unwrap();
         assert!(
             first.frame().await.unwrap().is_err(),
             "the first attempt can no longer read"
         );
-        assert_eq!(rest(second).await, [0, 0, 1, 1, 1, 2]);
-        assert_eq!(rest(replay.attempt().unwrap()).await, [0, 0, 1, 1, 1, 2]);
+        assert_eq!(read_to_end(second).await, [0, 0, 1, 1, 1, 2]);
+        assert_eq!(
+            read_to_end(replay.next_attempt().unwrap()).await,
+            [0, 0, 1, 1, 1, 2]
+        );
     }
 
     #[tokio::test]
     async fn many_small_parts_are_kept_as_one() {
-        let replay = source(&[1; 200]);
+        let replay = replay_buffer(&[1; 200]);
         let all: Vec<u8> = (0..200).collect();
-        assert_eq!(rest(replay.attempt().unwrap()).await, all);
-        assert_eq!(replay.0.lock().kept.len(), 2);
-        assert_eq!(rest(replay.attempt().unwrap()).await, all);
+        assert_eq!(read_to_end(replay.next_attempt().unwrap()).await, all);
+        assert_eq!(replay.0.lock().kept_frames.len(), 2);
+        assert_eq!(read_to_end(replay.next_attempt().unwrap()).await, all);
     }
 
     #[tokio::test]
-    async fn long_bodies_flow_and_are_not_kept() {
-        let replay = source(&[REPLAY_BYTES_MAX, 1, 7]);
-        let mut first = replay.attempt().unwrap();
+    async fn oversized_body_is_streamed_but_not_kept() {
+        let replay = replay_buffer(&[REPLAY_BYTES_MAX, 1, 7]);
+        let mut first = replay.next_attempt().unwrap();
         first.frame().await.unwrap().unwrap();
         assert!(replay.0.lock().replayable);
+
         first.frame().await.unwrap().unwrap();
-        assert!(replay.attempt().is_none());
-        assert_eq!(rest(first).await, [2; 7]);
-        assert!(replay.0.lock().kept.is_empty());
+        assert!(replay.next_attempt().is_none());
+        assert_eq!(read_to_end(first).await, [2; 7]);
+        assert!(replay.0.lock().kept_frames.is_empty());
     }
 
     #[tokio::test]
-    async fn nothing_is_kept_after_the_response_began() {
-        let replay = source(&[1, 1]);
-        let mut first = replay.attempt().unwrap();
+    async fn commit_frees_kept_frames() {
+        let replay = replay_buffer(&[1, 1]);
+        let mut first = replay.next_attempt().unwrap();
         first.frame().await.unwrap().unwrap();
+
         replay.commit();
-        assert!(replay.attempt().is_none());
+        assert!(replay.next_attempt().is_none());
         first.frame().await.unwrap().unwrap();
-        assert!(replay.0.lock().kept.is_empty());
+        assert!(replay.0.lock().kept_frames.is_empty());
         assert!(first.frame().await.is_none());
     }
 
     #[tokio::test]
-    async fn a_response_before_the_second_attempt_has_read_all_loses_nothing() {
-        let replay = source(&[1, 1, 1]);
-        rest(replay.attempt().unwrap()).await;
-        let second = replay.attempt().unwrap();
+    async fn commit_during_a_replay_loses_no_frames() {
+        let replay = replay_buffer(&[1, 1, 1]);
+        read_to_end(replay.next_attempt().unwrap()).await;
+        let second = replay.next_attempt().unwrap();
         replay.commit();
-        assert_eq!(rest(second).await, [0, 1, 2]);
+        assert_eq!(read_to_end(second).await, [0, 1, 2]);
     }
 }

@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 
 /// What servers do to a path, in the order in which they do it. Each takes only some of these
 /// steps.
-const STEPS: [fn(&str) -> String; 9] = [
+const SERVER_TRANSFORMS: [fn(&str) -> String; 9] = [
     // The URL parsers of Node.js and browsers.
     without_backslashes,
     without_host,
@@ -22,19 +22,19 @@ const STEPS: [fn(&str) -> String; 9] = [
     without_parameters,
     without_dot_segments,
     // nginx, Go, WSGI and ASGI servers; then file systems, and servers behind those.
-    decoded,
+    percent_decode,
     without_backslashes,
     without_parameters,
     with_merged_slashes,
     without_dot_segments,
 ];
-/// Limits the work for one path. To have more readings, it must mix most of the spellings that
-/// servers differ about.
-const READINGS_MAX: usize = 32;
+/// Limits the work for one path. To have more interpretations, it must mix most of the spellings
+/// that servers differ about.
+const INTERPRETATIONS_MAX: usize = 32;
 
 /// The route of a path depends on who reads it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Ambiguous;
+pub(crate) struct AmbiguousPath;
 
 /// The path to route and to forward. `route` finds the route of a path by comparing bytes.
 ///
@@ -43,30 +43,37 @@ pub(crate) struct Ambiguous;
 pub(crate) fn normalize<R: PartialEq>(
     path: &str,
     route: impl Fn(&str) -> R,
-) -> Result<Cow<'_, str>, Ambiguous> {
-    if is_plain(path) {
+) -> Result<Cow<'_, str>, AmbiguousPath> {
+    if is_canonical(path) {
         return Ok(Cow::Borrowed(path));
     }
-    let is_clear = |path: &str| {
-        let own = route(path);
-        readings(path).is_some_and(|readings| readings.iter().all(|reading| route(reading) == own))
+
+    let is_unambiguous = |path: &str| {
+        let expected = route(path);
+        interpretations(path)
+            .is_some_and(|paths| paths.iter().all(|other| route(other) == expected))
     };
     let resolved = without_dot_segments(path);
-    if is_clear(&resolved) {
+    if is_unambiguous(&resolved) {
         return Ok(Cow::Owned(resolved));
     }
+
     // `//admin` and `/%61dmin` mean `/admin`, as in nginx.
-    let tidy = without_dot_segments(&with_merged_slashes(&with_unreserved_decoded(&resolved)));
-    is_clear(&tidy).then_some(Cow::Owned(tidy)).ok_or(Ambiguous)
+    let canonical = without_dot_segments(&with_merged_slashes(&with_unreserved_decoded(&resolved)));
+    if is_unambiguous(&canonical) {
+        Ok(Cow::Owned(canonical))
+    } else {
+        Err(AmbiguousPath)
+    }
 }
 
 /// Whether all servers find the same segments in the path. Other escapes, such as `%20`, cannot be
 /// part of a route.
-fn is_plain(path: &str) -> bool {
+fn is_canonical(path: &str) -> bool {
     let bytes = path.as_bytes();
-    bytes.iter().enumerate().all(|(at, byte)| match byte {
-        b'/' => !matches!(bytes.get(at + 1), Some(b'/' | b'.')),
-        b'%' => !escaped(&bytes[at..])
+    bytes.iter().enumerate().all(|(index, byte)| match byte {
+        b'/' => !matches!(bytes.get(index + 1), Some(b'/' | b'.')),
+        b'%' => !decode_escape(&bytes[index..])
             .is_some_and(|byte| is_unreserved(byte) || b"/\\;".contains(&byte)),
         b'\\' | b';' => false,
         _ => true,
@@ -74,36 +81,37 @@ fn is_plain(path: &str) -> bool {
 }
 
 /// What servers can make of the path. `None` if there are too many possibilities.
-fn readings(path: &str) -> Option<Vec<String>> {
-    let mut readings = vec![path.to_owned()];
-    for step in STEPS {
-        for index in 0..readings.len() {
-            let reading = step(&readings[index]);
-            if !readings.contains(&reading) {
-                readings.push(reading);
+fn interpretations(path: &str) -> Option<Vec<String>> {
+    let mut paths = vec![path.to_owned()];
+    for transform in SERVER_TRANSFORMS {
+        for index in 0..paths.len() {
+            let transformed = transform(&paths[index]);
+            if !paths.contains(&transformed) {
+                paths.push(transformed);
             }
         }
-        if readings.len() > READINGS_MAX {
+        if paths.len() > INTERPRETATIONS_MAX {
             return None;
         }
     }
-    Some(readings)
+    Some(paths)
 }
 
 /// Resolves `.` and `..`, also if they are written with `%2E`. The path begins with a slash.
 pub(crate) fn without_dot_segments(path: &str) -> String {
     let mut resolved = String::with_capacity(path.len());
-    let mut is_folder = false;
+    let mut is_dot_segment = false;
     for segment in path.split('/').skip(1) {
-        let is = |dots: &str| percent_decode_str(segment).eq(dots.bytes());
-        is_folder = is(".") || is("..");
-        if !is_folder {
+        let decodes_to = |dots: &str| percent_decode_str(segment).eq(dots.bytes());
+        is_dot_segment = decodes_to(".") || decodes_to("..");
+        if !is_dot_segment {
             resolved.extend(["/", segment]);
-        } else if is("..") {
+        } else if decodes_to("..") {
             resolved.truncate(resolved.rfind('/').unwrap_or(0));
         }
     }
-    if is_folder {
+
+    if is_dot_segment {
         resolved.push('/');
     }
     resolved
@@ -129,7 +137,7 @@ fn without_parameters(path: &str) -> String {
     names.collect::<Vec<_>>().join("/")
 }
 
-fn decoded(path: &str) -> String {
+fn percent_decode(path: &str) -> String {
     percent_decode_str(path).decode_utf8_lossy().into_owned()
 }
 
@@ -145,20 +153,20 @@ fn with_merged_slashes(path: &str) -> String {
 
 /// Decodes the escapes that mean the same as their characters (RFC 3986, 6.2.2.2).
 fn with_unreserved_decoded(mut path: &str) -> String {
-    let mut tidy = String::with_capacity(path.len());
+    let mut decoded = String::with_capacity(path.len());
     while let Some(first) = path.chars().next() {
-        let (character, length) = match escaped(path.as_bytes()) {
+        let (character, length) = match decode_escape(path.as_bytes()) {
             Some(byte) if is_unreserved(byte) => (char::from(byte), "%00".len()),
             _ => (first, first.len_utf8()),
         };
-        tidy.push(character);
+        decoded.push(character);
         path = &path[length..];
     }
-    tidy
+    decoded
 }
 
 /// The byte whose escape is at the start of `text`.
-fn escaped(text: &[u8]) -> Option<u8> {
+fn decode_escape(text: &[u8]) -> Option<u8> {
     let [b'%', high, low, ..] = *text else {
         return None;
     };
@@ -177,8 +185,10 @@ mod tests {
     use super::*;
 
     fn route(path: &str) -> &'static str {
-        let covers = |route: &&str| format!("{path}/").starts_with(&format!("{route}/"));
-        ["/a/b", "/a", "/b"].into_iter().find(covers).unwrap_or("/")
+        ["/a/b", "/a", "/b"]
+            .into_iter()
+            .find(|route| format!("{path}/").starts_with(&format!("{route}/")))
+            .unwrap_or("/")
     }
 
     /// Examples from RFC 3986, 5.4.
@@ -212,6 +222,7 @@ mod tests {
         ] {
             assert_eq!(normalize(path, route).as_deref(), Ok(path));
         }
+
         for (path, expected) in [
             ("/a/../b", "/b"),
             ("/a/%2e%2E/b/x%2Fy", "/b/x%2Fy"),
@@ -222,6 +233,7 @@ mod tests {
         ] {
             assert_eq!(normalize(path, route).as_deref(), Ok(expected));
         }
+
         for path in [
             "/a/..%2fx",
             "/a/%2e%2e%5Cx",
@@ -232,7 +244,7 @@ mod tests {
             "/a;x%2Fy/b",
             "/\\x/b",
         ] {
-            assert_eq!(normalize(path, route), Err(Ambiguous), "{path}");
+            assert_eq!(normalize(path, route), Err(AmbiguousPath), "{path}");
         }
     }
 
@@ -247,7 +259,12 @@ mod tests {
     }
 
     /// A server that decodes a path, splits it and walks along the segments.
-    fn as_served(path: &str, separators: &[char], has_parameters: bool, merges: bool) -> String {
+    fn resolve_like_server(
+        path: &str,
+        separators: &[char],
+        has_parameters: bool,
+        merges_slashes: bool,
+    ) -> String {
         let path = percent_decode_str(path).decode_utf8_lossy();
         let mut names = Vec::new();
         for segment in path.split(separators).skip(1) {
@@ -257,7 +274,7 @@ mod tests {
                 .unwrap()
             {
                 "." => {}
-                "" if merges => {}
+                "" if merges_slashes => {}
                 ".." => drop(names.pop()),
                 name => names.push(name),
             }
@@ -277,7 +294,7 @@ mod tests {
         ) {
             if let Ok(normal) = normalize(&path, route) {
                 let separators: &[char] = if has_backslashes { &['/', '\\'] } else { &['/'] };
-                let served = as_served(&normal, separators, has_parameters, merges);
+                let served = resolve_like_server(&normal, separators, has_parameters, merges);
                 prop_assert_eq!(route(&served), route(&normal), "{} is served as {}", normal, served);
                 prop_assert_eq!(normalize(&normal, route), Ok(Cow::Borrowed(&*normal)));
             }

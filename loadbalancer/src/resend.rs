@@ -13,7 +13,7 @@ use http::uri::{PathAndQuery, Uri};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::percent_decode_str;
 
-use crate::replay::Replay;
+use crate::replay::ReplayBuffer;
 
 /// The largest form that an error page can send again.
 const FORM_BYTES_MAX: usize = 16 << 10;
@@ -32,7 +32,7 @@ fn marker_name(uri: &Uri) -> Option<&str> {
 }
 
 /// The URI for an attempt after one with an unknown outcome. `None` if it stays the same.
-pub(crate) fn mark(uri: &Uri) -> Option<Uri> {
+pub(crate) fn add_marker(uri: &Uri) -> Option<Uri> {
     let marker = format!("{}=1", marker_name(uri)?);
     let query = uri.query()?;
     if query.split('&').any(|parameter| parameter == marker) {
@@ -56,7 +56,7 @@ impl SavedForm {
     /// Reads the form of a request, if it is safe to send again.
     pub(crate) async fn read(
         request: &Parts,
-        body: &Replay,
+        body: &ReplayBuffer,
         may_be_executed: bool,
     ) -> Option<SavedForm> {
         let content_type = request.headers.get(CONTENT_TYPE)?.as_bytes();
@@ -68,14 +68,14 @@ impl SavedForm {
             return None;
         }
 
-        let reading = Limited::new(body.attempt()?, FORM_BYTES_MAX).collect();
-        let bytes = tokio::time::timeout(FORM_TIMEOUT, reading)
+        let read_body = Limited::new(body.next_attempt()?, FORM_BYTES_MAX).collect();
+        let bytes = tokio::time::timeout(FORM_TIMEOUT, read_body)
             .await
             .ok()?
             .ok()?
             .to_bytes();
 
-        let marked = mark(&request.uri).filter(|_| may_be_executed);
+        let marked = add_marker(&request.uri).filter(|_| may_be_executed);
         Some(SavedForm {
             query: marked.as_ref().unwrap_or(&request.uri).query()?.to_owned(),
             fields: parse_fields(str::from_utf8(&bytes).ok()?)?,

@@ -29,12 +29,12 @@ impl Path {
     /// `/administrator`.
     #[must_use]
     pub(crate) fn covers(&self, path: &str) -> bool {
-        self.rest(path).is_some()
+        self.strip_from(path).is_some()
     }
 
     /// What follows in the path of a request; `None` if the request is not for this path.
     #[must_use]
-    pub(crate) fn rest<'a>(&self, path: &'a str) -> Option<&'a str> {
+    pub(crate) fn strip_from<'a>(&self, path: &'a str) -> Option<&'a str> {
         let rest = path.strip_prefix(&*self.0)?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
@@ -45,20 +45,24 @@ impl FromStr for Path {
 
     fn from_str(text: &str) -> Result<Path, InvalidPath> {
         let path = text.strip_suffix('/').unwrap_or(text);
-        let is_segment = |segment: &str| {
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
-            !["", ".", ".."].contains(&segment) && segment.chars().all(is_plain)
-        };
         let is_root = text == "/";
         let is_path = path
             .strip_prefix('/')
-            .is_some_and(|path| path.split('/').all(is_segment));
+            .is_some_and(|path| path.split('/').all(is_valid_segment));
+
         if (is_root || is_path) && path.len() <= PATH_BYTES_MAX {
             Ok(Path(path.to_owned()))
         } else {
             Err(InvalidPath(text.to_owned()))
         }
     }
+}
+
+fn is_valid_segment(segment: &str) -> bool {
+    !["", ".", ".."].contains(&segment)
+        && segment
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._~".contains(c))
 }
 
 impl fmt::Display for Path {
@@ -74,14 +78,14 @@ impl Borrow<str> for Path {
 }
 
 /// Everything that could be a [`Path`] that covers a request, longest first.
-pub(crate) fn covering(request: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn covering_prefixes(request: &str) -> impl Iterator<Item = &str> {
     let ends = (0..=request.len().min(PATH_BYTES_MAX)).rev();
     ends.filter(|end| matches!(request.as_bytes().get(*end), None | Some(b'/')))
         .map(|end| &request[..end])
 }
 
 /// The keys of a map that are below a path.
-pub(crate) fn below<'a, T>(
+pub(crate) fn paths_below<'a, T>(
     map: &'a BTreeMap<Path, T>,
     path: &Path,
 ) -> impl Iterator<Item = &'a Path> + use<'a, T> {
@@ -98,7 +102,6 @@ mod tests {
 
     #[test]
     fn paths_cover_what_is_below_them() {
-        let covers = |path: &str, request| path.parse::<Path>().unwrap().covers(request);
         for (path, request, expected) in [
             ("/", "/", true),
             ("/", "/x/y", true),
@@ -108,9 +111,11 @@ mod tests {
             ("/admin", "/", false),
             ("/a/b", "/a", false),
         ] {
-            assert_eq!(covers(path, request), expected, "{path} {request}");
+            let covers = path.parse::<Path>().unwrap().covers(request);
+            assert_eq!(covers, expected, "{path} {request}");
         }
-        for wrong in [
+
+        for invalid in [
             "",
             "admin",
             "//",
@@ -121,7 +126,7 @@ mod tests {
             "/é",
             "http://a/",
         ] {
-            assert!(wrong.parse::<Path>().is_err(), "{wrong}");
+            assert!(invalid.parse::<Path>().is_err(), "{invalid}");
         }
     }
 
@@ -131,10 +136,10 @@ mod tests {
             let path: Path = path.parse().unwrap();
             let other: Path = other.parse().unwrap();
             for request in [request.clone(), format!("{}{request}", path.0)] {
-                assert_eq!(covering(&request).any(|it| it == path.0), path.covers(&request));
+                assert_eq!(covering_prefixes(&request).any(|prefix| prefix == path.0), path.covers(&request));
             }
             let map = BTreeMap::from([(other.clone(), ())]);
-            assert_eq!(below(&map, &path).count() == 1, other != path && path.covers(&other.0));
+            assert_eq!(paths_below(&map, &path).count() == 1, other != path && path.covers(&other.0));
         }
     }
 }

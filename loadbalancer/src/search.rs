@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Kind;
-use crate::check::Checks;
+use crate::check::HealthChecks;
 use crate::config::{PoolConfig, Settings};
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::pool::Pool;
@@ -38,7 +38,7 @@ pub(crate) struct Search {
 
 /// What the pools of one listener share.
 struct Shared {
-    checks: Arc<Checks>,
+    checks: Arc<HealthChecks>,
     rejections: Arc<Rejections>,
 }
 
@@ -66,7 +66,7 @@ impl Search {
         stop: &CancellationToken,
     ) {
         let shared = Shared {
-            checks: Checks::new(pool.kind, self.settings.check),
+            checks: HealthChecks::new(pool.kind, self.settings.check),
             rejections: Arc::clone(routes.rejections()),
         };
         let (all, instances) = watch::channel(Announced::new());
@@ -116,7 +116,7 @@ impl Search {
     /// Returns the function that creates pools for services with a path.
     fn opener(self, shared: Shared) -> Open {
         Box::new(move |stop| {
-            let pool = Arc::new(Pool::of_service(self.settings.route_in_flight_max));
+            let pool = Arc::new(Pool::for_service(self.settings.route_in_flight_max));
             let (announced, found) = watch::channel(Announced::new());
             self.keep(&pool, Vec::new(), found, &shared, &stop);
             (pool, announced)
@@ -143,7 +143,7 @@ impl Search {
             instances,
             tls: self.settings.backend_tls.clone(),
             login: Arc::clone(&self.settings.login),
-            own: self.own.clone(),
+            listen_addrs: self.own.clone(),
         };
         let discovery = Discovery::new(config, Arc::clone(pool), Arc::clone(&self.resolver));
         if pool.kind == Kind::Node {

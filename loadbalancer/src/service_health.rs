@@ -10,8 +10,8 @@ use std::sync::{Arc, OnceLock};
 
 use http::{Response, StatusCode};
 
-use crate::answer::own;
 use crate::body::ProxyBody;
+use crate::error_response::local_response;
 use crate::pool::Pool;
 use crate::routes::Routes;
 
@@ -45,7 +45,7 @@ impl ServiceHealth {
             }
         }
         let json = serde_json::json!({ "instances": states });
-        own(StatusCode::OK, "application/json", json.to_string())
+        local_response(StatusCode::OK, "application/json", json.to_string())
     }
 }
 

@@ -57,10 +57,10 @@ impl Node {
         }
 
         let continued = self.term.filter(|term| Some(term.id) == check.term_id);
-        self.term = check.term_id.filter(|_| check.good).map(|id| Term {
+        self.term = check.term_id.filter(|_| check.passed).map(|id| Term {
             id,
-            first_response: continued.map_or(check.at, |term| term.first_response),
-            last_request: check.at - check.latency,
+            first_response: continued.map_or(check.finished_at, |term| term.first_response),
+            last_request: check.finished_at - check.latency,
         });
     }
 }
@@ -75,7 +75,7 @@ impl Terms {
     /// Records a health check, and judges the node if it has passed. `has_other_members` is whether
     /// its member list excludes it.
     pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, has_other_members: bool) {
-        if check.good && check.term_id.is_none() {
+        if check.passed && check.term_id.is_none() {
             return self.forget(addr);
         }
         let node = self.nodes.entry(addr).or_default();
@@ -100,8 +100,8 @@ impl Terms {
 
         let node = self.nodes.entry(addr).or_default();
         node.standing = standing;
-        node.served_since =
-            (standing == Standing::Served).then_some(node.served_since.unwrap_or(check.at));
+        node.served_since = (standing == Standing::Served)
+            .then_some(node.served_since.unwrap_or(check.finished_at));
     }
 
     /// Whether a node is proven to belong to another cluster.
@@ -115,7 +115,7 @@ impl Terms {
     /// whether an election explains that.
     pub(crate) fn contradicts(&self, check: &LastCheck) -> bool {
         let terms = check.term_id.zip(self.served_term());
-        check.good && terms.is_some_and(|(id, served)| id != served.id)
+        check.passed && terms.is_some_and(|(id, served)| id != served.id)
     }
 
     pub(crate) fn forget(&mut self, addr: SocketAddr) {
@@ -167,14 +167,14 @@ mod tests {
     fn copies_after(checks: &str) -> String {
         let addr = |name: u8| SocketAddr::from(([127, 0, 0, 1], u16::from(name)));
         let mut terms = Terms::default();
-        let mut at = Instant::now();
+        let mut finished_at = Instant::now();
         for word in checks.split(' ') {
-            at += Duration::from_secs(1);
+            finished_at += Duration::from_secs(1);
             let check = LastCheck {
-                good: !word.ends_with(['!', '-']),
-                text: String::new(),
+                passed: !word.ends_with(['!', '-']),
+                summary: String::new(),
                 latency: Duration::ZERO,
-                at,
+                finished_at,
                 has_response: !word.ends_with('-'),
                 is_concurrent: false,
                 term_id: word[1..2].parse().ok(),

@@ -18,32 +18,32 @@ use http::{HeaderValue, Method, Response, Uri};
 use http_body::Body;
 use tokio::sync::Semaphore;
 
-use crate::answer::ProxyError;
+use crate::error_response::ProxyError;
 use crate::request_path::without_dot_segments;
-pub(crate) use page::Asked;
-use page::Page;
-pub(crate) use recording::Recorded;
+pub(crate) use page::CacheLookup;
+use page::CachedPage;
+pub(crate) use recording::RecordingBody;
 use recording::{BODY_BYTES_MAX, Recording};
-use store::{Address, BYTES_MAX, Store, Version};
+use store::{Address, BYTES_MAX, PageStore, Version};
 
 /// The responses that are kept.
 #[derive(Debug)]
 pub(crate) struct Cache {
-    store: Arc<Store>,
+    store: Arc<PageStore>,
     /// Bytes that are left for responses that are still arriving.
     memory: Arc<Semaphore>,
 }
 
 /// A request, and the slot of its response in the cache.
 #[derive(Debug)]
-pub(crate) struct Slot<'a> {
+pub(crate) struct CacheSlot<'a> {
     cache: &'a Cache,
-    asked: Asked<'a>,
+    lookup: CacheLookup<'a>,
     address: Address<'a>,
-    requested: Version,
+    version_at_request: Version,
     /// Whether the pages of the address are removed when this is dropped. That includes a write
     /// whose client has left.
-    invalidates: bool,
+    invalidates_on_drop: bool,
     /// Whether the client has refused a page that others still get.
     is_reload: bool,
 }
@@ -60,13 +60,18 @@ impl Default for Cache {
 impl Cache {
     /// The slot of a request. `None` if the request neither changes a page nor can get one.
     #[must_use]
-    pub(crate) fn slot<'a>(&'a self, asked: Asked<'a>, has_body: bool) -> Option<Slot<'a>> {
-        let request = asked.request;
+    pub(crate) fn slot<'a>(
+        &'a self,
+        lookup: CacheLookup<'a>,
+        has_body: bool,
+    ) -> Option<CacheSlot<'a>> {
+        let request = lookup.request;
         let is_write = !request.method.is_safe();
         let is_read = matches!(request.method, Method::GET | Method::HEAD) && !has_body;
         if !is_write && !is_read {
             return None;
         }
+
         let host = match request.uri.authority() {
             Some(authority) => authority.as_str(),
             None => request.headers.get(HOST)?.to_str().ok()?,
@@ -77,30 +82,32 @@ impl Cache {
             Cow::Borrowed(host)
         };
         let target = request.uri.path_and_query()?.as_str().into();
-        Some(Slot {
+
+        Some(CacheSlot {
             cache: self,
-            asked,
+            lookup,
             address: Address { host, target },
-            requested: self.store.version(),
-            invalidates: is_write,
+            version_at_request: self.store.version(),
+            invalidates_on_drop: is_write,
             is_reload: false,
         })
     }
 }
 
-impl Slot<'_> {
+impl CacheSlot<'_> {
     /// The response, if it is known.
     #[must_use]
     pub(crate) fn get(&mut self) -> Option<Response<Bytes>> {
-        let request = self.asked.request;
+        let request = self.lookup.request;
         // Most requests have no page, and their headers need not be checked.
         let page = self
             .cache
             .store
-            .find(&self.address, |page| page.is_for(self.asked))?;
-        if !request.method.is_safe() || !rules::is_plain(&request.headers) {
+            .find(&self.address, |page| page.matches(self.lookup))?;
+        if !request.method.is_safe() || !rules::is_cacheable_request(&request.headers) {
             return None;
         }
+
         let response = page.respond(request);
         self.is_reload = response.is_none() && page.is_fresh();
         response
@@ -108,50 +115,58 @@ impl Slot<'_> {
 
     /// Passes on the response of the service. It is kept if it allows that, and removes the pages
     /// that it makes invalid.
-    pub(crate) fn answered<B: Body>(mut self, response: Response<B>) -> Response<Recorded<B>> {
+    pub(crate) fn handle_response<B: Body>(
+        mut self,
+        response: Response<B>,
+    ) -> Response<RecordingBody<B>> {
         let status = response.status();
-        if !self.asked.request.method.is_safe() {
+        if !self.lookup.request.method.is_safe() {
             // A server error does not tell whether anything has changed.
-            self.invalidates = !status.is_client_error();
-            if self.invalidates {
+            self.invalidates_on_drop = !status.is_client_error();
+            if self.invalidates_on_drop {
                 let links = [LOCATION, CONTENT_LOCATION].map(|name| response.headers().get(name));
-                for address in links.into_iter().filter_map(|link| self.linked(link?)) {
+                for address in links
+                    .into_iter()
+                    .filter_map(|link| self.resolve_link(link?))
+                {
                     self.cache.store.invalidate(&address);
                 }
             }
-        } else if let Some(recording) = self.record(&response) {
-            return response.map(|body| Recorded::new(body, recording));
-        } else if self.is_reload && self.asked.request.method == Method::GET {
+        } else if let Some(recording) = self.start_recording(&response) {
+            return response.map(|body| RecordingBody::new(body, recording));
+        } else if self.is_reload && self.lookup.request.method == Method::GET {
             // The client must not get the older page again after it has seen that it is gone or no
             // longer shared.
-            self.invalidates = matches!(status.as_u16(), 200..=303 | 307 | 308 | 404 | 410);
+            self.invalidates_on_drop = matches!(status.as_u16(), 200..=303 | 307 | 308 | 404 | 410);
         }
-        response.map(Recorded::not)
+
+        response.map(RecordingBody::passthrough)
     }
 
     /// Records that the service has not answered.
-    pub(crate) fn failed(mut self, error: ProxyError) {
-        self.invalidates &= matches!(
+    pub(crate) fn handle_error(mut self, error: ProxyError) {
+        self.invalidates_on_drop &= matches!(
             error,
             ProxyError::Broken | ProxyError::Timeout | ProxyError::BadBody
         );
     }
 
-    fn record<B>(&self, response: &Response<B>) -> Option<Recording> {
-        let request = self.asked.request;
-        let page = Page::new(self.asked, response.status(), response.headers())?;
+    fn start_recording<B>(&self, response: &Response<B>) -> Option<Recording> {
+        let request = self.lookup.request;
+        let page = CachedPage::new(self.lookup, response.status(), response.headers())?;
         let length = response.headers().get(CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         if request.method != Method::GET
             || length > Some(BODY_BYTES_MAX)
-            || !rules::is_plain(&request.headers)
+            || !rules::is_cacheable_request(&request.headers)
         {
             return None;
         }
+
         Some(Recording {
             store: Arc::clone(&self.cache.store),
-            address: self.address.owned(),
-            requested: self.requested,
+            address: self.address.to_static(),
+            version_at_request: self.version_at_request,
             page,
             body: Vec::new(),
             memory: Arc::clone(&self.cache.memory)
@@ -162,43 +177,47 @@ impl Slot<'_> {
 
     /// The address that a link in the response leads to, unless it is on another host (RFC 9111,
     /// 4.4).
-    fn linked(&self, link: &HeaderValue) -> Option<Address<'_>> {
+    fn resolve_link(&self, link: &HeaderValue) -> Option<Address<'_>> {
         let link = link.to_str().ok()?.split('#').next()?;
-        let own = self.asked.request.uri.path();
+        let base_path = self.lookup.request.uri.path();
         let has_scheme = link.split(['/', '?']).next()?.contains(':');
         let uri = match link.as_bytes() {
             [b'/', b'/', ..] => format!("http:{link}"),
             [b'/', ..] => link.to_owned(),
-            [] | [b'?', ..] => format!("{own}{link}"),
+            [] | [b'?', ..] => format!("{base_path}{link}"),
             _ if has_scheme => link.to_owned(),
-            _ => format!("{}/{link}", own.rsplit_once('/')?.0),
+            _ => format!("{}/{link}", base_path.rsplit_once('/')?.0),
         };
         let uri: Uri = uri.parse().ok()?;
-        let forwarded = self
-            .asked
+
+        let forwarded_host = self
+            .lookup
             .visitor
             .forwarded_host()
             .and_then(|host| host.to_str().ok());
-        let is_own = |host: &str| {
-            let mut own = [&*self.address.host].into_iter().chain(forwarded);
-            own.any(|own| own.eq_ignore_ascii_case(host))
-        };
+        if let Some(authority) = uri.authority() {
+            let link_host = authority.as_str();
+            let is_same_host = self.address.host.eq_ignore_ascii_case(link_host)
+                || forwarded_host.is_some_and(|host| host.eq_ignore_ascii_case(link_host));
+            if !is_same_host {
+                return None;
+            }
+        }
+
         let query = uri
             .query()
             .map(|query| format!("?{query}"))
             .unwrap_or_default();
-        uri.authority()
-            .is_none_or(|host| is_own(host.as_str()))
-            .then(|| Address {
-                host: Cow::Borrowed(&self.address.host),
-                target: Cow::Owned(without_dot_segments(uri.path()) + &query),
-            })
+        Some(Address {
+            host: Cow::Borrowed(&self.address.host),
+            target: Cow::Owned(without_dot_segments(uri.path()) + &query),
+        })
     }
 }
 
-impl Drop for Slot<'_> {
+impl Drop for CacheSlot<'_> {
     fn drop(&mut self) {
-        if self.invalidates {
+        if self.invalidates_on_drop {
             self.cache.store.invalidate(&self.address);
         }
     }

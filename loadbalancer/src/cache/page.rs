@@ -16,7 +16,7 @@ use crate::visitor::Visitor;
 /// Tells how a response was found (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 /// The headers of a response with status 304 (RFC 9110, 15.4.5).
-const NOT_MODIFIED: [HeaderName; 7] = [
+const NOT_MODIFIED_HEADERS: [HeaderName; 7] = [
     CACHE_CONTROL,
     CONTENT_LOCATION,
     DATE,
@@ -26,13 +26,13 @@ const NOT_MODIFIED: [HeaderName; 7] = [
     VARY,
 ];
 /// Memory for a header besides its text.
-const HEADER_BYTES: usize = size_of::<(HeaderName, HeaderValue)>();
+const HEADER_OVERHEAD_BYTES: usize = size_of::<(HeaderName, HeaderValue)>();
 
-/// A request for a service.
+/// A request for a service, with all that decides which cached page it can get.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct CacheLookup<'a> {
     /// The ID of the service's pool: a path can pass to another service.
-    pub pool: u64,
+    pub pool_id: u64,
     /// The head of the request.
     pub request: &'a Parts,
     /// The client that sent the request.
@@ -41,60 +41,62 @@ pub(crate) struct Asked<'a> {
 
 /// What requests for one address must have in common to get the same page.
 #[derive(Debug, PartialEq, Eq)]
-struct Variant {
-    pool: u64,
+struct VariantKey {
+    pool_id: u64,
     is_secure: bool,
+    /// What a trusted proxy has reported about the site that the client requested.
     site: Vec<u8>,
     /// The headers that `Vary` names, with their values.
     headers: Vec<(HeaderName, Vec<HeaderValue>)>,
 }
 
+/// A response in the cache.
 #[derive(Debug)]
-pub(super) struct Page {
-    variant: Variant,
+pub(super) struct CachedPage {
+    variant: VariantKey,
     status: StatusCode,
     headers: HeaderMap,
     body: Bytes,
-    arrived: Instant,
+    received_at: Instant,
     freshness: Freshness,
 }
 
-impl Page {
+impl CachedPage {
     /// The page for a response, still without its body. `None` if the response must not be kept.
-    pub(super) fn new(asked: Asked<'_>, status: StatusCode, headers: &HeaderMap) -> Option<Page> {
-        let freshness = Freshness::of(status, headers)?;
-        let with_values = |name: HeaderName| {
-            let values = asked
-                .request
-                .headers
-                .get_all(&name)
-                .iter()
-                .map(copied)
-                .collect();
-            (name, values)
-        };
-        Some(Page {
-            variant: Variant {
-                pool: asked.pool,
-                is_secure: asked.visitor.is_secure,
-                site: asked.visitor.site().to_vec(),
-                headers: rules::varies(headers)?
-                    .into_iter()
-                    .map(with_values)
-                    .collect(),
+    pub(super) fn new(
+        lookup: CacheLookup<'_>,
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) -> Option<CachedPage> {
+        let freshness = Freshness::from_response(status, headers)?;
+        let vary_headers = rules::vary_header_names(headers)?
+            .into_iter()
+            .map(|name| {
+                let values = lookup.request.headers.get_all(&name);
+                let values = values.iter().map(copy_header_value).collect();
+                (name, values)
+            })
+            .collect();
+
+        Some(CachedPage {
+            variant: VariantKey {
+                pool_id: lookup.pool_id,
+                is_secure: lookup.visitor.is_secure,
+                site: lookup.visitor.site().to_vec(),
+                headers: vary_headers,
             },
             status,
             headers: headers
                 .iter()
-                .map(|(name, value)| (name.clone(), copied(value)))
+                .map(|(name, value)| (name.clone(), copy_header_value(value)))
                 .collect(),
             body: Bytes::new(),
-            arrived: Instant::now(),
+            received_at: Instant::now(),
             freshness,
         })
     }
 
-    pub(super) fn with_body(mut self, body: Vec<u8>) -> Page {
+    pub(super) fn with_body(mut self, body: Vec<u8>) -> CachedPage {
         if self.status != StatusCode::NO_CONTENT {
             self.headers.insert(CONTENT_LENGTH, body.len().into());
         }
@@ -103,34 +105,39 @@ impl Page {
     }
 
     /// The memory that it takes, in bytes.
-    pub(super) fn size(&self) -> usize {
-        let varied = self.variant.headers.iter();
-        let values = varied
+    pub(super) fn size_bytes(&self) -> usize {
+        let vary_headers = self.variant.headers.iter();
+        let values = vary_headers
             .clone()
             .flat_map(|(_, values)| values)
             .chain(self.headers.values());
-        let names = varied.map(|(name, _)| name).chain(self.headers.keys());
-        let headers = names
+        let names = vary_headers
+            .map(|(name, _)| name)
+            .chain(self.headers.keys());
+        let header_bytes: usize = names
             .map(|name| name.as_str().len())
-            .chain(values.map(HeaderValue::len));
-        let headers: usize = headers.map(|text| text + HEADER_BYTES).sum();
-        size_of::<Page>() + self.variant.site.len() + headers + self.body.len()
+            .chain(values.map(HeaderValue::len))
+            .map(|length| length + HEADER_OVERHEAD_BYTES)
+            .sum();
+
+        size_of::<CachedPage>() + self.variant.site.len() + header_bytes + self.body.len()
     }
 
     pub(super) fn is_fresh(&self) -> bool {
         self.age() < self.freshness.lifetime
     }
 
-    pub(super) fn is_same_variant(&self, other: &Page) -> bool {
+    pub(super) fn is_same_variant(&self, other: &CachedPage) -> bool {
         self.variant == other.variant
     }
 
-    pub(super) fn is_for(&self, asked: Asked<'_>) -> bool {
-        let own = &self.variant;
-        let headers = &asked.request.headers;
-        (own.pool, own.is_secure, &*own.site)
-            == (asked.pool, asked.visitor.is_secure, asked.visitor.site())
-            && own
+    pub(super) fn matches(&self, lookup: CacheLookup<'_>) -> bool {
+        let variant = &self.variant;
+        let headers = &lookup.request.headers;
+        variant.pool_id == lookup.pool_id
+            && variant.is_secure == lookup.visitor.is_secure
+            && variant.site.as_slice() == lookup.visitor.site()
+            && variant
                 .headers
                 .iter()
                 .all(|(name, values)| headers.get_all(name).iter().eq(values))
@@ -141,15 +148,17 @@ impl Page {
     pub(super) fn respond(&self, request: &Parts) -> Option<Response<Bytes>> {
         let age = self.age();
         let lifetime = self.freshness.lifetime;
-        if age >= lifetime || !rules::accepts(&request.headers, age, lifetime) {
+        if age >= lifetime || !rules::accepts_age(&request.headers, age, lifetime) {
             return None;
         }
+
         let mut response = Response::new(Bytes::new());
-        if self.status == StatusCode::OK && rules::is_known(&request.headers, &self.headers) {
+        if self.status == StatusCode::OK && rules::is_not_modified(&request.headers, &self.headers)
+        {
             let kept = self
                 .headers
                 .iter()
-                .filter(|(name, _)| NOT_MODIFIED.contains(name));
+                .filter(|(name, _)| NOT_MODIFIED_HEADERS.contains(name));
             *response.status_mut() = StatusCode::NOT_MODIFIED;
             *response.headers_mut() = kept
                 .map(|(name, value)| (name.clone(), value.clone()))
@@ -161,6 +170,7 @@ impl Page {
                 *response.body_mut() = self.body.clone();
             }
         }
+
         let headers = response.headers_mut();
         headers.insert(AGE, age.as_secs().into());
         headers.append(CACHE_STATUS, HeaderValue::from_static("quorate; hit"));
@@ -168,12 +178,12 @@ impl Page {
     }
 
     fn age(&self) -> Duration {
-        self.freshness.age + self.arrived.elapsed()
+        self.freshness.age + self.received_at.elapsed()
     }
 }
 
 /// Copies a header value into a separate allocation. The original is part of a buffer of 8 KiB or
 /// more, which would stay in memory.
-fn copied(value: &HeaderValue) -> HeaderValue {
+fn copy_header_value(value: &HeaderValue) -> HeaderValue {
     HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone())
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::page::Page;
-use super::store::{Address, Store, Version};
+use super::page::CachedPage;
+use super::store::{Address, PageStore, Version};
 
 /// Larger bodies are not kept.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
@@ -18,10 +18,11 @@ pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 /// A page whose body is still arriving.
 #[derive(Debug)]
 pub(super) struct Recording {
-    pub store: Arc<Store>,
+    pub store: Arc<PageStore>,
     pub address: Address<'static>,
-    pub requested: Version,
-    pub page: Page,
+    /// The version of the store when the request began. A later write makes the page invalid.
+    pub version_at_request: Version,
+    pub page: CachedPage,
     pub body: Vec<u8>,
     /// A permit for each byte of the body, from the memory that all recordings share.
     pub memory: OwnedSemaphorePermit,
@@ -29,14 +30,16 @@ pub(super) struct Recording {
 
 impl Recording {
     /// Returns whether the page can still be kept.
-    fn add(&mut self, data: &[u8]) -> bool {
+    fn try_append(&mut self, data: &[u8]) -> bool {
         if self.body.len() + data.len() > BODY_BYTES_MAX || !self.page.is_fresh() {
             return false;
         }
-        let shared = Arc::clone(self.memory.semaphore());
-        let Ok(memory) = shared.try_acquire_many_owned(data.len() as u32) else {
+
+        let semaphore = Arc::clone(self.memory.semaphore());
+        let Ok(memory) = semaphore.try_acquire_many_owned(data.len() as u32) else {
             return false;
         };
+
         self.memory.merge(memory);
         self.body.extend_from_slice(data);
         true
@@ -44,40 +47,42 @@ impl Recording {
 
     fn finish(self) {
         let page = self.page.with_body(self.body);
-        self.store.insert(self.address, page, self.requested);
+        self.store
+            .insert(self.address, page, self.version_at_request);
     }
 }
 
 /// A response body. If it is being recorded, it is kept once it has arrived whole.
 #[derive(Debug)]
-pub(crate) struct Recorded<B> {
+pub(crate) struct RecordingBody<B> {
     body: B,
     recording: Option<Box<Recording>>,
 }
 
-impl<B: Body> Recorded<B> {
+impl<B: Body> RecordingBody<B> {
     /// A body that is not kept.
-    pub(crate) fn not(body: B) -> Recorded<B> {
-        Recorded {
+    pub(crate) fn passthrough(body: B) -> RecordingBody<B> {
+        RecordingBody {
             body,
             recording: None,
         }
     }
 
-    pub(super) fn new(body: B, recording: Recording) -> Recorded<B> {
+    pub(super) fn new(body: B, recording: Recording) -> RecordingBody<B> {
         // An empty body is never polled.
         if body.is_end_stream() {
             recording.finish();
-            return Recorded::not(body);
+            return RecordingBody::passthrough(body);
         }
-        Recorded {
+
+        RecordingBody {
             body,
             recording: Some(Box::new(recording)),
         }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Recorded<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for RecordingBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -87,19 +92,23 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Recorded<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
         let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+
         if let Some(mut recording) = this.recording.take() {
             // An error or trailers end the recording.
-            let is_whole = match &frame {
-                Some(Ok(frame)) => frame.data_ref().is_some_and(|data| recording.add(data)),
+            let is_intact = match &frame {
+                Some(Ok(frame)) => frame
+                    .data_ref()
+                    .is_some_and(|data| recording.try_append(data)),
                 Some(Err(_)) => false,
                 None => true,
             };
-            if is_whole && (frame.is_none() || this.body.is_end_stream()) {
+            if is_intact && (frame.is_none() || this.body.is_end_stream()) {
                 recording.finish();
-            } else if is_whole {
+            } else if is_intact {
                 this.recording = Some(recording);
             }
         }
+
         Poll::Ready(frame)
     }
 

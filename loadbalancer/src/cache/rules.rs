@@ -18,13 +18,13 @@ pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(60);
 
 /// Statuses that describe an address. Others, such as 400, 403 and 429, are about one request, and
 /// server errors should not last.
-const STATUSES: [u16; 14] = [
+const CACHEABLE_STATUSES: [u16; 14] = [
     200, 203, 204, 300, 301, 302, 303, 307, 308, 404, 405, 410, 414, 451,
 ];
 
 /// Requests with one of these headers are for the service: they have credentials, or want only a
 /// part or a certain version.
-const FOR_SERVICE: [HeaderName; 5] = [
+const BYPASS_HEADERS: [HeaderName; 5] = [
     AUTHORIZATION,
     IF_MATCH,
     IF_RANGE,
@@ -34,7 +34,8 @@ const FOR_SERVICE: [HeaderName; 5] = [
 
 /// Other options in `Connection` remove headers, so the service would not get what `Vary` is
 /// compared with.
-const USUAL_OPTIONS: [&str; 5] = ["keep-alive", "close", "te", "upgrade", "http2-settings"];
+const ALLOWED_CONNECTION_OPTIONS: [&str; 5] =
+    ["keep-alive", "close", "te", "upgrade", "http2-settings"];
 
 /// How long a response can be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,51 +48,61 @@ pub(super) struct Freshness {
 
 impl Freshness {
     /// `None` unless the response is meant for everybody.
-    pub(super) fn of(status: StatusCode, headers: &HeaderMap) -> Option<Freshness> {
+    pub(super) fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Freshness> {
         let mut lifetime: Option<Duration> = None;
         for (name, value) in directives(headers) {
             if name.eq_ignore_ascii_case("s-maxage") {
-                lifetime = Some(seconds(value)?.min(lifetime.unwrap_or(Duration::MAX)));
+                lifetime = Some(parse_seconds(value)?.min(lifetime.unwrap_or(Duration::MAX)));
             } else if is_one_of(name, &["private", "no-store", "no-cache"]) {
                 return None;
             }
         }
+
         let lifetime = lifetime?;
         let age = tokens(headers, &AGE)
             .next()
-            .and_then(seconds)
+            .and_then(parse_seconds)
             .unwrap_or_default();
+
         // A line that cannot be read may say `private`.
-        let is_text = |name| {
-            headers
-                .get_all(name)
-                .iter()
-                .all(|line| line.to_str().is_ok())
-        };
-        let is_for_all = STATUSES.contains(&status.as_u16())
+        let is_shareable = CACHEABLE_STATUSES.contains(&status.as_u16())
             && !headers.contains_key(SET_COOKIE)
-            && [CACHE_CONTROL, VARY].into_iter().all(is_text);
-        (is_for_all && age < lifetime).then(|| Freshness {
+            && is_readable(headers, &CACHE_CONTROL)
+            && is_readable(headers, &VARY);
+        if !is_shareable || age >= lifetime {
+            return None;
+        }
+
+        Some(Freshness {
             age,
             lifetime: lifetime.min(age + LIFETIME_MAX),
         })
     }
 }
 
+/// Whether all values of a header are visible ASCII.
+fn is_readable(headers: &HeaderMap, name: &HeaderName) -> bool {
+    headers
+        .get_all(name)
+        .iter()
+        .all(|line| line.to_str().is_ok())
+}
+
 /// The request headers that a response depends on. `None` if it is for a single client.
-pub(super) fn varies(response: &HeaderMap) -> Option<Vec<HeaderName>> {
-    let shared = |name: &str| {
-        name.parse()
-            .ok()
-            .filter(|name| name != "*" && !names_client(name))
-    };
-    tokens(response, &VARY).map(shared).collect()
+pub(super) fn vary_header_names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
+    tokens(response, &VARY)
+        .map(|name| {
+            name.parse()
+                .ok()
+                .filter(|name| name != "*" && !names_client(name))
+        })
+        .collect()
 }
 
 /// Whether a request can share its response with others.
-pub(super) fn is_plain(request: &HeaderMap) -> bool {
-    !FOR_SERVICE.iter().any(|name| request.contains_key(name))
-        && tokens(request, &CONNECTION).all(|option| is_one_of(option, &USUAL_OPTIONS))
+pub(super) fn is_cacheable_request(request: &HeaderMap) -> bool {
+    !BYPASS_HEADERS.iter().any(|name| request.contains_key(name))
+        && tokens(request, &CONNECTION).all(|option| is_one_of(option, &ALLOWED_CONNECTION_OPTIONS))
         // An offer of h2c is ignored.
         && tokens(request, &UPGRADE).all(|protocol| protocol.eq_ignore_ascii_case("h2c"))
         && !directives(request).any(|(name, _)| name.eq_ignore_ascii_case("no-store"))
@@ -99,15 +110,16 @@ pub(super) fn is_plain(request: &HeaderMap) -> bool {
 
 /// Whether a request accepts a response of this age. Browsers send `max-age=0` or `no-cache` when
 /// the user reloads a page.
-pub(super) fn accepts(request: &HeaderMap, age: Duration, lifetime: Duration) -> bool {
+pub(super) fn accepts_age(request: &HeaderMap, age: Duration, lifetime: Duration) -> bool {
     if !request.contains_key(CACHE_CONTROL) {
         return !tokens(request, &PRAGMA).any(|pragma| pragma.eq_ignore_ascii_case("no-cache"));
     }
+
     directives(request).all(|(name, value)| {
         if name.eq_ignore_ascii_case("max-age") {
-            seconds(value).is_some_and(|most| age < most)
+            parse_seconds(value).is_some_and(|max_age| age < max_age)
         } else if name.eq_ignore_ascii_case("min-fresh") {
-            seconds(value).is_some_and(|least| age + least <= lifetime)
+            parse_seconds(value).is_some_and(|min_fresh| age + min_fresh <= lifetime)
         } else {
             !name.eq_ignore_ascii_case("no-cache")
         }
@@ -115,28 +127,29 @@ pub(super) fn accepts(request: &HeaderMap, age: Duration, lifetime: Duration) ->
 }
 
 /// Whether the client already has this response (RFC 9110, 13.1). Dates must be equal, as in nginx.
-pub(super) fn is_known(request: &HeaderMap, response: &HeaderMap) -> bool {
+pub(super) fn is_not_modified(request: &HeaderMap, response: &HeaderMap) -> bool {
     if !request.contains_key(IF_NONE_MATCH) {
         let since = request.get(IF_MODIFIED_SINCE);
         return since.is_some() && since == response.get(LAST_MODIFIED);
     }
-    let own = elements(response, &ETAG)
+
+    let etag = list_elements(response, &ETAG)
         .next()
         .map(|tag| tag.trim_start_matches("W/"));
-    elements(request, &IF_NONE_MATCH)
-        .any(|tag| tag == "*" || Some(tag.trim_start_matches("W/")) == own)
+    list_elements(request, &IF_NONE_MATCH)
+        .any(|tag| tag == "*" || Some(tag.trim_start_matches("W/")) == etag)
 }
 
 /// The names and values in `Cache-Control`.
 fn directives(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    elements(headers, &CACHE_CONTROL).map(|directive| {
+    list_elements(headers, &CACHE_CONTROL).map(|directive| {
         let (name, value) = directive.split_once('=').unwrap_or((directive, ""));
         (name.trim(), value.trim().trim_matches('"'))
     })
 }
 
 /// The elements of a list in which commas can be quoted.
-fn elements<'a>(
+fn list_elements<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -144,20 +157,21 @@ fn elements<'a>(
         .get_all(name)
         .into_iter()
         .filter_map(|line| line.to_str().ok());
-    let split = |line: &'a str| {
-        let mut is_quoted = false;
-        let mut is_escaped = false;
-        line.split(move |character| {
-            is_quoted ^= character == '"' && !is_escaped;
-            is_escaped = is_quoted && character == '\\' && !is_escaped;
-            character == ',' && !is_quoted
-        })
-    };
-    lines.flat_map(split).map(str::trim)
+    lines.flat_map(split_at_unquoted_commas).map(str::trim)
+}
+
+fn split_at_unquoted_commas(line: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    line.split(move |character| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = is_quoted && character == '\\' && !is_escaped;
+        character == ',' && !is_quoted
+    })
 }
 
 /// A number that is too large counts as the largest one (RFC 9111, 1.2.2).
-fn seconds(text: &str) -> Option<Duration> {
+fn parse_seconds(text: &str) -> Option<Duration> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| Duration::from_secs(text.parse().unwrap_or(u32::MAX).into()))
 }
@@ -170,16 +184,18 @@ fn is_one_of(word: &str, words: &[&str]) -> bool {
 mod tests {
     use super::*;
 
-    fn headers(lines: &str) -> HeaderMap {
-        let header = |line: &str| {
-            let (name, value) = line.split_once(": ").unwrap();
-            (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())
-        };
-        lines.lines().map(header).collect()
+    fn parse_headers(lines: &str) -> HeaderMap {
+        lines
+            .lines()
+            .map(|line| {
+                let (name, value) = line.split_once(": ").unwrap();
+                (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())
+            })
+            .collect()
     }
 
     #[test]
-    fn lifetimes() {
+    fn lifetime_follows_s_maxage_of_shareable_responses() {
         for (response, expected) in [
             ("public, S-MaxAge=\"5\"", Some(5)),
             ("max-age=0\ncache-control: s-maxage=5", Some(5)),
@@ -197,12 +213,12 @@ mod tests {
             ("s-maxage=5\ncache-control: private, note=é", None),
             ("s-maxage=5\nset-cookie: user=ann", None),
         ] {
-            let freshness = Freshness::of(
+            let freshness = Freshness::from_response(
                 StatusCode::OK,
-                &headers(&format!("cache-control: {response}")),
+                &parse_headers(&format!("cache-control: {response}")),
             );
             assert_eq!(
-                freshness.map(|it| it.lifetime.as_secs()),
+                freshness.map(|freshness| freshness.lifetime.as_secs()),
                 expected,
                 "{response}"
             );
@@ -222,9 +238,10 @@ mod tests {
             ("pragma: no-cache", false),
             ("pragma: no-cache\ncache-control: max-age=4", true),
         ] {
-            let [age, lifetime] = [3, 10].map(Duration::from_secs);
+            let age = Duration::from_secs(3);
+            let lifetime = Duration::from_secs(10);
             assert_eq!(
-                accepts(&headers(request), age, lifetime),
+                accepts_age(&parse_headers(request), age, lifetime),
                 expected,
                 "{request}"
             );
@@ -232,9 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn conditional_requests_match_by_etag_or_date() {
         let date = "Thu, 01 Jan 2015 00:00:00 GMT";
-        let response = headers(&format!("etag: \"a,b\"\nlast-modified: {date}"));
+        let response = parse_headers(&format!("etag: \"a,b\"\nlast-modified: {date}"));
+
         for (request, expected) in [
             (String::new(), false),
             ("if-none-match: \"x\", W/\"a,b\"".into(), true),
@@ -246,7 +264,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                is_known(&headers(&request), &response),
+                is_not_modified(&parse_headers(&request), &response),
                 expected,
                 "{request}"
             );

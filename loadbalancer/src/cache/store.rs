@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::DefaultLifecycle;
 use quick_cache::{DefaultHashBuilder, Equivalent, OptionsBuilder, Weighter, sync};
 
-use super::page::Page;
+use super::page::CachedPage;
 
 /// Size of all pages together.
 pub(super) const BYTES_MAX: usize = 32 << 20;
@@ -35,7 +35,7 @@ pub(super) struct Address<'a> {
 }
 
 impl Address<'_> {
-    pub(super) fn owned(&self) -> Address<'static> {
+    pub(super) fn to_static(&self) -> Address<'static> {
         Address {
             host: self.host.to_string().into(),
             target: self.target.to_string().into(),
@@ -54,14 +54,14 @@ impl Equivalent<Key> for Address<'_> {
 }
 
 /// The latest first.
-type Variants = Arc<[Arc<Page>]>;
+type Variants = Arc<[Arc<CachedPage>]>;
 
 #[derive(Debug, Clone)]
-struct Weight;
+struct PageWeighter;
 
-impl Weighter<Key, Variants> for Weight {
+impl Weighter<Key, Variants> for PageWeighter {
     fn weight(&self, Key(address): &Key, pages: &Variants) -> u64 {
-        let pages: usize = pages.iter().map(|page| page.size()).sum();
+        let pages: usize = pages.iter().map(|page| page.size_bytes()).sum();
         (size_of::<Key>() + address.host.len() + address.target.len() + pages) as u64
     }
 }
@@ -71,48 +71,49 @@ impl Weighter<Key, Variants> for Weight {
 pub(super) struct Version(u64);
 
 #[derive(Debug)]
-pub(super) struct Store {
-    pages: sync::Cache<Key, Variants, Weight>,
-    writes: AtomicU64,
+pub(super) struct PageStore {
+    pages: sync::Cache<Key, Variants, PageWeighter>,
+    write_count: AtomicU64,
     /// The latest write to any address of each stripe. Their pages change only under its lock.
     stripes: Box<[Mutex<Version>]>,
     hasher: RandomState,
 }
 
-impl Default for Store {
-    fn default() -> Store {
+impl Default for PageStore {
+    fn default() -> PageStore {
         let options = OptionsBuilder::new()
             .shards(SHARDS)
             .estimated_items_capacity(BYTES_MAX / TYPICAL_PAGE_BYTES)
             .weight_capacity(BYTES_MAX as u64)
             .build()
             .expect("both capacities are set");
-        Store {
+
+        PageStore {
             pages: sync::Cache::with_options(
                 options,
-                Weight,
+                PageWeighter,
                 DefaultHashBuilder::default(),
                 DefaultLifecycle::default(),
             ),
-            writes: AtomicU64::new(0),
+            write_count: AtomicU64::new(0),
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
         }
     }
 }
 
-impl Store {
+impl PageStore {
     /// The latest write.
     pub(super) fn version(&self) -> Version {
-        Version(self.writes.load(SeqCst))
+        Version(self.write_count.load(SeqCst))
     }
 
     /// The latest page that is wanted.
     pub(super) fn find(
         &self,
         address: &Address<'_>,
-        is_wanted: impl Fn(&Page) -> bool,
-    ) -> Option<Arc<Page>> {
+        is_wanted: impl Fn(&CachedPage) -> bool,
+    ) -> Option<Arc<CachedPage>> {
         self.pages
             .get(address)?
             .iter()
@@ -120,15 +121,21 @@ impl Store {
             .cloned()
     }
 
-    /// Keeps a page, unless its address has been written since it was `requested`.
-    pub(super) fn insert(&self, address: Address<'static>, page: Page, requested: Version) {
-        let written = self.stripe(&address).lock();
-        if *written > requested {
+    /// Keeps a page, unless its address has been written since `version_at_request`.
+    pub(super) fn insert(
+        &self,
+        address: Address<'static>,
+        page: CachedPage,
+        version_at_request: Version,
+    ) {
+        let last_write = self.stripe(&address).lock();
+        if *last_write > version_at_request {
             return;
         }
+
         let page = Arc::new(page);
-        let known = self.pages.peek(&address).unwrap_or_default();
-        let others = known
+        let existing = self.pages.peek(&address).unwrap_or_default();
+        let others = existing
             .iter()
             .filter(|other| other.is_fresh() && !other.is_same_variant(&page));
         let pages = [&page]
@@ -141,8 +148,8 @@ impl Store {
 
     /// Removes the pages of an address, including those that are still on their way.
     pub(super) fn invalidate(&self, address: &Address<'_>) {
-        let mut written = self.stripe(address).lock();
-        *written = Version(self.writes.fetch_add(1, SeqCst) + 1);
+        let mut last_write = self.stripe(address).lock();
+        *last_write = Version(self.write_count.fetch_add(1, SeqCst) + 1);
         self.pages.remove(address);
     }
 

@@ -12,13 +12,16 @@ use crate::visitor::Visitor;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
-const SHARED: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5");
+const CACHEABLE: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5");
 
 /// A request that is ready to be looked up.
-struct Client(Parts, Visitor);
+struct TestRequest {
+    parts: Parts,
+    visitor: Visitor,
+}
 
-impl Client {
-    fn new(method: Method, target: &str, headers: Headers<'_>) -> Client {
+impl TestRequest {
+    fn new(method: Method, target: &str, headers: Headers<'_>) -> TestRequest {
         let mut request = Request::builder().method(method).uri(target);
         if !headers.iter().any(|(name, _)| *name == "host") {
             request = request.header("host", "shop.test");
@@ -26,23 +29,25 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let visitor = Visitor::new([192, 0, 2, 1].into(), false);
-        Client(request.body(()).unwrap().into_parts().0, visitor)
+        let (parts, ()) = request.body(()).unwrap().into_parts();
+        TestRequest { parts, visitor }
     }
 
-    fn get(headers: Headers<'_>) -> Client {
-        Client::new(Method::GET, "/items/7?a=b", headers)
+    fn get(headers: Headers<'_>) -> TestRequest {
+        TestRequest::new(Method::GET, "/items/7?a=b", headers)
     }
 
-    fn slot<'a>(&'a self, cache: &'a Cache) -> Slot<'a> {
-        let request = &self.0;
-        let visitor = &self.1;
-        let asked = Asked {
-            pool: 0,
+    fn slot<'a>(&'a self, cache: &'a Cache) -> CacheSlot<'a> {
+        let request = &self.parts;
+        let visitor = &self.visitor;
+        let lookup = CacheLookup {
+            pool_id: 0,
             request,
             visitor,
         };
-        cache.slot(asked, false).unwrap()
+        cache.slot(lookup, false).unwrap()
     }
 
     fn is_hit(&self, cache: &Cache) -> bool {
@@ -50,49 +55,63 @@ impl Client {
     }
 }
 
-fn answer(slot: Slot<'_>, status: u16, headers: Headers<'_>, body: &str) {
+/// Passes a backend's response through the slot, and checks that its body is unchanged.
+fn respond(slot: CacheSlot<'_>, status: u16, headers: Headers<'_>, body: &str) {
     let mut response = Response::builder().status(status);
     for (name, value) in headers {
         response = response.header(*name, *value);
     }
-    let response = slot.answered(response.body(Full::<Bytes>::from(body.to_owned())).unwrap());
-    let passed = response.into_body().collect().now_or_never().unwrap();
-    assert_eq!(passed.unwrap().to_bytes(), body);
+
+    let response =
+        slot.handle_response(response.body(Full::<Bytes>::from(body.to_owned())).unwrap());
+    let forwarded = response.into_body().collect().now_or_never().unwrap();
+    assert_eq!(forwarded.unwrap().to_bytes(), body);
 }
 
-/// A cache with the page for [`Client::get`].
-fn filled() -> Cache {
+/// A cache with the page for [`TestRequest::get`].
+fn filled_cache() -> Cache {
     let cache = Cache::default();
-    answer(Client::get(&[]).slot(&cache), 200, &[SHARED], "page");
+    respond(
+        TestRequest::get(&[]).slot(&cache),
+        200,
+        &[CACHEABLE],
+        "page",
+    );
     cache
 }
 
 /// Answers the first request with these headers, and returns whether the next request gets that
 /// response.
-fn is_kept(first: Headers<'_>, response: Headers<'_>, next: Headers<'_>) -> bool {
+fn is_cached(first: Headers<'_>, response: Headers<'_>, next: Headers<'_>) -> bool {
     let cache = Cache::default();
-    answer(Client::get(first).slot(&cache), 200, response, "page");
-    Client::get(next).is_hit(&cache)
+    respond(TestRequest::get(first).slot(&cache), 200, response, "page");
+    TestRequest::get(next).is_hit(&cache)
 }
 
 #[test]
-fn only_what_everybody_may_see_is_kept() {
-    let vary = [SHARED, ("vary", "accept-encoding, Cookie")];
+fn cached_page_is_served_only_for_matching_host_and_vary_headers() {
+    let vary = [CACHEABLE, ("vary", "accept-encoding, Cookie")];
     let ann = ("cookie", "user=ann");
     let bob = ("cookie", "user=bob");
-    assert!(is_kept(&[], &[SHARED], &[("host", "SHOP.test")]));
-    assert!(!is_kept(&[], &[SHARED], &[("host", "other.test")]));
-    assert!(is_kept(&[ann], &vary, &[ann]));
-    assert!(!is_kept(&[ann], &vary, &[bob]));
-    assert!(!is_kept(&[ann], &vary, &[]));
-    assert!(is_kept(&[], &[SHARED, ("vary", "X-Forwarded-Proto")], &[]));
+
+    assert!(is_cached(&[], &[CACHEABLE], &[("host", "SHOP.test")]));
+    assert!(!is_cached(&[], &[CACHEABLE], &[("host", "other.test")]));
+    assert!(is_cached(&[ann], &vary, &[ann]));
+    assert!(!is_cached(&[ann], &vary, &[bob]));
+    assert!(!is_cached(&[ann], &vary, &[]));
+
+    assert!(is_cached(
+        &[],
+        &[CACHEABLE, ("vary", "X-Forwarded-Proto")],
+        &[]
+    ));
     for name in ["*", "X-Forwarded-For", "x-real-ip", "cookie accept"] {
-        assert!(!is_kept(&[], &[SHARED, ("vary", name)], &[]), "{name}");
+        assert!(!is_cached(&[], &[CACHEABLE, ("vary", name)], &[]), "{name}");
     }
 }
 
 #[test]
-fn requests_that_only_the_service_can_answer_reach_it() {
+fn requests_with_bypass_headers_skip_the_cache() {
     for header in [
         ("authorization", "Bearer x"),
         ("cache-control", "no-store"),
@@ -101,25 +120,30 @@ fn requests_that_only_the_service_can_answer_reach_it() {
         ("connection", "host"),
         ("upgrade", "websocket"),
     ] {
-        assert!(!is_kept(&[header], &[SHARED], &[]), "{header:?}");
-        assert!(!is_kept(&[], &[SHARED], &[header]), "{header:?}");
+        assert!(!is_cached(&[header], &[CACHEABLE], &[]), "{header:?}");
+        assert!(!is_cached(&[], &[CACHEABLE], &[header]), "{header:?}");
     }
-    assert!(!Client::new(Method::POST, "/items/7?a=b", &[]).is_hit(&filled()));
+
+    assert!(!TestRequest::new(Method::POST, "/items/7?a=b", &[]).is_hit(&filled_cache()));
 }
 
 #[test]
-fn what_a_reload_finds_replaces_the_page() {
-    let reload = Client::get(&[("cache-control", "max-age=0")]);
+fn reload_replaces_or_removes_the_page_unless_it_fails() {
+    let reload = TestRequest::get(&[("cache-control", "max-age=0")]);
     for (status, headers, expected) in [
-        (200, &[SHARED][..], Some("new")),
+        (200, &[CACHEABLE][..], Some("new")),
         (404, &[], None),
         (503, &[], Some("page")),
     ] {
-        let cache = filled();
+        let cache = filled_cache();
         let mut slot = reload.slot(&cache);
         assert!(slot.get().is_none());
-        answer(slot, status, headers, "new");
-        let found = Client::get(&[]).slot(&cache).get().map(Response::into_body);
+
+        respond(slot, status, headers, "new");
+        let found = TestRequest::get(&[])
+            .slot(&cache)
+            .get()
+            .map(Response::into_body);
         assert_eq!(found, expected.map(Bytes::from), "{status}");
     }
 }
@@ -127,45 +151,48 @@ fn what_a_reload_finds_replaces_the_page() {
 #[test]
 fn an_address_has_its_four_latest_variants() {
     let cache = Cache::default();
-    let clients =
-        ["de", "en", "es", "fr", "it"].map(|name| Client::get(&[("accept-language", name)]));
+    let requests =
+        ["de", "en", "es", "fr", "it"].map(|name| TestRequest::get(&[("accept-language", name)]));
     let largest = "x".repeat(BODY_BYTES_MAX);
-    for client in &clients {
-        answer(
-            client.slot(&cache),
+
+    for request in &requests {
+        respond(
+            request.slot(&cache),
             200,
-            &[SHARED, ("vary", "accept-language")],
+            &[CACHEABLE, ("vary", "accept-language")],
             &largest,
         );
     }
+
     assert_eq!(
-        clients.map(|client| client.is_hit(&cache)),
+        requests.map(|request| request.is_hit(&cache)),
         [false, true, true, true, true]
     );
 }
 
 #[test]
 fn another_service_does_not_get_the_page() {
-    let cache = filled();
-    let client = Client::get(&[]);
-    let mut slot = client.slot(&cache);
-    slot.asked.pool += 1;
+    let cache = filled_cache();
+    let request = TestRequest::get(&[]);
+    let mut slot = request.slot(&cache);
+    slot.lookup.pool_id += 1;
     assert!(slot.get().is_none());
 }
 
 #[test]
 fn a_write_removes_the_page_unless_it_certainly_had_no_effect() {
-    let survives = |end: fn(Slot<'_>)| {
-        let cache = filled();
-        end(Client::new(Method::PUT, "/items/7?a=b", &[]).slot(&cache));
-        Client::get(&[]).is_hit(&cache)
+    let page_survives = |finish_write: fn(CacheSlot<'_>)| {
+        let cache = filled_cache();
+        finish_write(TestRequest::new(Method::PUT, "/items/7?a=b", &[]).slot(&cache));
+        TestRequest::get(&[]).is_hit(&cache)
     };
-    assert!(!survives(|slot| answer(slot, 200, &[SHARED], "")));
-    assert!(!survives(|slot| answer(slot, 500, &[], "")));
-    assert!(!survives(|slot| slot.failed(ProxyError::Timeout)));
-    assert!(!survives(|slot| drop(slot)));
-    assert!(survives(|slot| answer(slot, 403, &[], "")));
-    assert!(survives(|slot| slot.failed(ProxyError::Full)));
+
+    assert!(!page_survives(|slot| respond(slot, 200, &[CACHEABLE], "")));
+    assert!(!page_survives(|slot| respond(slot, 500, &[], "")));
+    assert!(!page_survives(|slot| slot.handle_error(ProxyError::Timeout)));
+    assert!(!page_survives(|slot| drop(slot)));
+    assert!(page_survives(|slot| respond(slot, 403, &[], "")));
+    assert!(page_survives(|slot| slot.handle_error(ProxyError::Full)));
 }
 
 #[test]
@@ -181,11 +208,11 @@ fn a_write_removes_the_pages_that_its_response_names() {
         ("mailto:ann@shop.test", false),
     ] {
         for name in ["location", "content-location"] {
-            let cache = filled();
-            let write = Client::new(Method::POST, "/items/edit", &[]);
-            answer(write.slot(&cache), 303, &[(name, link)], "");
+            let cache = filled_cache();
+            let write = TestRequest::new(Method::POST, "/items/edit", &[]);
+            respond(write.slot(&cache), 303, &[(name, link)], "");
             assert_eq!(
-                Client::get(&[]).is_hit(&cache),
+                TestRequest::get(&[]).is_hit(&cache),
                 !is_removed,
                 "{name}: {link}"
             );
@@ -197,44 +224,53 @@ fn a_write_removes_the_pages_that_its_response_names() {
 async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
     let data = || Ok(Frame::data(Bytes::from("part")));
     let trailers = Ok(Frame::trailers(http::HeaderMap::new()));
-    for (last, memory, expected) in [
+    for (last_frame, memory_bytes, expected) in [
         (data(), 8, true),
         (data(), 7, false),
         (Err(()), 8, false),
         (trailers, 8, false),
     ] {
         let mut cache = Cache::default();
-        let client = Client::get(&[]);
-        cache.memory = Arc::new(Semaphore::new(memory));
-        let body = StreamBody::new(futures::stream::iter([data(), last]));
+        let request = TestRequest::get(&[]);
+        cache.memory = Arc::new(Semaphore::new(memory_bytes));
+        let body = StreamBody::new(futures::stream::iter([data(), last_frame]));
         let response = Response::builder()
-            .header(SHARED.0, SHARED.1)
+            .header(CACHEABLE.0, CACHEABLE.1)
             .body(body)
             .unwrap();
-        let mut body = client.slot(&cache).answered(response).into_body();
+
+        let mut body = request.slot(&cache).handle_response(response).into_body();
         while body.frame().await.is_some() {}
-        assert_eq!(client.is_hit(&cache), expected);
-        assert_eq!(cache.memory.available_permits(), memory);
+
+        assert_eq!(request.is_hit(&cache), expected);
+        assert_eq!(cache.memory.available_permits(), memory_bytes);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_grow_old() {
+async fn pages_age_and_expire() {
     let cache = Cache::default();
-    let client = Client::get(&[]);
-    answer(client.slot(&cache), 200, &[SHARED, ("age", "2")], "page");
+    let request = TestRequest::get(&[]);
+    respond(
+        request.slot(&cache),
+        200,
+        &[CACHEABLE, ("age", "2")],
+        "page",
+    );
+
     tokio::time::advance(Duration::from_millis(2900)).await;
-    assert_eq!(client.slot(&cache).get().unwrap().headers()["age"], "4");
+    assert_eq!(request.slot(&cache).get().unwrap().headers()["age"], "4");
     tokio::time::advance(Duration::from_millis(100)).await;
-    assert!(!client.is_hit(&cache));
-    answer(
-        client.slot(&cache),
+    assert!(!request.is_hit(&cache));
+
+    respond(
+        request.slot(&cache),
         200,
         &[("cache-control", "s-maxage=31536000")],
         "page",
     );
     tokio::time::advance(rules::LIFETIME_MAX).await;
-    assert!(!client.is_hit(&cache));
+    assert!(!request.is_hit(&cache));
 }
 
 proptest! {
@@ -242,21 +278,24 @@ proptest! {
     #[test]
     fn no_page_is_older_than_the_last_write(steps in prop::collection::vec(0..4_usize, 0..40)) {
         let cache = Cache::default();
-        let reader = Client::get(&[]);
-        let writer = Client::new(Method::PUT, "/items/7?a=b", &[]);
+        let reader = TestRequest::get(&[]);
+        let writer = TestRequest::new(Method::PUT, "/items/7?a=b", &[]);
         let mut reads = [None, None, None];
-        let mut stored = 0;
+        let mut current_version = 0;
         let mut expected = None;
+
         for step in steps {
             match reads.get_mut(step).map(Option::take) {
-                Some(None) => reads[step] = Some((reader.slot(&cache), stored)),
-                Some(Some((slot, read))) => {
-                    answer(slot, 200, &[("cache-control", "s-maxage=60")], &format!("{read}"));
-                    expected = expected.or((read == stored).then(|| Bytes::from(format!("{read}"))));
+                Some(None) => reads[step] = Some((reader.slot(&cache), current_version)),
+                Some(Some((slot, version))) => {
+                    respond(slot, 200, &[("cache-control", "s-maxage=60")], &format!("{version}"));
+                    if expected.is_none() && version == current_version {
+                        expected = Some(Bytes::from(version.to_string()));
+                    }
                 }
                 None => {
-                    answer(writer.slot(&cache), 204, &[], "");
-                    stored += 1;
+                    respond(writer.slot(&cache), 204, &[], "");
+                    current_version += 1;
                     expected = None;
                 }
             }

@@ -19,14 +19,14 @@ use tokio::sync::{Notify, watch};
 
 use self::probe::Probe;
 use crate::backend::{Backend, Kind, LastCheck};
-use crate::cluster::Cluster;
-use crate::login::{Login, is_refusal};
+use crate::cluster::ClusterSelector;
+use crate::login::{Login, is_auth_error};
 use crate::services::{HealthPath, protocol_name};
 use crate::upstream::Dial;
 
 /// A healthy node is asked for its ids again after this many checks, because another node may have
 /// taken over its address.
-const IDENTIFY_EVERY: u32 = 20;
+const IDENTIFY_INTERVAL_CHECKS: u32 = 20;
 
 /// Interval and timeout of health checks.
 #[derive(Debug, Clone, Copy)]
@@ -38,18 +38,22 @@ pub struct CheckTiming {
 }
 
 /// Checks a web backend once.
-pub(crate) async fn once(dial: &Dial, health: Option<&HealthPath>, timeout: Duration) -> LastCheck {
+pub(crate) async fn run_once(
+    dial: &Dial,
+    health: Option<&HealthPath>,
+    timeout: Duration,
+) -> LastCheck {
     Probe::new(Kind::Web, dial.clone(), health)
         .run(timeout)
         .await
 }
 
 /// The last result of a check. The check ends when nobody holds this any more.
-pub(crate) type Results = watch::Receiver<Option<LastCheck>>;
+pub(crate) type CheckResults = watch::Receiver<Option<LastCheck>>;
 
 /// Everything that the result of a check depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Target {
+struct CheckTarget {
     addr: SocketAddr,
     server_name: Option<String>,
     protocol: &'static str,
@@ -58,16 +62,16 @@ struct Target {
 
 /// The checks that are running for one kind of backend.
 #[derive(Debug)]
-pub(crate) struct Checks {
+pub(crate) struct HealthChecks {
     kind: Kind,
     pub timing: CheckTiming,
-    running: Mutex<HashMap<Target, watch::Sender<Option<LastCheck>>>>,
+    running: Mutex<HashMap<CheckTarget, watch::Sender<Option<LastCheck>>>>,
 }
 
-impl Checks {
+impl HealthChecks {
     #[must_use]
-    pub(crate) fn new(kind: Kind, timing: CheckTiming) -> Arc<Checks> {
-        Arc::new(Checks {
+    pub(crate) fn new(kind: Kind, timing: CheckTiming) -> Arc<HealthChecks> {
+        Arc::new(HealthChecks {
             kind,
             timing,
             running: Mutex::default(),
@@ -76,34 +80,41 @@ impl Checks {
 
     /// Joins the check of a server, or starts it.
     #[must_use]
-    pub(crate) fn subscribe(self: &Arc<Self>, dial: &Dial, health: Option<&HealthPath>) -> Results {
-        let target = Target {
+    pub(crate) fn subscribe(
+        self: &Arc<Self>,
+        dial: &Dial,
+        health: Option<&HealthPath>,
+    ) -> CheckResults {
+        let target = CheckTarget {
             addr: dial.addr,
             server_name: dial.server_name().map(str::to_owned),
             protocol: protocol_name(dial.protocol),
             health: health.cloned(),
         };
+
         let mut running = self.running.lock();
         if let Some(sender) = running.get(&target).filter(|sender| !sender.is_closed()) {
             let mut results = sender.subscribe();
             results.mark_changed();
             return results;
         }
+
         let (sender, results) = watch::channel(None);
         running.insert(target.clone(), sender.clone());
         let probe = Probe::new(self.kind, dial.clone(), health);
-        kv_process::spawn(Arc::clone(self).repeat(target, probe, sender));
+        kv_process::spawn(Arc::clone(self).run_periodically(target, probe, sender));
         results
     }
 
-    async fn repeat(
+    async fn run_periodically(
         self: Arc<Self>,
-        target: Target,
+        target: CheckTarget,
         mut probe: Probe,
         sender: watch::Sender<Option<LastCheck>>,
     ) {
         let mut ticks = tokio::time::interval(self.timing.interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             let check = async {
                 ticks.tick().await;
@@ -115,7 +126,7 @@ impl Checks {
                     let mut running = self.running.lock();
                     // The last subscriber may have left while another one was joining.
                     if sender.is_closed() {
-                        if running.get(&target).is_some_and(|known| known.same_channel(&sender)) {
+                        if running.get(&target).is_some_and(|current| current.same_channel(&sender)) {
                             running.remove(&target);
                         }
                         return;
@@ -131,54 +142,59 @@ impl Checks {
 ///
 /// A node reports its ids before its first successful check counts, so nodes of other clusters
 /// never get requests.
-pub(crate) async fn watch(
+pub(crate) async fn apply_results(
     backend: Arc<Backend>,
-    mut results: Results,
+    mut results: CheckResults,
     is_seed: bool,
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterSelector>,
     timing: CheckTiming,
     login: Arc<Login>,
     changed: Arc<Notify>,
 ) {
-    let mut until_identify = 0u32;
+    let mut checks_until_identify = 0u32;
     while results.changed().await.is_ok() {
         let Some(check) = results.borrow_and_update().clone() else {
             continue;
         };
+
         backend.http1.sweep();
-        let is_silent = !check.good && check.latency >= timing.timeout;
-        backend.set_silent(is_silent);
-        if is_silent {
+        let is_unresponsive = !check.passed && check.latency >= timing.timeout;
+        backend.set_unresponsive(is_unresponsive);
+        if is_unresponsive {
             backend.http2.probe();
             backend.http2_with_grace.probe();
         }
+
         // Another node may come up at the address of one that is down.
-        if !check.good {
-            until_identify = 0;
+        if !check.passed {
+            checks_until_identify = 0;
         }
-        if backend.kind == Kind::Node && check.good {
-            if until_identify > 0 {
-                until_identify -= 1;
-            } else if let Some(id) = identify(&backend.dial, timing.timeout, &login).await {
-                until_identify = IDENTIFY_EVERY;
-                *backend.members.lock() = id.members;
-                let judged = cluster.reported(&backend, id.cluster, is_seed, &check);
-                if backend.set_member_id(id.member) || judged {
+        if backend.kind == Kind::Node && check.passed {
+            if checks_until_identify > 0 {
+                checks_until_identify -= 1;
+            } else if let Some(identity) = identify(&backend.dial, timing.timeout, &login).await {
+                checks_until_identify = IDENTIFY_INTERVAL_CHECKS;
+                *backend.members.lock() = identity.members;
+                let has_changed =
+                    cluster.record_cluster_id(&backend, identity.cluster_id, is_seed, &check);
+                if backend.set_member_id(identity.member_id) || has_changed {
                     changed.notify_one();
                 }
             }
         }
+
         if backend.kind == Kind::Node {
-            if cluster.checked(&backend, &check) {
-                until_identify = 0;
+            if cluster.record_check(&backend, &check) {
+                checks_until_identify = 0;
                 changed.notify_one();
             }
-            if cluster.must_wait(&backend, &check) {
+            if cluster.should_defer_check(&backend, &check) {
                 continue;
             }
         }
-        if backend.checked(check) {
-            until_identify = 0;
+
+        if backend.record_check(check) {
+            checks_until_identify = 0;
             changed.notify_one();
         }
     }
@@ -186,34 +202,38 @@ pub(crate) async fn watch(
 
 /// The ids that a node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     /// The backend's member id.
-    pub member: u64,
+    pub member_id: u64,
     /// The id of its cluster; 0 if not reported.
-    pub cluster: u64,
+    pub cluster_id: u64,
     /// The ids of all members that it knows; empty if it does not list them.
     pub members: Vec<u64>,
 }
 
 /// Asks a node for its ids. `None` if it does not report them.
-pub(crate) async fn identify(dial: &Dial, timeout: Duration, login: &Login) -> Option<Identity> {
+pub(crate) async fn identify(
+    dial: &Dial,
+    timeout: Duration,
+    login: &Login,
+) -> Option<NodeIdentity> {
     let channel = dial.channel(timeout)?;
-    let (header, members) = match login.members(&channel).await {
-        Ok(answer) => (answer.header?, answer.members),
+    let (header, members) = match login.fetch_members(&channel).await {
+        Ok(response) => (response.header?, response.members),
         // A node of another cluster rejects this cluster's tokens, so its ids must come from a call
         // that needs none.
-        Err(status) if is_refusal(&status) => {
-            let answer = AuthClient::new(channel)
+        Err(status) if is_auth_error(&status) => {
+            let response = AuthClient::new(channel)
                 .auth_status(AuthStatusRequest {})
                 .await;
-            (answer.ok()?.into_inner().header?, Vec::new())
+            (response.ok()?.into_inner().header?, Vec::new())
         }
         Err(_) => return None,
     };
 
-    (header.member_id != 0).then(|| Identity {
-        member: header.member_id,
-        cluster: header.cluster_id,
+    (header.member_id != 0).then(|| NodeIdentity {
+        member_id: header.member_id,
+        cluster_id: header.cluster_id,
         members: members.iter().map(|member| member.id).collect(),
     })
 }

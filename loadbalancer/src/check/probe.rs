@@ -31,14 +31,14 @@ use crate::upstream::Dial;
 /// pages can be large.
 const BODY_BYTES_MAX: usize = 256 << 10;
 /// How much of it appears in logs and on the stats page.
-const SHOWN_CHARS_MAX: usize = 160;
+const SUMMARY_CHARS_MAX: usize = 160;
 /// Lets servers leave checks out of their logs.
 const USER_AGENT: &str = "quorate-health-check";
 /// The response header with which a server declares that slow requests never delay its health
 /// checks.
-const CONCURRENT: &str = "quorate-concurrent";
+const CONCURRENT_HEADER: &str = "quorate-concurrent";
 /// The response header in which a node reports the ID of its Raft term, in hexadecimal.
-const TERM_ID: &str = "quorate-term-id";
+const TERM_ID_HEADER: &str = "quorate-term-id";
 const READYZ: &str = "/readyz";
 
 /// How a server is checked.
@@ -51,14 +51,36 @@ pub(super) struct Probe {
 }
 
 /// The response to a check.
-struct Answer {
+struct ProbeResponse {
     status: StatusCode,
     is_concurrent: bool,
     term_id: Option<u64>,
     /// When its head arrived.
-    at: Instant,
+    received_at: Instant,
     /// As much of its body as arrived in time.
     body: Vec<u8>,
+}
+
+/// Whether a check has passed, with a description for logs and the stats page.
+struct CheckOutcome {
+    is_healthy: bool,
+    summary: String,
+}
+
+impl CheckOutcome {
+    fn pass(summary: String) -> Self {
+        CheckOutcome {
+            is_healthy: true,
+            summary,
+        }
+    }
+
+    fn fail(summary: String) -> Self {
+        CheckOutcome {
+            is_healthy: false,
+            summary,
+        }
+    }
 }
 
 /// Why a check failed, without the chain of underlying errors.
@@ -69,7 +91,7 @@ enum CheckError {
     #[error("{0}")]
     Tls(std::io::Error),
     #[error("TLS: {0}")]
-    Refused(std::io::Error),
+    CertificateRejected(std::io::Error),
     #[error("{0}")]
     Http(#[from] hyper::Error),
     #[error("{0}")]
@@ -90,108 +112,114 @@ impl Probe {
 
     pub(super) async fn run(&mut self, timeout: Duration) -> LastCheck {
         let started = Instant::now();
-        let mut has_response = false;
-        let mut is_concurrent = false;
-        let mut term_id = None;
-        let (good, text, ended) = if self.dial.protocol == Protocol::Grpc {
-            let verdict = tokio::time::timeout(timeout, ask_grpc(&self.dial, timeout)).await;
-            let (good, text) = verdict
-                .unwrap_or_else(|_| (false, format!("gRPC: no response within {timeout:?}")));
-            (good, text, Instant::now())
+        let mut http_response = None;
+        let outcome = if self.dial.protocol == Protocol::Grpc {
+            match tokio::time::timeout(timeout, check_grpc(&self.dial, timeout)).await {
+                Ok(outcome) => outcome,
+                Err(_) => CheckOutcome::fail(format!("gRPC: no response within {timeout:?}")),
+            }
         } else {
-            match self.ask_http(started + timeout).await {
-                Ok(Some(answer)) => {
-                    let (good, text) = self.judge(&answer);
-                    has_response = true;
-                    is_concurrent = answer.is_concurrent;
-                    term_id = answer.term_id;
-                    (good, text, answer.at)
+            match self.get_with_fallback(started + timeout).await {
+                Ok(Some(response)) => {
+                    let outcome = self.evaluate_response(&response);
+                    http_response = Some(response);
+                    outcome
                 }
-                Ok(None) => (
-                    false,
-                    format!("{}: no response within {timeout:?}", self.path),
-                    Instant::now(),
-                ),
-                Err(error) => (false, error.to_string(), Instant::now()),
+                Ok(None) => {
+                    CheckOutcome::fail(format!("{}: no response within {timeout:?}", self.path))
+                }
+                Err(error) => CheckOutcome::fail(error.to_string()),
             }
         };
+
+        let response = http_response.as_ref();
+        let finished_at = response.map_or_else(Instant::now, |response| response.received_at);
         LastCheck {
-            good,
-            text,
-            latency: ended - started,
-            at: ended,
-            has_response,
-            is_concurrent,
-            term_id,
+            passed: outcome.is_healthy,
+            summary: outcome.summary,
+            latency: finished_at - started,
+            finished_at,
+            has_response: response.is_some(),
+            is_concurrent: response.is_some_and(|response| response.is_concurrent),
+            term_id: response.and_then(|response| response.term_id),
         }
     }
 
-    fn judge(&self, answer: &Answer) -> (bool, String) {
+    fn evaluate_response(&self, response: &ProbeResponse) -> CheckOutcome {
         let path = &self.path;
-        let status = answer.status.as_u16();
-        if answer.status.is_success() {
-            return (true, format!("{path} {status}"));
+        let status = response.status.as_u16();
+        if response.status.is_success() {
+            return CheckOutcome::pass(format!("{path} {status}"));
         }
+
         if self.kind == Kind::Web && !self.is_path_announced && status < 500 {
-            return match answer.status {
-                StatusCode::NOT_FOUND => (true, "responds, but has no /readyz".to_owned()),
-                _ => (true, format!("responds: {path} {status}")),
+            return match response.status {
+                StatusCode::NOT_FOUND => {
+                    CheckOutcome::pass("responds, but has no /readyz".to_owned())
+                }
+                _ => CheckOutcome::pass(format!("responds: {path} {status}")),
             };
         }
-        match summary(&answer.body) {
+
+        match summarize_body(&response.body) {
             // The first line of a page says nothing.
             line if line.is_empty() || line.starts_with('<') => {
-                (false, format!("{path} {}", answer.status))
+                CheckOutcome::fail(format!("{path} {}", response.status))
             }
-            line => (false, format!("{path} {status}: {line}")),
+            line => CheckOutcome::fail(format!("{path} {status}: {line}")),
         }
     }
 
     /// `None` if there is no response in time.
-    async fn ask_http(&mut self, deadline: Instant) -> Result<Option<Answer>, CheckError> {
-        let answer = self.get(deadline).await?;
-        let is_missing = answer
+    async fn get_with_fallback(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<Option<ProbeResponse>, CheckError> {
+        let response = self.get(deadline).await?;
+        let is_missing = response
             .as_ref()
-            .is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
+            .is_some_and(|response| response.status == StatusCode::NOT_FOUND);
         if is_missing && !self.is_path_announced && self.path == READYZ {
             self.path = PathAndQuery::from_static("/health");
             // If the body of the first response has used up the time, that response counts.
-            return Ok(self.get(deadline).await?.or(answer));
+            return Ok(self.get(deadline).await?.or(response));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// The status decides: a body that is slow, endless or broken fails no check.
-    async fn get(&self, deadline: Instant) -> Result<Option<Answer>, CheckError> {
-        let Ok(head) = timeout_at(deadline.into(), self.head()).await else {
+    async fn get(&self, deadline: Instant) -> Result<Option<ProbeResponse>, CheckError> {
+        let Ok(head) = timeout_at(deadline.into(), self.send_request()).await else {
             return Ok(None);
         };
         let (mut response, _connection) = head?;
-        let mut answer = Answer {
+
+        let mut result = ProbeResponse {
             status: response.status(),
             is_concurrent: response
                 .headers()
-                .get(CONCURRENT)
+                .get(CONCURRENT_HEADER)
                 .is_some_and(|value| value == "1"),
             term_id: response
                 .headers()
-                .get(TERM_ID)
+                .get(TERM_ID_HEADER)
                 .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok()),
-            at: Instant::now(),
+            received_at: Instant::now(),
             body: Vec::new(),
         };
-        while answer.body.len() < BODY_BYTES_MAX
+
+        while result.body.len() < BODY_BYTES_MAX
             && Instant::now() < deadline
             && let Ok(Some(Ok(frame))) = timeout_at(deadline.into(), response.frame()).await
         {
-            answer
+            result
                 .body
                 .extend_from_slice(&frame.into_data().unwrap_or_default());
         }
-        Ok(Some(answer))
+        Ok(Some(result))
     }
 
-    async fn head(&self) -> Result<(Response<Incoming>, Connection), CheckError> {
+    async fn send_request(&self) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
         let is_http1 = self.dial.protocol == Protocol::Http;
         let alpn = if is_http1 { Alpn::Http1 } else { Alpn::Http2 };
         let stream = self.dial.tcp().await.map_err(CheckError::Connect)?;
@@ -200,37 +228,41 @@ impl Probe {
             .secure(stream, alpn)
             .await
             .map_err(CheckError::Tls)?;
+
         // A backend that rejects the balancer's certificate sends the reason instead of a response.
-        let (stream, first) = heard(stream);
+        let (stream, first_read) = heard(stream);
         let result = if is_http1 {
-            self.head_http1(stream).await
+            self.send_http1(stream).await
         } else {
-            self.head_http2(stream).await
+            self.send_http2(stream).await
         };
-        result.map_err(|error| match first.now_or_never() {
-            Some(Ok(Err(reason))) if self.dial.tls.is_some() => CheckError::Refused(reason),
+        result.map_err(|error| match first_read.now_or_never() {
+            Some(Ok(Err(reason))) if self.dial.tls.is_some() => {
+                CheckError::CertificateRejected(reason)
+            }
             _ => error,
         })
     }
 
-    async fn head_http1(
+    async fn send_http1(
         &self,
         stream: Heard<Stream>,
-    ) -> Result<(Response<Incoming>, Connection), CheckError> {
+    ) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
         let request = Request::get(self.path.as_str())
             .header(header::HOST, self.dial.addr.to_string())
             .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())?;
-        let (mut send, connection) = http1::handshake(TokioIo::new(stream)).await?;
+
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        Ok((send.send_request(request).await?, connection))
+        Ok((sender.send_request(request).await?, connection))
     }
 
-    async fn head_http2(
+    async fn send_http2(
         &self,
         stream: Heard<Stream>,
-    ) -> Result<(Response<Incoming>, Connection), CheckError> {
+    ) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
         let scheme = if self.dial.tls.is_some() {
             "https"
         } else {
@@ -239,10 +271,11 @@ impl Probe {
         let request = Request::get(format!("{scheme}://{}{}", self.dial.addr, self.path))
             .header(header::USER_AGENT, USER_AGENT)
             .body(Empty::<Bytes>::new())?;
+
         let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-        let (mut send, connection) = handshake.await.map_err(CheckError::Http2)?;
+        let (mut sender, connection) = handshake.await.map_err(CheckError::Http2)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let response = send
+        let response = sender
             .send_request(request)
             .await
             .map_err(CheckError::Http2)?;
@@ -251,58 +284,58 @@ impl Probe {
 }
 
 /// Drives a connection until it is dropped.
-type Connection = AbortOnDropHandle<hyper::Result<()>>;
+type ConnectionTask = AbortOnDropHandle<hyper::Result<()>>;
 
 /// Asks gRPC's health service about the server as a whole.
-async fn ask_grpc(dial: &Dial, timeout: Duration) -> (bool, String) {
+async fn check_grpc(dial: &Dial, timeout: Duration) -> CheckOutcome {
     // The caller's timeout must come first: it tells a silent server from one that fails.
     let Some(channel) = dial.channel(timeout * 2) else {
-        return (false, "gRPC: the address does not form a URL".to_owned());
+        return CheckOutcome::fail("gRPC: the address does not form a URL".to_owned());
     };
+
     match HealthClient::new(channel)
         .check(HealthCheckRequest::default())
         .await
     {
         Ok(response) => {
             let status = response.get_ref().status();
-            (
-                status == ServingStatus::Serving,
-                format!("gRPC {}", status.as_str_name()),
-            )
+            CheckOutcome {
+                is_healthy: status == ServingStatus::Serving,
+                summary: format!("gRPC {}", status.as_str_name()),
+            }
         }
-        Err(status) => judge_grpc(&status),
+        Err(status) => evaluate_grpc_error(&status),
     }
 }
 
-fn judge_grpc(status: &tonic::Status) -> (bool, String) {
+fn evaluate_grpc_error(status: &tonic::Status) -> CheckOutcome {
     // A status with a source was made up by the client.
     let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
     match (causes.last(), status.code()) {
-        (Some(cause), _) => (false, format!("no gRPC response: {cause}")),
+        (Some(cause), _) => CheckOutcome::fail(format!("no gRPC response: {cause}")),
         (None, Code::Unimplemented | Code::NotFound) => {
-            (true, "responds, but has no health service".to_owned())
+            CheckOutcome::pass("responds, but has no health service".to_owned())
         }
-        (None, Code::Unauthenticated | Code::PermissionDenied) => (
-            true,
-            "responds, but its health service requires a login".to_owned(),
-        ),
-        (None, code) => (
-            false,
-            format!("gRPC {code:?}: {}", summary(status.message().as_bytes())),
-        ),
+        (None, Code::Unauthenticated | Code::PermissionDenied) => {
+            CheckOutcome::pass("responds, but its health service requires a login".to_owned())
+        }
+        (None, code) => CheckOutcome::fail(format!(
+            "gRPC {code:?}: {}",
+            summarize_body(status.message().as_bytes())
+        )),
     }
 }
 
 /// The line that says most, shortened for display: the first failed check of `/readyz`, or else the
 /// first line that is not empty.
-fn summary(body: &[u8]) -> String {
+fn summarize_body(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let first = lines.clone().next().unwrap_or_default();
     let line = lines.find(|line| line.starts_with("[-]")).unwrap_or(first);
     line.chars()
         .filter(|c| !kv_process::plain::is_control(*c))
-        .take(SHOWN_CHARS_MAX)
+        .take(SUMMARY_CHARS_MAX)
         .collect()
 }
 
@@ -311,14 +344,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shown_text_is_one_short_line() {
+    fn summary_is_one_short_line() {
         assert_eq!(
-            summary(b"\n  [-] leader: none\x07\nmore"),
+            summarize_body(b"\n  [-] leader: none\x07\nmore"),
             "[-] leader: none"
         );
-        assert_eq!(summary(&[b'x'; 1000]).len(), SHOWN_CHARS_MAX);
-        assert_eq!(summary(b""), "");
+        assert_eq!(summarize_body(&[b'x'; 1000]).len(), SUMMARY_CHARS_MAX);
+        assert_eq!(summarize_body(b""), "");
+
         let failing = b"[+]running ok\n[-]leader failed: no leader\n[+]log ok\nfailed\n";
-        assert_eq!(summary(failing), "[-]leader failed: no leader");
+        assert_eq!(summarize_body(failing), "[-]leader failed: no leader");
     }
 }

@@ -20,7 +20,7 @@ const ADDRESSES_MAX: usize = 4;
 #[command(next_help_heading = "Health checks")]
 pub struct ProbeArgs {
     /// Timeout of a check
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     check_timeout: Duration,
     /// CA certificates for verifying instances with https:// addresses [default: the system's]
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_CACERT")]
@@ -33,7 +33,7 @@ pub struct ProbeArgs {
     backend_key: Option<PathBuf>,
 }
 
-pub(super) fn time(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     kv_process::duration::parse(text).ok_or("expected a time with a unit, such as 500ms or 2s")
 }
 
@@ -64,11 +64,13 @@ impl Probe {
                 client_auth: "",
             },
         };
+
         let has_files = files.ca.is_some() || files.cert.is_some() || files.key.is_some();
         let tls = match ClientTls::load(files) {
             Err(error) if has_files => return Err(error),
             tls => tls,
         };
+
         let timeout = args.check_timeout;
         Ok(Probe { timeout, tls })
     }
@@ -85,27 +87,36 @@ impl Probe {
         };
         let addrs = SystemResolver.resolve(&seed.host, seed.port).await;
         let addrs = addrs.map_err(|error| format!("cannot resolve {}: {error}", seed.host))?;
-        let check = |addr| {
-            let tls = tls.clone();
-            let protocol = instance.protocol;
-            async move {
-                let dial = Dial {
-                    addr,
-                    tls,
-                    protocol,
-                };
-                Box::pin(check::once(&dial, instance.health.as_ref(), self.timeout)).await
-            }
-        };
-        let mut checks: FuturesUnordered<_> =
-            addrs.into_iter().take(ADDRESSES_MAX).map(check).collect();
+
+        let mut checks: FuturesUnordered<_> = addrs
+            .into_iter()
+            .take(ADDRESSES_MAX)
+            .map(|addr| {
+                let tls = tls.clone();
+                let protocol = instance.protocol;
+                async move {
+                    let dial = Dial {
+                        addr,
+                        tls,
+                        protocol,
+                    };
+                    Box::pin(check::run_once(
+                        &dial,
+                        instance.health.as_ref(),
+                        self.timeout,
+                    ))
+                    .await
+                }
+            })
+            .collect();
+
         // The last failure says most, because an address on which nothing listens fails first.
         let mut failure = format!("{} has no address", seed.host);
         while let Some(check) = checks.next().await {
-            if check.good {
-                return Ok(check.text);
+            if check.passed {
+                return Ok(check.summary);
             }
-            failure = check.text;
+            failure = check.summary;
         }
         Err(failure)
     }

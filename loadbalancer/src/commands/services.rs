@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kv_client::{Client, Error, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
@@ -77,8 +76,8 @@ pub struct Problem {
 }
 
 impl Problem {
-    fn new((key, reason): (Bytes, String)) -> Problem {
-        let key = String::from_utf8_lossy(&key).into_owned();
+    fn new(key: &[u8], reason: String) -> Problem {
+        let key = String::from_utf8_lossy(key).into_owned();
         Problem { key, reason }
     }
 }
@@ -88,13 +87,17 @@ impl Problem {
 /// # Errors
 /// Those of [`Client::range`].
 pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
-    let read = client.range(all_keys()).await?;
-    let (valid, rejected) = parse(&read.kvs);
+    let response = client.range(services_range_request()).await?;
+    let (valid, rejected) = parse_announcements(&response.kvs);
+
     let mut services: BTreeMap<&str, Service> = BTreeMap::new();
-    let mut checked = stream::iter(&valid)
-        .map(|(key, announced)| async move { (announced, check(probe, key, announced).await) })
-        .buffer_unordered(CHECKS_MAX);
-    while let Some((announced, instance)) = checked.next().await {
+    let mut checks =
+        stream::iter(&valid)
+            .map(|(key, announced)| async move {
+                (announced, check_instance(probe, key, announced).await)
+            })
+            .buffer_unordered(CHECKS_MAX);
+    while let Some((announced, instance)) = checks.next().await {
         let service = services.entry(&announced.service).or_default();
         match instance {
             Some(instance) => service.instances.push(instance),
@@ -103,33 +106,38 @@ pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
                 .extend(announced.paths.iter().map(ToString::to_string)),
         }
     }
-    let finish = |(name, mut service): (&str, Service)| {
-        name.clone_into(&mut service.name);
+
+    for (name, service) in &mut services {
+        service.name = (*name).to_owned();
         service
             .instances
             .sort_by(|a, b| (&a.name, &a.address).cmp(&(&b.name, &b.address)));
-        service
-    };
+    }
+
     Ok(Listing {
-        services: services.into_iter().map(finish).collect(),
+        services: services.into_values().collect(),
         rejected,
-        warnings: warnings(&valid),
-        more: read.more,
+        warnings: collect_warnings(&valid),
+        more: response.more,
     })
 }
 
 /// What balancers ignore of the announcement with this key. `None` if it is not in the store.
-pub(super) async fn warnings_of(client: &Client, key: &str) -> Result<Option<Vec<Problem>>, Error> {
-    let (valid, _) = parse(&client.range(all_keys()).await?.kvs);
-    let own = || {
-        warnings(&valid)
-            .into_iter()
-            .filter(|problem| problem.key == key)
-    };
-    Ok(valid.contains_key(key.as_bytes()).then(|| own().collect()))
+pub(super) async fn fetch_warnings(
+    client: &Client,
+    key: &str,
+) -> Result<Option<Vec<Problem>>, Error> {
+    let (valid, _) = parse_announcements(&client.range(services_range_request()).await?.kvs);
+    if !valid.contains_key(key.as_bytes()) {
+        return Ok(None);
+    }
+
+    let mut problems = collect_warnings(&valid);
+    problems.retain(|problem| problem.key == key);
+    Ok(Some(problems))
 }
 
-fn all_keys() -> RangeRequest {
+fn services_range_request() -> RangeRequest {
     RangeRequest {
         key: SERVICES.into(),
         range_end: prefix_end(SERVICES.as_bytes()),
@@ -138,44 +146,53 @@ fn all_keys() -> RangeRequest {
     }
 }
 
-fn parse(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
+/// Returns the valid announcements, and why the other keys are rejected.
+fn parse_announcements(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
     let mut valid = Announced::new();
     let mut rejected = Vec::new();
     for kv in kvs {
         let key = kv.key.clone();
         match services::parse(kv) {
             Ok(announced) => drop(valid.insert(key, Arc::new(announced))),
-            Err(error) => rejected.push(Problem::new((key, error.to_string()))),
+            Err(error) => rejected.push(Problem::new(&key, error.to_string())),
         }
     }
     (valid, rejected)
 }
 
-fn warnings(valid: &Announced) -> Vec<Problem> {
-    let mut all = routes::refused(valid);
+fn collect_warnings(valid: &Announced) -> Vec<Problem> {
+    let mut warnings = routes::refused(valid);
     for (key, announced) in valid {
-        all.extend(
+        warnings.extend(
             announced
                 .ignored
                 .iter()
-                .map(|why| (key.clone(), why.clone())),
+                .map(|reason| (key.clone(), reason.clone())),
         );
     }
-    all.sort();
-    all.into_iter().map(Problem::new).collect()
+
+    warnings.sort();
+    warnings
+        .into_iter()
+        .map(|(key, reason)| Problem::new(&key, reason))
+        .collect()
 }
 
 /// `None` for a reservation.
-async fn check(probe: &Probe, key: &[u8], announced: &services::Instance) -> Option<Instance> {
+async fn check_instance(
+    probe: &Probe,
+    key: &[u8],
+    announced: &services::Instance,
+) -> Option<Instance> {
     let seed = announced.seed.as_ref()?;
-    let checked = probe.check(seed, announced).await;
+    let result = probe.check(seed, announced).await;
     Some(Instance {
         name: announced.name.clone().unwrap_or_else(|| seed.to_string()),
         key: String::from_utf8_lossy(key).into_owned(),
         address: seed.url(),
         protocol: services::protocol_name(announced.protocol),
         paths: announced.paths.iter().map(ToString::to_string).collect(),
-        healthy: checked.is_ok(),
-        check: checked.unwrap_or_else(|failure| failure),
+        healthy: result.is_ok(),
+        check: result.unwrap_or_else(|failure| failure),
     })
 }

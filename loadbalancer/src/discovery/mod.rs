@@ -25,13 +25,13 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
-use self::names::Names;
+use self::names::NameCache;
 use crate::backend::{Backend, Kind};
-use crate::check::{self, Checks};
-use crate::cluster::Cluster;
+use crate::check::{self, HealthChecks};
+use crate::cluster::ClusterSelector;
 use crate::health::{State, Thresholds};
 use crate::login::Login;
-use crate::members::{Member, MemberSource, is_own, is_reachable};
+use crate::members::{Member, MemberSource, is_balancer_addr, is_reachable};
 use crate::pool::{BACKENDS_MAX, Pool};
 use crate::resolve::Resolve;
 use crate::seed::Seed;
@@ -52,7 +52,7 @@ pub(crate) struct DiscoveryConfig {
     /// Time that a backend has to finish its requests after it is no longer listed.
     pub drain_timeout: Duration,
     /// The health checks, which the pools of a listener share.
-    pub checks: Arc<Checks>,
+    pub checks: Arc<HealthChecks>,
     /// Thresholds for the states up, down and ejected.
     pub thresholds: Thresholds,
     /// Limits per backend.
@@ -66,11 +66,13 @@ pub(crate) struct DiscoveryConfig {
     /// Credentials for querying nodes.
     pub login: Arc<Login>,
     /// The balancer's own listeners, which are never backends.
-    pub own: Vec<SocketAddr>,
+    pub listen_addrs: Vec<SocketAddr>,
 }
 
 impl DiscoveryConfig {
-    fn reject(&self, (key, instance): &Announcement, reason: &str) -> Rejection {
+    /// Reports that an announced address cannot be used.
+    fn reject(&self, announcement: &Announcement, reason: &str) -> Rejection {
+        let Announcement { key, instance } = announcement;
         let key = String::from_utf8_lossy(key);
         self.rejections
             .report(Part::Address, Some(&instance.service), key, reason)
@@ -100,41 +102,46 @@ impl std::fmt::Display for Origin {
 }
 
 /// What is known about an address that should be a backend.
-struct Found {
+struct Candidate {
     origin: Origin,
     dial: Dial,
     announcement: Option<Announcement>,
 }
 
 /// The key of an announcement, and the instance that it describes.
-type Announcement = (Bytes, Arc<Instance>);
+#[derive(Clone)]
+struct Announcement {
+    key: Bytes,
+    instance: Arc<Instance>,
+}
 
-impl Found {
+impl Candidate {
     /// Tells a backend its name, and the key that announces it.
-    fn label(&self, backend: &Backend) {
+    fn apply_labels(&self, backend: &Backend) {
         let announcement = self.announcement.as_ref();
-        backend.set_name(announcement.and_then(|(_, instance)| instance.name.clone()));
-        backend.set_announcement(announcement.map(|(key, _)| key.clone()));
+        backend.set_name(announcement.and_then(|announcement| announcement.instance.name.clone()));
+        backend.set_announcement(announcement.map(|announcement| announcement.key.clone()));
     }
 
-    fn health(&self) -> Option<&HealthPath> {
-        self.announcement.as_ref()?.1.health.as_ref()
+    fn health_path(&self) -> Option<&HealthPath> {
+        self.announcement.as_ref()?.instance.health.as_ref()
     }
 }
 
-type Wanted = BTreeMap<SocketAddr, Found>;
+type Candidates = BTreeMap<SocketAddr, Candidate>;
 
-struct Entry {
+/// A backend that discovery tracks, with the task that applies its health checks.
+struct BackendEntry {
     backend: Arc<Backend>,
     origin: Origin,
-    health: Option<HealthPath>,
-    check: AbortHandle,
+    health_path: Option<HealthPath>,
+    check_task: AbortHandle,
     unlisted_since: Option<Instant>,
 }
 
-impl Drop for Entry {
+impl Drop for BackendEntry {
     fn drop(&mut self) {
-        self.check.abort();
+        self.check_task.abort();
     }
 }
 
@@ -142,20 +149,20 @@ impl Drop for Entry {
 pub(crate) struct Discovery {
     config: DiscoveryConfig,
     pool: Arc<Pool>,
-    names: Names,
+    names: NameCache,
     changed: Arc<Notify>,
     /// Announcements that the last refresh has rejected.
     rejected: Vec<Rejection>,
     /// Seeds that cannot be backends. The reason has been logged.
-    refused: BTreeSet<Seed>,
+    rejected_seeds: BTreeSet<Seed>,
     members: Vec<Member>,
     /// The cluster that `members` belongs to.
     members_cluster_id: Option<u64>,
-    source: Option<MemberSource>,
-    entries: BTreeMap<SocketAddr, Entry>,
+    member_source: Option<MemberSource>,
+    entries: BTreeMap<SocketAddr, BackendEntry>,
     /// How many addresses of seeds and members were ignored because there are too many.
-    ignored: usize,
-    cluster: Arc<Cluster>,
+    ignored_count: usize,
+    cluster: Arc<ClusterSelector>,
 }
 
 impl Discovery {
@@ -169,21 +176,21 @@ impl Discovery {
         Discovery {
             config,
             pool,
-            names: Names::new(resolver),
+            names: NameCache::new(resolver),
             changed: Arc::new(Notify::new()),
             rejected: Vec::new(),
-            refused: BTreeSet::new(),
+            rejected_seeds: BTreeSet::new(),
             members: Vec::new(),
             members_cluster_id: None,
-            source: None,
+            member_source: None,
             entries: BTreeMap::new(),
-            ignored: 0,
+            ignored_count: 0,
             cluster: Arc::default(),
         }
     }
 
     /// The cluster that the pool serves.
-    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+    pub(crate) fn cluster(&self) -> Arc<ClusterSelector> {
         Arc::clone(&self.cluster)
     }
 
@@ -193,6 +200,7 @@ impl Discovery {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let changed = Arc::clone(&self.changed);
         let mut instances = self.config.instances.clone();
+
         loop {
             let needs_refresh = tokio::select! {
                 () = stop.cancelled() => return,
@@ -204,8 +212,9 @@ impl Discovery {
             if needs_refresh {
                 tokio::select! { () = stop.cancelled() => return, () = self.refresh() => {} }
             }
+
             self.choose_cluster();
-            self.name_nodes();
+            self.update_node_names();
             self.publish();
         }
     }
@@ -221,7 +230,7 @@ impl Discovery {
         let chosen = self.cluster.id();
         if std::mem::replace(&mut self.members_cluster_id, chosen) != chosen {
             self.members.clear();
-            self.source = None;
+            self.member_source = None;
         }
     }
 
@@ -230,38 +239,40 @@ impl Discovery {
         let announced = self.config.instances.borrow().clone();
         let hosts: BTreeSet<Seed> = announced
             .values()
-            .filter_map(|it| it.seed.clone())
+            .filter_map(|instance| instance.seed.clone())
             .collect();
         let listed: BTreeSet<Seed> = self.config.seeds.iter().chain(&hosts).cloned().collect();
         self.names.resolve(listed.clone(), &hosts).await;
+
         // Held until the new ones are reported, so that a cause that remains does not look new.
         let _previous = std::mem::take(&mut self.rejected);
-        let mut wanted = Wanted::new();
-        self.add_seeds(&mut wanted);
-        self.add_instances(&mut wanted, announced);
+        let mut candidates = Candidates::new();
+        self.add_seeds(&mut candidates);
+        self.add_instances(&mut candidates, announced);
         if self.pool.kind == Kind::Node {
-            if !self.cluster.is_confirmed() && self.pool.usable() == 0 {
-                self.ask_unready_nodes().await;
+            if !self.cluster.is_confirmed() && self.pool.usable_count() == 0 {
+                self.identify_unready_nodes().await;
             }
-            self.ask_members().await;
-            self.add_members(&mut wanted).await;
+            self.refresh_members().await;
+            self.add_members(&mut candidates).await;
         }
+
         let urls = self.members.iter().flat_map(|member| &member.urls);
         self.names.retain(&urls.chain(&listed).collect());
-        self.reconcile(wanted);
+        self.reconcile(candidates);
     }
 
-    fn add_seeds(&mut self, wanted: &mut Wanted) {
+    fn add_seeds(&mut self, candidates: &mut Candidates) {
         for seed in &self.config.seeds {
             for &addr in self.names.addresses(seed).unwrap_or_default() {
-                match self.refusal(addr, seed) {
-                    None => drop(
-                        wanted
+                match self.rejection_reason(addr, seed) {
+                    None => {
+                        candidates
                             .entry(addr)
-                            .or_insert_with(|| self.found(addr, seed, Origin::Seed, None)),
-                    ),
-                    Some(why) if self.refused.insert(seed.clone()) => {
-                        tracing::warn!(%seed, why, "backend ignored")
+                            .or_insert_with(|| self.new_candidate(addr, seed, Origin::Seed, None));
+                    }
+                    Some(reason) if self.rejected_seeds.insert(seed.clone()) => {
+                        tracing::warn!(%seed, why = reason, "backend ignored")
                     }
                     Some(_) => {}
                 }
@@ -269,13 +280,17 @@ impl Discovery {
         }
     }
 
-    fn add_instances(&mut self, wanted: &mut Wanted, announced: Announced) {
-        let mut announced = Vec::from_iter(announced);
+    fn add_instances(&mut self, candidates: &mut Candidates, announced: Announced) {
+        let mut announced: Vec<_> = announced
+            .into_iter()
+            .map(|(key, instance)| Announcement { key, instance })
+            .collect();
         // The key of an instance that has crashed can outlast the start of its successor at the
         // same address.
-        announced.sort_by_key(|(_, instance)| std::cmp::Reverse(instance.since));
+        announced.sort_by_key(|announcement| std::cmp::Reverse(announcement.instance.since));
+
         for announcement in &announced {
-            let Some(seed) = &announcement.1.seed else {
+            let Some(seed) = &announcement.instance.seed else {
                 continue;
             };
             let addrs = self.names.addresses(seed).unwrap_or_else(|error| {
@@ -284,29 +299,31 @@ impl Discovery {
                     .push(self.config.reject(announcement, &reason));
                 &[]
             });
+
             for &addr in addrs {
-                if let Some(why) = self.refusal(addr, seed) {
-                    self.rejected.push(self.config.reject(announcement, why));
+                if let Some(reason) = self.rejection_reason(addr, seed) {
+                    self.rejected.push(self.config.reject(announcement, reason));
                     continue;
                 }
-                let found =
-                    || self.found(addr, seed, Origin::Announcement, Some(announcement.clone()));
+
                 // If a seed leads to the same address, the announcement still supplies the name and
                 // the health path.
-                let found = wanted.entry(addr).or_insert_with(found);
-                if found.announcement.is_none() {
-                    found.dial.protocol = announcement.1.protocol;
-                    found.announcement = Some(announcement.clone());
+                let candidate = candidates.entry(addr).or_insert_with(|| {
+                    self.new_candidate(addr, seed, Origin::Announcement, Some(announcement.clone()))
+                });
+                if candidate.announcement.is_none() {
+                    candidate.dial.protocol = announcement.instance.protocol;
+                    candidate.announcement = Some(announcement.clone());
                 }
             }
         }
     }
 
     /// The reason why an address cannot be a backend, if any.
-    fn refusal(&self, addr: SocketAddr, seed: &Seed) -> Option<&'static str> {
+    fn rejection_reason(&self, addr: SocketAddr, seed: &Seed) -> Option<&'static str> {
         if seed.tls && self.config.tls.is_none() {
             Some("https:// requires --backend-cacert")
-        } else if is_own(addr, &self.config.own) {
+        } else if is_balancer_addr(addr, &self.config.listen_addrs) {
             Some("the address belongs to this balancer")
         } else {
             None
@@ -315,24 +332,24 @@ impl Discovery {
 
     /// Identifies the nodes while none is healthy, and fetches a member list. The seeds may be cut
     /// off from a majority that the balancer can reach.
-    async fn ask_unready_nodes(&mut self) {
-        let questions = self
+    async fn identify_unready_nodes(&mut self) {
+        let requests = self
             .entries
             .values()
             .map(|entry| identify_unready(&entry.backend));
-        let answers = futures::future::join_all(questions).await;
+        let responses = futures::future::join_all(requests).await;
         self.choose_cluster();
 
-        let own = answers
+        let from_chosen_cluster = responses
             .into_iter()
             .flatten()
             .filter(|(header, _)| Some(header.cluster_id) == self.members_cluster_id);
-        if let Some((_, members)) = own.max_by_key(|(header, _)| header.raft_term) {
+        if let Some((_, members)) = from_chosen_cluster.max_by_key(|(header, _)| header.raft_term) {
             self.members = members;
         }
     }
 
-    async fn ask_members(&mut self) {
+    async fn refresh_members(&mut self) {
         let is_up = |addr: &SocketAddr| {
             self.entries.get(addr).is_some_and(|entry| {
                 entry.unlisted_since.is_none()
@@ -340,7 +357,10 @@ impl Discovery {
                     && entry.backend.member_id().is_some()
             })
         };
-        let current = self.source.take().filter(|source| is_up(&source.addr));
+        let current = self
+            .member_source
+            .take()
+            .filter(|source| is_up(&source.addr));
         let source = current.or_else(|| {
             let addr = self.entries.keys().copied().find(is_up)?;
             MemberSource::new(
@@ -349,10 +369,11 @@ impl Discovery {
             )
         });
         let Some(source) = source else { return };
-        match source.members(&self.config.login).await {
+
+        match source.fetch_members(&self.config.login).await {
             // Another node has taken over the address. The next identification will detect that.
-            Ok((cluster, _))
-                if cluster != 0 && self.cluster.id().is_some_and(|id| id != cluster) =>
+            Ok((cluster_id, _))
+                if cluster_id != 0 && self.cluster.id().is_some_and(|id| id != cluster_id) =>
             {
                 tracing::debug!(from = %source.addr, "ignored the member list of another cluster");
             }
@@ -361,7 +382,7 @@ impl Discovery {
                     tracing::info!(from = %source.addr, members = members.len(), "member list changed");
                     self.members = members;
                 }
-                self.source = Some(source);
+                self.member_source = Some(source);
             }
             Err(status) => {
                 tracing::debug!(from = %source.addr, %status, "cannot fetch the member list")
@@ -370,51 +391,58 @@ impl Discovery {
     }
 
     /// Adds the addresses of members that no seed resolves to.
-    async fn add_members(&mut self, wanted: &mut Wanted) {
-        let seeds: Vec<SocketAddr> = wanted.keys().copied().collect();
+    async fn add_members(&mut self, candidates: &mut Candidates) {
+        let seeds: Vec<SocketAddr> = candidates.keys().copied().collect();
         let on_loopback = seeds.iter().any(|addr| addr.ip().is_loopback());
-        let by_seed = |addr: &SocketAddr| {
-            let backend = &self.entries.get(addr)?.backend;
-            backend.member_id().filter(|_| !backend.is_barred())
-        };
-        let known: BTreeSet<u64> = seeds.iter().filter_map(by_seed).collect();
-        let speaks_tls = self.config.tls.is_some();
-        let unknown = self
+        let seed_member_ids: BTreeSet<u64> = seeds
+            .iter()
+            .filter_map(|addr| {
+                let backend = &self.entries.get(addr)?.backend;
+                backend.member_id().filter(|_| !backend.is_excluded())
+            })
+            .collect();
+
+        let has_tls = self.config.tls.is_some();
+        let other_members = self
             .members
             .iter()
-            .filter(|member| !known.contains(&member.id));
-        let urls: Vec<(u64, Seed)> = unknown
+            .filter(|member| !seed_member_ids.contains(&member.id));
+        let urls: Vec<(u64, Seed)> = other_members
             .flat_map(|member| member.urls.iter().map(|url| (member.id, url.clone())))
-            .filter(|(_, url)| !url.tls || speaks_tls)
+            .filter(|(_, url)| !url.tls || has_tls)
             .collect();
+
         let names = urls.iter().map(|(_, url)| url.clone()).collect();
         self.names.resolve(names, &BTreeSet::new()).await;
         for (id, url) in &urls {
             for &addr in self.names.addresses(url).unwrap_or_default() {
-                if is_reachable(addr, on_loopback, &self.config.own) {
-                    wanted
-                        .entry(addr)
-                        .or_insert_with(|| self.found(addr, url, Origin::Member(*id), None));
+                if is_reachable(addr, on_loopback, &self.config.listen_addrs) {
+                    candidates.entry(addr).or_insert_with(|| {
+                        self.new_candidate(addr, url, Origin::Member(*id), None)
+                    });
                 }
             }
         }
     }
 
-    /// Adds and removes entries to match the wanted addresses.
-    fn reconcile(&mut self, wanted: Wanted) {
+    /// Adds and removes entries to match the candidates.
+    fn reconcile(&mut self, candidates: Candidates) {
         let now = Instant::now();
+
         // An address whose protocol, TLS setting or server name has changed becomes a new backend.
         // Requests in flight continue.
         self.entries.retain(|addr, entry| {
             let old = &entry.backend.dial;
-            let new = wanted.get(addr).map(|found| &found.dial);
+            let new = candidates.get(addr).map(|candidate| &candidate.dial);
             new.is_none_or(|new| {
                 (new.server_name(), new.protocol) == (old.server_name(), old.protocol)
             })
         });
+
+        // Drain the backends that are no longer listed.
         for (addr, entry) in &mut self.entries {
-            if let Some(found) = wanted.get(addr) {
-                entry.origin = found.origin;
+            if let Some(candidate) = candidates.get(addr) {
+                entry.origin = candidate.origin;
                 entry.unlisted_since = None;
                 if entry.backend.set_draining(false) {
                     tracing::info!(backend = %addr, "backend listed again");
@@ -425,18 +453,21 @@ impl Discovery {
                 tracing::info!(backend = %addr, in_flight = entry.backend.in_flight(), "backend no longer listed");
             }
         }
+
+        // Remove them once they are idle, or the drain timeout has passed.
         let drain_timeout = self.config.drain_timeout;
         self.entries.retain(|_, entry| {
             let waited = entry.unlisted_since.map(|since| now.duration_since(since));
             waited.is_none_or(|waited| entry.backend.in_flight() > 0 && waited < drain_timeout)
         });
+
         let mut ignored = 0;
-        for (addr, found) in wanted {
+        for (addr, candidate) in candidates {
             if self.entries.contains_key(&addr) {
-                self.update(found);
+                self.update_backend(candidate);
             } else if self.entries.len() < BACKENDS_MAX {
-                self.add(found);
-            } else if let Some(announcement) = &found.announcement {
+                self.add_backend(candidate);
+            } else if let Some(announcement) = &candidate.announcement {
                 let reason = format!(
                     "the service has reached the limit of {BACKENDS_MAX} addresses for a path"
                 );
@@ -446,57 +477,60 @@ impl Discovery {
                 ignored += 1;
             }
         }
+
         // Warn only on a change, because this runs every second.
-        if ignored > 0 && ignored != self.ignored {
+        if ignored > 0 && ignored != self.ignored_count {
             tracing::warn!(
                 ignored,
                 max = BACKENDS_MAX,
                 "backends ignored: there are too many"
             );
         }
-        self.ignored = ignored;
+        self.ignored_count = ignored;
     }
 
     /// Describes an address that was found under a name. With TLS, its certificate must be valid
     /// for that name.
-    fn found(
+    fn new_candidate(
         &self,
         addr: SocketAddr,
-        by: &Seed,
+        seed: &Seed,
         origin: Origin,
         announcement: Option<Announcement>,
-    ) -> Found {
-        let tls = self.config.tls.clone().filter(|_| by.tls);
-        Found {
+    ) -> Candidate {
+        let tls = self.config.tls.clone().filter(|_| seed.tls);
+        Candidate {
             origin,
             dial: Dial {
                 addr,
-                tls: tls.map(|tls| (tls, by.host.clone())),
+                tls: tls.map(|tls| (tls, seed.host.clone())),
                 protocol: announcement
                     .as_ref()
-                    .map(|(_, it)| it.protocol)
+                    .map(|announcement| announcement.instance.protocol)
                     .unwrap_or_default(),
             },
             announcement,
         }
     }
 
-    fn add(&mut self, found: Found) {
-        let addr = found.dial.addr;
-        tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %found.origin, "backend found");
+    fn add_backend(&mut self, candidate: Candidate) {
+        let addr = candidate.dial.addr;
+        tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %candidate.origin, "backend found");
+
         let backend = Backend::new(
-            found.dial.clone(),
+            candidate.dial.clone(),
             self.pool.kind,
             self.config.thresholds,
             &self.config.limits,
         );
-        let check = self.check(&backend, &found);
-        found.label(&backend);
-        let entry = Entry {
+        let check_task = self.spawn_check(&backend, &candidate);
+        candidate.apply_labels(&backend);
+
+        let entry = BackendEntry {
             backend,
-            origin: found.origin,
-            health: found.health().cloned(),
-            check,
+            origin: candidate.origin,
+            health_path: candidate.health_path().cloned(),
+            check_task,
             unlisted_since: None,
         };
         self.entries.insert(addr, entry);
@@ -504,38 +538,42 @@ impl Discovery {
 
     /// Applies a new name or health path. The backend keeps its state, so that it keeps serving
     /// meanwhile.
-    fn update(&mut self, found: Found) {
-        let Some(mut entry) = self.entries.remove(&found.dial.addr) else {
+    fn update_backend(&mut self, candidate: Candidate) {
+        let Some(mut entry) = self.entries.remove(&candidate.dial.addr) else {
             return;
         };
-        if entry.health.as_ref() != found.health() {
-            let check = self.check(&entry.backend, &found);
-            std::mem::replace(&mut entry.check, check).abort();
-            entry.health = found.health().cloned();
+
+        if entry.health_path.as_ref() != candidate.health_path() {
+            let check = self.spawn_check(&entry.backend, &candidate);
+            std::mem::replace(&mut entry.check_task, check).abort();
+            entry.health_path = candidate.health_path().cloned();
         }
         if self.pool.kind == Kind::Web {
-            found.label(&entry.backend);
+            candidate.apply_labels(&entry.backend);
         }
-        self.entries.insert(found.dial.addr, entry);
+
+        self.entries.insert(candidate.dial.addr, entry);
     }
 
     /// Starts to check a backend.
-    fn check(&self, backend: &Arc<Backend>, found: &Found) -> AbortHandle {
-        let watch = check::watch(
+    fn spawn_check(&self, backend: &Arc<Backend>, candidate: &Candidate) -> AbortHandle {
+        let task = check::apply_results(
             Arc::clone(backend),
-            self.config.checks.subscribe(&backend.dial, found.health()),
-            found.origin == Origin::Seed,
+            self.config
+                .checks
+                .subscribe(&backend.dial, candidate.health_path()),
+            candidate.origin == Origin::Seed,
             Arc::clone(&self.cluster),
             self.config.checks.timing,
             Arc::clone(&self.config.login),
             Arc::clone(&self.changed),
         );
-        kv_process::spawn(watch).abort_handle()
+        kv_process::spawn(task).abort_handle()
     }
 
     /// Gives nodes their names from the member list.
-    fn name_nodes(&self) {
-        for Entry { backend, .. } in self.entries.values() {
+    fn update_node_names(&self) {
+        for BackendEntry { backend, .. } in self.entries.values() {
             let member = self
                 .members
                 .iter()
@@ -550,34 +588,41 @@ impl Discovery {
 
     /// Updates the pool, with one backend for each node.
     fn publish(&self) {
-        let mut chosen: Vec<&Entry> = Vec::new();
+        let mut chosen: Vec<&BackendEntry> = Vec::new();
         let mut draining: Vec<Arc<Backend>> = Vec::new();
         for entry in self.entries.values() {
             if entry.unlisted_since.is_some() {
                 draining.push(Arc::clone(&entry.backend));
                 continue;
             }
+
             let id = entry.backend.member_id();
-            if let Origin::Member(claimed) = entry.origin
-                && id != Some(claimed)
+            if let Origin::Member(expected_id) = entry.origin
+                && id != Some(expected_id)
             {
                 continue;
             }
+
             // An excluded copy has the same ids as its original, but is another node.
-            let identity = |Entry { backend, .. }: &Entry| {
+            let identity = |BackendEntry { backend, .. }: &BackendEntry| {
                 (
                     backend.member_id(),
                     backend.cluster_id(),
-                    backend.is_barred(),
+                    backend.is_excluded(),
                 )
             };
-            let twin = id.and_then(|_| chosen.iter_mut().find(|e| identity(e) == identity(entry)));
-            match twin {
-                Some(twin) if is_better(entry, twin) => *twin = entry,
+            let duplicate = id.and_then(|_| {
+                chosen
+                    .iter_mut()
+                    .find(|other| identity(other) == identity(entry))
+            });
+            match duplicate {
+                Some(duplicate) if is_preferred(entry, duplicate) => *duplicate = entry,
                 Some(_) => {}
                 None => chosen.push(entry),
             }
         }
+
         let mut backends: Vec<_> = chosen
             .iter()
             .map(|entry| Arc::clone(&entry.backend))
@@ -589,10 +634,10 @@ impl Discovery {
 
 /// Records the ids of a node that has failed its health check, and returns its member list.
 async fn identify_unready(backend: &Backend) -> Option<(ResponseHeader, Vec<Member>)> {
-    backend.last_check().filter(|check| !check.good)?;
+    backend.last_check().filter(|check| !check.passed)?;
     let source = MemberSource::new(&backend.dial, UNREADY_TIMEOUT)?;
-    let answer = tokio::time::timeout(UNREADY_TIMEOUT, source.members_without_login());
-    let (header, members) = answer.await.ok()??;
+    let request = tokio::time::timeout(UNREADY_TIMEOUT, source.fetch_members_without_login());
+    let (header, members) = request.await.ok()??;
 
     backend.set_cluster_id(header.cluster_id);
     backend.set_member_id(header.member_id);
@@ -600,17 +645,17 @@ async fn identify_unready(backend: &Backend) -> Option<(ResponseHeader, Vec<Memb
 }
 
 /// Whether a seed currently resolves to the entry's address.
-fn is_seed(entry: &Entry) -> bool {
+fn is_seed(entry: &BackendEntry) -> bool {
     entry.origin == Origin::Seed && entry.unlisted_since.is_none()
 }
 
 /// Which of two addresses of a node to use: one that is up is better, then one from a seed.
-fn is_better(entry: &Entry, than: &Entry) -> bool {
-    let rank = |entry: &Entry| {
+fn is_preferred(entry: &BackendEntry, other: &BackendEntry) -> bool {
+    let rank = |entry: &BackendEntry| {
         (
             entry.backend.state().0 == State::Up,
             entry.origin == Origin::Seed,
         )
     };
-    rank(entry) > rank(than)
+    rank(entry) > rank(other)
 }

@@ -14,7 +14,7 @@ use crate::seed::Seed;
 /// up their timeouts.
 const LOOKUPS_MAX: usize = 16;
 
-pub(super) struct Names {
+pub(super) struct NameCache {
     resolver: Arc<dyn Resolve>,
     /// The last successful result for each name.
     resolved: BTreeMap<Seed, Vec<SocketAddr>>,
@@ -22,9 +22,9 @@ pub(super) struct Names {
     failing: BTreeMap<Seed, String>,
 }
 
-impl Names {
-    pub(super) fn new(resolver: Arc<dyn Resolve>) -> Names {
-        Names {
+impl NameCache {
+    pub(super) fn new(resolver: Arc<dyn Resolve>) -> NameCache {
+        NameCache {
             resolver,
             resolved: BTreeMap::new(),
             failing: BTreeMap::new(),
@@ -38,6 +38,7 @@ impl Names {
             let resolver = Arc::clone(&resolver);
             async move { (resolver.resolve(&seed.host, seed.port).await, seed) }
         });
+
         let mut results = lookups.buffer_unordered(LOOKUPS_MAX);
         while let Some((result, seed)) = results.next().await {
             match result {
@@ -48,9 +49,9 @@ impl Names {
                     self.resolved.insert(seed, addrs);
                 }
                 Err(error) => {
-                    let is_reported =
+                    let is_reported_by_caller =
                         announced.contains(&seed) && !self.resolved.contains_key(&seed);
-                    if !is_reported && !self.failing.contains_key(&seed) {
+                    if !is_reported_by_caller && !self.failing.contains_key(&seed) {
                         tracing::warn!(%seed, %error, "cannot resolve the name");
                     }
                     self.failing.insert(seed, error.to_string());

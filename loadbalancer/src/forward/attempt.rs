@@ -12,15 +12,15 @@ use http::{HeaderValue, Method, Response, StatusCode, Version};
 use kv_proto::internals::retry::{is_open_ended, method_at, retry_rule};
 use tokio_util::sync::CancellationToken;
 
-use super::hold::Hold;
+use super::hold::CallHold;
 use super::streams;
-use crate::answer::Style;
 use crate::backend::{Backend, Kind};
-use crate::body::Source;
-use crate::headers::{self, Forwarded};
+use crate::body::BodySource;
+use crate::error_response::ErrorFormat;
+use crate::headers::{self, ForwardedRequest};
 use crate::pool::Pool;
 use crate::protocol::Protocol;
-use crate::replay::{Progress, Replay, ReplayBody};
+use crate::replay::{ReplayBody, ReplayBuffer, UploadProgress};
 use crate::resend;
 use crate::upstream::{Failure, Reuse, open_tunnel};
 use crate::visitor::Visitor;
@@ -29,7 +29,7 @@ use crate::visitor::Visitor;
 pub(crate) struct Attempt<'a> {
     pub parts: Cow<'a, Parts>,
     pub visitor: &'a Visitor,
-    pub replay: &'a Replay,
+    pub replay: &'a ReplayBuffer,
     /// Cancelled when the balancer stops waiting for requests that may never finish.
     pub end_streams: &'a CancellationToken,
     pub is_grpc: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Attempt<'a> {
     /// replaced.
     pub has_lost_connection: bool,
     /// Set for a call that waits while no node can serve it.
-    pub hold: Option<Hold>,
+    pub hold: Option<CallHold>,
     /// The service's own timeout for the head of the response.
     timeout: Option<Duration>,
 }
@@ -53,8 +53,8 @@ impl<'a> Attempt<'a> {
         pool: &Pool,
         parts: &'a Parts,
         visitor: &'a Visitor,
-        replay: &'a Replay,
-        style: Style,
+        replay: &'a ReplayBuffer,
+        format: ErrorFormat,
         end_streams: &'a CancellationToken,
     ) -> Self {
         let is_for_node = pool.kind == Kind::Node;
@@ -74,15 +74,15 @@ impl<'a> Attempt<'a> {
             visitor,
             replay,
             end_streams,
-            is_grpc: style == Style::Grpc,
-            is_websocket: headers::wants_websocket(parts)
-                && replay.progress() == Progress::Complete,
+            is_grpc: format == ErrorFormat::Grpc,
+            is_websocket: headers::is_websocket_handshake(parts)
+                && replay.progress() == UploadProgress::Complete,
             is_read_only,
             is_idempotent: is_read_only || allows_resend,
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, method),
             hold: method
                 .filter(|_| is_for_node)
-                .and_then(|method| Hold::begin(method, &parts.headers)),
+                .and_then(|method| CallHold::start(method, &parts.headers)),
             has_lost_connection: false,
             timeout: pool.response_timeout(),
         }
@@ -91,25 +91,25 @@ impl<'a> Attempt<'a> {
     /// Tells the next backend that a write may have been executed already.
     pub(super) fn mark_as_resent(&mut self) {
         if !self.is_read_only
-            && let Some(uri) = resend::mark(&self.parts.uri)
+            && let Some(uri) = resend::add_marker(&self.parts.uri)
         {
             self.parts.to_mut().uri = uri;
         }
     }
 
-    fn needs_grace(&self) -> bool {
-        self.hold.is_some_and(|hold| hold.needs_grace())
+    fn needs_grace_period(&self) -> bool {
+        self.hold.is_some_and(|hold| hold.needs_grace_period())
     }
 
     /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is
     /// frozen.
-    pub(super) fn interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
+    pub(super) fn stream_interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
         let stopping = self.end_streams.clone().cancelled_owned();
         // A node with a stalled disk misses its checks too, and holds these watches itself.
         let frozen = if self.hold.is_some_and(|hold| !hold.policy.requires_leader) {
-            backend.frozen_beyond_grace()
+            backend.wait_until_frozen_beyond_grace()
         } else {
-            backend.frozen()
+            backend.wait_until_frozen()
         };
         // gRPC connections have pings instead.
         let ends_if_frozen = !self.is_grpc && backend.is_concurrent();
@@ -131,7 +131,7 @@ impl<'a> Attempt<'a> {
         &mut self,
         backend: &Backend,
         mut body: ReplayBody,
-    ) -> Result<Response<Source>, Failure> {
+    ) -> Result<Response<BodySource>, Failure> {
         let is_http1 = match backend.dial.protocol {
             Protocol::Http => !self.is_grpc,
             Protocol::Http2 => self.is_websocket,
@@ -146,20 +146,25 @@ impl<'a> Attempt<'a> {
         self.has_lost_connection = false;
         loop {
             let result = if is_http1 {
-                self.over_http1(backend, body, reuse).await
+                self.send_http1(backend, body, reuse).await
             } else {
-                self.over_http2(backend, body, reuse).await
+                self.send_http2(backend, body, reuse).await
             };
+
             let is_repeatable = match &result {
                 // A node only sends GOAWAY when it stops.
                 Err(Failure::Closing(_)) => is_http1 || backend.kind == Kind::Web,
                 Err(Failure::Stale(_)) => self.is_idempotent,
                 _ => false,
             };
-            match (is_repeatable && reuse != Reuse::Never).then(|| self.replay.attempt()) {
-                Some(Some(again)) => (body, reuse) = (again, Reuse::Never),
-                _ => return result,
+            if !is_repeatable || reuse == Reuse::Never {
+                return result;
             }
+            let Some(next_body) = self.replay.next_attempt() else {
+                return result;
+            };
+            body = next_body;
+            reuse = Reuse::Never;
 
             if matches!(result, Err(Failure::Stale(_))) {
                 self.has_lost_connection = true;
@@ -168,8 +173,8 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    fn forwarded(&self, backend: &Backend, body: &ReplayBody) -> Forwarded<'_> {
-        Forwarded {
+    fn forwarded_request(&self, backend: &Backend, body: &ReplayBody) -> ForwardedRequest<'_> {
+        ForwardedRequest {
             parts: &self.parts,
             length: body.length(),
             client: self.visitor,
@@ -177,14 +182,14 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    async fn over_http1(
+    async fn send_http1(
         &self,
         backend: &Backend,
         body: ReplayBody,
         reuse: Reuse,
-    ) -> Result<Response<Source>, Failure> {
+    ) -> Result<Response<BodySource>, Failure> {
         let mut request = self
-            .forwarded(backend, &body)
+            .forwarded_request(backend, &body)
             .to_http1(self.is_websocket)
             .map(|()| body);
         // A WebSocket cannot be repeated once it is open, so the node has to hold its calls.
@@ -196,41 +201,44 @@ impl<'a> Attempt<'a> {
             .http1
             .send(request, self.replay, reuse, self.timeout)
             .await?;
-        let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if switches
+
+        let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if is_upgrade
             && !(self.is_websocket && headers::has_token(response.headers(), &UPGRADE, "websocket"))
         {
             return Err(Failure::Broken(
                 "status 101 for a protocol that was not requested".into(),
             ));
         }
-        if headers::has_other_coding(response.headers()) {
+        if headers::has_unsupported_transfer_coding(response.headers()) {
             return Err(Failure::Broken("unsupported Transfer-Encoding".into()));
         }
+
         headers::strip_hop_by_hop(response.headers_mut());
         // The backend's version says nothing about the client's connection (RFC 9110, 2.5).
         *response.version_mut() = Version::HTTP_11;
-        if switches {
+
+        if is_upgrade {
             // A node's sockets carry watches, which can continue on another node.
-            let ended = match backend.kind {
-                Kind::Node => self.interruption(backend),
+            let interruption = match backend.kind {
+                Kind::Node => self.stream_interruption(backend),
                 Kind::Web => Box::pin(std::future::pending()),
             };
             // In a box, because every request would otherwise need room for this future.
-            Box::pin(open_tunnel(&mut response, ended)).await?;
+            Box::pin(open_tunnel(&mut response, interruption)).await?;
         }
-        Ok(response.map(|body| Source::Http1(body, Some(connection))))
+        Ok(response.map(|body| BodySource::Http1(body, Some(connection))))
     }
 
-    async fn over_http2(
+    async fn send_http2(
         &self,
         backend: &Backend,
         body: ReplayBody,
         reuse: Reuse,
-    ) -> Result<Response<Source>, Failure> {
-        let forwarded = self.forwarded(backend, &body);
+    ) -> Result<Response<BodySource>, Failure> {
+        let forwarded = self.forwarded_request(backend, &body);
         let mut head = match (backend.kind, &backend.dial.tls) {
-            (Kind::Node, _) => forwarded.to_node(),
+            (Kind::Node, _) => forwarded.to_node_grpc(),
             (Kind::Web, None) => forwarded.to_http2(Scheme::HTTP),
             (Kind::Web, Some(_)) => forwarded.to_http2(Scheme::HTTPS),
         };
@@ -241,35 +249,37 @@ impl<'a> Attempt<'a> {
             return Err(Failure::TooLarge);
         }
 
-        let pool = if self.needs_grace() {
+        let pool = if self.needs_grace_period() {
             &backend.http2_with_grace
         } else {
             &backend.http2
         };
         let connection = pool.connection(reuse == Reuse::Never).await?;
-        let sending = connection.send(head, body);
+        let pending_response = connection.send(head, body);
         if self.is_grpc {
             // No timeout: the head of a stream may come with its first message. Calls have
             // deadlines of their own.
-            return match sending.await {
+            return match pending_response.await {
                 Err(Failure::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
-                    let mut response = Response::new(Source::Cancelled);
+                    let mut response = Response::new(BodySource::Cancelled);
                     let grpc = HeaderValue::from_static("application/grpc");
                     response.headers_mut().insert(CONTENT_TYPE, grpc);
                     Ok(response)
                 }
-                result => Ok(result?.map(Source::Grpc)),
+                result => Ok(result?.map(BodySource::Grpc)),
             };
         }
-        let limit = self
+
+        let timeout = self
             .timeout
             .unwrap_or(backend.http2.limits.response_timeout);
-        let response = Box::pin(self.replay.within(limit, sending)).await;
-        let mut response = response.ok_or(Failure::Timeout(limit))??;
+        let response = Box::pin(self.replay.with_idle_timeout(timeout, pending_response)).await;
+        let mut response = response.ok_or(Failure::Timeout(timeout))??;
+
         headers::strip_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
         let length = response.headers().get(CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        Ok(response.map(|body| Source::Http2(body, length)))
+        Ok(response.map(|body| BodySource::Http2(body, length)))
     }
 }

@@ -23,7 +23,7 @@ const TIMEOUT_DIGITS_MAX: usize = 8;
 
 const TOO_MANY_CONNECTIONS: &str = "too_many_connections";
 /// The errors with which a node says that it cannot serve now, although another one may.
-const UNAVAILABLE: [&str; 8] = [
+const UNAVAILABLE_CODES: [&str; 8] = [
     "no_leader",
     "no_connection",
     "no_login",
@@ -36,11 +36,11 @@ const UNAVAILABLE: [&str; 8] = [
 
 /// Whether a response says that the node cannot serve, and certainly has not executed the call.
 /// Nodes up to release 0.1.4 never say so, and their errors reach the client.
-pub(super) fn is_refusal(response: &HeaderMap) -> bool {
+pub(super) fn is_retryable_rejection(response: &HeaderMap) -> bool {
     let Some(error) = response.get(ERROR_HEADER) else {
         return false;
     };
-    UNAVAILABLE.iter().any(|code| error == code)
+    UNAVAILABLE_CODES.iter().any(|code| error == code)
         && response
             .get(OUTCOME_HEADER)
             .is_some_and(|outcome| outcome == NOT_EXECUTED)
@@ -55,19 +55,19 @@ pub(super) fn is_at_connection_limit(response: &HeaderMap) -> bool {
 
 /// The time that a call may spend waiting for a node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Hold {
+pub(crate) struct CallHold {
     pub(super) policy: HoldPolicy,
-    arrived: Instant,
+    arrived_at: Instant,
     has_retried: bool,
 }
 
-impl Hold {
+impl CallHold {
     /// Returns `None` if the call is not to be held.
-    pub(super) fn begin(method: Method, headers: &HeaderMap) -> Option<Hold> {
+    pub(super) fn start(method: Method, headers: &HeaderMap) -> Option<CallHold> {
         let policy = HoldPolicy::new(Some(method), headers);
-        policy.is_held().then(|| Hold {
+        policy.is_held().then(|| CallHold {
             policy,
-            arrived: Instant::now(),
+            arrived_at: Instant::now(),
             has_retried: false,
         })
     }
@@ -86,19 +86,20 @@ impl Hold {
         let Some(timeout) = self.policy.timeout.filter(|_| self.has_retried) else {
             return;
         };
-        let left_ms = timeout
-            .saturating_sub(self.arrived.elapsed())
+        let remaining_ms = timeout
+            .saturating_sub(self.arrived_at.elapsed())
             .as_millis()
             .max(1)
             .to_string();
-        if left_ms.len() <= TIMEOUT_DIGITS_MAX {
-            let value = HeaderValue::try_from(left_ms + "m").expect("digits and a letter");
+        if remaining_ms.len() <= TIMEOUT_DIGITS_MAX {
+            let value = HeaderValue::try_from(remaining_ms + "m").expect("digits and a letter");
             request.insert(TIMEOUT_HEADER, value);
         }
     }
 
-    /// Whether the call could fail if it were taken from a node that has fallen silent.
-    pub(super) fn needs_grace(&self) -> bool {
+    /// Whether the call could fail if it were interrupted, so that an unresponsive node should get
+    /// time to recover first.
+    pub(super) fn needs_grace_period(&self) -> bool {
         // An idle watch would resume at a revision that may have been compacted.
         if self.policy.method == Some(Method::Watch) {
             return true;
@@ -108,27 +109,27 @@ impl Hold {
             method.kind() == Kind::Unary && retry_rule(method).is_safe_to_repeat
         });
         // The balancer repeats an interrupted read only once.
-        let is_repeated_here = is_unary_read && !self.has_retried;
-        !is_repeated_here && !self.policy.survives_interruption()
+        let is_retried_by_balancer = is_unary_read && !self.has_retried;
+        !is_retried_by_balancer && !self.policy.survives_interruption()
     }
 
     /// Whether the call is still held after a node has refused it.
-    pub(super) fn continues_after_refusal(&self) -> bool {
-        !self.policy.requires_leader && !self.is_over()
+    pub(super) fn continues_after_rejection(&self) -> bool {
+        !self.policy.requires_leader && !self.is_expired()
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.arrived.elapsed() >= self.policy.hold()
+    pub(super) fn is_expired(&self) -> bool {
+        self.arrived_at.elapsed() >= self.policy.hold()
     }
 
     /// Waits until it is worth trying the nodes again.
     pub(super) async fn wait_for_node(&self, pool: &Pool) {
-        let left = self.policy.hold().saturating_sub(self.arrived.elapsed());
-        let retry_at = Instant::now() + RETRY_INTERVAL.min(left);
+        let remaining = self.policy.hold().saturating_sub(self.arrived_at.elapsed());
+        let retry_at = Instant::now() + RETRY_INTERVAL.min(remaining);
 
         loop {
             sleep_until(retry_at.min(Instant::now() + POLL_INTERVAL)).await;
-            if pool.usable() > 0 || Instant::now() >= retry_at {
+            if pool.usable_count() > 0 || Instant::now() >= retry_at {
                 return;
             }
         }

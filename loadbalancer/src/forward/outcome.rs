@@ -10,7 +10,7 @@ use crate::backend::{Backend, Kind};
 use crate::health::FailureKind;
 use crate::pool::Pool;
 use crate::protocol::Protocol;
-use crate::replay::Progress;
+use crate::replay::UploadProgress;
 use crate::upstream::Failure;
 
 /// Records that a backend has responded.
@@ -30,7 +30,7 @@ pub(super) fn record_response(
         record_request_failure(pool, backend, attempt, &status);
     } else {
         pool.failing_paths.remove(&attempt.parts);
-        backend.succeeded();
+        backend.record_success();
     }
 }
 
@@ -46,18 +46,18 @@ pub(super) fn record_failure(
     failure: &Failure,
 ) {
     tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
-    let upload_broke_off = match attempt.replay.progress() {
-        Progress::Aborted => true,
+    let is_upload_interrupted = match attempt.replay.progress() {
+        UploadProgress::Aborted => true,
         // Normal for a gRPC stream: the client can send until the stream ends.
-        Progress::Coming => !attempt.is_grpc,
-        Progress::Complete => false,
+        UploadProgress::Pending => !attempt.is_grpc,
+        UploadProgress::Complete => false,
     };
 
     match failure {
-        Failure::Connect(_) => backend.failed(FailureKind::Connect, failure),
+        Failure::Connect(_) => backend.record_failure(FailureKind::Connect, failure),
         // A graceful shutdown is not a fault.
         Failure::NotExecuted(_) | Failure::Closing(_) | Failure::Upload(_) | Failure::TooLarge => {}
-        _ if upload_broke_off => {}
+        _ if is_upload_interrupted => {}
         // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
         _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
         // A call for a lock waits for as long as another client holds it.
@@ -75,10 +75,10 @@ fn record_request_failure(
     pool: &Pool,
     backend: &Backend,
     attempt: &Attempt<'_>,
-    why: &dyn Display,
+    cause: &dyn Display,
 ) {
     if pool.failing_paths.insert(&attempt.parts) {
-        backend.failed(FailureKind::Request, why);
+        backend.record_failure(FailureKind::Request, cause);
     } else {
         backend.count_error();
     }

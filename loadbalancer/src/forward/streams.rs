@@ -20,7 +20,7 @@ pub(super) fn is_open_ended_call(request: &Parts, method: Option<Rpc>) -> bool {
 /// result, and end.
 pub(super) fn is_subscription(request: &Parts, response: &HeaderMap) -> bool {
     request.method == Method::GET
-        && response
-            .get(CONTENT_TYPE)
-            .is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes()))
+        && response.get(CONTENT_TYPE).is_some_and(|content_type| {
+            content_type.as_bytes().starts_with(EVENT_STREAM.as_bytes())
+        })
 }

@@ -14,18 +14,20 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use tokio_util::sync::CancellationToken;
 
-use self::startup::Startup;
-use crate::access_log::{AccessLog, Logged, PendingLine};
-use crate::answer::{ProxyError, Style, answer, answer_event_source, answer_with_page};
+use self::startup::StartupPeriod;
+use crate::access_log::{AccessLog, LoggedBody, PendingLine};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
-use crate::cache::{Asked, Cache, Recorded, Slot};
+use crate::cache::{Cache, CacheLookup, CacheSlot, RecordingBody};
 use crate::error_page::Advice;
+use crate::error_response::{
+    ErrorFormat, ProxyError, error_page_response, error_response, event_source_error_response,
+};
 use crate::forward::{self, Attempt, deliver};
 use crate::headers;
 use crate::pool::Pool;
-use crate::redirect::{to_https, to_https_at};
-use crate::replay::Replay;
+use crate::redirect::{redirect_to_https, redirect_to_https_host};
+use crate::replay::ReplayBuffer;
 use crate::resend::SavedForm;
 use crate::routes::{Routes, Target};
 use crate::service_health::{self, ServiceHealth};
@@ -33,7 +35,7 @@ use crate::traced::Traced;
 use crate::visitor::{AddressRange, Visitor};
 
 /// Lists the proxies that a request has passed through (RFC 8586).
-const LOOP: HeaderName = HeaderName::from_static("cdn-loop");
+const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 
 /// Passes requests on to the backends of one listener.
 #[derive(Debug)]
@@ -45,14 +47,14 @@ pub(crate) struct Proxy {
     /// Only for web apps and services.
     cache: Option<Cache>,
     /// Trusted proxies in front of the balancer.
-    proxies: Vec<AddressRange>,
+    trusted_proxies: Vec<AddressRange>,
     /// Whether clients that use plain HTTP are redirected to HTTPS.
     is_secure: bool,
     /// Marks the requests that this balancer has forwarded.
     id: HeaderValue,
     /// Only for nodes.
     service_health: Option<Arc<ServiceHealth>>,
-    startup: Startup,
+    startup: StartupPeriod,
     end_streams: CancellationToken,
 }
 
@@ -71,19 +73,19 @@ impl Proxy {
             routes,
             log: log.filter(|_| kind == Kind::Web),
             cache: None,
-            proxies: Vec::new(),
+            trusted_proxies: Vec::new(),
             is_secure,
             id: id.expect("visible characters"),
             service_health: None,
-            startup: Startup::begin(),
+            startup: StartupPeriod::start(),
             end_streams: CancellationToken::new(),
         }
     }
 
     /// Turns the cache on or off. Responses of nodes are never kept.
     #[must_use]
-    pub(crate) fn with_cache(self, is_on: bool) -> Self {
-        let cache = (is_on && self.kind == Kind::Web).then(Cache::default);
+    pub(crate) fn with_cache(self, is_enabled: bool) -> Self {
+        let cache = (is_enabled && self.kind == Kind::Web).then(Cache::default);
         Proxy { cache, ..self }
     }
 
@@ -100,8 +102,11 @@ impl Proxy {
 
     /// Trusts the forwarding headers of these proxies.
     #[must_use]
-    pub(crate) fn behind(self, proxies: Vec<AddressRange>) -> Self {
-        Proxy { proxies, ..self }
+    pub(crate) fn with_trusted_proxies(self, trusted_proxies: Vec<AddressRange>) -> Self {
+        Proxy {
+            trusted_proxies,
+            ..self
+        }
     }
 
     /// Ends the requests that may never finish, such as watches.
@@ -115,48 +120,54 @@ impl Proxy {
         &self,
         mut request: Request<Incoming>,
         peer: &Visitor,
-    ) -> Response<Logged<Recorded<ProxyBody>>> {
-        let client = peer.on_behalf_of(request.headers(), &self.proxies);
+    ) -> Response<LoggedBody<RecordingBody<ProxyBody>>> {
+        let client = peer.on_behalf_of(request.headers(), &self.trusted_proxies);
         if self.kind == Kind::Node {
             // Nodes take the last address for the client's, and their clients do not follow
             // redirects.
             let client = client.map(|client| Visitor::new(client.ip, peer.is_secure));
             return self
-                .answer(request, client.as_ref().unwrap_or(peer))
+                .route_request(request, client.as_ref().unwrap_or(peer))
                 .await
-                .map(Logged::not);
+                .map(LoggedBody::passthrough);
         }
+
         let visitor = client.as_ref().unwrap_or(peer);
-        let traced = Traced::start(&mut request, visitor);
-        let begun = self.log.clone();
-        let begun =
-            begun.map(|log| Box::new(PendingLine::new(log, &request, visitor.ip, traced.id())));
+        let trace = Traced::start(&mut request, visitor);
+        let pending_line = self
+            .log
+            .clone()
+            .map(|log| Box::new(PendingLine::new(log, &request, visitor.ip, trace.id())));
+
         // An announced address can lead back to this balancer, possibly through another one.
         let is_loop = request
             .headers()
-            .get_all(LOOP)
+            .get_all(CDN_LOOP)
             .iter()
             .any(|id| *id == self.id);
-        request.headers_mut().append(LOOP, self.id.clone());
+        request.headers_mut().append(CDN_LOOP, self.id.clone());
         let mut response = if is_loop {
-            answer(ProxyError::Loop, self.kind, Style::Json).map(Recorded::not)
+            error_response(ProxyError::Loop, self.kind, ErrorFormat::Json)
+                .map(RecordingBody::passthrough)
         } else {
-            self.answer(request, visitor).await
+            self.route_request(request, visitor).await
         };
-        traced.answered(&mut response);
-        match begun {
-            Some(begun) => begun.answered(response),
-            None => response.map(Logged::not),
+
+        trace.answered(&mut response);
+        match pending_line {
+            Some(pending_line) => pending_line.wrap_response(response),
+            None => response.map(LoggedBody::passthrough),
         }
     }
 
-    async fn answer(
+    async fn route_request(
         &self,
         request: Request<Incoming>,
         visitor: &Visitor,
-    ) -> Response<Recorded<ProxyBody>> {
+    ) -> Response<RecordingBody<ProxyBody>> {
         let (mut parts, body) = request.into_parts();
-        let style = Style::of(&parts);
+        let format = ErrorFormat::from_request(&parts);
+
         // Before the path is normalized, which depends on the routes too.
         if self.kind == Kind::Web && !self.startup.is_over() {
             let waiting = self
@@ -165,18 +176,23 @@ impl Proxy {
             Box::pin(self.end_streams.run_until_cancelled(waiting)).await;
         }
 
-        if let Some(response) = self.refusal(&mut parts, style, visitor) {
-            return response.map(Recorded::not);
+        if let Some(response) = self.reject_or_normalize(&mut parts, format, visitor) {
+            return response.map(RecordingBody::passthrough);
         }
         if let Some(health) = &self.service_health
             && parts.method == Method::GET
             && parts.uri.path() == service_health::PATH
         {
-            return health.answer().map(Recorded::not);
+            return health.answer().map(RecordingBody::passthrough);
         }
+
         let is_loading = self.routes.is_loading();
         let result = match self.routes.find(target::routed_path(&parts.uri)) {
-            Some(Target::Pool(pool)) => return self.ask(&pool, &parts, body, style, visitor).await,
+            Some(Target::Pool(pool)) => {
+                return self
+                    .serve_from_pool(&pool, &parts, body, format, visitor)
+                    .await;
+            }
             // In a box, because every request would otherwise need room for this future.
             Some(Target::Files(files)) => Box::pin(files.serve(&parts)).await,
             None => Err(ProxyError::NoRoute),
@@ -188,115 +204,126 @@ impl Proxy {
             Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed)
                 if is_loading =>
             {
-                let body = Replay::new(body, parts.version);
-                Box::pin(self.undelivered(ProxyError::NotExecuted, &parts, &body, style)).await
+                let body = ReplayBuffer::new(body, parts.version);
+                Box::pin(self.delivery_error_response(
+                    ProxyError::NotExecuted,
+                    &parts,
+                    &body,
+                    format,
+                ))
+                .await
             }
-            Err(error) => answer(error, self.kind, style),
+            Err(error) => error_response(error, self.kind, format),
         };
-        response.map(Recorded::not)
+        response.map(RecordingBody::passthrough)
     }
 
     /// The response to a request that is not routed. Any other one on the web listener has a
     /// normalized path afterwards.
-    fn refusal(
+    fn reject_or_normalize(
         &self,
         parts: &mut Parts,
-        style: Style,
+        format: ErrorFormat,
         visitor: &Visitor,
     ) -> Option<Response<ProxyBody>> {
         if self.is_secure && !visitor.is_secure {
             return Some(match visitor.forwarded_host() {
-                Some(host) => to_https_at(Some(host.as_bytes()), &parts.uri, None),
-                None => to_https(&parts.uri, &parts.headers, None),
+                Some(host) => redirect_to_https_host(Some(host.as_bytes()), &parts.uri, None),
+                None => redirect_to_https(&parts.uri, &parts.headers, None),
             });
         }
-        let refusal = forward::refusal(parts, self.kind, style);
-        // The paths of nodes contain keys, in which dots and slashes mean nothing.
-        if refusal.is_some() || self.kind == Kind::Node {
-            return refusal;
+
+        if let Some(response) = forward::reject_unsupported(parts, self.kind, format) {
+            return Some(response);
         }
+        // The paths of nodes contain keys, in which dots and slashes mean nothing.
+        if self.kind == Kind::Node {
+            return None;
+        }
+
         let error = target::normalize(parts, &self.routes).err()?;
-        Some(answer(error, self.kind, style))
+        Some(error_response(error, self.kind, format))
     }
 
     /// The response to a request that no backend has answered. A browser gets a way to try again.
-    async fn undelivered(
+    async fn delivery_error_response(
         &self,
         error: ProxyError,
         parts: &Parts,
-        body: &Replay,
-        style: Style,
+        body: &ReplayBuffer,
+        format: ErrorFormat,
     ) -> Response<ProxyBody> {
         if self.kind == Kind::Node && headers::is_event_source(parts) {
-            return answer_event_source(error);
+            return event_source_error_response(error);
         }
-        if style != Style::Html || error == ProxyError::BadBody {
-            return answer(error, self.kind, style);
+        if format != ErrorFormat::Html || error == ProxyError::BadBody {
+            return error_response(error, self.kind, format);
         }
         if parts.method == Method::GET {
-            return answer_with_page(error, self.kind, &Advice::FollowLink);
+            return error_page_response(error, self.kind, &Advice::FollowLink);
         }
 
         let may_be_executed = matches!(error, ProxyError::Broken | ProxyError::Timeout);
         if self.kind == Kind::Web
             && let Some(form) = SavedForm::read(parts, body, may_be_executed).await
         {
-            return answer_with_page(error, self.kind, &Advice::Resend(form));
+            return error_page_response(error, self.kind, &Advice::Resend(form));
         }
-        answer(error, self.kind, style)
+        error_response(error, self.kind, format)
     }
 
     /// Answers a request from the cache, or with the response of one of the pool's backends.
-    async fn ask(
+    async fn serve_from_pool(
         &self,
         pool: &Pool,
         parts: &Parts,
         body: Incoming,
-        style: Style,
+        format: ErrorFormat,
         visitor: &Visitor,
-    ) -> Response<Recorded<ProxyBody>> {
+    ) -> Response<RecordingBody<ProxyBody>> {
         let started = Instant::now();
-        let asked = Asked {
-            pool: pool.id,
+        let lookup = CacheLookup {
+            pool_id: pool.id,
             request: parts,
             visitor,
         };
-        let cache = self.cache.as_ref().filter(|_| style != Style::Grpc);
-        let mut slot = cache.and_then(|cache| cache.slot(asked, !body.is_end_stream()));
-        if let Some(response) = slot.as_mut().and_then(Slot::get) {
+        let cache = self.cache.as_ref().filter(|_| format != ErrorFormat::Grpc);
+        let mut slot = cache.and_then(|cache| cache.slot(lookup, !body.is_end_stream()));
+        if let Some(response) = slot.as_mut().and_then(CacheSlot::get) {
             pool.totals.requests.fetch_add(1, Relaxed);
             pool.totals.cached.fetch_add(1, Relaxed);
-            return response.map(|body| Recorded::not(ProxyBody::own(body)));
+            return response.map(|body| RecordingBody::passthrough(ProxyBody::from_bytes(body)));
         }
 
-        let body = Replay::new(body, parts.version);
-        let attempt = Attempt::new(pool, parts, visitor, &body, style, &self.end_streams);
+        let body = ReplayBuffer::new(body, parts.version);
+        let attempt = Attempt::new(pool, parts, visitor, &body, format, &self.end_streams);
         let is_read_only = attempt.is_read_only;
-        let mut served = None;
-        let mut response = match deliver(pool, attempt, &mut served).await {
+        let mut last_attempt = None;
+        let mut response = match deliver(pool, attempt, &mut last_attempt).await {
             Ok(mut response) => {
-                let took = started.elapsed();
-                pool.totals.duration.observe(took);
-                if self.kind == Kind::Node && style != Style::Grpc {
-                    headers::set_timing(response.headers_mut(), took);
+                let elapsed = started.elapsed();
+                pool.totals.duration.observe(elapsed);
+                if self.kind == Kind::Node && format != ErrorFormat::Grpc {
+                    headers::add_server_timing(response.headers_mut(), elapsed);
                 }
                 match slot {
-                    Some(slot) => slot.answered(response),
-                    None => response.map(Recorded::not),
+                    Some(slot) => slot.handle_response(response),
+                    None => response.map(RecordingBody::passthrough),
                 }
             }
             Err(error) => {
                 if let Some(slot) = slot {
-                    slot.failed(error);
+                    slot.handle_error(error);
                 }
-                pool.totals.count(error, is_read_only);
-                Box::pin(self.undelivered(error, parts, &body, style))
+                pool.totals.count_error(error, is_read_only);
+                Box::pin(self.delivery_error_response(error, parts, &body, format))
                     .await
-                    .map(Recorded::not)
+                    .map(RecordingBody::passthrough)
             }
         };
-        if let Some(served) = served.filter(|_| self.log.is_some()) {
-            response.extensions_mut().insert(served);
+
+        if let Some(last_attempt) = last_attempt.filter(|_| self.log.is_some()) {
+            response.extensions_mut().insert(last_attempt);
         }
         response
     }

@@ -20,16 +20,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The first seconds of a listener.
 #[derive(Debug)]
-pub(super) struct Startup {
-    began: Instant,
+pub(super) struct StartupPeriod {
+    started_at: Instant,
     /// Spares later requests a reading of the clock.
     is_over: AtomicBool,
 }
 
-impl Startup {
-    pub(super) fn begin() -> Self {
-        Startup {
-            began: Instant::now(),
+impl StartupPeriod {
+    pub(super) fn start() -> Self {
+        StartupPeriod {
+            started_at: Instant::now(),
             is_over: AtomicBool::new(false),
         }
     }
@@ -40,8 +40,8 @@ impl Startup {
 
     /// Waits until it is known what serves `path`, or until the deadline.
     pub(super) async fn wait_for_route(&self, routes: &Routes, path: &str) {
-        while self.began.elapsed() < STARTUP_WAIT_MAX {
-            if self.is_known(routes, path) {
+        while self.started_at.elapsed() < STARTUP_WAIT_MAX {
+            if self.is_route_known(routes, path) {
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -49,20 +49,21 @@ impl Startup {
         self.is_over.store(true, Relaxed);
     }
 
-    fn is_known(&self, routes: &Routes, path: &str) -> bool {
+    fn is_route_known(&self, routes: &Routes, path: &str) -> bool {
         match routes.find(path) {
             _ if routes.is_loading() => false,
-            Some(Target::Pool(pool)) => is_checked(&pool),
+            Some(Target::Pool(pool)) => has_finished_first_checks(&pool),
             Some(Target::Files(_)) => true,
-            None => self.began.elapsed() >= ANNOUNCEMENT_WAIT,
+            None => self.started_at.elapsed() >= ANNOUNCEMENT_WAIT,
         }
     }
 }
 
-fn is_checked(pool: &Pool) -> bool {
+/// Whether a backend is usable, or all have had their first health check.
+fn has_finished_first_checks(pool: &Pool) -> bool {
     let backends = pool.backends();
     let are_checked = backends
         .iter()
         .all(|backend| backend.state().0 != State::Unchecked);
-    pool.usable() > 0 || (are_checked && !backends.is_empty())
+    pool.usable_count() > 0 || (are_checked && !backends.is_empty())
 }

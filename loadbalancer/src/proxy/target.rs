@@ -7,8 +7,8 @@ use http::header::HOST;
 use http::request::Parts;
 use http::{Method, Uri, Version};
 
-use crate::answer::ProxyError;
-use crate::request_path::{self, Ambiguous};
+use crate::error_response::ProxyError;
+use crate::request_path::{self, AmbiguousPath};
 use crate::routes::{Routes, Target};
 
 /// The path by which a request is routed. `OPTIONS *` concerns the whole site.
@@ -29,15 +29,19 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Prox
         return Err(ProxyError::BadTarget);
     }
     if !uri.path().starts_with('/') {
-        let is_for_site = request.method == Method::OPTIONS && uri.path() == "*";
-        return is_for_site.then_some(()).ok_or(ProxyError::BadTarget);
+        if request.method == Method::OPTIONS && uri.path() == "*" {
+            return Ok(());
+        }
+        return Err(ProxyError::BadTarget);
     }
-    let path = request_path::normalize(uri.path(), |path| routes.find(path).map(Identity));
-    let path = path.map_err(|Ambiguous| ProxyError::AmbiguousPath)?;
+
+    let path = request_path::normalize(uri.path(), |path| routes.find(path).map(RouteIdentity));
+    let path = path.map_err(|AmbiguousPath| ProxyError::AmbiguousPath)?;
+
     // `http://host?query` has an empty path, which `Uri::path` shows as a slash.
     let has_slash = uri
         .path_and_query()
-        .is_some_and(|it| it.as_str().starts_with('/'));
+        .is_some_and(|target| target.as_str().starts_with('/'));
     if path != uri.path() || !has_slash {
         request.uri = with_path(uri, &path).ok_or(ProxyError::BadTarget)?;
     }
@@ -53,14 +57,15 @@ fn has_valid_host(request: &Parts) -> bool {
         host.iter()
             .all(|byte| byte.is_ascii_alphanumeric() || b".:-_[]~%!$&'()*+,;=".contains(byte))
     };
+
     let mut lines = request.headers.get_all(HOST).iter();
-    let in_target = request.uri.authority().map(|host| host.as_str().as_bytes());
+    let uri_host = request.uri.authority().map(|host| host.as_str().as_bytes());
     let is_header_valid = match (lines.next(), lines.next()) {
-        (None, _) => request.version != Version::HTTP_11 || in_target.is_some(),
+        (None, _) => request.version != Version::HTTP_11 || uri_host.is_some(),
         (Some(host), None) => is_valid(host.as_bytes()),
         (Some(_), Some(_)) => false,
     };
-    is_header_valid && in_target.is_none_or(is_valid)
+    is_header_valid && uri_host.is_none_or(is_valid)
 }
 
 fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
@@ -74,13 +79,13 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
 }
 
 /// Equal for the paths of one route.
-struct Identity(Target);
+struct RouteIdentity(Target);
 
-impl PartialEq for Identity {
-    fn eq(&self, other: &Identity) -> bool {
+impl PartialEq for RouteIdentity {
+    fn eq(&self, other: &RouteIdentity) -> bool {
         match (&self.0, &other.0) {
-            (Target::Pool(own), Target::Pool(other)) => Arc::ptr_eq(own, other),
-            (Target::Files(own), Target::Files(other)) => Arc::ptr_eq(own, other),
+            (Target::Pool(left), Target::Pool(right)) => Arc::ptr_eq(left, right),
+            (Target::Files(left), Target::Files(right)) => Arc::ptr_eq(left, right),
             _ => false,
         }
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::route_path::{Path, below, covering};
+use crate::route_path::{Path, covering_prefixes, paths_below};
 use crate::services::{Announced, Change};
 
 /// The instances and reservations that name each path. A change costs only as much as the paths
@@ -75,7 +75,7 @@ impl Claims {
 
     /// The service for which a path, or else the next one above it, is reserved.
     pub(super) fn reserved_for(&self, path: &Path) -> Option<&str> {
-        covering(path.as_str())
+        covering_prefixes(path.as_str())
             .find_map(|path| self.reserved.get(path))
             .map(String::as_str)
     }
@@ -123,7 +123,7 @@ impl Claims {
 
     /// The claimed paths below a path.
     pub(super) fn below(&self, path: &Path) -> impl Iterator<Item = &Path> {
-        below(&self.all, path)
+        paths_below(&self.all, path)
     }
 }
 

@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::claims::Claims;
 use super::table::{Route, Routes};
 use crate::pool::Pool;
-use crate::route_path::{Path, below};
+use crate::route_path::{Path, paths_below};
 use crate::services::{Announced, Change, Part, Rejection, off_the_workers};
 
 /// How long a path is kept after its last claim has disappeared.
@@ -120,7 +120,7 @@ impl Keeper {
                 affected.extend(
                     self.claims
                         .below(path)
-                        .chain(below(&self.held, path))
+                        .chain(paths_below(&self.held, path))
                         .cloned(),
                 );
             }

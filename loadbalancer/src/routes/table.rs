@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::files::Files;
 use crate::pool::Pool;
-use crate::route_path::{Path, covering};
+use crate::route_path::{Path, covering_prefixes};
 use crate::services::{Change, Instance, Rejections};
 
 /// A path and the service that it belongs to.
@@ -68,7 +68,7 @@ impl Routes {
     #[must_use]
     pub(crate) fn find(&self, path: &str) -> Option<Target> {
         let table = self.table.load();
-        let route = covering(path).find_map(|path| table.get(path));
+        let route = covering_prefixes(path).find_map(|path| table.get(path));
         let files = self.files.iter().find(|files| files.path.covers(path));
         match (route, files) {
             (Some(route), Some(files)) if route.path.as_str().len() > files.path.as_str().len() => {

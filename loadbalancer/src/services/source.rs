@@ -11,7 +11,7 @@ use kv_client::Client;
 use kv_client::internals::single_node_client;
 
 use crate::backend::Backend;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterSelector;
 use crate::pool::Pool;
 use crate::seed::Seed;
 
@@ -22,7 +22,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct Nodes {
     pub pool: Arc<Pool>,
-    pub cluster: Arc<Cluster>,
+    pub cluster: Arc<ClusterSelector>,
 }
 
 /// Where announcements can be read.
@@ -55,7 +55,7 @@ impl Sources {
         if self.has_usable_node() {
             backends.retain(|backend| backend.is_usable());
         } else {
-            backends.retain(|backend| !backend.is_barred() && backend.last_check().is_some());
+            backends.retain(|backend| !backend.is_excluded() && backend.last_check().is_some());
         }
         backends
             .into_iter()
@@ -79,7 +79,7 @@ impl Sources {
     pub(super) fn has_usable_node(&self) -> bool {
         self.nodes
             .as_ref()
-            .is_some_and(|nodes| nodes.pool.usable() > 0)
+            .is_some_and(|nodes| nodes.pool.usable_count() > 0)
     }
 
     /// The id of the cluster that is served, once it is known.
@@ -97,7 +97,7 @@ impl Sources {
         let Some(backend) = &source.backend else {
             return std::future::pending().await;
         };
-        while !backend.is_barred() && (backend.is_usable() || !self.has_usable_node()) {
+        while !backend.is_excluded() && (backend.is_usable() || !self.has_usable_node()) {
             tokio::time::sleep(REVIEW_INTERVAL).await;
         }
     }

@@ -22,8 +22,8 @@ pub(crate) use self::links::PublishedPorts;
 pub(crate) use self::snapshot::StatsPool;
 use self::snapshot::listener_snapshot;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
-use crate::answer::own;
 use crate::body::ProxyBody;
+use crate::error_response::local_response;
 
 /// How long a new balancer waits for backends of every kind before it is ready. Then one kind is
 /// enough.
@@ -93,7 +93,7 @@ impl Stats {
     ) -> Response<ProxyBody> {
         const TEXT: &str = "text/plain; charset=utf-8";
         if method != Method::GET && method != Method::HEAD {
-            let mut response = own(
+            let mut response = local_response(
                 StatusCode::METHOD_NOT_ALLOWED,
                 TEXT,
                 "use GET or HEAD\n".into(),
@@ -105,7 +105,7 @@ impl Stats {
             return response;
         }
         match uri.path() {
-            "/" | "/stats" => own(
+            "/" | "/stats" => local_response(
                 StatusCode::OK,
                 "text/html; charset=utf-8",
                 html::page(
@@ -118,25 +118,25 @@ impl Stats {
                     chosen_service(uri),
                 ),
             ),
-            "/style.css" => own(StatusCode::OK, "text/css", STYLE.into()),
-            "/live.js" => own(StatusCode::OK, "text/javascript", SCRIPT.into()),
-            "/stats.json" => own(
+            "/style.css" => local_response(StatusCode::OK, "text/css", STYLE.into()),
+            "/live.js" => local_response(StatusCode::OK, "text/javascript", SCRIPT.into()),
+            "/stats.json" => local_response(
                 StatusCode::OK,
                 "application/json",
                 json::document(&self.snapshot()),
             ),
-            "/metrics" => own(
+            "/metrics" => local_response(
                 StatusCode::OK,
                 "text/plain; version=0.0.4",
                 prometheus::text(&self.snapshot())
                     + prometheus::certificates(&self.certificates.report()).as_str(),
             ),
-            "/healthz" | "/livez" => own(StatusCode::OK, TEXT, "ok\n".into()),
+            "/healthz" | "/livez" => local_response(StatusCode::OK, TEXT, "ok\n".into()),
             "/readyz" => match self.not_ready() {
-                None => own(StatusCode::OK, TEXT, "ok\n".into()),
-                Some(reason) => own(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason),
+                None => local_response(StatusCode::OK, TEXT, "ok\n".into()),
+                Some(reason) => local_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason),
             },
-            _ => own(
+            _ => local_response(
                 StatusCode::NOT_FOUND,
                 TEXT,
                 "not found; available: / /stats.json /metrics /livez /readyz\n".into(),
@@ -153,7 +153,7 @@ impl Stats {
             .pools
             .iter()
             .filter(|pool| pool.routes.has_rest())
-            .partition(|pool| pool.pool.usable() > 0);
+            .partition(|pool| pool.pool.usable_count() > 0);
         // Clients of the nodes must not lose every balancer because the web apps are down, and the
         // web apps can still say that the nodes are.
         if empty.is_empty() || (!useful.is_empty() && self.started.elapsed() > COMPLETE_WITHIN) {

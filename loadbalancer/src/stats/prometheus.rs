@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn backends_that_are_gone_have_no_metrics() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 3000));
-        let pool = Pool::of_service(1);
+        let pool = Pool::for_service(1);
         let backend = Backend::new(
             addr.into(),
             Kind::Web,
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn durations_are_counted_in_every_bucket_above_them() {
-        let pool = Pool::of_service(1);
+        let pool = Pool::for_service(1);
         for us in [100, 2_000, 9_000_000] {
             pool.totals.duration.observe(Duration::from_micros(us));
         }

@@ -194,7 +194,7 @@ pub(super) fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
 
 pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
     let totals = &pool.totals;
-    let clients = pool.visitors.as_ref();
+    let clients = pool.clients.as_ref();
     let backends = pool.backends();
     PoolSnapshot {
         kind: pool.kind,
@@ -217,7 +217,7 @@ pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
         broken: totals.broken.load(Relaxed),
         rejected: totals.rejected.load(Relaxed) + clients.map_or(0, Clients::requests_refused),
         all_down_picks: totals.all_down_picks.load(Relaxed),
-        usable: pool.usable(),
+        usable: pool.usable_count(),
         has_backends: true,
         is_secure: false,
         names: backends
@@ -251,10 +251,10 @@ fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
         checks: counters.checks.load(Relaxed),
         checks_failed: counters.checks_failed.load(Relaxed),
         last_check: backend.last_check().map(|check| CheckSnapshot {
-            good: check.good,
-            text: check.text,
+            good: check.passed,
+            text: check.summary,
             latency_us: u64::try_from(check.latency.as_micros()).unwrap_or(u64::MAX),
-            age_ms: ms(check.at.elapsed()),
+            age_ms: ms(check.finished_at.elapsed()),
         }),
         requests_per_second: backend.history.lock().per_second(),
     }

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::early_response::EarlyResponseStream;
 use super::{ConnectError, Dial, Failure, IDLE_MAX, Limits, RACE_MAX, Reuse};
 use crate::headers::{KEEP_ALIVE, tokens};
-use crate::replay::{Replay, ReplayBody};
+use crate::replay::{ReplayBody, ReplayBuffer};
 
 /// Maximum size of the head of a response.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -92,7 +92,7 @@ impl Http1Pool {
     pub(crate) async fn send(
         self: &Arc<Self>,
         request: Request<ReplayBody>,
-        replay: &Replay,
+        replay: &ReplayBuffer,
         reuse: Reuse,
         timeout: Option<Duration>,
     ) -> Result<(Response<Incoming>, Http1Connection), Failure> {
@@ -106,7 +106,7 @@ impl Http1Pool {
         let limit = timeout.unwrap_or(self.limits.response_timeout);
         let sent = Instant::now();
         let response = match replay
-            .within(limit, connection.send.try_send_request(request))
+            .with_idle_timeout(limit, connection.send.try_send_request(request))
             .await
         {
             Some(Ok(response)) => response,
@@ -174,7 +174,7 @@ impl Http1Connection {
     pub(crate) fn finish(
         mut self,
         is_complete: bool,
-        replay: &Replay,
+        replay: &ReplayBuffer,
     ) -> Option<impl Future<Output = ()> + use<>> {
         if self.connection.send.is_ready() {
             self.give_back();
@@ -183,7 +183,10 @@ impl Http1Connection {
         let replay = (is_complete && !self.connection.send.is_closed()).then(|| replay.clone())?;
         Some(async move {
             let limit = self.pool.limits.response_timeout;
-            if let Some(Ok(())) = replay.within(limit, self.connection.send.ready()).await {
+            if let Some(Ok(())) = replay
+                .with_idle_timeout(limit, self.connection.send.ready())
+                .await
+            {
                 self.give_back();
             }
         })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kv_client::Announcement;
 use kv_proto::mvccpb::KeyValue;
 
-use crate::commands::probe::{ProbeArgs, time};
+use crate::commands::probe::{ProbeArgs, parse_duration};
 use crate::seed::Seed;
 use crate::services::{self, Instance};
 
@@ -15,7 +15,7 @@ use crate::services::{self, Instance};
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
     /// The name of the service
-    #[arg(value_name = "NAME", value_parser = service)]
+    #[arg(value_name = "NAME", value_parser = parse_service_name)]
     service: String,
     /// Where balancers reach this instance, such as http://10.0.0.7:8000
     #[arg(long, value_name = "URL")]
@@ -40,7 +40,7 @@ pub struct Args {
     timeout: Option<String>,
     /// How long requests can take to finish before the command is asked to stop
     // With the default, some of the 10 s that Docker grants a container are left for the command.
-    #[arg(long, value_name = "TIME", default_value = "8s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "8s", value_parser = parse_duration)]
     pub(super) drain_timeout: Duration,
     /// The command that runs the instance, with its arguments
     #[arg(last = true)]
@@ -49,10 +49,12 @@ pub struct Args {
     pub(super) probe: ProbeArgs,
 }
 
-fn service(text: &str) -> Result<String, &'static str> {
+fn parse_service_name(text: &str) -> Result<String, &'static str> {
     let name = kv_process::settings::clean(text);
-    let name = services::is_name(name).then(|| name.to_owned());
-    name.ok_or("use letters, digits, '-', '.' and '_'")
+    if !services::is_name(name) {
+        return Err("use letters, digits, '-', '.' and '_'");
+    }
+    Ok(name.to_owned())
 }
 
 /// Why the flags do not describe an instance.
@@ -79,7 +81,7 @@ pub enum Invalid {
 
 impl Args {
     /// The announcement of an instance on `host`, and what balancers read in it.
-    pub(super) fn announcement(
+    pub(super) fn build_announcement(
         &self,
         host: &str,
     ) -> Result<(Announcement, Seed, Instance), Invalid> {
@@ -96,7 +98,8 @@ impl Args {
         if let Some(protocol) = &self.protocol {
             announcement = announcement.protocol(protocol);
         }
-        let (seed, _) = read(&announcement)?;
+
+        let (seed, _) = parse_announcement(&announcement)?;
         if seed
             .host
             .parse()
@@ -107,17 +110,18 @@ impl Args {
         if seed.host.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(Invalid::OnlyPort(seed.host));
         }
+
         // The host alone would not tell instances on one machine apart.
         let name = self.name.clone().filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| format!("{host}:{}", seed.port));
         let announcement = announcement.name(name);
-        let (seed, instance) = read(&announcement)?;
+        let (seed, instance) = parse_announcement(&announcement)?;
         Ok((announcement, seed, instance))
     }
 }
 
 /// Reads an announcement as a balancer does, except that a field without effect is an error.
-fn read(announcement: &Announcement) -> Result<(Seed, Instance), Invalid> {
+fn parse_announcement(announcement: &Announcement) -> Result<(Seed, Instance), Invalid> {
     let kv = KeyValue {
         key: announcement.key().to_owned().into(),
         value: announcement.value(),
@@ -128,6 +132,7 @@ fn read(announcement: &Announcement) -> Result<(Seed, Instance), Invalid> {
     if !instance.ignored.is_empty() {
         return Err(Invalid::Announcement(instance.ignored.join("; ")));
     }
+
     let seed = instance
         .seed
         .clone()
@@ -141,12 +146,12 @@ mod tests {
 
     use super::*;
 
-    fn value(line: &str) -> Result<String, String> {
+    fn announcement_json(line: &str) -> Result<String, String> {
         let command = Args::augment_args(clap::Command::new("announce").no_binary_name(true));
         let matches = command.try_get_matches_from(line.split(' '));
         let args = Args::from_arg_matches(&matches.map_err(|error| error.to_string())?).unwrap();
         let (announcement, ..) = args
-            .announcement("box")
+            .build_announcement("box")
             .map_err(|error| error.to_string())?;
         Ok(String::from_utf8(announcement.value().into()).unwrap())
     }
@@ -154,11 +159,11 @@ mod tests {
     #[test]
     fn flags_become_fields() {
         assert_eq!(
-            value("web --address http://a:1 --name= -- serve --path /other").unwrap(),
+            announcement_json("web --address http://a:1 --name= -- serve --path /other").unwrap(),
             r#"{"address":"http://a:1","host":"box","name":"box:1"}"#
         );
         assert_eq!(
-            value(
+            announcement_json(
                 "web --address a --path /a,/b --path /c --timeout 5s --name w1 --health /up --protocol http2"
             )
             .unwrap(),
@@ -167,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_balancer_would_ignore_is_refused() {
+    fn invalid_flags_are_rejected_with_their_cause() {
         for (line, cause) in [
             ("a/b --address a:1", "use letters"),
             ("web --address a:1/app", "more than a host and a port"),
@@ -184,7 +189,7 @@ mod tests {
             ("web --address a:1 --health /up --protocol grpc", "health"),
             ("web --address a:1 --name a\nb", "name"),
         ] {
-            let error = value(line).unwrap_err();
+            let error = announcement_json(line).unwrap_err();
             assert!(error.contains(cause), "{line}: {error}");
         }
     }

@@ -20,69 +20,71 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use tokio::signal::unix::{self, SignalKind};
 
 /// The first arguments of the helpers.
-const LAUNCH: &str = "__launch";
-const GUARD: &str = "__guard";
+const LAUNCHER_ARG: &str = "__launch";
+const GUARD_ARG: &str = "__guard";
 /// Variables that are not for the command. That of the user can include the password.
-const WITHHELD: [&str; 4] = [
+const WITHHELD_VARIABLES: [&str; 4] = [
     "ETCDCTL_USER",
     "ETCDCTL_PASSWORD",
     "ETCDCTL_PASSWORD_FILE",
     EXIT_WITH_PARENT,
 ];
 /// How long the processes that are left over have between SIGTERM and SIGKILL.
-const KILL_AFTER: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of whether the remaining processes have exited.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Exit codes, as in a shell.
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
-const SIGNALED: i32 = 128;
+const EXIT_NOT_EXECUTABLE: u8 = 126;
+const EXIT_NOT_FOUND: u8 = 127;
+const EXIT_SIGNAL_BASE: i32 = 128;
 
 /// The running command.
 pub(super) struct Child {
     /// Also the ID of its process group.
     pid: Pid,
-    code: Option<u8>,
-    endings: unix::Signal,
+    exit_code: Option<u8>,
+    sigchld: unix::Signal,
     _guard: PipeWriter,
 }
 
 impl Child {
     /// Starts the command, with the standard input, output and error of this process.
-    pub(super) fn start(words: &[OsString]) -> io::Result<Child> {
-        let endings = unix::signal(SignalKind::child())?;
+    pub(super) fn start(command: &[OsString]) -> io::Result<Child> {
+        let sigchld = unix::signal(SignalKind::child())?;
         // Orphans of the command then become children of this process, as they do if it is the
         // first one of a container. So no other process has to reap them before their group is
-        // empty. Without that, `end` may only take longer.
+        // empty. Without that, `terminate` may only take longer.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
-        let (lifeline, guard) = io::pipe()?;
-        let pid = Pid::from_child(&helper(LAUNCH)?.args(words).spawn()?);
-        helper(GUARD)?
+
+        let (guard_stdin, guard) = io::pipe()?;
+        let pid = Pid::from_child(&helper_command(LAUNCHER_ARG)?.args(command).spawn()?);
+        helper_command(GUARD_ARG)?
             .arg(pid.as_raw_nonzero().to_string())
-            .stdin(lifeline)
+            .stdin(guard_stdin)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()
             .inspect_err(|_| drop(signal_group(pid, Signal::KILL)))?;
+
         Ok(Child {
             pid,
-            code: None,
-            endings,
+            exit_code: None,
+            sigchld,
             _guard: guard,
         })
     }
 
     /// Waits until the command has ended, and returns its exit code. Reaps orphans in the meantime.
     /// Cancel-safe.
-    pub(super) async fn ended(&mut self) -> u8 {
+    pub(super) async fn wait(&mut self) -> u8 {
         loop {
             self.reap();
-            if let Some(code) = self.code {
+            if let Some(code) = self.exit_code {
                 return code;
             }
-            self.endings.recv().await;
+            self.sigchld.recv().await;
         }
     }
 
@@ -91,7 +93,7 @@ impl Child {
             if pid == self.pid {
                 let code = exit_code(status);
                 tracing::info!(code, "the command has ended");
-                self.code = Some(code);
+                self.exit_code = Some(code);
             }
         }
     }
@@ -100,7 +102,7 @@ impl Child {
     pub(super) fn signal(&self, signal: Signal) {
         // Once it has been reaped, its ID may belong to another process. Until then, only missing
         // permission can be an error.
-        if self.code.is_none()
+        if self.exit_code.is_none()
             && let Err(error) = rustix::process::kill_process(self.pid, signal)
         {
             tracing::warn!(%error, "cannot pass on a signal");
@@ -113,24 +115,26 @@ impl Child {
     }
 
     /// Ends the command, if it still runs, and the processes that it has started.
-    pub(super) async fn end(mut self) {
-        let ending = tokio::task::spawn_blocking(move || end_group(self.pid, || self.reap()));
+    pub(super) async fn terminate(mut self) {
+        let task = tokio::task::spawn_blocking(move || terminate_group(self.pid, || self.reap()));
         // The blocking task cannot be cancelled, and a panic ends the process.
-        let _ = ending.await;
+        let _ = task.await;
     }
 }
 
-fn helper(role: &str) -> io::Result<Command> {
+fn helper_command(role: &str) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(role);
-    for name in WITHHELD {
+    for name in WITHHELD_VARIABLES {
         command.env_remove(name);
     }
     Ok(command)
 }
 
 fn exit_code(status: WaitStatus) -> u8 {
-    let signaled = status.terminating_signal().map(|signal| SIGNALED + signal);
+    let signaled = status
+        .terminating_signal()
+        .map(|signal| EXIT_SIGNAL_BASE + signal);
     let code = status.exit_status().or(signaled);
     code.and_then(|code| u8::try_from(code).ok())
         .unwrap_or(u8::MAX)
@@ -145,17 +149,18 @@ fn signal_group(leader: Pid, signal: Signal) -> io::Result<()> {
 
 /// Asks all processes of a group to end, and kills those that do not. A process counts until it has
 /// been reaped.
-fn end_group(leader: Pid, mut reap: impl FnMut()) {
-    let deadline = Instant::now() + KILL_AFTER;
-    let mut is_left = signal_group(leader, Signal::TERM).is_ok();
-    while is_left && Instant::now() < deadline {
-        std::thread::sleep(PAUSE);
+fn terminate_group(leader: Pid, mut reap: impl FnMut()) {
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    let mut has_processes = signal_group(leader, Signal::TERM).is_ok();
+    while has_processes && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
         reap();
-        is_left = rustix::process::test_kill_process_group(leader).is_ok();
+        has_processes = rustix::process::test_kill_process_group(leader).is_ok();
     }
-    if is_left {
+
+    if has_processes {
         tracing::warn!(
-            "killing the processes of the command that have not ended within {KILL_AFTER:?}"
+            "killing the processes of the command that have not ended within {KILL_TIMEOUT:?}"
         );
         let _ = signal_group(leader, Signal::KILL);
     }
@@ -165,20 +170,23 @@ fn end_group(leader: Pid, mut reap: impl FnMut()) {
 /// the exit code.
 #[must_use]
 pub fn run_helper() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    let role = words.next()?;
-    let subject = words.next()?;
-    if role == LAUNCH {
-        return Some(launch(Command::new(subject).args(words)));
+    let mut args = std::env::args_os().skip(1);
+    let role = args.next()?;
+    let program_or_pid = args.next()?;
+    if role == LAUNCHER_ARG {
+        return Some(launch(Command::new(program_or_pid).args(args)));
     }
-    if role != GUARD {
+    if role != GUARD_ARG {
         return None;
     }
+
     // To the system, group 1 means every process.
-    let leader = subject.to_str()?.parse().ok().filter(|pid| *pid > 1);
+    let leader = program_or_pid.to_str()?.parse().ok().filter(|pid| *pid > 1);
     let leader = Pid::from_raw(leader?)?;
+
+    // Blocks until `quorate announce` exits, which closes the pipe.
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
-    end_group(leader, || ());
+    terminate_group(leader, || ());
     Some(ExitCode::SUCCESS)
 }
 
@@ -188,13 +196,14 @@ fn launch(command: &mut Command) -> ExitCode {
         Ok(_) => command.exec(),
         Err(error) => error.into(),
     };
+
     errln!(
         "error: {} cannot be run: {error}",
         Plain(command.get_program().display())
     );
     if error.kind() != io::ErrorKind::NotFound {
-        return NOT_EXECUTABLE.into();
+        return EXIT_NOT_EXECUTABLE.into();
     }
     errln!("hint: check the name of the command, and pass its arguments as separate words");
-    NOT_FOUND.into()
+    EXIT_NOT_FOUND.into()
 }

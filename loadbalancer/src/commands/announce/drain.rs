@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Time for the balancers to learn of the withdrawal. It usually takes them milliseconds.
-const NOTICED_WITHIN: Duration = Duration::from_secs(1);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// Interval between polls of the connections.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The states of sockets, as in the kernel's `tcp_states.h`.
 const ESTABLISHED: &str = "01";
 const SYN_RECV: &str = "03";
@@ -23,18 +23,23 @@ const LISTEN: &str = "0A";
 /// waits that long.
 pub(super) async fn wait(port: u16, limit: Duration) {
     tracing::info!("waiting up to {limit:?} for requests to finish; a second signal skips this");
+
     let mut open = None;
     let drained = async {
-        sleep(NOTICED_WITHIN).await;
+        sleep(PROPAGATION_DELAY).await;
         loop {
-            let before = std::mem::replace(&mut open, connections(&sockets().await, port));
+            let previous = std::mem::replace(
+                &mut open,
+                count_connections(&read_socket_table().await, port),
+            );
             // Twice, because the kernel can skip a socket while others come and go.
-            if (before, open) == (Some(0), Some(0)) {
+            if (previous, open) == (Some(0), Some(0)) {
                 return;
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
+
     if timeout(limit, drained).await.is_err()
         && let Some(open @ 1..) = open
     {
@@ -46,22 +51,24 @@ pub(super) async fn wait(port: u16, limit: Duration) {
 }
 
 /// The TCP sockets of this network namespace, one per line. Empty on other systems than Linux.
-async fn sockets() -> String {
+async fn read_socket_table() -> String {
     let read = |path| async move { tokio::fs::read_to_string(path).await.unwrap_or_default() };
     read("/proc/net/tcp").await + &read("/proc/net/tcp6").await
 }
 
 /// How many clients are connected to `port`. `None` if it is not among the sockets, for example
 /// because it is forwarded to a container.
-fn connections(sockets: &str, port: u16) -> Option<usize> {
+fn count_connections(sockets: &str, port: u16) -> Option<usize> {
     let port = format!(":{port:04X}");
     let states = sockets.lines().filter_map(|line| {
+        // The columns are: index, local address, remote address, state.
         let mut columns = line.split_whitespace();
         let local = columns.nth(1)?;
         let state = columns.nth(1)?;
         local.ends_with(&port).then_some(state)
     });
     let states: Vec<&str> = states.collect();
+
     let open = states
         .iter()
         .filter(|state| [ESTABLISHED, SYN_RECV].contains(state));
@@ -80,9 +87,10 @@ mod tests {
    2: 0100007F:C350 0100007F:1F40 01 00000000:00000000
    3: 0100007F:1F40 0100007F:C351 06 00000000:00000000
    0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 00000000:00000000";
-        assert_eq!(connections(sockets, 8000), Some(1));
-        assert_eq!(connections(sockets, 80), Some(0));
-        assert_eq!(connections(sockets, 50_000), None);
-        assert_eq!(connections("", 80), None);
+
+        assert_eq!(count_connections(sockets, 8000), Some(1));
+        assert_eq!(count_connections(sockets, 80), Some(0));
+        assert_eq!(count_connections(sockets, 50_000), None);
+        assert_eq!(count_connections("", 80), None);
     }
 }

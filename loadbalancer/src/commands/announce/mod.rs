@@ -22,21 +22,21 @@ use tokio::time::{Instant, sleep};
 pub use self::args::{Args, Invalid};
 use self::child::Child;
 pub use self::child::run_helper;
-use self::signals::Signals;
+use self::signals::SignalListener;
 use super::probe::Probe;
-use super::services::warnings_of;
+use super::services::fetch_warnings;
 use crate::seed::Seed;
 use crate::services::Instance;
 
 /// Pause between two checks of an instance that has not been healthy yet.
-const CHECK_PAUSE: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// When such an instance causes the first warning.
-const WARN_AFTER: Duration = Duration::from_secs(5);
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// Time between further warnings.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How often, and after what pause, the announcements are read until this one is among them.
 const REPORT_ATTEMPTS_MAX: u32 = 120;
-const REPORT_PAUSE: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why `quorate announce` has failed. Its command no longer runs.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,8 @@ impl Announcer {
     pub fn new(args: Args) -> Result<Announcer, Invalid> {
         let system = rustix::system::uname();
         let (announcement, seed, instance) =
-            args.announcement(&system.nodename().to_string_lossy())?;
+            args.build_announcement(&system.nodename().to_string_lossy())?;
+
         Ok(Announcer {
             announcement,
             seed,
@@ -87,14 +88,16 @@ impl Announcer {
     /// # Errors
     /// [`Failure`].
     pub async fn run(self, client: Client) -> Result<u8, Failure> {
-        let mut signals = Signals::listen()?;
+        let mut signals = SignalListener::listen()?;
         if self.command.is_empty() {
-            self.announce(client, signals.end()).await?;
+            self.announce(client, signals.wait_for_termination())
+                .await?;
             return Ok(0);
         }
+
         let mut child = Child::start(&self.command)?;
         let code = self.supervise(client, &mut child, &mut signals).await;
-        child.end().await;
+        child.terminate().await;
         Ok(code?)
     }
 
@@ -102,18 +105,21 @@ impl Announcer {
         &self,
         client: Client,
         child: &mut Child,
-        signals: &mut Signals,
+        signals: &mut SignalListener,
     ) -> Result<u8, kv_client::Error> {
         let mut event = None;
         let until_event = async { event = Some(next_event(child, signals).await) };
         let has_served = self.announce(client, until_event).await?;
-        if has_served && matches!(event, Some(Event::Stop(_))) {
+
+        // Let requests finish, unless the command exits or a second signal arrives.
+        if has_served && matches!(event, Some(SupervisorEvent::Stop(_))) {
             tokio::select! {
                 () = drain::wait(self.seed.port, self.drain_timeout) => {}
-                sooner = next_event(child, signals) => event = Some(sooner),
+                next = next_event(child, signals) => event = Some(next),
             }
         }
-        if let Some(Event::Stop(signal)) = event {
+
+        if let Some(SupervisorEvent::Stop(signal)) = event {
             tracing::info!("asking the command to stop");
             match signal {
                 // As a terminal does: a shell does not act on it until its own command has ended.
@@ -122,10 +128,11 @@ impl Announcer {
                 _ => child.signal(signal),
             }
         }
+
         loop {
             match next_event(child, signals).await {
-                Event::Stop(signal) => child.signal_all(signal),
-                Event::Ended(code) => return Ok(code),
+                SupervisorEvent::Stop(signal) => child.signal_all(signal),
+                SupervisorEvent::Exited(code) => return Ok(code),
             }
         }
     }
@@ -143,24 +150,25 @@ impl Announcer {
         let mut stop = pin!(stop);
         tokio::select! {
             () = &mut stop => return Ok(false),
-            () = self.until_healthy() => {}
+            () = self.wait_until_healthy() => {}
         }
+
         let report = async {
-            self.report_refused_paths(&client).await;
+            self.warn_about_rejected_paths(&client).await;
             std::future::pending().await
         };
         tokio::select! {
-            kept = Box::pin(self.announcement.try_keep(client.clone(), stop)) => kept.map(|()| true),
+            result = Box::pin(self.announcement.try_keep(client.clone(), stop)) => result.map(|()| true),
             never = Box::pin(report) => never,
         }
     }
 
     /// Warns if another service has one of the paths. The store accepts the announcement anyway,
     /// and only balancers would say so.
-    async fn report_refused_paths(&self, client: &Client) {
+    async fn warn_about_rejected_paths(&self, client: &Client) {
         for _ in 0..REPORT_ATTEMPTS_MAX {
-            sleep(REPORT_PAUSE).await;
-            match warnings_of(client, self.announcement.key()).await {
+            sleep(REPORT_INTERVAL).await;
+            match fetch_warnings(client, self.announcement.key()).await {
                 Ok(Some(problems)) => {
                     for problem in problems {
                         tracing::warn!("{}", problem.reason);
@@ -174,35 +182,35 @@ impl Announcer {
         }
     }
 
-    async fn until_healthy(&self) {
-        let mut warn_at = Instant::now() + WARN_AFTER;
+    async fn wait_until_healthy(&self) {
+        let mut warn_at = Instant::now() + FIRST_WARNING_DELAY;
         while let Err(check) = self.probe.check(&self.seed, &self.instance).await {
             if Instant::now() >= warn_at {
-                warn_at = Instant::now() + WARN_EVERY;
+                warn_at = Instant::now() + WARNING_INTERVAL;
                 let address = self.seed.url();
                 tracing::warn!(
                     "not announced yet, because {address} does not pass its health check: {check}"
                 );
             }
-            sleep(CHECK_PAUSE).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
-enum Event {
+enum SupervisorEvent {
     /// This process is asked to stop.
     Stop(Signal),
     /// The command has ended with this exit code.
-    Ended(u8),
+    Exited(u8),
 }
 
 /// Passes on all other signals in the meantime. Cancel-safe.
-async fn next_event(child: &mut Child, signals: &mut Signals) -> Event {
+async fn next_event(child: &mut Child, signals: &mut SignalListener) -> SupervisorEvent {
     loop {
         tokio::select! {
-            code = child.ended() => return Event::Ended(code),
+            code = child.wait() => return SupervisorEvent::Exited(code),
             signal = signals.next() => match signal {
-                Signal::TERM | Signal::INT => return Event::Stop(signal),
+                Signal::TERM | Signal::INT => return SupervisorEvent::Stop(signal),
                 _ => child.signal(signal),
             },
         }

@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, FutureExt};
 use kv_process::{child::Signal, lifeline};
 use tokio::signal::unix::{self, SignalKind};
 
-const CAUGHT: [Signal; 7] = [
+const HANDLED_SIGNALS: [Signal; 7] = [
     Signal::TERM,
     Signal::INT,
     Signal::HUP,
@@ -18,52 +18,54 @@ const CAUGHT: [Signal; 7] = [
     Signal::WINCH,
 ];
 
-pub(super) struct Signals {
-    caught: Vec<(Signal, unix::Signal)>,
+pub(super) struct SignalListener {
+    streams: Vec<(Signal, unix::Signal)>,
     /// Like all our servers, this one can be tied to its parent. The future also completes on the
     /// first SIGTERM or SIGINT.
-    lifeline: Option<BoxFuture<'static, ()>>,
+    parent_exit: Option<BoxFuture<'static, ()>>,
 }
 
-impl Signals {
-    pub(super) fn listen() -> io::Result<Signals> {
+impl SignalListener {
+    pub(super) fn listen() -> io::Result<SignalListener> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        // Under `nohup`, the command inherits that SIGHUP is ignored, unless it is caught here.
-        let is_wanted = |signal: &Signal| *signal != Signal::HUP || !is_ignored(&status, *signal);
-        let listen =
-            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        Ok(Signals {
-            caught: CAUGHT
-                .into_iter()
-                .filter(is_wanted)
-                .map(listen)
-                .collect::<io::Result<_>>()?,
-            lifeline: Some(lifeline::shutdown()?.boxed()),
+        let mut streams = Vec::new();
+        for signal in HANDLED_SIGNALS {
+            // Under `nohup`, the command inherits that SIGHUP is ignored, unless it is caught here.
+            if signal == Signal::HUP && is_ignored(&status, signal) {
+                continue;
+            }
+            streams.push((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        }
+
+        Ok(SignalListener {
+            streams,
+            parent_exit: Some(lifeline::shutdown()?.boxed()),
         })
     }
 
     /// Cancel-safe.
     pub(super) async fn next(&mut self) -> Signal {
         let signal = poll_fn(|context| {
-            for (signal, arrivals) in &mut self.caught {
-                if arrivals.poll_recv(context).is_ready() {
+            for (signal, stream) in &mut self.streams {
+                if stream.poll_recv(context).is_ready() {
                     return Poll::Ready(*signal);
                 }
             }
-            let lifeline = self.lifeline.as_mut();
-            lifeline.map_or(Poll::Pending, |cut| {
-                cut.poll_unpin(context).map(|()| Signal::TERM)
-            })
+            match &mut self.parent_exit {
+                Some(parent_exit) => parent_exit.poll_unpin(context).map(|()| Signal::TERM),
+                None => Poll::Pending,
+            }
         })
         .await;
+
         if matches!(signal, Signal::TERM | Signal::INT) {
-            self.lifeline = None;
+            self.parent_exit = None;
         }
         signal
     }
 
     /// Waits for a signal that ends this process if there is no command to pass it on to.
-    pub(super) async fn end(&mut self) {
+    pub(super) async fn wait_for_termination(&mut self) {
         while matches!(
             self.next().await,
             Signal::USR1 | Signal::USR2 | Signal::WINCH

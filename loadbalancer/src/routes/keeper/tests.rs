@@ -14,7 +14,7 @@ impl Rig {
     fn new() -> Rig {
         let open = |_| {
             (
-                Arc::new(Pool::of_service(1)),
+                Arc::new(Pool::for_service(1)),
                 watch::Sender::new(Announced::new()),
             )
         };

@@ -251,20 +251,20 @@ mod tests {
             &Limits::default(),
         );
         backend.set_name(Some("<b>\u{202e}web".to_owned()));
-        backend.checked(LastCheck {
+        backend.record_check(LastCheck {
             has_response: true,
             is_concurrent: false,
             term_id: None,
-            good: true,
-            text: "<script>&".to_owned(),
+            passed: true,
+            summary: "<script>&".to_owned(),
             latency: Duration::ZERO,
-            at: Instant::now(),
+            finished_at: Instant::now(),
         });
         backend.history.lock().sample(3);
         if is_ejected {
-            backend.failed(FailureKind::Connect, &"refused");
+            backend.record_failure(FailureKind::Connect, &"refused");
         }
-        let pool = Pool::of_service(1);
+        let pool = Pool::for_service(1);
         pool.publish(vec![backend]);
         PoolSnapshot {
             route: Some(RouteSnapshot {
@@ -280,7 +280,10 @@ mod tests {
         let listener = |kind, port: u16| PoolSnapshot {
             kind,
             is_secure: kind == Kind::Node,
-            ..pool_snapshot(&Pool::of_service(1), SocketAddr::from(([0, 0, 0, 0], port)))
+            ..pool_snapshot(
+                &Pool::for_service(1),
+                SocketAddr::from(([0, 0, 0, 0], port)),
+            )
         };
         let snapshot = Snapshot {
             host: String::new(),
@@ -321,7 +324,10 @@ mod tests {
     fn the_paths_of_a_service_are_added_up_and_texts_stay_text() {
         let listener = PoolSnapshot {
             has_backends: false,
-            ..pool_snapshot(&Pool::of_service(1), SocketAddr::from(([127, 0, 0, 1], 80)))
+            ..pool_snapshot(
+                &Pool::for_service(1),
+                SocketAddr::from(([127, 0, 0, 1], 80)),
+            )
         };
         let snapshot = Snapshot {
             host: String::new(),

@@ -40,8 +40,8 @@ pub(super) fn curve(out: &mut String, per_second: &[u32]) {
         "<span class=\"rate\"><svg preserveAspectRatio=\"none\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\" aria-hidden=\"true\">\
          <polyline points=\""
     );
-    let step = f64::from(width) / (history::SECONDS - 1) as f64;
-    let first = history::SECONDS.saturating_sub(per_second.len());
+    let step = f64::from(width) / (history::WINDOW_SECONDS - 1) as f64;
+    let first = history::WINDOW_SECONDS.saturating_sub(per_second.len());
     for (i, value) in per_second.iter().enumerate() {
         let x = (first + i) as f64 * step;
         let y = f64::from(height - 1) - f64::from(*value) / f64::from(top) * f64::from(height - 2);

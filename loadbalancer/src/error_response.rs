@@ -56,7 +56,7 @@ pub(crate) enum ProxyError {
 
 /// Format of an error response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Style {
+pub(crate) enum ErrorFormat {
     /// A gRPC status without a body.
     Grpc,
     /// JSON with the same fields as from etcd's gateway.
@@ -65,26 +65,27 @@ pub(crate) enum Style {
     Html,
 }
 
-impl Style {
+impl ErrorFormat {
     /// The format that the client expects.
     #[must_use]
-    pub(crate) fn of(parts: &Parts) -> Self {
+    pub(crate) fn from_request(parts: &Parts) -> Self {
         if is_grpc(&parts.headers) {
-            Style::Grpc
+            ErrorFormat::Grpc
         } else if accepts_html(&parts.headers) {
-            Style::Html
+            ErrorFormat::Html
         } else {
-            Style::Json
+            ErrorFormat::Json
         }
     }
 }
 
 /// How an error is reported in each format.
-struct Row {
-    http: StatusCode,
-    grpc: tonic::Code,
+struct ErrorMapping {
+    http_status: StatusCode,
+    grpc_code: tonic::Code,
+    /// `not_executed`, or `unknown` if the request may have been executed.
     outcome: &'static str,
-    text: &'static str,
+    message: &'static str,
 }
 
 impl ProxyError {
@@ -109,15 +110,18 @@ impl ProxyError {
         }
     }
 
-    fn row(self, kind: Kind) -> Row {
+    /// The table of all errors, from which the reference documentation is generated.
+    fn mapping(self, kind: Kind) -> ErrorMapping {
         use StatusCode as Http;
         use tonic::Code;
-        let row = |http, grpc, outcome, text| Row {
-            http,
-            grpc,
+
+        let row = |http_status, grpc_code, outcome, message| ErrorMapping {
+            http_status,
+            grpc_code,
             outcome,
-            text,
+            message,
         };
+
         match (self, kind) {
             (ProxyError::NotExecuted, Kind::Node) => row(
                 Http::SERVICE_UNAVAILABLE,
@@ -239,54 +243,60 @@ impl ProxyError {
 
 /// The response to a request that no backend answered.
 #[must_use]
-pub(crate) fn answer(error: ProxyError, kind: Kind, style: Style) -> Response<ProxyBody> {
-    let row = error.row(kind);
-    let mut response = match style {
-        Style::Grpc => {
-            let mut response = Response::new(ProxyBody::own(""));
+pub(crate) fn error_response(
+    error: ProxyError,
+    kind: Kind,
+    format: ErrorFormat,
+) -> Response<ProxyBody> {
+    let mapping = error.mapping(kind);
+    let mut response = match format {
+        ErrorFormat::Grpc => {
+            let mut response = Response::new(ProxyBody::from_bytes(""));
             response
                 .headers_mut()
                 .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-            add_status(response.headers_mut(), row.grpc, row.text);
+            add_status(response.headers_mut(), mapping.grpc_code, mapping.message);
             response
         }
-        Style::Json => http_error(row.http, "application/json", json(&row)),
-        Style::Html => answer_with_page(error, kind, &default_advice(&row)),
+        ErrorFormat::Json => {
+            http_error(mapping.http_status, "application/json", json_body(&mapping))
+        }
+        ErrorFormat::Html => error_page_response(error, kind, &default_advice(&mapping)),
     };
 
     add_error_code(
         response.headers_mut(),
         error.code(kind),
-        row.outcome == "unknown",
+        mapping.outcome == "unknown",
     );
     response
 }
 
-/// Like [`answer`], for a browser.
+/// Like [`error_response`], for a browser.
 #[must_use]
-pub(crate) fn answer_with_page(
+pub(crate) fn error_page_response(
     error: ProxyError,
     kind: Kind,
     advice: &Advice,
 ) -> Response<ProxyBody> {
-    let row = error.row(kind);
+    let mapping = error.mapping(kind);
     let reason = match advice {
         // An earlier attempt of the visitor may have been executed, even if this one was not.
         Advice::Resend(_) => "no web app has confirmed the request",
-        _ => row.text,
+        _ => mapping.message,
     };
 
-    let page = error_page::render(row.http, reason, advice);
-    let mut response = http_error(row.http, "text/html; charset=utf-8", page);
+    let page = error_page::render(mapping.http_status, reason, advice);
+    let mut response = http_error(mapping.http_status, "text/html; charset=utf-8", page);
     response.headers_mut().insert(
         CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static(error_page::POLICY),
+        HeaderValue::from_static(error_page::SECURITY_POLICY),
     );
     response
 }
 
 fn http_error(status: StatusCode, content_type: &'static str, body: String) -> Response<ProxyBody> {
-    let mut response = own(status, content_type, body);
+    let mut response = local_response(status, content_type, body);
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response
             .headers_mut()
@@ -295,34 +305,36 @@ fn http_error(status: StatusCode, content_type: &'static str, body: String) -> R
     response
 }
 
-/// Like [`answer`], for a browser's `EventSource` that watches keys. It gives up for good at any
-/// status other than 200, so it gets the error as a comment, as from a node.
+/// Like [`error_response`], for a browser's `EventSource` that watches keys. It gives up for good
+/// at any status other than 200, so it gets the error as a comment, as from a node.
 #[must_use]
-pub(crate) fn answer_event_source(error: ProxyError) -> Response<ProxyBody> {
-    let row = error.row(Kind::Node);
-    if !row.http.is_server_error() {
-        return answer(error, Kind::Node, Style::Json);
+pub(crate) fn event_source_error_response(error: ProxyError) -> Response<ProxyBody> {
+    let mapping = error.mapping(Kind::Node);
+    if !mapping.http_status.is_server_error() {
+        return error_response(error, Kind::Node, ErrorFormat::Json);
     }
-    let comment = format!("retry: 1000\n: {}\n\n", json(&row));
-    own(StatusCode::OK, EVENT_STREAM, comment)
+
+    let comment = format!("retry: 1000\n: {}\n\n", json_body(&mapping));
+    local_response(StatusCode::OK, EVENT_STREAM, comment)
 }
 
-fn json(row: &Row) -> String {
+fn json_body(mapping: &ErrorMapping) -> String {
     let fields = serde_json::json!({
-        "error": row.text, "message": row.text, "code": row.grpc as i32, "outcome": row.outcome,
+        "error": mapping.message, "message": mapping.message, "code": mapping.grpc_code as i32, "outcome": mapping.outcome,
     });
     fields.to_string()
 }
 
 /// A response from the balancer itself. It must not be cached and contains no scripts.
 #[must_use]
-pub(crate) fn own(
+pub(crate) fn local_response(
     status: StatusCode,
     content_type: &'static str,
     body: String,
 ) -> Response<ProxyBody> {
-    let mut response = Response::new(ProxyBody::own(body));
+    let mut response = Response::new(ProxyBody::from_bytes(body));
     *response.status_mut() = status;
+
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -335,10 +347,13 @@ pub(crate) fn own(
     response
 }
 
-fn default_advice(row: &Row) -> Advice {
-    if row.outcome == "unknown" {
+fn default_advice(mapping: &ErrorMapping) -> Advice {
+    if mapping.outcome == "unknown" {
         Advice::CheckOutcome
-    } else if matches!(row.http, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
+    } else if matches!(
+        mapping.http_status,
+        StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST
+    ) {
         Advice::CheckAddress
     } else {
         Advice::Reload
@@ -349,7 +364,7 @@ fn default_advice(row: &Row) -> Advice {
 mod tests {
     use super::*;
 
-    const ALL: [ProxyError; 6] = [
+    const ERRORS: [ProxyError; 6] = [
         ProxyError::NotExecuted,
         ProxyError::Broken,
         ProxyError::Timeout,
@@ -359,22 +374,24 @@ mod tests {
     ];
 
     #[test]
-    fn table() {
+    fn errors_map_to_grpc_and_http_statuses() {
         let mut lines = Vec::new();
-        for error in ALL {
-            let grpc = answer(error, Kind::Node, Style::Grpc);
-            let json = answer(error, Kind::Node, Style::Json);
+        for error in ERRORS {
+            let grpc = error_response(error, Kind::Node, ErrorFormat::Grpc);
+            let json = error_response(error, Kind::Node, ErrorFormat::Json);
             let status = grpc.headers()["grpc-status"].to_str().unwrap().to_owned();
             lines.push(format!(
                 "{error:?} grpc={status} http={}",
                 json.status().as_u16()
             ));
+
             assert_eq!(grpc.status(), 200);
             assert_eq!(
-                answer(error, Kind::Web, Style::Html).status(),
+                error_response(error, Kind::Web, ErrorFormat::Html).status(),
                 json.status()
             );
         }
+
         assert_eq!(
             lines,
             [
