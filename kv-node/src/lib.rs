@@ -106,8 +106,10 @@ pub mod internals {
             membership::report::{MemberHealth, Report, Role},
         },
         consensus::{
-            peer::names::Names,
-            peer::network::{CarryError, Dial, Network, Transport, dial, never_taken, over_http2},
+            peer::network::{
+                Dial, Network, Transport, TransportError, dial, http2_transport, was_never_accepted,
+            },
+            peer::resolver::CachingResolver,
             raft::log_store::LogStore,
         },
         data_dir::{

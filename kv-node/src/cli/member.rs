@@ -37,7 +37,7 @@ impl Args {
         let host = host_name();
         let advertised = |given: &[String], listen: &[Listen], flag| {
             Ok::<_, UrlError>(Advertised {
-                urls: urls::advertised(given, listen, &host, flag)?,
+                urls: urls::urls_to_advertise(given, listen, &host, flag)?,
                 listen: listen.iter().flat_map(Listen::urls).collect(),
                 is_derived: given.is_empty(),
                 stale: Vec::new(),
@@ -111,7 +111,7 @@ impl Args {
             let Some((name, url)) = parts.filter(|(name, _)| !name.is_empty()) else {
                 return Err(ConfigError::InitialCluster(pair.clone()));
             };
-            let url = urls::normal(url, "--initial-cluster")?;
+            let url = urls::normalize(url, "--initial-cluster")?;
             if members
                 .iter()
                 .any(|(other, urls)| other != name && urls.contains(&url))

@@ -6,7 +6,7 @@ use crate::{
     api::Browsers,
     api::EtcdVersion,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
-    consensus::peer::names::Names,
+    consensus::peer::resolver::CachingResolver,
     data_dir::last_start::LastStart,
     format::protocol::Formats,
     node::{
@@ -104,7 +104,7 @@ pub struct Settings {
     /// Whether `quorate demo` may inject faults.
     pub injects_faults: bool,
     /// The resolver that [`Env::dial`] uses for the names of peers.
-    pub names: Arc<Names>,
+    pub names: Arc<CachingResolver>,
     /// Measures the memory and the CPU time of the process.
     pub resources: fn() -> Resources,
     /// How many more files can be created in a directory.

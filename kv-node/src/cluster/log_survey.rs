@@ -24,7 +24,7 @@ use crate::{
     consensus::{
         peer::network::Network,
         raft::{
-            forks::{Answer, LogReport, PeerLogs},
+            forks::{LogReport, PeerLogs, SurveyResponse},
             term_history::TermHistory,
         },
     },
@@ -59,7 +59,7 @@ pub(crate) fn add_to(
     calls.with(CALL, history, move |history, asked: WithLog<Question>| {
         let mut report = report(asked.request.cluster_id);
         if let Some((report, theirs)) = report.as_mut().zip(asked.log.as_ref()) {
-            history.note_peer_summary(theirs);
+            history.record_peer_summary(theirs);
             report.log = history.summary_for(Some(theirs)).or(report.log.take());
         }
 
@@ -74,7 +74,7 @@ pub(crate) fn add_to(
             if let Some(url) = asked.request.url {
                 block_in_place(|| remember_rival(&mut local.lock(), url));
             }
-            history.note_conflict();
+            history.report_conflict();
         }
         std::future::ready(Ok(report))
     })
@@ -180,7 +180,7 @@ impl LogSurvey {
             .members
             .iter()
             .filter(|(id, _)| **id != identity.node_id);
-        let known = others.filter_map(|(id, member)| self.network.url_of(*id, member));
+        let known = others.filter_map(|(id, member)| self.network.peer_url(*id, member));
         let listed = self
             .listed
             .iter()
@@ -212,15 +212,15 @@ impl LogSurvey {
         let answer = match timeout(limit, call).await {
             Ok(Ok(Some(report))) if report.member_id != own.node_id => {
                 match self.is_outsider(url, &report, own).await {
-                    Ok(false) => Answer::Report(report),
-                    Ok(true) => Answer::Absent,
-                    Err(_) => Answer::TimedOut,
+                    Ok(false) => SurveyResponse::Report(report),
+                    Ok(true) => SurveyResponse::Absent,
+                    Err(_) => SurveyResponse::TimedOut,
                 }
             }
             Ok(Ok(_) | Err(ControlError::Unreached { .. } | ControlError::Unsupported { .. })) => {
-                Answer::Absent
+                SurveyResponse::Absent
             }
-            Ok(Err(ControlError::Unanswered { .. })) | Err(_) => Answer::TimedOut,
+            Ok(Err(ControlError::Unanswered { .. })) | Err(_) => SurveyResponse::TimedOut,
         };
         self.peers.record(url, answer);
     }

@@ -14,10 +14,10 @@ use super::{
 use crate::{
     consensus::{
         health::{
-            disk::Writes,
+            disk::WriteSample,
             limits,
-            local::{LocalProgress, Sample},
-            streak,
+            local::{LocalProgress, ProgressSample},
+            next_streak,
         },
         peer::network::Network,
         raft::{
@@ -52,18 +52,19 @@ impl Monitor {
         let transfers = self.network.snapshot_transfers();
         let mut chunks = 0;
         loop {
-            tokio::time::sleep(self.leadership.tick()).await;
-            let chunks_before = std::mem::replace(&mut chunks, transfers.made());
+            tokio::time::sleep(self.leadership.tick_interval()).await;
+            let chunks_before = std::mem::replace(&mut chunks, transfers.chunks_read());
             self.membership
                 .tick(chunks > chunks_before || transfers.is_verifying());
             let sample = self.sample();
             let misses_leader = self.misses_leader(&mut term);
-            low_space_ticks = streak(low_space_ticks, self.space.is_disk_low());
+            low_space_ticks = next_streak(low_space_ticks, self.space.is_disk_low());
             let mut progress = self.progress.lock();
             progress.tick(sample);
             self.set_left_behind(progress.is_left_behind(), &sample);
             self.leader_transfer.set_own_faults(OwnFaults {
-                is_stalled: progress.log_stall().max(progress.apply_stall()) >= limits::OVERDUE,
+                is_stalled: progress.log_stall_ticks().max(progress.apply_stall_ticks())
+                    >= limits::OVERDUE,
                 is_too_stalled_to_lead: self.is_too_stalled_to_lead(&progress),
                 misses_leader,
                 low_space_ticks,
@@ -71,23 +72,26 @@ impl Monitor {
         }
     }
 
-    fn sample(&self) -> Sample {
+    fn sample(&self) -> ProgressSample {
         let log = self.wal.stats();
-        let (done, is_pending) = kv_store::internals::write_progress(&self.store);
+        let (completed, is_pending) = kv_store::internals::write_progress(&self.store);
         let flushed = self
             .raft
             .watch_log_progress()
             .get()
             .and_then(|at| at.last_log_id);
         let applied = self.read_index.applied_index();
-        Sample {
-            log: Writes {
-                done: log.batches,
+        ProgressSample {
+            log: WriteSample {
+                completed: log.batches,
                 is_pending: log.queued_bytes > 0,
             },
-            store: Writes { done, is_pending },
+            store: WriteSample {
+                completed,
+                is_pending,
+            },
             leader_committed: self.heard.committed(),
-            committed: self.network.extent().borrow().committed,
+            committed: self.network.log_extent().borrow().committed,
             // A snapshot is not in the log.
             stored: flushed.map_or(0, |id| id.index).max(applied),
             applied,
@@ -101,11 +105,11 @@ impl Monitor {
         } else {
             limits::LEADER_LOG_STALL
         };
-        progress.log_stall() >= log_stall_max
-            || progress.apply_stall() >= limits::LEADER_APPLY_STALL
+        progress.log_stall_ticks() >= log_stall_max
+            || progress.apply_stall_ticks() >= limits::LEADER_APPLY_STALL
     }
 
-    fn set_left_behind(&self, is_behind: bool, sample: &Sample) {
+    fn set_left_behind(&self, is_behind: bool, sample: &ProgressSample) {
         let left_behind = &self.leadership.serving().left_behind;
         if left_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind)
             && is_behind
@@ -123,22 +127,22 @@ impl Monitor {
     /// node has followed.
     fn misses_leader(&self, known: &mut u64) -> bool {
         let serving = self.leadership.serving();
-        let term = self.heard.signs().term;
+        let term = self.heard.activity().term;
         match self.leadership.current() {
             // The previous leader may be back in a moment, and then the calls that it has not
             // answered still count.
             Leader::Unknown => return false,
-            Leader::There(..) if term == *known => {}
-            Leader::Here | Leader::There(..) => {
+            Leader::Remote(..) if term == *known => {}
+            Leader::Local | Leader::Remote(..) => {
                 *known = term;
-                serving.forget_calls();
+                serving.reset_for_new_leader();
                 return false;
             }
         }
-        let overdue = self.leadership.tick() * limits::OVERDUE;
+        let overdue = self.leadership.tick_interval() * limits::OVERDUE;
         if serving.unanswered_for() > overdue / 2 {
-            self.read_index.ping();
+            self.read_index.trigger_round();
         }
-        serving.longest_wait() > overdue || serving.loses_requests.load(Ordering::Relaxed)
+        serving.longest_wait() > overdue || serving.loses_large_requests.load(Ordering::Relaxed)
     }
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     consensus::raft::Raft,
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     format::{
         protocol::Feature,
         types::{Member, TypeConfig},
@@ -31,7 +31,7 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Releases {
     cluster_id: u64,
     protocol: u32,
-    metrics: Roles,
+    metrics: RoleWatcher,
     client: ControlClient,
     versions: Arc<Mutex<Versions>>,
     recheck: Arc<Notify>,
@@ -49,7 +49,7 @@ impl Releases {
         Releases {
             cluster_id,
             protocol,
-            metrics: Roles::of(raft),
+            metrics: RoleWatcher::new(raft),
             client,
             versions: Arc::new(Mutex::new(Versions::new(protocol))),
             recheck: Arc::default(),

@@ -32,17 +32,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     peer::{
-        commit_interest::CommitInterest, deadlines::Deadlines, log_headers::for_leader,
+        commit_interest::CommitInterest, deadlines::PeerTimeouts, log_headers::request_for_leader,
         network::Network,
     },
     raft::{
         Raft,
-        closing::unless_closed,
+        closing::run_until_shutdown,
         leader::{Leader, Leadership},
         term_ack::{self, TermAck},
     },
 };
-use crate::{runtime::batch::gather, telemetry::metrics};
+use crate::{runtime::batch::recv_batch, telemetry::metrics};
 
 /// Maximum number of reads waiting on one node. Further ones get `etcdserver: too many requests`.
 const PENDING_MAX: usize = 16384;
@@ -74,17 +74,17 @@ type Waiter = oneshot::Sender<Result<u64, ReadBarrierError>>;
 #[derive(Clone)]
 pub(crate) struct ReadIndex {
     raft: Raft,
-    term_acks: TermAcks,
+    term_acks: TermAckSource,
     commit_interest: CommitInterest,
     leadership: Leadership,
     queue: mpsc::Sender<Waiter>,
     applied: watch::Receiver<Option<u64>>,
     /// Whether a barrier has succeeded since the node was started.
-    is_current: Arc<AtomicBool>,
+    has_caught_up: Arc<AtomicBool>,
     /// Cancelled once this node knows that it will receive no more entries.
     removed: CancellationToken,
     /// How long the last confirmation took, in milliseconds.
-    took_ms: Arc<AtomicU64>,
+    round_time_ms: Arc<AtomicU64>,
 }
 
 impl ReadIndex {
@@ -96,21 +96,23 @@ impl ReadIndex {
         network: Network,
         applied: watch::Receiver<Option<u64>>,
     ) -> ReadIndex {
-        let (queue, waiting) = mpsc::channel(PENDING_MAX);
-        let took_ms = Arc::<AtomicU64>::default();
-        let term_acks = TermAcks {
+        let (queue, receiver) = mpsc::channel(PENDING_MAX);
+        let round_time_ms = Arc::<AtomicU64>::default();
+        let term_acks = TermAckSource {
             node_id: *raft.node_id(),
             wal,
             network: network.clone(),
         };
-        let rounds = Rounds {
-            took_ms: took_ms.clone(),
+
+        let worker = ReadIndexWorker {
+            round_time_ms: round_time_ms.clone(),
             leadership: leadership.clone(),
             raft: raft.clone(),
             term_acks: term_acks.clone(),
             network,
         };
-        kv_process::spawn(rounds.run(waiting));
+        kv_process::spawn(worker.run(receiver));
+
         ReadIndex {
             raft,
             term_acks,
@@ -118,9 +120,9 @@ impl ReadIndex {
             leadership,
             queue,
             applied,
-            is_current: Arc::default(),
+            has_caught_up: Arc::default(),
             removed: CancellationToken::new(),
-            took_ms,
+            round_time_ms,
         }
     }
 
@@ -129,20 +131,21 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        self.commit_interest.note();
-        let asked = Instant::now();
+        self.commit_interest.record_request();
+        let started_at = Instant::now();
         let index = if self.leadership.is_isolated() {
             Err(ReadBarrierError::NoLeader)
         } else {
-            self.confirmed(self.enqueue()?, deadline).await
+            self.wait_for_confirmation(self.enqueue()?, deadline).await
         };
-        if index.is_err() || asked.elapsed() > SLOW_AFTER {
+        if index.is_err() || started_at.elapsed() > SLOW_AFTER {
             metrics::late_read_index(index.is_err());
         }
+
         let index = index?;
         planted!("read-before-applied" => return Ok(()));
-        self.applied(index, deadline).await?;
-        self.is_current.store(true, Ordering::Relaxed);
+        self.wait_until_applied(index, deadline).await?;
+        self.has_caught_up.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -151,26 +154,26 @@ impl ReadIndex {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn barrier_with(
+    pub(crate) async fn barrier_with_ack(
         &self,
         term_ack: Option<TermAck>,
         deadline: Instant,
     ) -> Result<(), ReadBarrierError> {
-        let index = tokio::time::timeout_at(deadline, self.confirmed_by_ack(term_ack)).await;
+        let index = tokio::time::timeout_at(deadline, self.confirm_with_ack(term_ack)).await;
         match index.map_err(|_| ReadBarrierError::TimedOut)? {
-            Some(index) => self.applied(index, deadline).await,
+            Some(index) => self.wait_until_applied(index, deadline).await,
             None => self.barrier(deadline).await,
         }
     }
 
-    async fn confirmed_by_ack(&self, term_ack: Option<TermAck>) -> Option<u64> {
+    async fn confirm_with_ack(&self, term_ack: Option<TermAck>) -> Option<u64> {
         term_ack?.confirm(&self.raft).await
     }
 
     /// This node's term acknowledgement for the requests that have arrived so far; `None` if the
     /// leader could not use it.
     pub(crate) fn term_ack(&self) -> Option<TermAck> {
-        self.term_acks.now()
+        self.term_acks.current()
     }
 
     /// The requests on this node that need the latest commits.
@@ -180,38 +183,38 @@ impl ReadIndex {
 
     /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise
     /// not learn that its leader answers again.
-    pub(crate) fn ping(&self) {
+    pub(crate) fn trigger_round(&self) {
         // If the queue is full, there will be a round anyway.
         let _ = self.enqueue();
     }
 
     /// How long the last confirmation took.
     pub(crate) fn round_time(&self) -> Duration {
-        Duration::from_millis(self.took_ms.load(Ordering::Relaxed))
+        Duration::from_millis(self.round_time_ms.load(Ordering::Relaxed))
     }
 
     /// How long a probe should wait for a barrier: longer if round trips are long.
     pub(crate) fn probe_timeout(&self) -> Duration {
-        deadlines(&self.leadership)
-            .probe()
+        peer_timeouts(&self.leadership)
+            .readiness_probe()
             .max(3 * self.round_time())
     }
 
     /// The result of a read's round. Without a leader, the read waits no longer than a write. The
     /// round before its own would otherwise double that time, and clients would give up before they
     /// learn the reason.
-    async fn confirmed(
+    async fn wait_for_confirmation(
         &self,
         mut index: oneshot::Receiver<Result<u64, ReadBarrierError>>,
         deadline: Instant,
     ) -> Result<u64, ReadBarrierError> {
-        let mut until = self.leadership.give_up().min(deadline);
+        let mut wake_at = self.leadership.retry_deadline().min(deadline);
         loop {
-            match tokio::time::timeout_at(until, &mut index).await {
+            match tokio::time::timeout_at(wake_at, &mut index).await {
                 Ok(index) => return index.map_err(|_| ReadBarrierError::Stopped)?,
-                Err(_) if until == deadline => return Err(ReadBarrierError::TimedOut),
-                Err(_) if !self.leadership.is_led() => return Err(ReadBarrierError::NoLeader),
-                Err(_) => until = deadline,
+                Err(_) if wake_at == deadline => return Err(ReadBarrierError::TimedOut),
+                Err(_) if !self.leadership.has_leader() => return Err(ReadBarrierError::NoLeader),
+                Err(_) => wake_at = deadline,
             }
         }
     }
@@ -221,9 +224,9 @@ impl ReadIndex {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        self.commit_interest.note();
-        if self.is_current() {
+    pub(crate) async fn ensure_caught_up(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        self.commit_interest.record_request();
+        if self.has_caught_up() {
             Ok(())
         } else {
             self.barrier(deadline).await
@@ -231,24 +234,25 @@ impl ReadIndex {
     }
 
     /// Whether a barrier has succeeded since the start.
-    pub(crate) fn is_current(&self) -> bool {
-        self.is_current.load(Ordering::Relaxed)
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
     }
 
     /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and
     /// become no faster. Returns `false` if Raft has stopped.
     pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
-        let round = deadlines(&self.leadership).unit();
-        let mut before = Duration::MAX;
+        let target_duration = peer_timeouts(&self.leadership).base();
+        let mut previous_duration = Duration::MAX;
         loop {
-            let asked = Instant::now();
-            match self
-                .barrier(asked + timeout.max(deadlines(&self.leadership).round()))
-                .await
-            {
+            let started_at = Instant::now();
+            let deadline = started_at + timeout.max(peer_timeouts(&self.leadership).read_index());
+            match self.barrier(deadline).await {
                 // Applying the entries that were written meanwhile may take nearly as long again.
-                Ok(()) if round < asked.elapsed() && asked.elapsed() < before => {
-                    before = asked.elapsed()
+                Ok(())
+                    if target_duration < started_at.elapsed()
+                        && started_at.elapsed() < previous_duration =>
+                {
+                    previous_duration = started_at.elapsed()
                 }
                 Ok(()) => return true,
                 Err(ReadBarrierError::Stopped) => return false,
@@ -266,7 +270,7 @@ impl ReadIndex {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn applied(
+    pub(crate) async fn wait_until_applied(
         &self,
         index: u64,
         deadline: Instant,
@@ -274,7 +278,8 @@ impl ReadIndex {
         if self.applied_index() >= index {
             return Ok(());
         }
-        self.commit_interest.note();
+
+        self.commit_interest.record_request();
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= Some(index));
         match tokio::time::timeout_at(deadline, self.removed.run_until_cancelled(reached)).await {
@@ -290,7 +295,7 @@ impl ReadIndex {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn until_reported(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+    pub(crate) async fn wait_for_metrics(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         let applied = *self.applied.borrow();
         let mut metrics = self.raft.metrics();
         while metrics.borrow_watched().local_committed.map(|id| id.index) < applied {
@@ -304,7 +309,7 @@ impl ReadIndex {
 
     /// Ends all waits for entries, now and later, because this node is no longer a member. The
     /// leader still answers its calls, but with indexes that it never sends here.
-    pub(crate) fn note_removal(&self) {
+    pub(crate) fn mark_removed(&self) {
         self.removed.cancel();
     }
 
@@ -313,21 +318,22 @@ impl ReadIndex {
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
-    pub(crate) async fn for_follower(
+    pub(crate) async fn confirm_for_follower(
         &self,
         term_ack: Option<TermAck>,
     ) -> Result<u64, ReadBarrierError> {
-        if let Some(index) = self.confirmed_by_ack(term_ack).await {
+        if let Some(index) = self.confirm_with_ack(term_ack).await {
             return Ok(index);
         }
+
         let mut leadership = self.leadership.clone();
         let mut index = self.enqueue()?;
         // Not forwarded: two nodes that each consider the other the leader would wait for each
         // other.
-        while leadership.current() == Leader::Here {
+        while leadership.current() == Leader::Local {
             tokio::select! {
                 index = &mut index => return index.map_err(|_| ReadBarrierError::Stopped)?,
-                _ = leadership.changed(Instant::now() + self.leadership.election()) => {}
+                _ = leadership.wait_for_change(Instant::now() + self.leadership.election_timeout()) => {}
             }
         }
         Err(ReadBarrierError::NoLeader)
@@ -345,13 +351,13 @@ impl ReadIndex {
     }
 }
 
-fn deadlines(leadership: &Leadership) -> Deadlines {
-    Deadlines::of(leadership.election())
+fn peer_timeouts(leadership: &Leadership) -> PeerTimeouts {
+    PeerTimeouts::from_election_timeout(leadership.election_timeout())
 }
 
-async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
-    planted!("read-without-quorum" => return Ok(unconfirmed(raft)));
-    let confirmed = unless_closed(raft, raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
+async fn confirm_leadership(raft: &Raft) -> Result<u64, ReadBarrierError> {
+    planted!("read-without-quorum" => return Ok(unconfirmed_index(raft)));
+    let confirmed = run_until_shutdown(raft, raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
     match confirmed.ok_or(ReadBarrierError::Stopped)? {
         Ok((read, _)) => Ok(read.log_id().index),
         Err(RaftError::APIError(
@@ -363,83 +369,88 @@ async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
 
 /// Creates this node's term acknowledgements.
 #[derive(Clone)]
-struct TermAcks {
+struct TermAckSource {
     node_id: u64,
     wal: Wal,
     network: Network,
 }
 
-impl TermAcks {
-    fn now(&self) -> Option<TermAck> {
-        let is_of_use = self.network.voters() <= term_ack::VOTERS_MAX;
-        is_of_use.then(|| TermAck::of(self.node_id, &self.wal))?
+impl TermAckSource {
+    fn current(&self) -> Option<TermAck> {
+        if self.network.voter_count() > term_ack::VOTERS_MAX {
+            return None;
+        }
+        TermAck::from_wal(self.node_id, &self.wal)
     }
 }
 
 /// The task that confirms leadership for all waiting reads.
-struct Rounds {
+struct ReadIndexWorker {
     raft: Raft,
-    term_acks: TermAcks,
+    term_acks: TermAckSource,
     leadership: Leadership,
     network: Network,
-    took_ms: Arc<AtomicU64>,
+    round_time_ms: Arc<AtomicU64>,
 }
 
-impl Rounds {
-    async fn run(mut self, mut waiting: mpsc::Receiver<Waiter>) {
+impl ReadIndexWorker {
+    async fn run(mut self, mut receiver: mpsc::Receiver<Waiter>) {
         let mut waiters = Vec::new();
-        while gather(&mut waiting, &mut waiters, PENDING_MAX).await {
-            let answer = self.round().await;
-            planted!("read-joins-old-round" => while let Ok(new) = waiting.try_recv() { waiters.push(new) });
+        while recv_batch(&mut receiver, &mut waiters, PENDING_MAX).await {
+            let result = self.run_round().await;
+            planted!("read-joins-old-round" => while let Ok(new) = receiver.try_recv() { waiters.push(new) });
             for waiter in waiters.drain(..) {
                 // The caller may have timed out.
-                let _ = waiter.send(answer);
+                let _ = waiter.send(result);
             }
         }
     }
 
     /// A confirmed index from the leader.
-    async fn round(&mut self) -> Result<u64, ReadBarrierError> {
-        let rounds = &*self;
-        let timeout = deadlines(&self.leadership).round();
+    async fn run_round(&mut self) -> Result<u64, ReadBarrierError> {
+        let worker = &*self;
+        let timeout = peer_timeouts(&self.leadership).read_index();
         let attempt = |leader| async move {
-            let began = Instant::now();
-            match tokio::time::timeout(timeout, rounds.attempt(leader)).await {
+            let started_at = Instant::now();
+            match tokio::time::timeout(timeout, worker.request_index(leader)).await {
                 Ok(Ok(index)) => {
-                    let took_ms = began.elapsed().as_millis() as u64;
-                    rounds.took_ms.store(took_ms, Ordering::Relaxed);
+                    let round_time_ms = started_at.elapsed().as_millis() as u64;
+                    worker.round_time_ms.store(round_time_ms, Ordering::Relaxed);
                     Some(Ok(index))
                 }
                 Ok(Err(ReadBarrierError::Stopped)) => Some(Err(ReadBarrierError::Stopped)),
                 Ok(Err(_)) | Err(_) => None,
             }
         };
+
         // Keeps what it has learned about leaders for the next round.
         let mut leadership = self.leadership.clone();
         let result = leadership
-            .ask(leadership.give_up(), RETRY_PAUSE, attempt)
+            .retry_on_leader(leadership.retry_deadline(), RETRY_PAUSE, attempt)
             .await;
         self.leadership = leadership;
         result.unwrap_or(Err(ReadBarrierError::NoLeader))
     }
 
-    async fn attempt(&self, leader: Leader) -> Result<u64, ReadBarrierError> {
+    async fn request_index(&self, leader: Leader) -> Result<u64, ReadBarrierError> {
         match leader {
-            Leader::Here => confirm(&self.raft).await,
-            Leader::There(id, member) => {
-                let client = self.network.forwarding(id, &member);
+            Leader::Local => confirm_leadership(&self.raft).await,
+            Leader::Remote(id, member) => {
+                let client = self.network.forwarding_client(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
-                let mut request = for_leader(ReadIndexRequest {}, self.network.history());
-                if let Some(term_ack) = self.term_acks.now() {
+                let mut request = request_for_leader(ReadIndexRequest {}, self.network.history());
+                if let Some(term_ack) = self.term_acks.current() {
                     term_ack.attach(&mut request);
                 }
-                let pending = self.leadership.serving().call();
-                let answer = tokio::select! {
-                    answer = client.read_index(request) => answer,
-                    () = self.leadership.replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),
+
+                let pending = self.leadership.serving().start_call();
+                let result = tokio::select! {
+                    result = client.read_index(request) => result,
+                    () = self.leadership.wait_until_replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),
                 };
-                let response = answer.map_err(|_| ReadBarrierError::NoLeader)?;
-                pending.answered();
+
+                let response = result.map_err(|_| ReadBarrierError::NoLeader)?;
+                pending.record_response();
                 Ok(response.into_inner().index)
             }
             Leader::Unknown => Err(ReadBarrierError::NoLeader),
@@ -449,7 +460,7 @@ impl Rounds {
 
 /// A planted mistake: the read index of a node that does not ask the others whether it still leads.
 #[cfg(feature = "planted")]
-fn unconfirmed(raft: &Raft) -> u64 {
+fn unconfirmed_index(raft: &Raft) -> u64 {
     let applied = raft.metrics().borrow_watched().last_applied;
     applied.map_or(0, |applied| applied.index)
 }

@@ -11,11 +11,11 @@ use tokio::{sync::watch, task::JoinError};
 
 use super::{
     peer::{
-        log_headers::{summary_in, with_summary},
+        log_headers::{read_summary, request_with_summary},
         network::Network,
     },
     raft::{
-        log_store::durable,
+        log_store::wait_until_durable,
         snapshot_transfer::{receive, send},
     },
 };
@@ -71,27 +71,30 @@ pub(crate) async fn reconcile(
     {
         return Err(StorageError::LogLost);
     }
+
     let purged = wal.purged().map(|position| position.index);
     if purged <= applied {
         // The log can conflict with the store if the node stopped right after it had fetched a
         // snapshot.
-        return drop_conflicting(wal, store).await;
+        return truncate_conflicting_entries(wal, store).await;
     }
     if identity.members.keys().all(|id| *id == identity.node_id) {
         return Err(StorageError::StoreLost);
     }
+
     tracing::error!(
         ?applied,
         ?purged,
         "the store is behind the start of the log: rebuilding it from a peer's snapshot. {SALVAGE}"
     );
     progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
+
     let members = identity.members.clone().into_iter();
     let peers: Vec<_> = members.filter(|(id, _)| *id != identity.node_id).collect();
     while !fetch_from_any(store, network, &peers, purged).await {
         tokio::time::sleep(FETCH_PAUSE).await;
     }
-    drop_conflicting(wal, store).await
+    truncate_conflicting_entries(wal, store).await
 }
 
 /// Replaces the store with the first snapshot that reaches the start of the log; false if no peer
@@ -103,7 +106,7 @@ pub(crate) async fn fetch_from_any(
     purged: Option<u64>,
 ) -> bool {
     for (id, member) in peers {
-        match fetch(store, network, *id, member, purged).await {
+        match fetch_and_install(store, network, *id, member, purged).await {
             Ok(()) => return true,
             Err(error) => tracing::warn!(
                 peer = member.name,
@@ -117,19 +120,21 @@ pub(crate) async fn fetch_from_any(
 
 /// Drops log entries that were never committed: the fetched state contains a different entry at the
 /// same index.
-async fn drop_conflicting(wal: &Wal, store: &Store) -> Result<(), StorageError> {
+async fn truncate_conflicting_entries(wal: &Wal, store: &Store) -> Result<(), StorageError> {
     let Some(last) = RaftPoint::of(store)?.last_applied else {
         return Ok(());
     };
-    let ours = wal.position(last.index).map(|position| position.term);
-    if ours.is_some_and(|term| term != **last.committed_leader_id()) {
-        let truncated = durable(|done| wal.truncate_after(last.index.checked_sub(1), done));
+
+    let logged_term = wal.position(last.index).map(|position| position.term);
+    if logged_term.is_some_and(|term| term != **last.committed_leader_id()) {
+        let truncated =
+            wait_until_durable(|done| wal.truncate_after(last.index.checked_sub(1), done));
         truncated.await.map_err(StorageError::LogDisk)?;
     }
     Ok(())
 }
 
-async fn fetch(
+async fn fetch_and_install(
     store: &Store,
     network: &Network,
     id: u64,
@@ -137,25 +142,28 @@ async fn fetch(
     purged: Option<u64>,
 ) -> Result<(), FetchError> {
     let mut client = network.connect(id, member)?;
-    let mut request = with_summary(
+    let mut request = request_with_summary(
         FetchSnapshotRequest {},
         network.history().summary().as_ref(),
     );
-    let yes = tonic::metadata::MetadataValue::from_static("1");
-    request.metadata_mut().insert(send::PACKED_HEADER, yes);
+    let enabled = tonic::metadata::MetadataValue::from_static("1");
+    request.metadata_mut().insert(send::PACKED_HEADER, enabled);
+
     let response = client.fetch_snapshot(request).await?;
-    let donor = summary_in(response.metadata())?;
+    let peer_log = read_summary(response.metadata())?;
     let mut frames = response.into_inner();
     let first = frames.next().await.ok_or(FetchError::Empty)??;
     let header: SnapshotHeader = format::decode(&first.payload)?;
     if Some(header.index) < purged {
         return Err(FetchError::TooOld);
     }
+
     let index = header.index;
     let prepared = Box::pin(receive::receive(store, header, frames)).await?;
     let store = store.clone();
     spawn_blocking(move || store.install(prepared)).await??;
-    network.history().restore_from(donor);
+    network.history().set_snapshot_source(peer_log);
+
     tracing::info!(
         peer = member.name,
         index,

@@ -30,7 +30,7 @@ use super::{
     log_dir::LOG,
     reserve::{self, FreeSpace, Step},
 };
-use crate::runtime::blocking::{is_alone, spawn_blocking};
+use crate::runtime::blocking::{is_single_threaded, spawn_blocking};
 
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for
 /// the next segment of the log, and for the store to write what is already in the log.
@@ -236,7 +236,7 @@ impl Space {
     pub(crate) async fn watch(self, dir: impl AsRef<Path>, free_bytes: FreeBytes) {
         let mut has_warned = false;
         let mut compacted = self.store.compacted();
-        if !is_alone() {
+        if !is_single_threaded() {
             self.reserve_dir.get_or_init(|| dir.as_ref().to_owned());
         }
         loop {

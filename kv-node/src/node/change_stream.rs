@@ -162,7 +162,7 @@ impl Node {
     /// Waits until this node leads, and returns its term.
     pub(super) async fn next_own_term(&self) -> u64 {
         loop {
-            if let Some(term) = self.inner.leadership.own_term() {
+            if let Some(term) = self.inner.leadership.leading_term() {
                 return term;
             }
             sleep(POLL_INTERVAL).await;
@@ -171,7 +171,7 @@ impl Node {
 
     /// Calls `report` at intervals, and returns once this node no longer leads in a term.
     pub(super) async fn while_leading(&self, term: u64, report: impl Fn()) {
-        while self.inner.leadership.own_term() == Some(term) {
+        while self.inner.leadership.leading_term() == Some(term) {
             report();
             sleep(POLL_INTERVAL).await;
         }

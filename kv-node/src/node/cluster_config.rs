@@ -185,7 +185,11 @@ impl Node {
             cluster_config.history = Some(history)
         });
         let deadline = Instant::now() + self.limits().request_timeout;
-        let outcome = self.inner.proposer.amend(amendment, deadline).await?;
+        let outcome = self
+            .inner
+            .proposer
+            .propose_amendment(amendment, deadline)
+            .await?;
         Ok(outcome.result.map(drop)?)
     }
 }

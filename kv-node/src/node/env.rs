@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::faults::Faults;
 use crate::{
     consensus::{
-        clock::Monotonic,
+        clock::MonotonicClock,
         peer::network::{self, Dial},
     },
     data_dir::{
@@ -32,7 +32,7 @@ pub struct Env {
     /// The wall clock.
     pub unix_time: UnixClock,
     /// The monotonic clock, by which leases expire.
-    pub monotonic: Monotonic,
+    pub monotonic: MonotonicClock,
     /// Faults that `quorate demo` can inject.
     #[cfg(feature = "faults")]
     pub faults: Option<Faults>,

@@ -29,7 +29,7 @@ use tower::{ServiceExt, util::BoxCloneSyncService};
 
 use super::env::Env;
 use crate::{
-    consensus::peer::network::{CarryError, Dial, Transport},
+    consensus::peer::network::{Dial, Transport, TransportError},
     data_dir::storage::{StorageError, open_log_on},
 };
 
@@ -131,14 +131,14 @@ async fn send(
     uri: Uri,
     transport: Transport,
     request: http::Request<Body>,
-) -> Result<http::Response<Body>, CarryError> {
+) -> Result<http::Response<Body>, TransportError> {
     let cut_off = || io::Error::other("cut off").into();
     if faults.is_cut(&uri) {
-        return Err(CarryError(ConnectError(cut_off()).into()));
+        return Err(TransportError(ConnectError(cut_off()).into()));
     }
     let response = tokio::select! {
         response = transport.oneshot(request) => response?,
-        () = faults.clone().cut(uri.clone()) => return Err(CarryError(cut_off())),
+        () = faults.clone().cut(uri.clone()) => return Err(TransportError(cut_off())),
     };
     let cut = faults.cut(uri).boxed();
     Ok(response.map(|body| {

@@ -56,7 +56,7 @@ use crate::{
             Raft,
             forks::PeerLogs,
             leader::{LeaderContact, Leadership},
-            roles::Roles,
+            roles::RoleWatcher,
             transfer,
         },
         read_index::ReadIndex,
@@ -184,7 +184,7 @@ impl Node {
 
     /// Attaches the caller, its address and the current time to a command.
     pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
-        self.inner.proposer.sent(command, caller, address)
+        self.inner.proposer.with_origin(command, caller, address)
     }
 
     /// Like [`Node::propose`], for the result of [`Node::sent`]. The caller's permissions are
@@ -220,7 +220,7 @@ impl Node {
     /// See [`ReadBarrierError`].
     pub(crate) async fn members_barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.read_barrier(deadline).await?;
-        self.inner.read_index.until_reported(deadline).await
+        self.inner.read_index.wait_for_metrics(deadline).await
     }
 
     /// Waits until this node has applied everything that it acknowledged before it was started.
@@ -228,12 +228,12 @@ impl Node {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        self.inner.read_index.since_start(deadline).await
+        self.inner.read_index.ensure_caught_up(deadline).await
     }
 
     /// Whether [`Node::since_start`] would not wait.
     pub(crate) fn is_current(&self) -> bool {
-        self.inner.read_index.is_current()
+        self.inner.read_index.has_caught_up()
     }
 
     /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it
@@ -264,7 +264,8 @@ impl Node {
         };
         let leadership = &self.inner.leadership;
         while Instant::now() < deadline && !self.inner.stop.is_cancelled() {
-            tokio::time::sleep_until(deadline.min(Instant::now() + leadership.tick())).await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + leadership.tick_interval()))
+                .await;
             if self.leader_fault().is_none() && !leadership.is_isolated() {
                 return true;
             }
@@ -274,7 +275,7 @@ impl Node {
 
     /// The time for which etcd holds a request that finds no leader.
     pub(crate) fn leader_wait_max(&self) -> Duration {
-        self.limits().request_timeout + 2 * self.inner.leadership.election()
+        self.limits().request_timeout + 2 * self.inner.leadership.election_timeout()
     }
 
     /// The cluster clock, by which leases expire, in milliseconds. Never ahead of the leader's.
@@ -324,13 +325,13 @@ impl Node {
     pub fn leader(&self) -> Option<u64> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        self.inner.leadership.alive(&metrics)
+        self.inner.leadership.live_leader_id(&metrics)
     }
 
     /// Whether there is a leader; waits for one that is being elected.
     pub(crate) async fn is_led(&self) -> bool {
         let mut leadership = self.inner.leadership.clone();
-        let led = leadership.ask(leadership.give_up(), LEADER_PAUSE, |_| async {
+        let led = leadership.ask(leadership.retry_deadline(), LEADER_PAUSE, |_| async {
             self.leader()
         });
         let is_led = led.await.is_some();
@@ -345,7 +346,7 @@ impl Node {
 
     /// Deadline for finding a leader, for a request that starts now.
     pub(crate) fn elected_by(&self) -> Instant {
-        self.inner.leadership.give_up()
+        self.inner.leadership.retry_deadline()
     }
 
     /// The latest term with a leader known to this node, and that leader, which may be dead.
@@ -421,7 +422,7 @@ impl Node {
 
     /// Number of proposals waiting on this node.
     pub fn pending_proposals(&self) -> usize {
-        self.inner.proposer.pending()
+        self.inner.proposer.pending_count()
     }
 
     /// The current state of the node.
@@ -448,7 +449,7 @@ impl Node {
         );
         let size = store.size().unwrap_or_default();
         Status {
-            leader: self.inner.leadership.alive(&metrics),
+            leader: self.inner.leadership.live_leader_id(&metrics),
             term: metrics.current_term,
             last_log_index: metrics.last_log_index.unwrap_or(0),
             committed_index: metrics.local_committed.map_or(0, |id| id.index),
@@ -541,7 +542,7 @@ impl Node {
     pub(crate) fn leader_fault(&self) -> Option<&'static str> {
         // A restarted node remembers the leader, which may still look for it at its old address. A
         // rolling restart has to wait until it counts towards the quorum again.
-        let is_heard = self.inner.leadership.has_heard(self.term());
+        let is_heard = self.inner.leadership.has_contact_in_term(self.term());
         match self.leader() {
             _ if self.inner.peer_logs.history().is_outvoted() => {
                 Some("the history of this member has forked from that of the cluster")
@@ -566,7 +567,7 @@ impl Node {
             .stalled_for
             .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
         let behind = (self.inner.progress.lock())
-            .apply_failure(status.committed_index, status.applied_index);
+            .apply_lag_reason(status.committed_index, status.applied_index);
         let check = |name, failure| Check { name, failure };
         let mut checks = vec![
             check("running", running),
@@ -594,7 +595,7 @@ impl Node {
     pub async fn failed(&self) -> String {
         // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when
         // Raft stops.
-        let mut roles = Roles::of(&self.inner.raft);
+        let mut roles = RoleWatcher::new(&self.inner.raft);
         let mut refused = self.inner.refused.subscribe();
         let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
         loop {

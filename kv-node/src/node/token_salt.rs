@@ -52,7 +52,13 @@ impl Node {
             let amendment = seen.amended(None, |config| {
                 config.token_salt = Some(Secret(rand::random()))
             });
-            match self.inner.proposer.amend(amendment, deadline).await?.result {
+            match self
+                .inner
+                .proposer
+                .propose_amendment(amendment, deadline)
+                .await?
+                .result
+            {
                 // Another amendment came first.
                 Err(_) if self.cluster_config() != seen => {}
                 result => return Ok(result.map(drop)?),

@@ -124,7 +124,7 @@ impl Overview {
         if id == self.0.node.identity().member_id {
             return Asked::Answered(id, Box::new(self.own(asker)));
         }
-        let Some(url) = self.0.network.url_of(id, member) else {
+        let Some(url) = self.0.network.peer_url(id, member) else {
             return Asked::Silent(id);
         };
         let call = self

@@ -19,7 +19,7 @@ use super::{
     recorder::await_quorum,
     units::millis,
 };
-use crate::consensus::raft::roles::Roles;
+use crate::consensus::raft::roles::RoleWatcher;
 
 /// Interval of the reports. A change of the leader or the members is reported at once.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -150,14 +150,14 @@ impl Overview {
 
     /// Reports as long as there are subscribers.
     async fn collect(&self) {
-        let mut metrics = Roles::of(&self.0.node.inner.raft);
+        let mut metrics = RoleWatcher::new(&self.0.node.inner.raft);
         let mut memory = Memory::default();
         let began = Instant::now();
         let mut counted_since = Instant::now();
         let mut busiest = Vec::new();
         let mut leader = None;
         // A leader that has lost its quorum must not delay the first report.
-        let mut won = self.0.node.inner.leadership.own_term();
+        let mut won = self.0.node.inner.leadership.leading_term();
         // Writes are counted from now on, not since someone last watched.
         self.0.node.instruments().keys().take(0);
         loop {
@@ -200,7 +200,7 @@ impl Overview {
         match leader.filter(|leader| *leader != own) {
             Some(leader) => {
                 let leadership = &self.0.node.inner.leadership;
-                leadership.replaced(leader, Duration::ZERO).await;
+                leadership.wait_until_replaced(leader, Duration::ZERO).await;
             }
             None => std::future::pending().await,
         }

@@ -22,8 +22,8 @@ impl Overview {
     /// caught up, and there must be a leader that knows this call.
     pub(crate) async fn lead(&self, member: u64) -> bool {
         match self.0.node.inner.leadership.current() {
-            Leader::Here => transfer(&self.0.node, member).await,
-            Leader::There(_, leader) => {
+            Leader::Local => transfer(&self.0.node, member).await,
+            Leader::Remote(_, leader) => {
                 let Some(url) = leader.address() else {
                     return false;
                 };

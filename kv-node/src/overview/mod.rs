@@ -47,7 +47,7 @@ use tonic::Status;
 
 use crate::{
     cluster::control::{Calls, ControlClient, for_another_member},
-    consensus::peer::{names::Names, network::Network},
+    consensus::peer::{network::Network, resolver::CachingResolver},
     data_dir::quota::FreeBytes,
     node::Node,
     runtime::resources::Resources,
@@ -83,7 +83,7 @@ pub(crate) struct Machine {
     pub(crate) resources: fn() -> Resources,
     /// The connections to its ports for clients. A simulated node has none.
     pub(crate) clients: Option<kv_serve::Clients>,
-    pub(crate) names: Arc<Names>,
+    pub(crate) names: Arc<CachingResolver>,
     pub(crate) certificates: Loaded,
     /// The flags that must be the same on all members.
     pub(crate) settings: BTreeMap<String, String>,

@@ -134,7 +134,7 @@ impl Overview {
         let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
         let storage_faults = StorageFaults {
             is_log_full: node.wal().stats().stalled_for.is_some(),
-            is_apply_stalled: node.inner.progress.lock().apply_stall() >= limits::APPLY_STALL,
+            is_apply_stalled: node.inner.progress.lock().apply_stall_ticks() >= limits::APPLY_STALL,
         };
         let in_use: Vec<_> = machine.certificates.in_use().collect();
         let validities = in_use.iter().flat_map(|files| &files.validities);
@@ -169,7 +169,11 @@ impl Overview {
             shares_data_dir: machine.shares_data_dir,
             growth: trend.growth(now),
             log: Some(node.log_report()),
-            awaited: node.inner.peer_logs.awaited().map(|id| format!("{id:x}")),
+            awaited: node
+                .inner
+                .peer_logs
+                .campaign_blocker()
+                .map(|id| format!("{id:x}")),
             uncompacted_revisions: if is_uncompacted {
                 revision.abs_diff(now.compacted.max(0))
             } else {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     consensus::raft::leader::Leader,
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     node::Node,
     telemetry::audit::Line,
     telemetry::instruments::{Kind, outage_since},
@@ -46,7 +46,7 @@ struct Observation {
 /// Records changes until the node stops. `name` is its own.
 pub(crate) async fn record(node: Node, name: String) {
     let timeline = node.instruments().timeline();
-    let mut metrics = Roles::of(&node.inner.raft);
+    let mut metrics = RoleWatcher::new(&node.inner.raft);
     let mut before = observe(&node);
     let mut led_since = None;
     let mut missing_since = None;
@@ -110,7 +110,7 @@ pub(crate) async fn record(node: Node, name: String) {
 /// Only then does it count as the leader, but that changes none of the metrics that wake the
 /// callers.
 pub(super) async fn await_quorum(node: &Node, won: &mut Option<u64>) {
-    let term = node.inner.leadership.own_term();
+    let term = node.inner.leadership.leading_term();
     if std::mem::replace(won, term) != term && term.is_some() {
         node.is_led().await;
     }
@@ -138,10 +138,10 @@ fn observe(node: &Node) -> Observation {
     // These calls borrow the metrics too. They must precede the borrow below, or a writer that
     // arrives in between would cause a deadlock.
     let responds =
-        (node.inner.leadership.current() == Leader::Here).then(|| node.membership().responds());
+        (node.inner.leadership.current() == Leader::Local).then(|| node.membership().responds());
     let leader = node.leader();
     let raised = node.alarms();
-    let is_heard = |term| responds.is_some() || node.inner.leadership.has_heard(term);
+    let is_heard = |term| responds.is_some() || node.inner.leadership.has_contact_in_term(term);
     let metrics = node.inner.raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let term = metrics.vote.leader_id.term;

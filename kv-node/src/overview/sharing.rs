@@ -9,7 +9,7 @@ use futures::future::join_all;
 use kv_proto::cluster::Event;
 
 use super::{EVENTS, Overview, messages::SharedEvents};
-use crate::consensus::raft::roles::Roles;
+use crate::consensus::raft::roles::RoleWatcher;
 
 /// Timeout for the response of a member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ impl Overview {
     pub(crate) async fn share_events(self) {
         let node = &self.0.node;
         // Before its first report, Raft does not know the members.
-        let _ = Roles::of(&node.inner.raft).changed().await;
+        let _ = RoleWatcher::new(&node.inner.raft).changed().await;
         loop {
             self.exchange_events().await;
             node.instruments().timeline().has_more_to_share().await;

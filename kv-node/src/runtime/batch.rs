@@ -14,15 +14,15 @@ use tokio::sync::mpsc;
 /// How often all ready tasks get a turn: first those of connections, which read requests, and then
 /// those of the requests, which put them into the queue. A third turn makes no measurable
 /// difference, and neither does waiting for a batch to fill.
-const TURNS: usize = 2;
+const YIELD_COUNT: usize = 2;
 /// Number of consecutive single-request batches without overlap after which requests count as
 /// sequential.
-const CROWDED_BATCHES: u32 = 8;
+const OVERLAP_WINDOW_BATCHES: u32 = 8;
 
 /// Waits for an item in a queue and adds it to `batch`, together with the items of all requests
 /// that have already arrived, up to `max` in total. Returns `false` if the queue is closed. Does
 /// not wait for further requests: on an idle node it takes a few microseconds.
-pub(crate) async fn gather<T>(
+pub(crate) async fn recv_batch<T>(
     queue: &mut mpsc::Receiver<T>,
     batch: &mut Vec<T>,
     max: usize,
@@ -30,13 +30,14 @@ pub(crate) async fn gather<T>(
     if queue.recv_many(batch, max).await == 0 {
         return false;
     }
-    let_senders_run().await;
-    fill(queue, batch, max);
+
+    yield_to_senders().await;
+    fill_batch(queue, batch, max);
     true
 }
 
 /// Adds the items that are in a queue to `batch`, up to `max` in total.
-pub(crate) fn fill<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: usize) {
+pub(crate) fn fill_batch<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: usize) {
     while batch.len() < max
         && let Ok(next) = queue.try_recv()
     {
@@ -49,33 +50,33 @@ pub(crate) fn fill<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: us
 #[derive(Default)]
 pub(crate) struct OverlapDetector {
     /// Number of further batches for which senders get to run first.
-    batches: u32,
+    remaining_batches: u32,
 }
 
 impl OverlapDetector {
     /// Called with the first request of a batch. Lets the senders of others run, unless requests
     /// come one at a time. `is_busy`: whether an earlier batch is still in progress.
-    pub(crate) async fn let_senders_run(&mut self, is_busy: bool) {
+    pub(crate) async fn yield_if_overlapping(&mut self, is_busy: bool) {
         if is_busy {
-            self.batches = CROWDED_BATCHES;
+            self.remaining_batches = OVERLAP_WINDOW_BATCHES;
         }
-        if self.batches > 0 {
-            self.batches -= 1;
-            let_senders_run().await;
+        if self.remaining_batches > 0 {
+            self.remaining_batches -= 1;
+            yield_to_senders().await;
         }
     }
 
     /// Called with the size of the complete batch.
-    pub(crate) fn note(&mut self, requests: usize) {
+    pub(crate) fn record_batch(&mut self, requests: usize) {
         if requests > 1 {
-            self.batches = CROWDED_BATCHES;
+            self.remaining_batches = OVERLAP_WINDOW_BATCHES;
         }
     }
 }
 
 /// Runs all tasks that are ready to put something into a queue.
-pub(crate) async fn let_senders_run() {
-    for _ in 0..TURNS {
+pub(crate) async fn yield_to_senders() {
+    for _ in 0..YIELD_COUNT {
         // tokio polls the network before it resumes a task that has yielded.
         tokio::task::yield_now().await;
     }
@@ -91,22 +92,26 @@ mod tests {
     #[tokio::test]
     async fn only_requests_that_overlap_wait_for_others() {
         let mut overlap = OverlapDetector::default();
-        let mut waits = |is_busy, requests| {
-            let waits = overlap.let_senders_run(is_busy).now_or_never().is_none();
-            overlap.note(requests);
-            waits
+        let mut yields = |is_busy, requests| {
+            let yields = overlap
+                .yield_if_overlapping(is_busy)
+                .now_or_never()
+                .is_none();
+            overlap.record_batch(requests);
+            yields
         };
-        assert!(!waits(false, 1));
-        assert!(!waits(false, 2));
-        assert!((0..CROWDED_BATCHES).all(|_| waits(false, 1)));
-        assert!(!waits(false, 1));
-        assert!(waits(true, 1));
-        assert!(waits(false, 1));
+
+        assert!(!yields(false, 1));
+        assert!(!yields(false, 2));
+        assert!((0..OVERLAP_WINDOW_BATCHES).all(|_| yields(false, 1)));
+        assert!(!yields(false, 1));
+        assert!(yields(true, 1));
+        assert!(yields(false, 1));
     }
 
     /// Connections that become readable at once, each of which starts a task for its request.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn what_arrives_together_is_taken_together() {
+    async fn simultaneous_requests_share_a_batch() {
         let (sender, mut queue) = mpsc::channel(8);
         let (readable, _) = broadcast::channel::<()>(1);
         for request in 0..8 {
@@ -118,20 +123,23 @@ mod tests {
             });
         }
         drop(sender);
-        let taken = tokio::spawn(async move {
-            let mut taken = Vec::new();
+
+        let batch_sizes = tokio::spawn(async move {
+            let mut batch_sizes = Vec::new();
             let mut batch = Vec::new();
-            while gather(&mut queue, &mut batch, 5).await {
-                taken.push(batch.len());
+            while recv_batch(&mut queue, &mut batch, 5).await {
+                batch_sizes.push(batch.len());
                 batch.clear();
             }
-            taken
+            batch_sizes
         });
+
         // Runs once all of them are waiting.
         tokio::spawn(async move {
-            let_senders_run().await;
+            yield_to_senders().await;
             readable.send(()).unwrap();
         });
-        assert_eq!(taken.await.unwrap(), [5, 3]);
+
+        assert_eq!(batch_sizes.await.unwrap(), [5, 3]);
     }
 }

@@ -27,7 +27,7 @@ pub fn worker_threads() -> usize {
 }
 
 /// Whether this is the only thread of its runtime.
-pub(crate) fn is_alone() -> bool {
+pub(crate) fn is_single_threaded() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn is_alone() -> bool {
 /// such as heartbeats. This costs a thread wake-up, so call work that rarely blocks directly. On a
 /// runtime with one thread, as in tests, the other tasks wait.
 pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
-    if is_alone() {
+    if is_single_threaded() {
         work()
     } else {
         tokio::task::block_in_place(work)
@@ -43,7 +43,7 @@ pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Like [`block_in_place`], on any thread of the process.
-pub(crate) fn block_anywhere(work: &mut dyn FnMut()) {
+pub(crate) fn block_on_any_thread(work: &mut dyn FnMut()) {
     if Handle::try_current().is_ok() {
         block_in_place(work);
     } else {
@@ -60,9 +60,10 @@ pub(crate) fn block_anywhere(work: &mut dyn FnMut()) {
 pub(crate) async fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    if is_alone() {
+    if is_single_threaded() {
         return Ok(work());
     }
+
     // With one type for all work, tokio's code for a task is compiled only once.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     let result = tokio::task::spawn_blocking(as_here(work)).await?;
@@ -72,10 +73,11 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(
 /// Runs a task that mixes waiting with long computations on a thread of its own, which uses the
 /// timers and sockets of this runtime. Dropping the result ends the task the next time it waits. On
 /// a runtime with one thread, it is an ordinary task.
-pub(crate) async fn on_own_thread(task: BoxFuture<'static, ()>) {
-    if is_alone() {
+pub(crate) async fn run_on_dedicated_thread(task: BoxFuture<'static, ()>) {
+    if is_single_threaded() {
         return task.await;
     }
+
     let runtime = Handle::current();
     let dropped = CancellationToken::new();
     // A runtime that shuts down drops its tasks, and then waits for this thread.
@@ -87,6 +89,7 @@ pub(crate) async fn on_own_thread(task: BoxFuture<'static, ()>) {
             () = task => {}
         }
     };
+
     // A panic has been reported by its hook, as that of any task.
     let _ = spawn_blocking(move || runtime.block_on(until_dropped)).await;
 }
@@ -98,20 +101,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_on_its_own_thread_holds_up_neither_the_worker_nor_a_shutdown() {
+    fn dedicated_thread_blocks_neither_the_worker_nor_shutdown() {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).build().unwrap();
-        let (answered, answer) = mpsc::channel();
-        let (done, is_done) = mpsc::channel();
-        runtime.spawn(on_own_thread(Box::pin(async move {
-            tokio::spawn(async move { answered.send(()) });
+        let (ping_sender, ping_receiver) = mpsc::channel();
+        let (result_sender, result_receiver) = mpsc::channel();
+
+        runtime.spawn(run_on_dedicated_thread(Box::pin(async move {
+            tokio::spawn(async move { ping_sender.send(()) });
             // Blocks until the only worker has run the other task.
-            done.send(answer.recv_timeout(Duration::from_secs(60)))
+            result_sender
+                .send(ping_receiver.recv_timeout(Duration::from_secs(60)))
                 .unwrap();
             std::future::pending::<()>().await;
         })));
-        assert_eq!(is_done.recv(), Ok(Ok(())));
+        assert_eq!(result_receiver.recv(), Ok(Ok(())));
+
         drop(runtime);
-        assert_eq!(is_done.try_recv(), Err(mpsc::TryRecvError::Disconnected));
+        assert_eq!(
+            result_receiver.try_recv(),
+            Err(mpsc::TryRecvError::Disconnected)
+        );
     }
 }

@@ -9,13 +9,13 @@ use std::{
 
 use sysinfo::{MemoryRefreshKind, System};
 
-const CGROUPS: &str = "/sys/fs/cgroup";
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The files with a limit for memory, of cgroups v2 and v1.
-const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+const MEMORY_LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
 /// The files to read. They are located once, but read for each sample, because their values can
 /// change.
-static SOURCES: LazyLock<Sources> = LazyLock::new(Sources::find);
+static SOURCES: LazyLock<ResourceSources> = LazyLock::new(ResourceSources::discover);
 
 /// The figures at one moment.
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,53 +34,59 @@ pub struct Resources {
     pub resent_segments: u64,
 }
 
-struct Sources {
-    machine_bytes: u64,
+struct ResourceSources {
+    machine_memory_bytes: u64,
     memory_limits: Vec<PathBuf>,
     cpu_stats: Vec<PathBuf>,
 }
 
-impl Sources {
-    fn find() -> Sources {
-        let listed = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Sources::of_groups(&groups(Path::new(CGROUPS), &listed))
+impl ResourceSources {
+    fn discover() -> ResourceSources {
+        let proc_cgroup = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        ResourceSources::from_cgroup_dirs(&cgroup_dirs(Path::new(CGROUP_MOUNT), &proc_cgroup))
     }
 
-    fn of_groups(groups: &[PathBuf]) -> Sources {
-        let files = |names: &[&str]| {
+    fn from_cgroup_dirs(groups: &[PathBuf]) -> ResourceSources {
+        let existing_files = |names: &[&str]| {
             let paths = groups
                 .iter()
                 .flat_map(|dir| names.iter().map(|name| dir.join(name)));
             paths.filter(|path| path.exists()).collect()
         };
+
         let mut system = System::new();
         system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
-        Sources {
-            machine_bytes: system.total_memory(),
-            memory_limits: files(&MEMORY_LIMITS),
-            cpu_stats: files(&["cpu.stat"]),
+        ResourceSources {
+            machine_memory_bytes: system.total_memory(),
+            memory_limits: existing_files(&MEMORY_LIMIT_FILES),
+            cpu_stats: existing_files(&["cpu.stat"]),
         }
     }
 
     fn memory_limit_bytes(&self) -> Option<u64> {
-        let read = |path: &PathBuf| fs::read_to_string(path).ok()?.trim().parse().ok();
-        let limits = self.memory_limits.iter().filter_map(read);
+        let limits = self
+            .memory_limits
+            .iter()
+            .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
         limits
-            .chain([self.machine_bytes])
+            .chain([self.machine_memory_bytes])
             .filter(|bytes| *bytes > 0)
             .min()
     }
 }
 
 /// The figures of this process.
-pub(crate) fn of_this_process() -> Resources {
-    let read = |path: &PathBuf| fs::read_to_string(path).ok();
-    let stats = SOURCES.cpu_stats.iter().filter_map(read);
+pub(crate) fn sample_process() -> Resources {
+    let stats = SOURCES
+        .cpu_stats
+        .iter()
+        .filter_map(|path| fs::read_to_string(path).ok());
     let (throttled_periods, cpu_periods) = stats
-        .filter_map(|stat| throttling(&stat))
+        .filter_map(|stat| parse_throttling(&stat))
         .max()
         .unwrap_or_default();
     let snmp = fs::read_to_string("/proc/self/net/snmp").unwrap_or_default();
+
     Resources {
         sent_segments: tcp_counter(&snmp, "OutSegs").unwrap_or(0),
         resent_segments: tcp_counter(&snmp, "RetransSegs").unwrap_or(0),
@@ -104,26 +110,27 @@ pub(crate) fn free_inodes(dir: &Path) -> Option<u64> {
 
 /// The directories of the cgroups in `/proc/self/cgroup`, and of those above them. In a container,
 /// only the uppermost may exist.
-fn groups(mount: &Path, listed: &str) -> Vec<PathBuf> {
+fn cgroup_dirs(mount: &Path, proc_cgroup: &str) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
-    for line in listed.lines() {
+    for line in proc_cgroup.lines() {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
             continue;
         };
+
         if controllers
             .split(',')
             .any(|name| matches!(name, "" | "cpu" | "memory"))
         {
             let root = mount.join(controllers);
-            let above = Path::new(path.trim_start_matches('/')).ancestors();
-            dirs.extend(above.map(|group| root.join(group)));
+            let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
+            dirs.extend(ancestors.map(|group| root.join(group)));
         }
     }
     dirs
 }
 
 /// The throttled periods in a `cpu.stat`, and all of them.
-fn throttling(stat: &str) -> Option<(u64, u64)> {
+fn parse_throttling(stat: &str) -> Option<(u64, u64)> {
     let field = |name: &str| {
         stat.lines()
             .find_map(|line| line.strip_prefix(name)?.parse().ok())
@@ -134,8 +141,10 @@ fn throttling(stat: &str) -> Option<(u64, u64)> {
 /// Each protocol has a line of names, and one of values.
 fn tcp_counter(snmp: &str, name: &str) -> Option<u64> {
     let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp: "));
-    let mut fields = lines.next()?.split(' ').zip(lines.next()?.split(' '));
-    fields.find(|(of, _)| *of == name)?.1.parse().ok()
+    let names = lines.next()?.split(' ');
+    let values = lines.next()?.split(' ');
+    let (_, value) = names.zip(values).find(|(field, _)| *field == name)?;
+    value.parse().ok()
 }
 
 /// Resident memory of this process.
@@ -171,19 +180,24 @@ mod tests {
 
     /// A systemd unit has its limit in its own group, and the root group has none.
     #[test]
-    fn the_lowest_memory_limit_of_the_own_group_and_its_parents_counts() {
+    fn memory_limit_is_the_lowest_of_the_cgroup_and_its_parents() {
         let mount = tempfile::tempdir().unwrap();
-        let set = |group: &str, limit: &str| {
+        let set_limit = |group: &str, limit: &str| {
             let dir = mount.path().join(group);
             fs::create_dir_all(&dir).unwrap();
             fs::write(dir.join("memory.max"), limit).unwrap();
         };
-        set("system.slice", "max\n");
-        set("system.slice/node.service", "3000\n");
-        set("system.slice/other.service", "1000\n");
-        let sources = Sources::of_groups(&groups(mount.path(), "0::/system.slice/node.service\n"));
+        set_limit("system.slice", "max\n");
+        set_limit("system.slice/node.service", "3000\n");
+        set_limit("system.slice/other.service", "1000\n");
+
+        let sources = ResourceSources::from_cgroup_dirs(&cgroup_dirs(
+            mount.path(),
+            "0::/system.slice/node.service\n",
+        ));
         assert_eq!(sources.memory_limit_bytes(), Some(3000));
-        set("system.slice", "2000\n");
+
+        set_limit("system.slice", "2000\n");
         assert_eq!(sources.memory_limit_bytes(), Some(2000));
     }
 
@@ -191,20 +205,22 @@ mod tests {
     fn both_versions_of_cgroups_are_read() {
         let expected = |dirs: &[&str]| -> Vec<_> {
             dirs.iter()
-                .map(|dir| Path::new(CGROUPS).join(dir))
+                .map(|dir| Path::new(CGROUP_MOUNT).join(dir))
                 .collect()
         };
-        let groups = |listed| groups(Path::new(CGROUPS), listed);
+        let groups = |proc_cgroup| cgroup_dirs(Path::new(CGROUP_MOUNT), proc_cgroup);
         assert_eq!(groups("0::/a/b:c\n"), expected(&["a/b:c", "a", ""]));
-        let first = "5:pids:/a\n4:memory:/a\n3:cpu,cpuacct:/\n";
+
+        let cgroup_v1 = "5:pids:/a\n4:memory:/a\n3:cpu,cpuacct:/\n";
         assert_eq!(
-            groups(first),
+            groups(cgroup_v1),
             expected(&["memory/a", "memory", "cpu,cpuacct"])
         );
+
         assert_eq!(
-            throttling("usage_usec 9\nnr_periods 40\nnr_throttled 7\n"),
+            parse_throttling("usage_usec 9\nnr_periods 40\nnr_throttled 7\n"),
             Some((7, 40))
         );
-        assert_eq!(throttling("usage_usec 9\n"), None);
+        assert_eq!(parse_throttling("usage_usec 9\n"), None);
     }
 }

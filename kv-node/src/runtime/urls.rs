@@ -54,19 +54,21 @@ impl Listen {
 
     /// The URLs of this address, one for each protocol.
     pub(crate) fn urls(&self) -> impl Iterator<Item = String> {
-        let spoken = [(false, self.http), (true, self.https)];
-        let spoken = spoken.into_iter().filter(|(_, is_spoken)| *is_spoken);
-        spoken.map(|(tls, _)| self.url(tls))
+        let protocols = [(false, self.http), (true, self.https)];
+        let protocols = protocols.into_iter().filter(|(_, is_enabled)| *is_enabled);
+        protocols.map(|(tls, _)| self.url(tls))
     }
 }
 
 /// The path in a URL of a Unix socket, and whether it uses TLS. As in etcd, what looks like a host
 /// belongs to the path.
-fn socket(url: &str) -> Option<(&str, bool)> {
+fn parse_unix_socket(url: &str) -> Option<(&str, bool)> {
     let url = url.trim();
-    let plain = url.strip_prefix("unix://").map(|path| (path, false));
-    let found = plain.or_else(|| Some((url.strip_prefix("unixs://")?, true)));
-    found.filter(|(path, _)| !path.is_empty())
+    let (path, tls) = match url.strip_prefix("unix://") {
+        Some(path) => (path, false),
+        None => (url.strip_prefix("unixs://")?, true),
+    };
+    (!path.is_empty()).then_some((path, tls))
 }
 
 /// Splits a URL like `http://host:port` into its scheme and `host:port`.
@@ -77,6 +79,7 @@ pub(crate) fn parse(url: &str, flag: &'static str) -> Result<(&'static str, Stri
     let address: Address = url
         .parse()
         .map_err(|error| UrlError::Address(flag, error))?;
+
     let scheme = match address.tls {
         Some(false) => "http",
         Some(true) => "https",
@@ -101,7 +104,7 @@ pub(crate) fn any_https(urls: &[impl AsRef<str>]) -> bool {
 ///
 /// # Errors
 /// See [`parse`].
-pub(crate) fn normal(url: &str, flag: &'static str) -> Result<String, UrlError> {
+pub(crate) fn normalize(url: &str, flag: &'static str) -> Result<String, UrlError> {
     let (scheme, host) = parse(url, flag)?;
     Ok(format!("{scheme}://{host}"))
 }
@@ -111,48 +114,54 @@ pub(crate) fn normal(url: &str, flag: &'static str) -> Result<String, UrlError> 
 /// # Errors
 /// See `parse`.
 pub fn listen(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlError> {
-    let mut all: Vec<Listen> = Vec::new();
+    let mut listeners: Vec<Listen> = Vec::new();
     for url in urls {
-        let (address, is_socket, tls) = match socket(url) {
+        let (address, is_socket, tls) = match parse_unix_socket(url) {
             Some((path, tls)) => (path.to_owned(), true, tls),
             None => {
                 let (scheme, host) = parse(url, flag)?;
                 (host, false, scheme == "https")
             }
         };
-        let at = match all.iter().position(|listen| listen.address == address) {
-            Some(at) => at,
+
+        let index = match listeners
+            .iter()
+            .position(|listen| listen.address == address)
+        {
+            Some(index) => index,
             None => {
-                all.push(Listen {
+                listeners.push(Listen {
                     address,
                     is_socket,
                     http: false,
                     https: false,
                 });
-                all.len() - 1
+                listeners.len() - 1
             }
         };
         if tls {
-            all[at].https = true;
+            listeners[index].https = true;
         } else {
-            all[at].http = true;
+            listeners[index].http = true;
         }
     }
-    Ok(all)
+    Ok(listeners)
 }
 
 /// The hosts in these addresses and URLs, and those under which a node can be reached on its own
 /// machine.
-pub(crate) fn hosts(listen: &[Listen], urls: &[String]) -> Vec<String> {
+pub(crate) fn certificate_hosts(listen: &[Listen], urls: &[String]) -> Vec<String> {
     // For Unix sockets, etcd's client expects a certificate for the name of the file.
     let names = listen
         .iter()
         .filter_map(|listen| listen.address.rsplit('/').next());
     let texts = names.chain(urls.iter().map(String::as_str));
     let hosts = texts.filter_map(|text| Some(text.parse::<Address>().ok()?.host));
+
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let all: BTreeSet<String> = hosts.chain(local).collect();
-    all.into_iter()
+    let unique: BTreeSet<String> = hosts.chain(local).collect();
+    unique
+        .into_iter()
         .filter(|host| !["0.0.0.0", "::"].contains(&host.as_str()))
         .collect()
 }
@@ -163,23 +172,25 @@ pub(crate) fn hosts(listen: &[Listen], urls: &[String]) -> Vec<String> {
 ///
 /// # Errors
 /// See [`parse`].
-pub(crate) fn advertised(
-    given: &[String],
+pub(crate) fn urls_to_advertise(
+    configured: &[String],
     listen: &[Listen],
     host_name: &str,
     flag: &'static str,
 ) -> Result<Vec<String>, UrlError> {
-    if !given.is_empty() {
-        let url = |url: &String| match socket(url) {
-            Some(_) => Ok(url.trim().to_owned()),
-            None => normal(url, flag),
-        };
-        return given.iter().map(url).collect();
+    if !configured.is_empty() {
+        return configured
+            .iter()
+            .map(|url| match parse_unix_socket(url) {
+                Some(_) => Ok(url.trim().to_owned()),
+                None => normalize(url, flag),
+            })
+            .collect();
     }
-    let has_port = listen.iter().any(|listen| !listen.is_socket);
-    let reachable = listen
-        .iter()
-        .filter(|listen| !listen.is_socket || !has_port);
+
+    let has_tcp = listen.iter().any(|listen| !listen.is_socket);
+    let reachable = listen.iter().filter(|listen| !listen.is_socket || !has_tcp);
+
     let urls = reachable.flat_map(|listen| {
         let address = match listen.address.rsplit_once(':') {
             Some(("0.0.0.0" | "[::]", port)) => format!("{host_name}:{port}"),

@@ -13,7 +13,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::runtime::batch::let_senders_run;
+use crate::runtime::batch::yield_to_senders;
 
 /// How often a write yields at most, so that a watch that reads a long history leaves writers their
 /// share.
@@ -43,7 +43,7 @@ impl Priority {
         }
         let until = Instant::now() + YIELDING_MAX;
         for _ in 0..YIELDS_MAX {
-            let_senders_run().await;
+            yield_to_senders().await;
             let before = std::mem::replace(&mut sent, self.sent.load(Relaxed));
             if sent == before {
                 self.settled.store(sent, Relaxed);

@@ -347,7 +347,9 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
     };
     let mut followers = Vec::new();
     for _ in 0..8 {
-        let mut leader = network.forwarding(identity.member_id, &member).unwrap();
+        let mut leader = network
+            .forwarding_client(identity.member_id, &member)
+            .unwrap();
         let forwarded = forwarded.clone();
         followers.push(tokio::spawn(async move {
             while let Ok(response) = leader.propose(forwarded.clone()).await {

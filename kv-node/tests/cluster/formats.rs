@@ -157,7 +157,9 @@ async fn a_leader_says_that_it_does_not_understand() {
         Arc::new(dial),
         None,
     );
-    let mut leader = network.forwarding(identity.member_id, &member).unwrap();
+    let mut leader = network
+        .forwarding_client(identity.member_id, &member)
+        .unwrap();
     let body = [99];
     let frame = [&[1], &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     let forwarded = ProposeRequest {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
-use kv_node::internals::{Dial, over_http2};
+use kv_node::internals::{Dial, http2_transport};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -138,7 +138,7 @@ impl Switches {
         Arc::new(move |endpoint: Endpoint, _| {
             let to = endpoint.uri().port_u16().unwrap();
             let switches = switches.clone();
-            over_http2(
+            http2_transport(
                 endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
                     let switches = switches.clone();
                     async move {

@@ -20,7 +20,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use kv_node::{
     ClientPort, PeerPort,
-    internals::{CarryError, Dial, Names, Port, Transport},
+    internals::{CachingResolver, Dial, Port, Transport, TransportError},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -214,9 +214,9 @@ impl Net {
     }
 
     /// A resolver for one process.
-    pub(crate) fn names(self: &Arc<Net>) -> Arc<Names> {
+    pub(crate) fn names(self: &Arc<Net>) -> Arc<CachingResolver> {
         let net = self.clone();
-        Names::new(move |name| net.clone().look_up(name).boxed())
+        CachingResolver::new(move |name| net.clone().look_up(name).boxed())
     }
 
     async fn look_up(self: Arc<Net>, name: String) -> io::Result<Vec<SocketAddr>> {
@@ -572,7 +572,7 @@ impl Net {
     }
 
     /// The function with which `process` opens connections.
-    pub(crate) fn dial(self: &Arc<Net>, process: Process, names: Arc<Names>) -> Dial {
+    pub(crate) fn dial(self: &Arc<Net>, process: Process, names: Arc<CachingResolver>) -> Dial {
         let net = self.clone();
         Arc::new(move |endpoint, _| {
             let route = Route {
@@ -621,7 +621,7 @@ impl Net {
                     None => {
                         let connected = net.connect(from, &route).await;
                         let refused =
-                            |error: io::Error| CarryError(ConnectError(error.into()).into());
+                            |error: io::Error| TransportError(ConnectError(error.into()).into());
                         let connection = connected.map_err(refused)?;
                         *open.lock() = Some(connection.clone());
                         connection
@@ -630,8 +630,8 @@ impl Net {
                 let broken = connection.broken.clone();
                 tokio::select! {
                     biased;
-                    answer = net.exchange(connection, to, request) => answer.map_err(|status| CarryError(status.into())),
-                    () = broken.cancelled() => Err(CarryError(lost().into())),
+                    answer = net.exchange(connection, to, request) => answer.map_err(|status| TransportError(status.into())),
+                    () = broken.cancelled() => Err(TransportError(lost().into())),
                 }
             }
         }))
@@ -642,7 +642,7 @@ impl Net {
 struct Route {
     /// An IP address or a name.
     address: String,
-    names: Option<Arc<Names>>,
+    names: Option<Arc<CachingResolver>>,
     connect_timeout: Duration,
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn is_certain(request: &Request, status: &Status) -> bool {
     }
     let never_taken = std::error::Error::source(status).is_some();
     if never_taken {
-        return kv_node::internals::never_taken(status);
+        return kv_node::internals::was_never_accepted(status);
     }
     NOT_EXECUTED.contains(&status.message())
         || matches!(

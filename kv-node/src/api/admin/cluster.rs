@@ -38,7 +38,7 @@ use crate::{
         request::{calls::Api, session::Session},
         web::{event_source::UNBUFFERED, problem::Problem},
     },
-    consensus::write::forward::followed,
+    consensus::write::forward::track_forwarding,
     format::types::ProposeError,
     overview::{Overview, ReportJson, Write},
     watch::Interest,
@@ -354,7 +354,7 @@ impl Cluster {
             ..Put::default()
         });
         // In a box, because the future is large.
-        let (written, forwarded) = followed(Box::pin(session.propose(put))).await;
+        let (written, forwarded) = track_forwarding(Box::pin(session.propose(put))).await;
         let written = match written {
             Err(error) if error.row().executed == Executed::No => return Err(error),
             // After any other error, the key may exist all the same.

@@ -217,7 +217,7 @@ async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) ->
         _ => ready(&api).await,
     };
 
-    let term_id = api.node().inner.peer_logs.history().followed();
+    let term_id = api.node().inner.peer_logs.history().followed_term_id();
     let header = (term_id != 0).then(|| [(TERM_ID, format!("{term_id:x}"))]);
     (header, answer(checks, name, &uri)).into_response()
 }

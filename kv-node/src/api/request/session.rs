@@ -329,7 +329,7 @@ impl Session {
     /// it. Streams end after three here, so those clients get two more.
     fn watch_grace(&self) -> Duration {
         if self.policy.is_held() {
-            2 * self.node().inner.leadership.election()
+            2 * self.node().inner.leadership.election_timeout()
         } else {
             Duration::ZERO
         }
@@ -630,7 +630,7 @@ impl Session {
             let outcome = node
                 .inner
                 .proposer
-                .amend(amendment, self.api.deadline())
+                .propose_amendment(amendment, self.api.deadline())
                 .await?;
             Ok((outcome.revision, outcome.result?))
         };

@@ -40,7 +40,7 @@ use tower::Service;
 
 use crate::{
     api::errors::{ApiError, transport},
-    consensus::peer::network::member_of,
+    consensus::peer::network::caller_id,
     runtime::urls::Listen,
     security::auth::ConnectionInfo,
     telemetry::metrics::Traffic,
@@ -132,7 +132,7 @@ impl Bounds {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
             memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
-            traffic: |headers| Traffic::with_member(member_of(headers)?),
+            traffic: |headers| Traffic::with_member(caller_id(headers)?),
         }
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use crate::consensus::peer::network::{CLUSTER_HEADER, member_of};
+use crate::consensus::peer::network::{CLUSTER_HEADER, caller_id};
 
 /// Longer election timeouts do not delay a first start any further.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl Caller {
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Caller> {
         Some(Caller {
             cluster_id: headers.get(CLUSTER_HEADER)?.to_str().ok()?.parse().ok()?,
-            member_id: member_of(headers)?,
+            member_id: caller_id(headers)?,
         })
     }
 

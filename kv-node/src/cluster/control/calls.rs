@@ -99,7 +99,7 @@ impl Calls {
     {
         let history = history.clone();
         self.with(name, state, move |state, asked: WithLog<Q>| {
-            let checked = asked.log.map_or(Ok(()), |log| history.check(&log));
+            let checked = asked.log.map_or(Ok(()), |log| history.check_for_fork(&log));
             let answer = checked.map(|()| handle(state, asked.request));
             async move { answer?.await }
         })

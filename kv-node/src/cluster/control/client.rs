@@ -15,7 +15,7 @@ use tower::{BoxError, ServiceExt};
 use super::messages::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest};
 use crate::{
     cluster::{bootstrap::listening::Caller, membership::report::Report},
-    consensus::peer::network::{Dial, Transport, never_taken},
+    consensus::peer::network::{Dial, Transport, was_never_accepted},
     format::{MAX_FRAME_BYTES, types::Ballot},
 };
 
@@ -214,7 +214,7 @@ impl ControlClient {
         if status.source().is_some() {
             self.log(&url, &why);
         }
-        if never_taken(status) {
+        if was_never_accepted(status) {
             ControlError::Unreached { url, why }
         } else {
             ControlError::Unanswered { url, why }

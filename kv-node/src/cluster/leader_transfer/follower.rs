@@ -21,7 +21,7 @@ impl LeaderTransfer {
     /// majority agrees.
     pub(super) async fn check_leader(&self, heard: &LeaderContact) {
         planted!("useless-leader-stays" => return);
-        let deadlines = self.0.network.deadlines();
+        let deadlines = self.0.network.timeouts();
         let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
         let mut busy_until = Instant::now();
         let mut health = self.0.health.subscribe();
@@ -40,7 +40,7 @@ impl LeaderTransfer {
             // Trust the leader again as soon as it answers. Otherwise, short faults of two
             // followers could add up to an election.
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {
-                heard.trust(leader);
+                heard.clear_distrust(leader);
             }
             let is_unreachable =
                 report.reaches_majority_without(leader.voted_for, voters.len(), request.limit);
@@ -50,7 +50,7 @@ impl LeaderTransfer {
                 // The leader counts as lost until after the next probe.
                 heard.distrust(leader, 3 * request.limit, request.limit / 2);
             } else if !is_unreachable {
-                sleep(deadlines.unit()).await;
+                sleep(deadlines.base()).await;
             }
             self.0.unreached.lock().clear();
         }
@@ -59,19 +59,19 @@ impl LeaderTransfer {
     /// Whether a call to the leader that has already begun is overdue, or will be. A congested link
     /// delivers responses in bursts, so no call may be overdue at the moment when a probe fails.
     async fn pending_call_becomes_overdue(&self) -> bool {
-        let overdue = self.0.network.deadlines().tick() * limits::OVERDUE;
+        let overdue = self.0.network.timeouts().tick() * limits::OVERDUE;
         let mut health = self.0.health.subscribe();
         let waited = timeout(overdue, health.wait_for(|own| own.misses_leader)).await;
         waited.is_ok_and(|health| health.is_ok())
     }
 
-    /// Keeps `ServingState::loses_requests` up to date. If a link drops large packets, the leader
-    /// answers reads and pings while writes time out.
+    /// Keeps `ServingState::loses_large_requests` up to date. If a link drops large packets, the
+    /// leader answers reads and pings while writes time out.
     pub(super) async fn check_own_link(&self, leadership: &Leadership) {
-        let loses_requests = &leadership.serving().loses_requests;
+        let loses_requests = &leadership.serving().loses_large_requests;
         let mut health = self.0.health.subscribe();
         while health.wait_for(|own| own.misses_leader).await.is_ok() {
-            if let Leader::There(leader, _) = leadership.current() {
+            if let Leader::Remote(leader, _) = leadership.current() {
                 let probing = async {
                     while !self.can_forward(leader).await {
                         if !loses_requests.swap(true, Ordering::Relaxed) {
@@ -82,8 +82,8 @@ impl LeaderTransfer {
                     }
                 };
                 let lost = async {
-                    while matches!(leadership.current(), Leader::There(id, _) if id == leader) {
-                        sleep(leadership.tick()).await;
+                    while matches!(leadership.current(), Leader::Remote(id, _) if id == leader) {
+                        sleep(leadership.tick_interval()).await;
                     }
                 };
                 tokio::select! {
@@ -93,7 +93,7 @@ impl LeaderTransfer {
                 }
                 loses_requests.store(false, Ordering::Relaxed);
             }
-            sleep(leadership.tick() * limits::OVERDUE).await;
+            sleep(leadership.tick_interval() * limits::OVERDUE).await;
         }
     }
 }

@@ -23,8 +23,8 @@ use super::{
     watchdog::{Check, Sample, Voter, Watchdog},
 };
 use crate::consensus::{
-    health::{follower::Replication, limits},
-    raft::{roles::Roles, transfer},
+    health::{follower::ReplicationSample, limits},
+    raft::{roles::RoleWatcher, transfer},
 };
 
 /// A term in which this node leads other voters.
@@ -35,7 +35,7 @@ struct LeaderTerm {
 }
 
 impl LeaderTerm {
-    fn current(roles: &Roles) -> Option<LeaderTerm> {
+    fn current(roles: &RoleWatcher) -> Option<LeaderTerm> {
         let metrics = roles.borrow_watched();
         let mut voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
         voters.sort_unstable();
@@ -53,7 +53,7 @@ impl LeaderTerm {
 impl LeaderTransfer {
     /// Looks for a better leader whenever this node leads. Returns when Raft has stopped.
     pub(super) async fn supervise_terms(&self) {
-        let mut roles = Roles::of(&self.0.raft);
+        let mut roles = RoleWatcher::new(&self.0.raft);
         loop {
             let term = LeaderTerm::current(&roles);
             let leading = async {
@@ -103,14 +103,18 @@ impl LeaderTransfer {
                 "transferring leadership to a member with a higher priority"
             );
             self.0.history.lock().note_by_priority(Instant::now());
-            transfer::transfer_leader(&self.0.raft, to, self.0.network.deadlines().transfer())
-                .await;
+            transfer::transfer_leader(
+                &self.0.raft,
+                to,
+                self.0.network.timeouts().leader_transfer(),
+            )
+            .await;
         } else {
             self.0.history.lock().note_forced(Instant::now());
             self.0
                 .health
                 .send_modify(|health| health.in_cooldown = true);
-            transfer::force(&self.0.raft, &self.0.network, to).await;
+            transfer::force_transfer(&self.0.raft, &self.0.network, to).await;
         }
     }
 
@@ -121,7 +125,7 @@ impl LeaderTransfer {
         health: &Mutex<BTreeMap<u64, VoterHealth>>,
     ) -> (u64, Check) {
         let began = Instant::now();
-        let tick = self.0.network.deadlines().tick();
+        let tick = self.0.network.timeouts().tick();
         let mut ticks = interval(tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let sample = || self.sample(voters, &health.lock(), began.elapsed());
@@ -175,14 +179,14 @@ impl LeaderTransfer {
     /// fault has caused, some members have waited for seconds already, and the winner may have
     /// faulty links too. So a check at the beginning of such a term takes half the time.
     fn probe_request(&self, check: Check, began: Instant) -> ProbeRequest {
-        let deadlines = self.0.network.deadlines();
+        let deadlines = self.0.network.timeouts();
         let mut request = ProbeRequest::of(check, deadlines.tick());
         let follows_fault = self
             .0
             .history
             .lock()
             .has_missed_leader_within(began, deadlines.call());
-        if follows_fault && began.elapsed() < deadlines.unit() * 3 / 4 {
+        if follows_fault && began.elapsed() < deadlines.base() * 3 / 4 {
             request.limit /= 2;
         }
         request
@@ -195,7 +199,7 @@ impl LeaderTransfer {
         led_for: Duration,
     ) -> Sample {
         // The next heartbeat is sent one interval after the last one that was answered.
-        let overdue = self.0.heartbeat + self.0.network.deadlines().tick() * limits::OVERDUE;
+        let overdue = self.0.heartbeat + self.0.network.timeouts().tick() * limits::OVERDUE;
         let is_sending = self.0.network.snapshot_transfers().is_sending();
         let own = self.health_as_leader();
         let metrics = self.0.raft.metrics();
@@ -206,10 +210,10 @@ impl LeaderTransfer {
             let voter = Voter {
                 health: health.get(id).copied(),
                 is_late: answered.map_or(led_for, |sent| sent.elapsed()) > overdue,
-                replication: Replication {
+                replication: ReplicationSample {
                     matched: matched.map(|entry| entry.index),
-                    last: metrics.last_log_index,
-                    receives_snapshot: is_sending && matched < metrics.purged,
+                    leader_last: metrics.last_log_index,
+                    is_receiving_snapshot: is_sending && matched < metrics.purged,
                 },
             };
             (*id, voter)

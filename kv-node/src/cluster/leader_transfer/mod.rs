@@ -158,7 +158,7 @@ impl LeaderTransfer {
             expects_transfer: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             faults: Mutex::default(),
-            history: Mutex::new(History::new(network.deadlines().tick())),
+            history: Mutex::new(History::new(network.timeouts().tick())),
         }))
     }
 
@@ -186,7 +186,7 @@ impl LeaderTransfer {
             return Ok(());
         }
         let call = self.call(self.connection(id)?, id, SET_PRIORITY, priority);
-        let answer = tokio::time::timeout(self.0.network.deadlines().call(), call).await;
+        let answer = tokio::time::timeout(self.0.network.timeouts().call(), call).await;
         answer.map_err(|_| Status::deadline_exceeded("no answer"))?
     }
 
@@ -202,7 +202,7 @@ impl LeaderTransfer {
     pub(crate) fn campaign_delay(&self) -> Duration {
         // On a link with a low bandwidth, the others learn of a transfer late. This node has the
         // longest log, and would win again meanwhile.
-        let delivery = self.0.network.deadlines().call();
+        let delivery = self.0.network.timeouts().call();
         if self
             .0
             .history
@@ -214,7 +214,7 @@ impl LeaderTransfer {
         let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
         // A leader with broken links would have to be replaced again.
         let unreached = self.0.unreached.lock().len().min(2) as u32;
-        let for_links = elections::all_turns(election) * unreached;
+        let for_links = elections::campaign_spread(election) * unreached;
         self.health().campaign_delay(election).max(for_links)
     }
 
@@ -229,7 +229,8 @@ impl LeaderTransfer {
         self.0.is_stopping.store(true, Ordering::Relaxed);
         self.0.health.send_modify(|health| health.declines = true);
         let ready = self.0.ready.lock().clone();
-        transfer::to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0)).await;
+        transfer::transfer_to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0))
+            .await;
     }
 
     /// Runs the tasks of both roles, until the future is dropped.
@@ -290,7 +291,7 @@ impl LeaderTransfer {
     }
 
     fn connection(&self, id: u64) -> Result<Transport, Status> {
-        self.0.network.shared(id, &self.member(id)?)
+        self.0.network.shared_transport(id, &self.member(id)?)
     }
 
     fn answer<Q, A, F>(

@@ -23,7 +23,7 @@ use crate::{
     cluster::probe::{self, LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
     consensus::{
         health::limits,
-        peer::{deadlines::Messages, network::Transport},
+        peer::{deadlines::MessageSize, network::Transport},
     },
 };
 
@@ -68,9 +68,9 @@ impl LeaderTransfer {
         voters: Vec<u64>,
         request: ProbeRequest,
     ) -> Connectivity {
-        let deadlines = self.0.network.deadlines();
+        let deadlines = self.0.network.timeouts();
         let began = Instant::now();
-        let slack = deadlines.unit() / 8;
+        let slack = deadlines.base() / 8;
         let mut asked: FuturesUnordered<_> =
             voters.iter().map(|id| self.ask(*id, &request)).collect();
         let mut result = Connectivity {
@@ -108,7 +108,7 @@ impl LeaderTransfer {
     /// Probes the other voters.
     pub(super) async fn report(self, request: ProbeRequest) -> Report {
         let bytes = request.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
-        let limit = request.limit.min(self.0.network.deadlines().call());
+        let limit = request.limit.min(self.0.network.timeouts().call());
         let others: BTreeSet<u64> = self
             .0
             .raft
@@ -149,7 +149,7 @@ impl LeaderTransfer {
         let connect = || {
             self.0
                 .network
-                .transport(id, &self.member(id)?, Messages::Any)
+                .transport(id, &self.member(id)?, MessageSize::Any)
         };
         let took = self.probe_through(connect, id, bytes, limit).await?;
         if bytes > 0 && took <= limit {
@@ -161,7 +161,7 @@ impl LeaderTransfer {
     /// Whether requests of more than a packet reach the leader, on the connection that forwards
     /// them.
     pub(super) async fn can_forward(&self, leader: u64) -> bool {
-        let limit = self.0.network.deadlines().call() / 2;
+        let limit = self.0.network.timeouts().call() / 2;
         let probe =
             self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
         probe.await.is_some()

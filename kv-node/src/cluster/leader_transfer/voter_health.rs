@@ -66,13 +66,13 @@ impl LeaderTransfer {
     pub(super) async fn report_health(self, known: Option<VoterHealth>) -> VoterHealth {
         let mut health = self.0.health.subscribe();
         let changed = health.wait_for(|health| Some(*health) != known);
-        let _ = timeout(WAIT_ELECTIONS * self.0.network.deadlines().unit(), changed).await;
+        let _ = timeout(WAIT_ELECTIONS * self.0.network.timeouts().base(), changed).await;
         self.health()
     }
 
     /// Keeps a voter's entry in `voters` up to date. A voter that does not answer has none.
     pub(super) async fn follow_health(&self, id: u64, voters: &Mutex<BTreeMap<u64, VoterHealth>>) {
-        let unit = self.0.network.deadlines().unit();
+        let unit = self.0.network.timeouts().base();
         loop {
             let known = voters.lock().get(&id).copied();
             let answer = async { self.call(self.connection(id)?, id, CALL, known).await };

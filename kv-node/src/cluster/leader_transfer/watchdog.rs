@@ -11,8 +11,8 @@ use std::{
 
 use super::voter_health::VoterHealth;
 use crate::consensus::health::{
-    follower::{FollowerProgress, Replication},
-    limits, streak,
+    follower::{FollowerProgress, ReplicationSample},
+    limits, next_streak,
 };
 
 /// How often [`limits::PRIORITY_STABLE`] doubles at most, if the leadership keeps coming back.
@@ -46,7 +46,7 @@ pub(super) struct Voter {
     pub health: Option<VoterHealth>,
     /// Whether the voter's response to a heartbeat is overdue.
     pub is_late: bool,
-    pub replication: Replication,
+    pub replication: ReplicationSample,
 }
 
 /// What the watchdog remembers about a voter between ticks.
@@ -71,8 +71,8 @@ impl VoterState {
         // Ignore a follower whose own disk is stalled: a transfer would not help it.
         let is_faulty = is_overdue && !has(|its| its.is_stalled);
         let is_ready = !is_faulty && self.progress.lag(now) < overdue && has(VoterHealth::is_fit);
-        self.faulty_ticks = streak(self.faulty_ticks, is_faulty);
-        self.ready_ticks = streak(self.ready_ticks, is_ready);
+        self.faulty_ticks = next_streak(self.faulty_ticks, is_faulty);
+        self.ready_ticks = next_streak(self.ready_ticks, is_ready);
         self.is_late = voter.is_late;
         self.priority = voter.health.map_or(0, |its| its.priority);
     }
@@ -132,7 +132,7 @@ impl Watchdog {
             known: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             pause: 0,
-            next_pause: limits::ELECTION,
+            next_pause: limits::ELECTION_TICKS,
             priority_pause: 0,
             large_pause: 0,
             expiry_pause: 0,
@@ -173,7 +173,7 @@ impl Watchdog {
         }
         let check = self.due(is_new, !faulty.is_empty())?;
         if is_new {
-            self.next_pause = limits::ELECTION;
+            self.next_pause = limits::ELECTION_TICKS;
         }
         if check == Check::Large {
             self.large_pause = limits::LARGE_PROBE_INTERVAL;
@@ -209,7 +209,7 @@ impl Watchdog {
     /// the fault may be a false alarm.
     pub(super) fn check_ended(&mut self, is_faultless: bool) {
         // At the beginning of a term, voters still report that they missed the previous leader.
-        let is_settled = self.now > self.tick * limits::ELECTION;
+        let is_settled = self.now > self.tick * limits::ELECTION_TICKS;
         if is_faultless && is_settled && self.running == Some(Check::Large) {
             self.note_false_alarm();
         }
@@ -304,10 +304,10 @@ mod tests {
         let voter = Voter {
             health: Some(VoterHealth::with_priority(1)),
             is_late: false,
-            replication: Replication {
+            replication: ReplicationSample {
                 matched: Some(at),
-                last: Some(at + 1),
-                receives_snapshot: false,
+                leader_last: Some(at + 1),
+                is_receiving_snapshot: false,
             },
         };
         Sample {
@@ -372,7 +372,7 @@ mod tests {
         };
         assert_eq!(stuck(|sample| health(sample, 1).is_stalled = true), "");
         assert_eq!(
-            stuck(|sample| voter(sample, 1).replication.receives_snapshot = true),
+            stuck(|sample| voter(sample, 1).replication.is_receiving_snapshot = true),
             ""
         );
     }

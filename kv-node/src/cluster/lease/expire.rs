@@ -46,7 +46,7 @@ impl Expiry {
     pub(crate) async fn run(self) {
         let mut leadership = self.keeper.leadership.clone();
         loop {
-            let pause = match leadership.own_term() {
+            let pause = match leadership.leading_term() {
                 Some(term) => self.step_with_quorum(term).await.unwrap_or(RETRY_PAUSE),
                 None => CHECK_INTERVAL,
             };
@@ -153,7 +153,9 @@ impl Expiry {
     }
 
     async fn propose(&self, term: u64, command: Command) -> Option<()> {
-        let command = self.proposer.sent(command, Caller::Node, String::new());
+        let command = self
+            .proposer
+            .with_origin(command, Caller::Node, String::new());
         let deadline = Instant::now() + TIMEOUT;
         let proposed = self.proposer.propose_in_term(command, term, deadline).await;
         let logged = proposed

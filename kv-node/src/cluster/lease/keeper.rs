@@ -96,7 +96,7 @@ impl Keeper {
     ) -> Result<Answer, ReadBarrierError> {
         let term = self
             .leadership
-            .own_term()
+            .leading_term()
             .ok_or(ReadBarrierError::NoLeader)?;
         if question == Question::Renew && !self.releases.all_have(Feature::RenewalsInMemory) {
             return Ok(Answer::left_to_log(ids));
@@ -105,9 +105,9 @@ impl Keeper {
         if question == Question::Renew {
             self.hold(term, ids);
         }
-        self.read_index.barrier_with(term_ack, deadline).await?;
+        self.read_index.barrier_with_ack(term_ack, deadline).await?;
         // A node that was deposed meanwhile passes the barrier as a follower.
-        if self.leadership.own_term() != Some(term) {
+        if self.leadership.leading_term() != Some(term) {
             return Err(ReadBarrierError::NoLeader);
         }
         self.look_up(term, question, ids)
@@ -157,7 +157,7 @@ impl Keeper {
         work: impl FnOnce(&mut Ledger, &State, u64) -> T,
     ) -> Option<T> {
         let mut ledger = self.ledger.lock();
-        let now_ms = self.clock.stamp(term)?;
+        let now_ms = self.clock.issue_timestamp(term)?;
         let ledger = ledger.of(term)?;
         Some(self.store.with_state(|state| work(ledger, state, now_ms)))
     }

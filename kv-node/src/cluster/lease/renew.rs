@@ -18,7 +18,7 @@ use super::{
 use crate::{
     consensus::{read_index::ReadBarrierError, write::propose::Proposer},
     format::types::ProposeError,
-    runtime::batch::gather,
+    runtime::batch::recv_batch,
 };
 
 /// Maximum number of renewals waiting on one node. Further ones get
@@ -65,7 +65,7 @@ impl Renewer {
 
 async fn run(route: Route, proposer: Proposer, mut queue: mpsc::Receiver<RenewRequest>) {
     let mut round = Vec::new();
-    while gather(&mut queue, &mut round, IDS_MAX).await {
+    while recv_batch(&mut queue, &mut round, IDS_MAX).await {
         // Renewals whose callers are gone are dropped.
         round.retain(|waiting| !waiting.answer.is_closed());
         // Each lease is renewed only once, even if several callers wait for it.

@@ -22,8 +22,8 @@ use crate::{
     cluster::control::Calls,
     consensus::{
         peer::{
-            deadlines::Messages,
-            network::{Network, Transport, never_taken},
+            deadlines::MessageSize,
+            network::{Network, Transport, was_never_accepted},
         },
         raft::{leader::Leader, term_ack::TermAck},
         read_index::ReadBarrierError,
@@ -139,8 +139,8 @@ impl Route {
         let is_unknown = &AtomicBool::new(false);
         let attempt = |leader| async move {
             let answer = match leader {
-                Leader::Here => self.keeper.answer(question, ids, None, deadline).await,
-                Leader::There(id, member) => {
+                Leader::Local => self.keeper.answer(question, ids, None, deadline).await,
+                Leader::Remote(id, member) => {
                     self.ask_peer(id, &member, question, ids, deadline).await
                 }
                 Leader::Unknown => return None,
@@ -173,7 +173,7 @@ impl Route {
         let applied = self
             .keeper
             .read_index
-            .applied(answer.applied_index, deadline)
+            .wait_until_applied(answer.applied_index, deadline)
             .await;
         applied.map_err(|_| ReadBarrierError::TimedOut)?;
         Ok(answer.values)
@@ -194,14 +194,14 @@ impl Route {
             question,
             ids: ids.to_vec(),
             term_ack: self.keeper.read_index.term_ack(),
-            term_id: Some(self.network.history().followed()),
+            term_id: Some(self.network.history().followed_term_id()),
         };
         // Boxed, because it is large and becomes part of the futures of all callers.
         let call = Box::pin(self.call(leader, member, &request));
         let answer = tokio::select! {
             biased;
             answer = call => answer,
-            () = self.keeper.leadership.replaced(leader, Duration::ZERO) => Err(Status::aborted("the leader was replaced")),
+            () = self.keeper.leadership.wait_until_replaced(leader, Duration::ZERO) => Err(Status::aborted("the leader was replaced")),
             () = tokio::time::sleep_until(deadline) => Err(Status::deadline_exceeded("no answer")),
         };
         match answer {
@@ -217,7 +217,7 @@ impl Route {
                 tracing::debug!(%status, "cannot ask the leader about leases");
                 // Reconnect next time, because the leader's address may have changed.
                 *self.connected.lock() = None;
-                Err(if never_taken(&status) {
+                Err(if was_never_accepted(&status) {
                     ReadBarrierError::NoLeader
                 } else {
                     ReadBarrierError::TimedOut
@@ -238,7 +238,7 @@ impl Route {
                 .expect("requests are valid JSON")
                 .into(),
         };
-        let pending = self.keeper.leadership.serving().call();
+        let pending = self.keeper.leadership.serving().start_call();
         let response = ControlClient::new(self.connection(leader, member)?)
             .call(call)
             .await?;
@@ -247,7 +247,7 @@ impl Route {
                 Err(Status::internal("the answer is about other leases"))
             }
             Ok(Some(answer)) => {
-                pending.answered();
+                pending.record_response();
                 Ok(Some(answer))
             }
             answer => answer.map_err(|error| Status::internal(error.to_string())),
@@ -259,7 +259,7 @@ impl Route {
         if let Some((_, transport)) = connected.as_ref().filter(|(id, _)| *id == leader) {
             return Ok(transport.clone());
         }
-        let transport = self.network.transport(leader, member, Messages::Small)?;
+        let transport = self.network.transport(leader, member, MessageSize::Small)?;
         *connected = Some((leader, transport.clone()));
         Ok(transport)
     }
@@ -268,7 +268,7 @@ impl Route {
 async fn answer_peer(route: Route, request: Request) -> Result<Option<Answer>, Status> {
     let follows_another = request
         .term_id
-        .is_some_and(|id| id != route.network.history().followed());
+        .is_some_and(|id| id != route.network.history().followed_term_id());
     if request.cluster_id != route.cluster_id || follows_another {
         return Ok(None);
     }

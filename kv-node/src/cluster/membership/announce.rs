@@ -95,8 +95,10 @@ impl Announced {
             if is_known {
                 let notified = self.membership.recheck_membership.notified();
                 let is_notified = tokio::time::timeout(SILENCE, notified).await.is_ok();
-                let leads = self.membership.leadership.current() == Leader::Here;
-                if !is_notified && (leads || (self.is_listed() && self.heard.ago() < SILENCE)) {
+                let leads = self.membership.leadership.current() == Leader::Local;
+                if !is_notified
+                    && (leads || (self.is_listed() && self.heard.since_last_contact() < SILENCE))
+                {
                     continue;
                 }
             }
@@ -104,7 +106,7 @@ impl Announced {
                 self.note_admission();
             }
             self.request.receives_heartbeats =
-                self.heard.signs().is_connected && self.heard.ago() < SILENCE;
+                self.heard.activity().is_connected && self.heard.since_last_contact() < SILENCE;
             match self.once(round).await {
                 Ok(MemberAnswer::Done) => {
                     if !std::mem::replace(&mut is_known, true) {
@@ -133,7 +135,9 @@ impl Announced {
             // Clients are not served before the first announcement, so it does not wait if a leader
             // is found.
             let leadership = &mut self.membership.leadership;
-            leadership.changed(Instant::now() + ANNOUNCE_PAUSE).await;
+            leadership
+                .wait_for_change(Instant::now() + ANNOUNCE_PAUSE)
+                .await;
         }
     }
 
@@ -162,8 +166,8 @@ impl Announced {
 
     async fn once(&self, round: usize) -> Result<MemberAnswer, NotAnnounced> {
         let at = match self.membership.leadership.current() {
-            Leader::Here => return Ok(self.membership.admit(self.request.clone()).await),
-            Leader::There(_, leader) => leader.address().cloned(),
+            Leader::Local => return Ok(self.membership.admit(self.request.clone()).await),
+            Leader::Remote(_, leader) => leader.address().cloned(),
             Leader::Unknown => {
                 self.find_members().await;
                 let url = self
@@ -245,9 +249,10 @@ impl Announced {
                 .await
                 .is_some()
         {
-            self.network.found(id, listed.addresses().to_vec());
+            self.network
+                .record_discovered_urls(id, listed.addresses().to_vec());
         } else {
-            self.network.found(id, member.peer_urls);
+            self.network.record_discovered_urls(id, member.peer_urls);
         }
     }
 

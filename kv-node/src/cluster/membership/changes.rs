@@ -57,14 +57,14 @@ impl Membership {
         };
         let request = &request;
         let is_leaving = matches!(request.change, Change::Leave { .. });
-        let led_term = self.leadership.own_term();
+        let led_term = self.leadership.leading_term();
         let attempt = |leader| async move {
-            if is_leaving && leader == Leader::Here && self.leadership.own_term() != led_term {
+            if is_leaving && leader == Leader::Local && self.leadership.leading_term() != led_term {
                 tokio::time::sleep(LEAVING_LEADER_DELAY).await;
             }
             let answer = match leader {
-                Leader::Here => self.change_by(deadline, request.change.clone()).await,
-                Leader::There(_, leader) => self.ask_leader(&leader, request, deadline).await,
+                Leader::Local => self.change_by(deadline, request.change.clone()).await,
+                Leader::Remote(_, leader) => self.ask_leader(&leader, request, deadline).await,
                 Leader::Unknown => ChangeAnswer::NotLeader,
             };
             match answer {
@@ -115,7 +115,7 @@ impl Membership {
 
     /// Makes a change, if this node leads.
     pub(super) async fn change_here(self, change: Change) -> ChangeAnswer {
-        if self.leadership.current() != Leader::Here {
+        if self.leadership.current() != Leader::Local {
             return ChangeAnswer::NotLeader;
         }
         match self.begin().await {
@@ -137,7 +137,7 @@ impl Membership {
         let own = *self.raft.node_id();
         if matches!(change, Change::Remove { id } | Change::Leave { id } if id == own) {
             // The next leader removes this node. The caller retries there.
-            transfer::to_best_voter(&self.raft, |_| 0).await;
+            transfer::transfer_to_best_voter(&self.raft, |_| 0).await;
             return ChangeAnswer::NotLeader;
         }
         tracing::info!(?change, "changing the membership");
@@ -179,7 +179,7 @@ impl Membership {
     async fn roster_to_promote(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
         let asked = Instant::now();
-        let in_flight = IN_FLIGHT_MIN.max(self.leadership.election() / 5);
+        let in_flight = IN_FLIGHT_MIN.max(self.leadership.election_timeout() / 5);
         loop {
             let mut roster = self.roster();
             let learner = roster.peers.get_mut(&id);

@@ -13,7 +13,7 @@ impl Membership {
     /// A member whose record is outdated, with the new one. A fork ends when the member has caught
     /// up with this leader's log.
     pub(super) fn fork_update(&self, roster: &Roster) -> Option<(u64, Member)> {
-        let conflicting = self.peer_logs.conflicting();
+        let conflicting = self.peer_logs.conflicting_reports();
         roster.peers.iter().find_map(|(id, peer)| {
             let conflicts = conflicting.iter().any(|report| report.member_id == *id);
             let follows = peer.answers && peer.is_in_sync;

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::consensus::health::{
-    follower::{FollowerProgress, Replication},
+    follower::{FollowerProgress, ReplicationSample},
     limits,
 };
 
@@ -46,7 +46,7 @@ impl Health {
         &mut self,
         now: Duration,
         term: Option<u64>,
-        answers: impl IntoIterator<Item = (u64, bool, Replication)>,
+        answers: impl IntoIterator<Item = (u64, bool, ReplicationSample)>,
     ) {
         let passed = now.saturating_sub(self.checked_at);
         if term.is_none() || term != self.term || passed > self.tick * limits::LEADER_PAUSE {
@@ -97,8 +97,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn member(id: u64, answers: bool) -> (u64, bool, Replication) {
-        (id, answers, Replication::default())
+    fn member(id: u64, answers: bool) -> (u64, bool, ReplicationSample) {
+        (id, answers, ReplicationSample::default())
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Membership {
             return None;
         }
 
-        let url = self.network.url_of(id, listed)?;
+        let url = self.network.peer_url(id, listed)?;
         let incumbent = if id == *self.raft.node_id() {
             Process {
                 url,
@@ -56,9 +56,9 @@ impl Membership {
         for (id, peer) in self.roster().peers {
             if id != request.node_id
                 && peer.member.name == *name
-                && let Some(url) = self.network.url_of(id, &peer.member)
+                && let Some(url) = self.network.peer_url(id, &peer.member)
                 && let Ok(Some(process)) = timeout(
-                    self.leadership.election() / 2,
+                    self.leadership.election_timeout() / 2,
                     self.duplicates.process_at(&url, id),
                 )
                 .await

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::{
     cluster::control::Local,
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     consensus::{peer::network::Network, raft::Raft},
     format::types::Member,
     runtime::blocking::spawn_blocking,
@@ -16,7 +16,7 @@ use crate::{
 /// Passes the members' addresses and the set of voters to the network layer, and saves the members
 /// on disk, so that this node knows whom to ask if its store must be rebuilt.
 pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mutex<Local>>) {
-    let mut metrics = Roles::of(&raft);
+    let mut metrics = RoleWatcher::new(&raft);
     loop {
         let (members, voters) = {
             let metrics = metrics.borrow_and_update();
@@ -28,7 +28,7 @@ pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mu
             )
         };
         if !members.is_empty() {
-            network.know(members.clone(), voters);
+            network.set_members(members.clone(), voters);
             let local = local.clone();
             let saved = spawn_blocking(move || {
                 local

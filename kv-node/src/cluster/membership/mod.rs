@@ -58,10 +58,10 @@ use super::duplicates::DuplicateCheck;
 use crate::{
     consensus::health::limits,
     consensus::peer::network::Network,
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     consensus::raft::{
         Raft,
-        closing::unless_closed,
+        closing::run_until_shutdown,
         forks::PeerLogs,
         leader::{Leader, Leadership},
     },
@@ -143,7 +143,7 @@ impl Membership {
         policy: Policy,
         unix_time: UnixClock,
     ) -> Membership {
-        let health = Health::new(leadership.tick());
+        let health = Health::new(leadership.tick_interval());
         Membership {
             cluster_id,
             raft,
@@ -171,7 +171,7 @@ impl Membership {
         let turn = self.one_at_a_time.clone().lock_owned().await;
         // A leader that does not know that it was replaced may have an old membership.
         let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
-        let (read, _) = unless_closed(&self.raft, confirmed).await?.ok()?;
+        let (read, _) = run_until_shutdown(&self.raft, confirmed).await?.ok()?;
         self.committed().await?;
         if self.is_joint() {
             tracing::info!("finishing a membership change");
@@ -273,7 +273,7 @@ impl Membership {
                     urls = member.peer_urls.join(","),
                 ));
             }
-            tokio::time::sleep(self.leadership.tick()).await;
+            tokio::time::sleep(self.leadership.tick_interval()).await;
         }
     }
 
@@ -317,7 +317,8 @@ impl Membership {
             self.one_at_a_time.try_lock().is_err(),
             "a membership change needs the permit"
         );
-        let changed = unless_closed(&self.raft, self.raft.change_membership(change, false)).await;
+        let changed =
+            run_until_shutdown(&self.raft, self.raft.change_membership(change, false)).await;
         match changed.ok_or_else(|| ChangeFailure::Unknown("this node is stopping".to_owned()))? {
             Ok(done) => {
                 self.until_reported(&done.log_id).await;
@@ -333,7 +334,7 @@ impl Membership {
     /// Waits until openraft's metrics include a change. openraft completes the call first, and
     /// callers that are notified must see the change.
     async fn until_reported(&self, change: &LogId) {
-        let mut metrics = Roles::of(&self.raft);
+        let mut metrics = RoleWatcher::new(&self.raft);
         let is_behind = |metrics: &RaftServerMetrics<TypeConfig>| {
             metrics.membership_config.log_id().as_ref() < Some(change)
         };
@@ -349,7 +350,7 @@ impl Membership {
     /// membership immediately, although it may still be lost, and nodes must not learn that they
     /// joined or left before that. Returns `None` if it takes too long.
     async fn committed(&self) -> Option<()> {
-        let mut metrics = Roles::of(&self.raft);
+        let mut metrics = RoleWatcher::new(&self.raft);
         let is_committed = |metrics: &RaftServerMetrics<TypeConfig>| {
             metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
         };
@@ -396,7 +397,7 @@ impl Membership {
     /// up to a heartbeat interval and a round trip old, and both may be as long as the election
     /// timeout allows.
     fn answered_within(&self) -> Duration {
-        self.leadership.tick() * limits::FOLLOWER_SILENCE
+        self.leadership.tick_interval() * limits::FOLLOWER_SILENCE
     }
 
     /// The members as this leader sees them.
@@ -410,7 +411,7 @@ impl Membership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);
-        let tick = self.leadership.tick();
+        let tick = self.leadership.tick_interval();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let health = self.health.lock();
@@ -422,7 +423,8 @@ impl Membership {
             let is_own = *id == metrics.id;
             let progress = health.progress(*id);
             let keeps_up = matched(&metrics, *id).is_some_and(|matched| {
-                let is_recent = progress.is_none_or(|seen| seen.keeps_up(now, Some(matched), tick));
+                let is_recent =
+                    progress.is_none_or(|seen| seen.is_keeping_up(now, Some(matched), tick));
                 matched >= last || (last - matched <= limits::CAUGHT_UP_ENTRIES && is_recent)
             });
             let stalled_for = progress.and_then(|progress| progress.stalled_for(tick));
@@ -460,8 +462,8 @@ impl Members for Membership {
     fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer> {
         Box::pin(async move {
             match self.leadership.current() {
-                Leader::Here => Membership::admit(self, request).await,
-                Leader::There(_, member) => {
+                Leader::Local => Membership::admit(self, request).await,
+                Leader::Remote(_, member) => {
                     MemberAnswer::Leader(Some(Arc::unwrap_or_clone(member)))
                 }
                 Leader::Unknown => MemberAnswer::Leader(None),
@@ -486,6 +488,6 @@ impl Members for Membership {
     }
 
     fn autopilot(&self) -> Option<Report> {
-        (self.leadership.current() == Leader::Here).then(|| self.report())
+        (self.leadership.current() == Leader::Local).then(|| self.report())
     }
 }

@@ -12,7 +12,7 @@ use openraft::ChangeMembers;
 
 use super::Membership;
 use crate::{
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     consensus::{peer::network::Network, raft::leader::Leader},
     format::types::Member,
 };
@@ -24,7 +24,7 @@ impl Membership {
     /// Tells `network` where the members that are moving respond. The leader also completes their
     /// moves.
     pub(super) async fn follow_moves(self, network: Network) {
-        let mut metrics = Roles::of(&self.raft);
+        let mut metrics = RoleWatcher::new(&self.raft);
         loop {
             let moving: Vec<(u64, Member)> = {
                 let metrics = metrics.borrow_and_update();
@@ -57,10 +57,10 @@ impl Membership {
             if hello.is_ok_and(|hello| {
                 (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id)
             }) {
-                network.found(id, vec![url.clone()]);
+                network.record_discovered_urls(id, vec![url.clone()]);
                 // Once the move is complete, only the first URL is used.
                 if member.peer_urls.first() == Some(url)
-                    && self.leadership.current() == Leader::Here
+                    && self.leadership.current() == Leader::Local
                 {
                     self.complete_move(id, member).await;
                 }

@@ -8,7 +8,7 @@ use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 use super::{ChangeFailure, Membership, autopilot::Action};
 use crate::{
     consensus::{
-        health::follower::Replication,
+        health::follower::ReplicationSample,
         raft::{Raft, leader::Leader},
     },
     format::types::Member,
@@ -75,7 +75,7 @@ impl Membership {
             self.change_due.notified().await;
             if self.act().await.is_err() {
                 // The change would otherwise be repeated and logged at each tick.
-                tokio::time::sleep(self.leadership.election() / 4).await;
+                tokio::time::sleep(self.leadership.election_timeout() / 4).await;
             }
         }
     }
@@ -84,7 +84,7 @@ impl Membership {
     /// the last one.
     pub(crate) fn tick(&self, sends_snapshot: bool) {
         self.record_progress(sends_snapshot);
-        if self.leadership.current() != Leader::Here {
+        if self.leadership.current() != Leader::Local {
             return;
         }
         let roster = self.roster();
@@ -97,16 +97,16 @@ impl Membership {
     fn record_progress(&self, sends_snapshot: bool) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let leads = self.leadership.alive(&metrics) == Some(metrics.id);
-        let term = self.leadership.own_term().filter(|_| leads);
+        let leads = self.leadership.live_leader_id(&metrics) == Some(metrics.id);
+        let term = self.leadership.leading_term().filter(|_| leads);
         let members = metrics.membership_config.membership();
         let within = self.answered_within();
         let answers = members.nodes().map(|(id, _)| {
             let matched = super::matched(&metrics, *id);
-            let replication = Replication {
+            let replication = ReplicationSample {
                 matched,
-                last: metrics.last_log_index,
-                receives_snapshot: sends_snapshot
+                leader_last: metrics.last_log_index,
+                is_receiving_snapshot: sends_snapshot
                     && matched < metrics.purged.map(|purged| purged.index),
             };
             (*id, super::answers(&metrics, *id, within), replication)

@@ -123,8 +123,8 @@ impl Membership {
         let failure = &Mutex::new(NoReport::NoLeader);
         let attempt = |leader| async move {
             let leader = match leader {
-                Leader::Here => return Some(Ok(self.report())),
-                Leader::There(_, leader) => leader,
+                Leader::Local => return Some(Ok(self.report())),
+                Leader::Remote(_, leader) => leader,
                 Leader::Unknown => return None,
             };
             match self.ask_leader_for_report(leader.address()).await {
@@ -154,7 +154,7 @@ impl Membership {
     /// Whether the cluster is healthy, and how many more voters may fail. `None` if this node does
     /// not lead.
     pub(crate) fn health_here(&self) -> Option<(bool, i64)> {
-        (self.leadership.current() == Leader::Here).then(|| {
+        (self.leadership.current() == Leader::Local).then(|| {
             let roster = self.roster();
             (roster.is_healthy(), roster.failure_tolerance())
         })

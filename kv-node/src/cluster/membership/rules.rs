@@ -13,7 +13,7 @@ use super::autopilot::Policy;
 use crate::{
     cluster::status::MemberInfo,
     format::types::{Member, MemberRole},
-    runtime::urls::normal,
+    runtime::urls::normalize,
 };
 
 /// A change requested by a client.
@@ -283,7 +283,7 @@ impl Roster {
 /// etcd's rule: a scheme, a host and a port, and nothing else.
 fn check_urls(urls: &[String]) -> Result<(), Refusal> {
     // Only the normal form is accepted, because members are compared by their URLs.
-    let is_valid = |url: &String| normal(url, "peer URL").is_ok_and(|text| text == *url);
+    let is_valid = |url: &String| normalize(url, "peer URL").is_ok_and(|text| text == *url);
     if urls.is_empty() || !urls.iter().all(is_valid) {
         return Err(Refusal::BadUrls);
     }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{limits, streak};
+use super::{limits, next_streak};
 
 /// What is wrong with a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Waits {
+pub(crate) struct DiskWaits {
     /// For how long the disk has written nothing although there is work, if that is long.
     pub(crate) stalled_ms: Option<u64>,
     /// How long the last slow write took, if most are slow.
@@ -18,9 +18,9 @@ pub(crate) struct Waits {
 
 /// The writes to a disk at one tick.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Writes {
+pub(crate) struct WriteSample {
     /// A number that changes with each completed write.
-    pub done: u64,
+    pub completed: u64,
     /// Whether more work is waiting.
     pub is_pending: bool,
 }
@@ -30,52 +30,59 @@ pub(crate) struct Writes {
 pub(super) struct DiskProgress {
     tick: Duration,
     /// The shortest waits that count as slow, and as stalled.
-    slow: Duration,
-    stalled: Duration,
-    done: u64,
+    slow_threshold: Duration,
+    stall_threshold: Duration,
+    completed: u64,
     stalled_ticks: u32,
     /// The time of long waits, less that of quick writes.
-    excess: Duration,
+    excess_wait: Duration,
     long_waits: u32,
     last_long_wait: Duration,
     since_long_wait: Duration,
 }
 
 impl DiskProgress {
-    pub(super) fn new(tick: Duration, slow: Duration, stalled: Duration) -> DiskProgress {
+    pub(super) fn new(
+        tick: Duration,
+        slow_threshold: Duration,
+        stall_threshold: Duration,
+    ) -> DiskProgress {
         DiskProgress {
             tick,
-            slow,
-            stalled,
+            slow_threshold,
+            stall_threshold,
             ..DiskProgress::default()
         }
     }
 
-    pub(super) fn tick(&mut self, writes: Writes) {
-        let has_written = std::mem::replace(&mut self.done, writes.done) != writes.done;
+    pub(super) fn tick(&mut self, writes: WriteSample) {
+        let has_written =
+            std::mem::replace(&mut self.completed, writes.completed) != writes.completed;
         let waited = self.tick * self.stalled_ticks;
         self.since_long_wait += self.tick;
-        self.stalled_ticks = streak(self.stalled_ticks, writes.is_pending && !has_written);
+        self.stalled_ticks = next_streak(self.stalled_ticks, writes.is_pending && !has_written);
         if self.stalled_ticks > 0 {
             return;
         }
+
         let reset_after = if has_written {
             limits::DISK_RESET
         } else {
             limits::IDLE_DISK_RESET
         };
         // Require two ticks, because even the quickest write can span one.
-        if waited >= self.slow.max(2 * self.tick) {
-            self.excess = limits::DISK_EXCESS_MAX.min(self.excess + waited);
+        if waited >= self.slow_threshold.max(2 * self.tick) {
+            self.excess_wait = limits::DISK_EXCESS_MAX.min(self.excess_wait + waited);
             self.long_waits = self.long_waits.saturating_add(1);
             self.last_long_wait = waited;
             self.since_long_wait = Duration::ZERO;
         } else if self.since_long_wait > reset_after {
-            self.excess = Duration::ZERO;
+            self.excess_wait = Duration::ZERO;
         } else if has_written {
-            self.excess = self.excess.saturating_sub(self.tick);
+            self.excess_wait = self.excess_wait.saturating_sub(self.tick);
         }
-        if self.excess.is_zero() {
+
+        if self.excess_wait.is_zero() {
             self.long_waits = 0;
         }
     }
@@ -85,15 +92,18 @@ impl DiskProgress {
         self.stalled_ticks
     }
 
-    pub(super) fn waits(&self) -> Waits {
-        let is_slow =
-            self.long_waits >= limits::DISK_SLOW_WAITS && self.excess >= limits::DISK_SLOW_EXCESS;
-        let usual = is_slow.then_some(self.last_long_wait);
-        let waiting = self.tick * self.stalled_ticks;
-        let is_stalled = waiting >= self.stalled.max(2 * usual.unwrap_or_default());
-        Waits {
-            stalled_ms: is_stalled.then_some(waiting.as_millis() as u64),
-            slow_ms: usual.map(|wait| wait.as_millis() as u64),
+    pub(super) fn waits(&self) -> DiskWaits {
+        let is_slow = self.long_waits >= limits::DISK_SLOW_WAITS
+            && self.excess_wait >= limits::DISK_SLOW_EXCESS;
+        let usual_wait = is_slow.then_some(self.last_long_wait);
+
+        let current_wait = self.tick * self.stalled_ticks;
+        let is_stalled =
+            current_wait >= self.stall_threshold.max(2 * usual_wait.unwrap_or_default());
+
+        DiskWaits {
+            stalled_ms: is_stalled.then_some(current_wait.as_millis() as u64),
+            slow_ms: usual_wait.map(|wait| wait.as_millis() as u64),
         }
     }
 }
@@ -104,18 +114,22 @@ mod tests {
 
     /// The state of a log after these ticks: `w` is a write that ended, `-` one that waits, and `.`
     /// no work.
-    fn after(ticks: &str) -> (Option<u64>, Option<u64>) {
+    fn slow_and_stalled_ms_after(ticks: &str) -> (Option<u64>, Option<u64>) {
         let mut disk = DiskProgress::new(
             Duration::from_millis(100),
             limits::LOG_DISK_SLOW,
             limits::LOG_DISK_STALL,
         );
-        let mut writes = Writes::default();
+
+        let mut writes = WriteSample::default();
         for tick in ticks.chars() {
-            writes.done += u64::from(tick == 'w');
+            if tick == 'w' {
+                writes.completed += 1;
+            }
             writes.is_pending = tick == '-';
             disk.tick(writes);
         }
+
         (disk.waits().slow_ms, disk.waits().stalled_ms)
     }
 
@@ -133,21 +147,29 @@ mod tests {
             (slow.clone() + &".".repeat(100) + "w", None),
             (slow + &".".repeat(601), None),
         ] {
-            assert_eq!(after(&ticks), (expected, None), "{ticks}");
+            assert_eq!(
+                slow_and_stalled_ms_after(&ticks),
+                (expected, None),
+                "{ticks}"
+            );
         }
     }
 
     #[test]
     fn a_disk_is_stalled_if_it_takes_much_longer_than_usual() {
-        assert_eq!(after(&"-".repeat(29)), (None, None));
-        assert_eq!(after(&"-".repeat(30)), (None, Some(3000)));
+        assert_eq!(slow_and_stalled_ms_after(&"-".repeat(29)), (None, None));
+        assert_eq!(
+            slow_and_stalled_ms_after(&"-".repeat(30)),
+            (None, Some(3000))
+        );
+
         let very_slow = ("-".repeat(40) + "w").repeat(3);
         assert_eq!(
-            after(&(very_slow.clone() + &"-".repeat(39))),
+            slow_and_stalled_ms_after(&(very_slow.clone() + &"-".repeat(39))),
             (Some(4000), None)
         );
         assert_eq!(
-            after(&(very_slow + &"-".repeat(80))),
+            slow_and_stalled_ms_after(&(very_slow + &"-".repeat(80))),
             (Some(4000), Some(8000))
         );
     }

@@ -10,13 +10,13 @@ use super::limits;
 
 /// What the leader knows about a follower's log at one moment.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Replication {
+pub(crate) struct ReplicationSample {
     /// The last entry that the follower has confirmed to this leader.
     pub(crate) matched: Option<u64>,
     /// The last entry of the leader.
-    pub(crate) last: Option<u64>,
+    pub(crate) leader_last: Option<u64>,
     /// Whether the follower receives a snapshot, during which its match index does not move.
-    pub(crate) receives_snapshot: bool,
+    pub(crate) is_receiving_snapshot: bool,
 }
 
 /// The progress of one follower under one leader. Times are those of a monotonic clock.
@@ -24,38 +24,39 @@ pub(crate) struct Replication {
 pub(crate) struct FollowerProgress {
     matched: Option<u64>,
     /// An entry that the follower has yet to confirm.
-    goal: Option<u64>,
-    /// When `goal` was the leader's last entry.
-    goal_at: Duration,
+    target_index: Option<u64>,
+    /// When `target_index` was the leader's last entry.
+    target_set_at: Duration,
     /// The follower has all that the leader had at this time.
-    complete_at: Option<Duration>,
+    caught_up_as_of: Option<Duration>,
     stuck_for: Duration,
 }
 
 impl FollowerProgress {
-    pub(crate) fn new(now: Duration, seen: Replication) -> FollowerProgress {
+    pub(crate) fn new(now: Duration, sample: ReplicationSample) -> FollowerProgress {
         FollowerProgress {
-            matched: seen.matched,
-            goal: seen.last,
-            goal_at: now,
+            matched: sample.matched,
+            target_index: sample.leader_last,
+            target_set_at: now,
             ..FollowerProgress::default()
         }
     }
 
-    /// Records the state at `now`. `passed` is the part of the time since the previous call that
+    /// Records the state at `now`. `elapsed` is the part of the time since the previous call that
     /// can count as a stall.
-    pub(crate) fn record(&mut self, now: Duration, passed: Duration, seen: Replication) {
-        let has_moved = seen.matched > self.matched || seen.receives_snapshot;
-        self.matched = seen.matched;
-        if has_moved || seen.matched >= seen.last {
+    pub(crate) fn record(&mut self, now: Duration, elapsed: Duration, sample: ReplicationSample) {
+        let has_advanced = sample.matched > self.matched || sample.is_receiving_snapshot;
+        self.matched = sample.matched;
+        if has_advanced || sample.matched >= sample.leader_last {
             self.stuck_for = Duration::ZERO;
         } else {
-            self.stuck_for += passed;
+            self.stuck_for += elapsed;
         }
-        if seen.matched >= self.goal {
-            self.complete_at = Some(self.goal_at);
-            self.goal = seen.last;
-            self.goal_at = now;
+
+        if sample.matched >= self.target_index {
+            self.caught_up_as_of = Some(self.target_set_at);
+            self.target_index = sample.leader_last;
+            self.target_set_at = now;
         }
     }
 
@@ -66,17 +67,22 @@ impl FollowerProgress {
 
     /// For how long the follower has lacked an entry that the leader has had all that time.
     pub(crate) fn lag(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.goal_at)
+        now.saturating_sub(self.target_set_at)
     }
 
     /// Whether the follower keeps up, if it has confirmed `matched` at `now`.
-    pub(crate) fn keeps_up(&self, now: Duration, matched: Option<u64>, tick: Duration) -> bool {
-        let complete_at = if matched >= self.goal {
-            Some(self.goal_at)
+    pub(crate) fn is_keeping_up(
+        &self,
+        now: Duration,
+        matched: Option<u64>,
+        tick: Duration,
+    ) -> bool {
+        let caught_up_as_of = if matched >= self.target_index {
+            Some(self.target_set_at)
         } else {
-            self.complete_at
+            self.caught_up_as_of
         };
-        complete_at.is_some_and(|at| now.saturating_sub(at) <= tick * limits::FOLLOWER_LAG)
+        caught_up_as_of.is_some_and(|at| now.saturating_sub(at) <= tick * limits::FOLLOWER_LAG)
     }
 
     /// For how long the follower has been stalled, if it is.
@@ -93,58 +99,79 @@ mod tests {
     const STEP: Duration = Duration::from_millis(250);
 
     /// Whether a member keeps up, and for how many seconds it has been stalled, after 20 s in which
-    /// `at` returns the state at each step, and whether the member responds.
-    fn after(at: impl Fn(u64) -> (Replication, bool)) -> (bool, Option<u64>) {
-        let mut progress = FollowerProgress::new(Duration::ZERO, at(0).0);
+    /// `sample_at` returns the state at each step, and whether the member responds.
+    fn simulate(sample_at: impl Fn(u64) -> (ReplicationSample, bool)) -> (bool, Option<u64>) {
+        let mut progress = FollowerProgress::new(Duration::ZERO, sample_at(0).0);
         for step in 1..=80 {
-            let (seen, responds) = at(step.into());
-            progress.record(STEP * step, STEP * u32::from(responds), seen);
+            let (sample, responds) = sample_at(step.into());
+            progress.record(STEP * step, STEP * u32::from(responds), sample);
         }
+
         (
-            progress.keeps_up(STEP * 80, at(80).0.matched, TICK),
+            progress.is_keeping_up(STEP * 80, sample_at(80).0.matched, TICK),
             progress.stalled_for(TICK).map(|time| time.as_secs()),
         )
     }
 
-    fn has(matched: u64, last: u64) -> Replication {
-        Replication {
+    fn replication(matched: u64, last: u64) -> ReplicationSample {
+        ReplicationSample {
             matched: Some(matched),
-            last: Some(last),
-            receives_snapshot: false,
+            leader_last: Some(last),
+            is_receiving_snapshot: false,
         }
     }
 
     #[test]
     fn a_member_keeps_up_with_an_idle_leader_and_half_a_second_behind_a_busy_one() {
-        assert_eq!(after(|_| (has(7, 7), true)), (true, None));
-        assert_eq!(after(|step| (has(7, 7 + step / 80), true)), (true, None));
-        assert_eq!(after(|step| (has(step, step + 2), true)), (true, None));
+        assert_eq!(simulate(|_| (replication(7, 7), true)), (true, None));
+        assert_eq!(
+            simulate(|step| (replication(7, 7 + step / 80), true)),
+            (true, None)
+        );
+        assert_eq!(
+            simulate(|step| (replication(step, step + 2), true)),
+            (true, None)
+        );
     }
 
     #[test]
     fn a_single_missing_entry_stalls_a_member_until_it_stores_something() {
-        assert_eq!(after(|_| (has(7, 8), true)), (false, Some(20)));
-        assert_eq!(after(|step| (has(7 + step / 80, 8), true)), (true, None));
-        let never_confirmed = Replication {
+        assert_eq!(simulate(|_| (replication(7, 8), true)), (false, Some(20)));
+        assert_eq!(
+            simulate(|step| (replication(7 + step / 80, 8), true)),
+            (true, None)
+        );
+
+        let never_confirmed = ReplicationSample {
             matched: None,
-            ..has(0, 8)
+            ..replication(0, 8)
         };
-        assert_eq!(after(|_| (never_confirmed, true)), (false, Some(20)));
+        assert_eq!(simulate(|_| (never_confirmed, true)), (false, Some(20)));
     }
 
     #[test]
     fn a_member_that_is_slow_or_receives_a_snapshot_is_behind_but_not_stalled() {
-        assert_eq!(after(|step| (has(step / 8, 20), true)), (false, None));
-        let receiving = Replication {
-            receives_snapshot: true,
-            ..has(7, 900)
+        assert_eq!(
+            simulate(|step| (replication(step / 8, 20), true)),
+            (false, None)
+        );
+
+        let receiving = ReplicationSample {
+            is_receiving_snapshot: true,
+            ..replication(7, 900)
         };
-        assert_eq!(after(|_| (receiving, true)), (false, None));
+        assert_eq!(simulate(|_| (receiving, true)), (false, None));
     }
 
     #[test]
-    fn silence_neither_counts_as_a_stall_nor_ends_one() {
-        assert_eq!(after(|step| (has(7, 8), step > 76)), (false, None));
-        assert_eq!(after(|step| (has(7, 8), step % 2 == 0)), (false, Some(10)));
+    fn unresponsive_period_neither_extends_nor_resets_a_stall() {
+        assert_eq!(
+            simulate(|step| (replication(7, 8), step > 76)),
+            (false, None)
+        );
+        assert_eq!(
+            simulate(|step| (replication(7, 8), step % 2 == 0)),
+            (false, Some(10))
+        );
     }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 /// Ticks per election timeout.
-pub(crate) const ELECTION: u32 = 10;
+pub(crate) const ELECTION_TICKS: u32 = 10;
 
 /// Declares each limit. Its comment becomes its row in the manual.
 macro_rules! limits {
@@ -16,7 +16,7 @@ macro_rules! limits {
         $($(#[doc = $meaning])+ pub(crate) const $name: u32 = $ticks;)*
 
         #[cfg(test)]
-        const ALL: &[(u32, &str)] = &[$(($name, concat!($($meaning),+))),*];
+        const TICK_LIMITS: &[(u32, &str)] = &[$(($name, concat!($($meaning),+))),*];
     };
 }
 
@@ -29,77 +29,77 @@ macro_rules! fixed_limits {
         $($(#[doc = $meaning])+ pub(crate) const $name: $type = $value;)*
 
         #[cfg(test)]
-        const FIXED: &[(&dyn std::fmt::Debug, &str, &str)] =
+        const FIXED_LIMITS: &[(&dyn std::fmt::Debug, &str, &str)] =
             &[$((&$name, concat!($($unit)?), concat!($($meaning),+))),*];
     };
 }
 
 limits! {
     /// A write, a heartbeat or a call to the leader is overdue.
-    OVERDUE = ELECTION / 2;
+    OVERDUE = ELECTION_TICKS / 2;
     /// Work that has been overdue for this long can justify a leader transfer.
-    CONFIRMED = ELECTION / 2;
+    CONFIRMED = ELECTION_TICKS / 2;
     /// A leader whose log has stored nothing transfers the leadership.
-    LEADER_LOG_STALL = 3 * ELECTION;
+    LEADER_LOG_STALL = 3 * ELECTION_TICKS;
     /// A leader whose log has stored nothing, and has a full queue, transfers the leadership.
-    LEADER_FULL_LOG_STALL = ELECTION;
+    LEADER_FULL_LOG_STALL = ELECTION_TICKS;
     /// A leader that has applied no committed entry transfers the leadership.
-    LEADER_APPLY_STALL = 2 * ELECTION;
+    LEADER_APPLY_STALL = 2 * ELECTION_TICKS;
     /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks
     /// have filled up too can report that.
-    LEADER_LOW_SPACE = ELECTION;
+    LEADER_LOW_SPACE = ELECTION_TICKS;
 
     /// A member that has no leader, or whose calls to the leader get no answer, stops proposing
     /// writes.
-    UNANSWERED = 3 * ELECTION;
+    UNANSWERED = 3 * ELECTION_TICKS;
     /// A member that has stored nothing while the others commit stops serving clients.
-    LOG_STALL = ELECTION * 5 / 2;
+    LOG_STALL = ELECTION_TICKS * 5 / 2;
     /// A member that stores entries this long after their commit stops serving clients.
-    LOG_DELAY = 5 * ELECTION;
+    LOG_DELAY = 5 * ELECTION_TICKS;
     /// A member that has fallen behind serves again once it stores entries within this time.
-    CAUGHT_UP = ELECTION;
+    CAUGHT_UP = ELECTION_TICKS;
     /// A member that has applied no committed entry is not ready, and stops serving clients if it
     /// is a follower.
-    APPLY_STALL = 10 * ELECTION;
+    APPLY_STALL = 10 * ELECTION_TICKS;
 
     /// For autopilot, a follower that has answered no heartbeat is unreachable.
-    FOLLOWER_SILENCE = ELECTION * 3 / 5;
+    FOLLOWER_SILENCE = ELECTION_TICKS * 3 / 5;
     /// For autopilot, a follower keeps up if it has all that the leader had this long ago.
-    FOLLOWER_LAG = 2 * ELECTION;
+    FOLLOWER_LAG = 2 * ELECTION_TICKS;
     /// For autopilot, a follower that responds, but has stored none of its missing entries, is
     /// stalled.
-    FOLLOWER_STALL = 5 * ELECTION;
+    FOLLOWER_STALL = 5 * ELECTION_TICKS;
     /// For autopilot, a leader that was paused for this long knows nothing about its followers.
-    LEADER_PAUSE = 5 * ELECTION;
+    LEADER_PAUSE = 5 * ELECTION_TICKS;
 
     /// The timeout of a candidate's probe of another voter. The leader's probes get twice as long.
-    PROBE = ELECTION / 2;
+    PROBE = ELECTION_TICKS / 2;
     /// The limit for probes if the shorter one has found no better leader.
-    SLOW_PROBE = 2 * ELECTION;
+    SLOW_PROBE = 2 * ELECTION_TICKS;
     /// The limit for probes before a transfer to a voter with a higher priority.
-    PRIORITY_PROBE = ELECTION;
+    PRIORITY_PROBE = ELECTION_TICKS;
     /// The diagnosis reports a link with a longer round trip as slow.
-    ROUND_TRIP = ELECTION / 5;
+    ROUND_TRIP = ELECTION_TICKS / 5;
     /// The shortest interval between two connectivity checks with large probes.
-    LARGE_PROBE_INTERVAL = ELECTION;
+    LARGE_PROBE_INTERVAL = ELECTION_TICKS;
     /// The longest pause between connectivity checks that find no better leader.
-    CHECK_PAUSE_MAX = 4 * ELECTION;
+    CHECK_PAUSE_MAX = 4 * ELECTION_TICKS;
     /// For this long after overdue work turned out to have no cause in the links, it takes more
     /// evidence to replace the leader.
-    FALSE_ALARM = 20 * ELECTION;
+    FALSE_ALARM = 20 * ELECTION_TICKS;
 
     /// Lease expiry is postponed for this long while a new fault may lead to a leader transfer.
-    EXPIRY_DELAY = 3 * ELECTION;
+    EXPIRY_DELAY = 3 * ELECTION_TICKS;
     /// The shortest interval between two postponements of lease expiry.
-    EXPIRY_DELAY_INTERVAL = 10 * ELECTION;
+    EXPIRY_DELAY_INTERVAL = 10 * ELECTION_TICKS;
 
     /// A voter's priority counts once it has been healthy and caught up for this long.
-    PRIORITY_STABLE = 5 * ELECTION;
+    PRIORITY_STABLE = 5 * ELECTION_TICKS;
     /// The pause after a connectivity check has ruled out a voter with a higher priority.
-    PRIORITY_PAUSE = 15 * ELECTION;
+    PRIORITY_PAUSE = 15 * ELECTION_TICKS;
     /// The cooldown of a member that has transferred the leadership because of a fault. It doubles
     /// with each further time.
-    COOLDOWN = 30 * ELECTION;
+    COOLDOWN = 30 * ELECTION_TICKS;
     /// The longest cooldown.
     COOLDOWN_MAX = 16 * COOLDOWN;
 }
@@ -254,30 +254,32 @@ mod tests {
 
     use super::*;
 
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/timeouts.md");
-    const FIXED_HEAD: &str = "\n## Fixed limits\n\n| value | limit |\n| --- | --- |\n";
-    const HEAD: &str = "| election timeouts | limit |\n| --- | --- |\n";
+    const MANUAL_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/timeouts.md");
+    const FIXED_TABLE_HEADER: &str = "\n## Fixed limits\n\n| value | limit |\n| --- | --- |\n";
+    const TICK_TABLE_HEADER: &str = "| election timeouts | limit |\n| --- | --- |\n";
 
     /// The tables end the page. With `QUORATE_REFERENCE_WRITE` set, this test writes them.
     #[test]
     fn the_manual_lists_the_limits() {
-        let row = |(ticks, meaning): &(u32, &str)| {
-            format!(
-                "| {} |{meaning} |\n",
-                f64::from(*ticks) / f64::from(ELECTION)
-            )
-        };
-        let mut rows: String = ALL.iter().map(row).collect();
-        rows += FIXED_HEAD;
-        for (value, unit, meaning) in FIXED {
+        let mut rows = String::new();
+        for (ticks, meaning) in TICK_LIMITS {
+            let election_timeouts = f64::from(*ticks) / f64::from(ELECTION_TICKS);
+            rows += &format!("| {election_timeouts} |{meaning} |\n");
+        }
+        rows += FIXED_TABLE_HEADER;
+        for (value, unit, meaning) in FIXED_LIMITS {
             rows += &format!("| {value:?}{unit} |{meaning} |\n");
         }
-        let page = fs::read_to_string(PAGE).unwrap();
-        let (text, listed) = page.split_once(HEAD).unwrap();
+
+        let page = fs::read_to_string(MANUAL_PAGE).unwrap();
+        let (text, listed) = page.split_once(TICK_TABLE_HEADER).unwrap();
         if env::var_os("QUORATE_REFERENCE_WRITE").is_some() {
-            fs::write(PAGE, [text, HEAD, &rows].concat()).unwrap();
+            fs::write(MANUAL_PAGE, [text, TICK_TABLE_HEADER, &rows].concat()).unwrap();
         } else {
-            assert_eq!(listed, rows, "set QUORATE_REFERENCE_WRITE to update {PAGE}");
+            assert_eq!(
+                listed, rows,
+                "set QUORATE_REFERENCE_WRITE to update {MANUAL_PAGE}"
+            );
         }
     }
 }

@@ -7,14 +7,14 @@ use tokio::time::Instant;
 
 use super::limits;
 
-/// The last four probes in `LinkProgress::losses`. A link has recovered once none of them has
+/// The last four probes in `LinkProgress::loss_bits`. A link has recovered once none of them has
 /// waited for a retransmission.
-const RECENT: u8 = 0b1111;
+const RECENT_PROBES_MASK: u8 = 0b1111;
 
 /// The step at which a probe fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Fault {
+pub(crate) enum ProbeFault {
     /// The name cannot be looked up, and never could.
     NoAddress,
     Refused,
@@ -44,12 +44,13 @@ pub(crate) enum Fault {
     Other,
 }
 
+/// The health of a link, according to its recent probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LinkState {
     #[serde(rename = "sound")]
     Healthy,
-    Faulty(Fault),
+    Faulty(ProbeFault),
     /// There was no probe yet, or they have only just begun to fail.
     #[default]
     Unsure,
@@ -58,19 +59,25 @@ pub(crate) enum LinkState {
 /// The result of one probe.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProbeResult {
-    pub failure: Option<(Fault, String)>,
+    pub failure: Option<(ProbeFault, String)>,
     pub round_trip: Option<Duration>,
     pub clock_offset_ms: Option<i64>,
     /// Whether a ping has passed, but took longer than the election timeout, or the probe after it
     /// has failed.
     pub is_blocked: bool,
     /// Whether the probe has shown that the link carries large values.
-    pub carries_large: bool,
+    pub carries_large_values: bool,
     /// Whether the probe took as long as if a packet was lost. A busy machine has the same effect.
     pub is_delayed: bool,
     /// The share of TCP segments that the machine has sent again meanwhile, if that explains the
     /// delay.
     pub resent_percent: Option<u64>,
+}
+
+impl ProbeResult {
+    fn fault(&self) -> Option<ProbeFault> {
+        self.failure.as_ref().map(|(fault, _)| *fault)
+    }
 }
 
 /// The recent past of a link.
@@ -87,23 +94,23 @@ pub(crate) struct LinkProgress {
     /// Consecutive failed probes.
     failures: u32,
     /// How many of the last failures are of one kind.
-    alike: u32,
+    same_kind_failures: u32,
     /// One bit for each of the last probes that has met a loss; the lowest is the latest.
-    losses: u8,
+    loss_bits: u8,
     resent_percent: u64,
     /// The latest error of the kind that the state names.
-    why: String,
+    last_error: String,
 }
 
 impl LinkProgress {
     /// When the next probe is due; `None` for the first one.
-    pub(crate) fn due(&self, is_hurried: bool) -> Option<Instant> {
+    pub(crate) fn next_probe_at(&self, is_operator_waiting: bool) -> Option<Instant> {
         let interval = match self.state {
             // These probes are large, and so a burden on the link.
-            LinkState::Faulty(Fault::LowBandwidth) => limits::LINK_INTERVAL,
+            LinkState::Faulty(ProbeFault::LowBandwidth) => limits::LINK_INTERVAL,
             LinkState::Faulty(_) | LinkState::Unsure => limits::FAILED_LINK_INTERVAL,
             LinkState::Healthy if self.latest.is_delayed => limits::FAILED_LINK_INTERVAL,
-            LinkState::Healthy if is_hurried => limits::WATCHED_LINK_INTERVAL,
+            LinkState::Healthy if is_operator_waiting => limits::WATCHED_LINK_INTERVAL,
             LinkState::Healthy => limits::LINK_INTERVAL,
         };
         Some(self.probed_at? + interval)
@@ -111,57 +118,61 @@ impl LinkProgress {
 
     /// Whether the next probe should look for retransmissions.
     pub(crate) fn may_lose_packets(&self) -> bool {
-        self.latest.is_delayed || self.losses != 0
+        self.latest.is_delayed || self.loss_bits != 0
     }
 
-    pub(crate) fn record(&mut self, began: Instant, now: Instant, probed: ProbeResult) {
-        let fault_of = |probed: &ProbeResult| probed.failure.as_ref().map(|(fault, _)| *fault);
-        let before = fault_of(&self.latest);
-        let fault = fault_of(&probed);
-        let was_failing = before.is_some() || self.losses & RECENT != 0;
-        self.losses = self.losses << 1 | u8::from(probed.resent_percent.is_some());
-        self.resent_percent = probed.resent_percent.unwrap_or(self.resent_percent);
-        if was_failing != (fault.is_some() || self.losses & RECENT != 0) {
-            self.changed_at = Some(began);
+    pub(crate) fn record(&mut self, started_at: Instant, now: Instant, result: ProbeResult) {
+        let previous_fault = self.latest.fault();
+        let fault = result.fault();
+
+        let was_failing = previous_fault.is_some() || self.loss_bits & RECENT_PROBES_MASK != 0;
+        self.loss_bits = self.loss_bits << 1 | u8::from(result.resent_percent.is_some());
+        self.resent_percent = result.resent_percent.unwrap_or(self.resent_percent);
+        let is_failing = fault.is_some() || self.loss_bits & RECENT_PROBES_MASK != 0;
+        if was_failing != is_failing {
+            self.changed_at = Some(started_at);
         }
-        let earlier = self.usual_round_trip.filter(|_| !probed.carries_large);
-        self.usual_round_trip = earlier.into_iter().chain(probed.round_trip).min();
-        self.probed_at = Some(began);
-        self.latest = probed;
+
+        self.usual_round_trip = match (self.usual_round_trip, result.round_trip) {
+            (_, latest) if result.carries_large_values => latest,
+            (Some(usual), Some(latest)) => Some(usual.min(latest)),
+            (usual, latest) => usual.or(latest),
+        };
+        self.probed_at = Some(started_at);
+        self.latest = result;
+
         match fault {
-            Some(fault) => self.failed(fault, before == Some(fault), now),
-            None => self.passed(),
+            Some(fault) => self.record_failure(fault, previous_fault == Some(fault), now),
+            None => self.record_success(),
         }
-        if let Some((_, why)) = self
-            .latest
-            .failure
-            .as_ref()
-            .filter(|(fault, _)| self.state == LinkState::Faulty(*fault))
+        if let Some((fault, error)) = &self.latest.failure
+            && self.state == LinkState::Faulty(*fault)
         {
-            self.why.clone_from(why);
+            self.last_error.clone_from(error);
         }
     }
 
-    fn passed(&mut self) {
+    fn record_success(&mut self) {
         self.failures = 0;
-        let is_lossy = self.losses.count_ones() >= limits::LINK_LOSSES
-            || self.state == LinkState::Faulty(Fault::Lossy);
-        self.state = match (self.losses & RECENT, is_lossy) {
+        let is_lossy = self.loss_bits.count_ones() >= limits::LINK_LOSSES
+            || self.state == LinkState::Faulty(ProbeFault::Lossy);
+        self.state = match (self.loss_bits & RECENT_PROBES_MASK, is_lossy) {
             (0, _) => LinkState::Healthy,
-            (_, true) => LinkState::Faulty(Fault::Lossy),
+            (_, true) => LinkState::Faulty(ProbeFault::Lossy),
             (_, false) => LinkState::Unsure,
         };
     }
 
-    fn failed(&mut self, fault: Fault, is_alike: bool, now: Instant) {
+    fn record_failure(&mut self, fault: ProbeFault, is_same_kind: bool, now: Instant) {
         self.failures = self.failures.saturating_add(1);
-        self.alike = if is_alike {
-            self.alike.saturating_add(1)
+        self.same_kind_failures = if is_same_kind {
+            self.same_kind_failures.saturating_add(1)
         } else {
             1
         };
+
         // A busy machine makes single probes slow.
-        let alike_min = if fault == Fault::Slow { 3 } else { 2 };
+        let same_kind_min = if fault == ProbeFault::Slow { 3 } else { 2 };
         let failing_for = self.changed_at.map_or(Duration::ZERO, |at| now - at);
         let has_lasted = failing_for >= limits::LINK_FAILING_MIN;
         let failures_min = if failing_for >= limits::LINK_FAILING_MAX {
@@ -169,15 +180,17 @@ impl LinkProgress {
         } else {
             limits::LINK_FAILURES
         };
+
         self.state = match self.state {
-            _ if has_lasted && self.alike >= alike_min => LinkState::Faulty(fault),
-            LinkState::Faulty(known) => LinkState::Faulty(known),
+            _ if has_lasted && self.same_kind_failures >= same_kind_min => LinkState::Faulty(fault),
+            LinkState::Faulty(current) => LinkState::Faulty(current),
             _ if has_lasted && self.failures >= failures_min => LinkState::Faulty(fault),
             _ => LinkState::Unsure,
         };
+
         // Any other fault explains the retransmissions, so they do not count as packet loss.
-        if matches!(self.state, LinkState::Faulty(known) if known != Fault::Lossy) {
-            self.losses = 0;
+        if matches!(self.state, LinkState::Faulty(current) if current != ProbeFault::Lossy) {
+            self.loss_bits = 0;
         }
     }
 
@@ -186,15 +199,16 @@ impl LinkProgress {
     }
 
     /// The error that explains the state, or nothing.
-    pub(crate) fn why(&self) -> String {
+    pub(crate) fn error_message(&self) -> String {
         match (self.state, &self.latest.failure) {
-            (LinkState::Faulty(Fault::Lossy), _) => format!(
+            (LinkState::Faulty(ProbeFault::Lossy), _) => format!(
                 "{} of the last 8 probes were delayed, and TCP retransmits {} % of its segments",
-                self.losses.count_ones(),
+                self.loss_bits.count_ones(),
                 self.resent_percent
             ),
-            (LinkState::Faulty(_), _) => self.why.clone(),
-            (_, failure) => failure.iter().map(|(_, why)| &**why).collect(),
+            (LinkState::Faulty(_), _) => self.last_error.clone(),
+            (_, Some((_, error))) => error.clone(),
+            (_, None) => String::new(),
         }
     }
 }
@@ -205,52 +219,60 @@ mod tests {
 
     /// The states after probes, one a second: `.` for success, `l` for one after a loss, and a
     /// letter for each fault. `?` is unsure.
-    fn states(probes: &str) -> String {
+    fn states_after(probes: &str) -> String {
         let faults = [
-            ('r', Fault::Refused),
-            ('u', Fault::Unreachable),
-            ('s', Fault::Slow),
-            ('L', Fault::Lossy),
+            ('r', ProbeFault::Refused),
+            ('u', ProbeFault::Unreachable),
+            ('s', ProbeFault::Slow),
+            ('L', ProbeFault::Lossy),
         ];
         let mut link = LinkProgress::default();
         let start = Instant::now();
-        let state = |(second, letter): (u64, char)| {
-            let fault = faults.iter().find(|(of, _)| *of == letter);
-            let probed = ProbeResult {
+
+        let mut history = String::new();
+        for (second, letter) in (0..).zip(probes.chars()) {
+            let fault = faults.iter().find(|(key, _)| *key == letter);
+            let result = ProbeResult {
                 failure: fault.map(|(_, fault)| (*fault, String::new())),
                 resent_percent: (letter == 'l').then_some(20),
                 ..ProbeResult::default()
             };
             let at = start + Duration::from_secs(second);
-            link.record(at, at, probed);
-            match link.state {
+            link.record(at, at, result);
+
+            history.push(match link.state {
                 LinkState::Healthy => '.',
                 LinkState::Unsure => '?',
-                LinkState::Faulty(fault) => faults.iter().find(|(_, of)| *of == fault).unwrap().0,
-            }
-        };
-        (0..).zip(probes.chars()).map(state).collect()
+                LinkState::Faulty(fault) => faults.iter().find(|(_, key)| *key == fault).unwrap().0,
+            });
+        }
+        history
     }
 
     #[test]
     fn two_long_failures_are_a_fault_whatever_their_kinds() {
         let start = Instant::now();
         let mut link = LinkProgress::default();
-        let failures = [(0, Fault::Unanswered), (4, Fault::Slow)];
+        let failures = [(0, ProbeFault::Unanswered), (4, ProbeFault::Slow)];
+
         let states = failures.map(|(second, fault)| {
             let failed = ProbeResult {
                 failure: Some((fault, String::new())),
                 ..ProbeResult::default()
             };
-            let began = start + Duration::from_secs(second);
-            link.record(began, began + Duration::from_secs(3), failed);
+            let started_at = start + Duration::from_secs(second);
+            link.record(started_at, started_at + Duration::from_secs(3), failed);
             link.state()
         });
-        assert_eq!(states, [LinkState::Unsure, LinkState::Faulty(Fault::Slow)]);
+
+        assert_eq!(
+            states,
+            [LinkState::Unsure, LinkState::Faulty(ProbeFault::Slow)]
+        );
     }
 
     #[test]
-    fn a_fault_counts_once_it_lasts_and_ends_with_the_first_success() {
+    fn lasting_failures_mark_a_link_faulty_until_a_probe_succeeds() {
         for (probes, expected) in [
             (".rrrr.rrrr.", ".????.????."),
             (".rrrrrr..", ".????rr.."),
@@ -261,7 +283,7 @@ mod tests {
             ("l.l.l..l.....", "????LLLLLLL.."),
             ("lllrrrrr.", "??LLrrrr."),
         ] {
-            assert_eq!(states(probes), expected, "{probes}");
+            assert_eq!(states_after(probes), expected, "{probes}");
         }
     }
 }

@@ -7,15 +7,15 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::{
-    disk::{DiskProgress, Waits, Writes},
-    limits, streak,
+    disk::{DiskProgress, DiskWaits, WriteSample},
+    limits, next_streak,
 };
 
 /// The state of a node at one tick.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Sample {
-    pub log: Writes,
-    pub store: Writes,
+pub(crate) struct ProgressSample {
+    pub log: WriteSample,
+    pub store: WriteSample,
     /// The last index that a leader has reported as committed. This node may not have that entry.
     pub leader_committed: u64,
     /// The last index in this node's log that it knows to be committed.
@@ -28,7 +28,7 @@ pub(crate) struct Sample {
 /// For how long this node's log and store have made no progress.
 pub(crate) struct LocalProgress {
     tick: Duration,
-    last: Sample,
+    last_sample: ProgressSample,
     log: DiskProgress,
     store: DiskProgress,
     /// Consecutive ticks at which no entry was stored, although the cluster had committed more.
@@ -37,7 +37,7 @@ pub(crate) struct LocalProgress {
     unapplied_ticks: u32,
     /// The leader's commit index at each recent tick, as far as this node has not stored that entry
     /// yet.
-    missing: VecDeque<u64>,
+    unstored_commits: VecDeque<u64>,
     is_left_behind: bool,
 }
 
@@ -46,46 +46,52 @@ impl LocalProgress {
     pub(crate) fn new(tick: Duration) -> LocalProgress {
         LocalProgress {
             tick,
-            last: Sample::default(),
+            last_sample: ProgressSample::default(),
             log: DiskProgress::new(tick, limits::LOG_DISK_SLOW, limits::LOG_DISK_STALL),
             store: DiskProgress::new(tick, limits::STORE_DISK_SLOW, limits::STORE_DISK_STALL),
             unstored_ticks: 0,
             unapplied_ticks: 0,
-            missing: VecDeque::new(),
+            unstored_commits: VecDeque::new(),
             is_left_behind: false,
         }
     }
 
-    pub(crate) fn tick(&mut self, now: Sample) {
-        let last = std::mem::replace(&mut self.last, now);
-        self.log.tick(now.log);
-        self.store.tick(now.store);
-        let stores_nothing = now.stored == last.stored && now.stored < now.leader_committed;
-        self.unstored_ticks = streak(self.unstored_ticks, stores_nothing);
-        let applies_nothing = now.applied == last.applied && now.applied < now.committed;
-        self.unapplied_ticks = streak(self.unapplied_ticks, applies_nothing);
-        if self.missing.len() == limits::LOG_DELAY as usize {
-            self.missing.pop_front();
+    pub(crate) fn tick(&mut self, sample: ProgressSample) {
+        let previous = std::mem::replace(&mut self.last_sample, sample);
+        self.log.tick(sample.log);
+        self.store.tick(sample.store);
+
+        let stores_nothing =
+            sample.stored == previous.stored && sample.stored < sample.leader_committed;
+        self.unstored_ticks = next_streak(self.unstored_ticks, stores_nothing);
+        let applies_nothing =
+            sample.applied == previous.applied && sample.applied < sample.committed;
+        self.unapplied_ticks = next_streak(self.unapplied_ticks, applies_nothing);
+
+        if self.unstored_commits.len() == limits::LOG_DELAY as usize {
+            self.unstored_commits.pop_front();
         }
-        self.missing.push_back(now.leader_committed);
-        self.missing.retain(|index| *index > now.stored);
+        self.unstored_commits.push_back(sample.leader_committed);
+        self.unstored_commits.retain(|index| *index > sample.stored);
+
         let delay_max = if self.is_left_behind {
             limits::CAUGHT_UP
         } else {
             limits::LOG_DELAY
         };
         self.is_left_behind = self.unstored_ticks >= limits::LOG_STALL
-            || self.missing.len() >= delay_max as usize
-            || (self.unapplied_ticks >= limits::APPLY_STALL && now.applied < now.leader_committed);
+            || self.unstored_commits.len() >= delay_max as usize
+            || (self.unapplied_ticks >= limits::APPLY_STALL
+                && sample.applied < sample.leader_committed);
     }
 
     /// For how many ticks the log has had work, and has written nothing.
-    pub(crate) fn log_stall(&self) -> u32 {
+    pub(crate) fn log_stall_ticks(&self) -> u32 {
         self.log.stalled_ticks()
     }
 
     /// For how many ticks committed entries have waited, and none was applied.
-    pub(crate) fn apply_stall(&self) -> u32 {
+    pub(crate) fn apply_stall_ticks(&self) -> u32 {
         self.unapplied_ticks
     }
 
@@ -95,17 +101,19 @@ impl LocalProgress {
     }
 
     /// The waits for the log's disk and for the store's.
-    pub(crate) fn disk_waits(&self) -> (Waits, Waits) {
+    pub(crate) fn disk_waits(&self) -> (DiskWaits, DiskWaits) {
         (self.log.waits(), self.store.waits())
     }
 
     /// Why a node with these current indexes is not ready, if its store does not keep up with its
     /// log.
-    pub(crate) fn apply_failure(&self, committed: u64, applied: u64) -> Option<String> {
-        let behind = committed
-            .checked_sub(applied)
-            .filter(|behind| *behind > 0)?;
-        if applied == self.last.applied && self.unapplied_ticks >= limits::APPLY_STALL {
+    pub(crate) fn apply_lag_reason(&self, committed: u64, applied: u64) -> Option<String> {
+        let behind = committed.saturating_sub(applied);
+        if behind == 0 {
+            return None;
+        }
+
+        if applied == self.last_sample.applied && self.unapplied_ticks >= limits::APPLY_STALL {
             let stalled = self.tick * self.unapplied_ticks;
             return Some(format!(
                 "it has applied no entry for {} s",
@@ -123,58 +131,64 @@ mod tests {
     const TICK: Duration = Duration::from_millis(100);
 
     /// A follower that has applied all that it has stored.
-    fn follower(leader_committed: u64, stored: u64) -> Sample {
-        Sample {
+    fn follower(leader_committed: u64, stored: u64) -> ProgressSample {
+        ProgressSample {
             leader_committed,
             committed: stored.min(leader_committed),
             stored,
             applied: stored,
-            ..Sample::default()
+            ..ProgressSample::default()
         }
     }
 
     /// A follower whose log keeps up, and whose store stays at entry 7.
-    fn stalled_store(committed: u64) -> Sample {
-        Sample {
+    fn stalled_store(committed: u64) -> ProgressSample {
+        ProgressSample {
             applied: 7,
             ..follower(committed, committed)
         }
     }
 
     /// The ticks at which a node becomes left behind, and at which it no longer is.
-    fn changes(sample_at: impl Fn(u64) -> Sample) -> Vec<u64> {
+    fn transition_ticks(sample_at: impl Fn(u64) -> ProgressSample) -> Vec<u64> {
         let mut progress = LocalProgress::new(TICK);
-        let changes = |tick: &u64| {
+        let mut ticks = Vec::new();
+        for tick in 0..200 {
             let was_behind = progress.is_left_behind();
-            progress.tick(sample_at(*tick));
-            progress.is_left_behind() != was_behind
-        };
-        (0..200).filter(changes).collect()
+            progress.tick(sample_at(tick));
+            if progress.is_left_behind() != was_behind {
+                ticks.push(tick);
+            }
+        }
+        ticks
     }
 
     #[test]
     fn a_node_that_keeps_up_is_never_left_behind() {
-        let idle = |_| follower(7, 7);
-        assert_eq!(changes(idle), [0; 0]);
-        let slow = |tick| follower(tick + 30, tick);
-        assert_eq!(changes(slow), [0; 0]);
+        // An idle cluster.
+        assert_eq!(transition_ticks(|_| follower(7, 7)), [0; 0]);
+        // A constant lag.
+        assert_eq!(transition_ticks(|tick| follower(tick + 30, tick)), [0; 0]);
     }
 
     #[test]
     fn a_node_is_left_behind_until_it_has_caught_up() {
-        assert_eq!(changes(|tick| follower(7 + tick, 7)), [25]);
-        assert_eq!(changes(|tick| stalled_store(7 + tick)), [100]);
-        assert_eq!(changes(|tick| follower(1000, 1 + tick * 10)), [49, 100]);
-        assert_eq!(changes(|tick| follower(1000, 1 + tick / 30)), [25]);
+        assert_eq!(transition_ticks(|tick| follower(7 + tick, 7)), [25]);
+        assert_eq!(transition_ticks(|tick| stalled_store(7 + tick)), [100]);
+        assert_eq!(
+            transition_ticks(|tick| follower(1000, 1 + tick * 10)),
+            [49, 100]
+        );
+        assert_eq!(transition_ticks(|tick| follower(1000, 1 + tick / 30)), [25]);
     }
 
     #[test]
     fn a_leader_is_not_left_behind_by_its_own_commits() {
-        let leader = |tick| Sample {
+        let leader = |tick| ProgressSample {
             leader_committed: 0,
             ..stalled_store(7 + tick)
         };
-        assert_eq!(changes(leader), [0; 0]);
+        assert_eq!(transition_ticks(leader), [0; 0]);
     }
 
     #[test]
@@ -182,8 +196,9 @@ mod tests {
         let mut progress = LocalProgress::new(TICK);
         for _ in 0..limits::APPLY_STALL {
             progress.tick(stalled_store(8));
-            assert_eq!(progress.apply_failure(8, 7), None);
+            assert_eq!(progress.apply_lag_reason(8, 7), None);
         }
+
         progress.tick(stalled_store(8));
         for (committed, applied, expected) in [
             (8, 7, Some("it has applied no entry for 10 s")),
@@ -191,7 +206,7 @@ mod tests {
             (6009, 9, Some("6000 entries behind")),
         ] {
             assert_eq!(
-                progress.apply_failure(committed, applied).as_deref(),
+                progress.apply_lag_reason(committed, applied).as_deref(),
                 expected
             );
         }

@@ -23,6 +23,6 @@ pub(crate) mod serving;
 
 /// The number of consecutive ticks at which a condition has held, after a tick at which it `holds`
 /// or not.
-pub(crate) fn streak(ticks: u32, holds: bool) -> u32 {
+pub(crate) fn next_streak(ticks: u32, holds: bool) -> u32 {
     if holds { ticks.saturating_add(1) } else { 0 }
 }

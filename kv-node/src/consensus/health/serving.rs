@@ -22,90 +22,95 @@ pub(crate) struct ServingState {
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,
     /// Whether requests of more than a packet do not reach the leader, although small ones may.
-    pub(crate) loses_requests: AtomicBool,
-    calls: Mutex<Calls>,
+    pub(crate) loses_large_requests: AtomicBool,
+    calls: Mutex<LeaderCalls>,
 }
 
 /// The calls of this node to its leader. The node may hear the leader although they do not arrive,
 /// for example because of a firewall.
 #[derive(Default)]
-struct Calls {
+struct LeaderCalls {
     /// When the calls in progress began, the oldest first.
     pending: Vec<Instant>,
     /// When the first call after the last response began, counting only calls to the current
     /// leader.
-    unanswered: Option<Instant>,
+    unanswered_since: Option<Instant>,
     /// When the first call after the last response began, even if the leader has changed since.
-    unanswered_by_any: Option<Instant>,
+    any_leader_unanswered_since: Option<Instant>,
 }
 
 /// A call in progress.
-pub(crate) struct Call<'a> {
-    calls: &'a Mutex<Calls>,
-    began: Instant,
+pub(crate) struct CallGuard<'a> {
+    calls: &'a Mutex<LeaderCalls>,
+    started_at: Instant,
 }
 
 impl ServingState {
     /// Notes a call to the leader, until the result is dropped.
-    pub(crate) fn call(&self) -> Call<'_> {
-        let began = Instant::now();
+    pub(crate) fn start_call(&self) -> CallGuard<'_> {
+        let started_at = Instant::now();
         let mut calls = self.calls.lock();
-        calls.pending.push(began);
-        calls.unanswered.get_or_insert(began);
-        calls.unanswered_by_any.get_or_insert(began);
-        Call {
+        calls.pending.push(started_at);
+        calls.unanswered_since.get_or_insert(started_at);
+        calls.any_leader_unanswered_since.get_or_insert(started_at);
+
+        CallGuard {
             calls: &self.calls,
-            began,
+            started_at,
         }
     }
 
     /// For how long the leader has answered no call, although there was one.
     pub(crate) fn unanswered_for(&self) -> Duration {
-        let since = self.calls.lock().unanswered;
+        let since = self.calls.lock().unanswered_since;
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// The longer of [`ServingState::unanswered_for`] and the age of the oldest call in progress.
     pub(crate) fn longest_wait(&self) -> Duration {
         let oldest = self.calls.lock().pending.first().copied();
-        let waited = oldest.map_or(Duration::ZERO, |began| began.elapsed());
+        let waited = oldest.map_or(Duration::ZERO, |started_at| started_at.elapsed());
         waited.max(self.unanswered_for())
     }
 
     /// Whether this node's calls do not arrive. A new leader gets some time to answer, but not the
     /// whole deadline again.
-    pub(crate) fn is_unheard(&self, tick: Duration) -> bool {
+    pub(crate) fn is_leader_unreachable(&self, tick: Duration) -> bool {
         let calls = self.calls.lock();
         let is_older = |since: Option<Instant>, ticks| {
             since.is_some_and(|since| since.elapsed() > tick * ticks)
         };
-        (is_older(calls.unanswered_by_any, limits::UNANSWERED)
-            && is_older(calls.unanswered, limits::OVERDUE))
-            || self.loses_requests.load(Ordering::Relaxed)
+
+        (is_older(calls.any_leader_unanswered_since, limits::UNANSWERED)
+            && is_older(calls.unanswered_since, limits::OVERDUE))
+            || self.loses_large_requests.load(Ordering::Relaxed)
     }
 
     /// Forgets that calls have failed, because they were for another leader.
-    pub(crate) fn forget_calls(&self) {
+    pub(crate) fn reset_for_new_leader(&self) {
         let mut calls = self.calls.lock();
-        calls.unanswered = (!calls.pending.is_empty()).then(Instant::now);
+        calls.unanswered_since = (!calls.pending.is_empty()).then(Instant::now);
     }
 }
 
-impl Call<'_> {
+impl CallGuard<'_> {
     /// Notes that the leader has handled the call. A response that it does not lead, or has no
     /// quorum, does not count.
-    pub(crate) fn answered(self) {
+    pub(crate) fn record_response(self) {
         let mut calls = self.calls.lock();
-        calls.unanswered = None;
-        calls.unanswered_by_any = None;
+        calls.unanswered_since = None;
+        calls.any_leader_unanswered_since = None;
     }
 }
 
-impl Drop for Call<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         let pending = &mut self.calls.lock().pending;
-        if let Some(at) = pending.iter().position(|began| *began == self.began) {
-            pending.remove(at);
+        if let Some(position) = pending
+            .iter()
+            .position(|started_at| *started_at == self.started_at)
+        {
+            pending.remove(position);
         }
     }
 }
@@ -124,30 +129,34 @@ mod tests {
                 state.longest_wait().as_secs(),
             )
         };
-        drop(state.call());
+
+        drop(state.start_call());
         tokio::time::advance(second).await;
-        let slow = state.call();
+        let slow = state.start_call();
         tokio::time::advance(second).await;
         assert_eq!(waits(), (2, 2));
-        state.call().answered();
+
+        state.start_call().record_response();
         assert_eq!(waits(), (0, 1));
-        slow.answered();
+        slow.record_response();
         assert_eq!(waits(), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_does_not_restart_the_whole_deadline() {
         let state = ServingState::default();
-        let is_unheard_after = async |ms| {
-            drop(state.call());
+        let is_unreachable_after = async |ms| {
+            drop(state.start_call());
             tokio::time::advance(Duration::from_millis(ms)).await;
-            state.is_unheard(Duration::from_millis(100))
+            state.is_leader_unreachable(Duration::from_millis(100))
         };
-        assert!(!is_unheard_after(2900).await);
-        state.forget_calls();
-        assert!(!is_unheard_after(400).await);
-        assert!(is_unheard_after(200).await);
-        state.call().answered();
-        assert!(!is_unheard_after(2900).await);
+
+        assert!(!is_unreachable_after(2900).await);
+        state.reset_for_new_leader();
+        assert!(!is_unreachable_after(400).await);
+        assert!(is_unreachable_after(200).await);
+
+        state.start_call().record_response();
+        assert!(!is_unreachable_after(2900).await);
     }
 }

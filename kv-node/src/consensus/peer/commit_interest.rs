@@ -21,108 +21,116 @@ use tonic::{Request, Status, metadata::MetadataValue};
 
 /// Marks a stream whose sender understands notices. Releases before 0.1.3 would take one for a
 /// broken response.
-const HEADER: &str = "quorate-notices";
+const NOTICES_HEADER: &str = "quorate-notices";
 /// How long a follower stays interested in commits after a client request.
-const LINGER: Duration = Duration::from_secs(1);
+const INTEREST_TTL: Duration = Duration::from_secs(1);
 
 /// Whether any client of a follower is waiting for commits. A stream starts in the state `Awaited`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Notice {
+pub(super) enum InterestNotice {
     #[default]
     Awaited,
     Unawaited,
 }
 
-impl Notice {
+impl InterestNotice {
     /// Encodes the notice as a single byte, which is shorter than any response.
-    fn frame(self) -> Frame {
+    fn to_frame(self) -> Frame {
         let payload = Bytes::from_static(match self {
-            Notice::Awaited => &[1],
-            Notice::Unawaited => &[0],
+            InterestNotice::Awaited => &[1],
+            InterestNotice::Unawaited => &[0],
         });
         Frame { payload }
     }
 
     /// Decodes a notice. Returns `None` if the frame is an AppendEntries response.
-    pub(super) fn of(frame: &Frame) -> Option<Notice> {
+    pub(super) fn from_frame(frame: &Frame) -> Option<InterestNotice> {
         match frame.payload[..] {
-            [1] => Some(Notice::Awaited),
-            [0] => Some(Notice::Unawaited),
+            [1] => Some(InterestNotice::Awaited),
+            [0] => Some(InterestNotice::Unawaited),
             _ => None,
         }
     }
 }
 
 /// Asks the follower for notices.
-pub(super) fn invite<T>(request: &mut Request<T>) {
+pub(super) fn request_notices<T>(request: &mut Request<T>) {
     request
         .metadata_mut()
-        .insert(HEADER, MetadataValue::from_static("1"));
+        .insert(NOTICES_HEADER, MetadataValue::from_static("1"));
 }
 
 /// Whether the leader has asked for notices.
-pub(super) fn is_invited<T>(request: &Request<T>) -> bool {
-    request.metadata().contains_key(HEADER)
+pub(super) fn are_notices_requested<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(NOTICES_HEADER)
 }
 
 /// Tracks whether recent requests on this node need the latest commit index. Clones share the
 /// state.
 #[derive(Clone, Default)]
-pub(crate) struct CommitInterest(Arc<Mutex<Latest>>);
+pub(crate) struct CommitInterest(Arc<Mutex<InterestState>>);
 
 #[derive(Default)]
-struct Latest {
-    request: Option<Instant>,
+struct InterestState {
+    last_request_at: Option<Instant>,
     /// Wakes the response stream that last sent `Unawaited` to its leader.
-    stream: Option<Waker>,
+    stream_waker: Option<Waker>,
 }
 
 impl CommitInterest {
     /// Records a client request, and wakes the response stream so that the leader is notified
     /// immediately.
-    pub(crate) fn note(&self) {
-        let mut latest = self.0.lock();
-        latest.request = Some(Instant::now());
-        if let Some(stream) = latest.stream.take() {
-            stream.wake();
+    pub(crate) fn record_request(&self) {
+        let mut state = self.0.lock();
+        state.last_request_at = Some(Instant::now());
+        if let Some(waker) = state.stream_waker.take() {
+            waker.wake();
         }
     }
 
-    /// Whether a request arrived within `LINGER`. If not, the next request wakes `stream`.
-    fn is_present(&self, stream: &Waker) -> bool {
-        let mut latest = self.0.lock();
-        let is_present = latest.request.is_some_and(|at| at.elapsed() < LINGER);
-        if !is_present {
-            latest.stream = Some(stream.clone());
+    /// Whether a request arrived within `INTEREST_TTL`. If not, the next request wakes `waker`.
+    fn has_recent_request(&self, waker: &Waker) -> bool {
+        let mut state = self.0.lock();
+        let is_recent = state
+            .last_request_at
+            .is_some_and(|at| at.elapsed() < INTEREST_TTL);
+        if !is_recent {
+            state.stream_waker = Some(waker.clone());
         }
-        is_present
+        is_recent
     }
 
     /// Adds notices to a follower's responses. `Unawaited` is only sent together with a response,
     /// so it needs no extra packet.
-    pub(super) fn among(
+    pub(super) fn insert_notices(
         self,
         responses: impl Stream<Item = Result<Frame, Status>> + Send,
         has_watches: impl Fn() -> bool + Send,
     ) -> impl Stream<Item = Result<Frame, Status>> + Send {
         let mut responses = Box::pin(responses);
-        let mut told = Notice::Awaited;
-        let mut next = None;
+        let mut last_notice = InterestNotice::Awaited;
+        let mut pending_response = None;
+
         stream::poll_fn(move |context| {
-            if let Some(response) = next.take() {
+            if let Some(response) = pending_response.take() {
                 return Poll::Ready(Some(response));
             }
+
             let waker = context.waker();
-            let is_awaited = || has_watches() || self.is_present(waker);
-            if told == Notice::Unawaited && is_awaited() {
-                told = Notice::Awaited;
-                return Poll::Ready(Some(Ok(told.frame())));
+            let is_awaited = || has_watches() || self.has_recent_request(waker);
+            if last_notice == InterestNotice::Unawaited && is_awaited() {
+                last_notice = InterestNotice::Awaited;
+                return Poll::Ready(Some(Ok(last_notice.to_frame())));
             }
+
             let response = ready!(responses.poll_next_unpin(context));
-            if told == Notice::Awaited && matches!(response, Some(Ok(_))) && !is_awaited() {
-                told = Notice::Unawaited;
-                next = response;
-                return Poll::Ready(Some(Ok(told.frame())));
+            if last_notice == InterestNotice::Awaited
+                && matches!(response, Some(Ok(_)))
+                && !is_awaited()
+            {
+                last_notice = InterestNotice::Unawaited;
+                pending_response = response;
+                return Poll::Ready(Some(Ok(last_notice.to_frame())));
             }
             Poll::Ready(response)
         })
@@ -136,7 +144,7 @@ mod tests {
     use futures::{FutureExt, channel::mpsc};
     use openraft::raft::AppendResult;
 
-    use super::{Notice::*, *};
+    use super::{InterestNotice::*, *};
     use crate::format::{self, types::TypeConfig};
 
     fn shortest_response() -> Result<Frame, Status> {
@@ -145,51 +153,62 @@ mod tests {
     }
 
     /// Drains the frames that are ready. `None` stands for a response.
-    fn packet(
+    fn drain_ready(
         frames: &mut (impl Stream<Item = Result<Frame, Status>> + Unpin),
-    ) -> Vec<Option<Notice>> {
+    ) -> Vec<Option<InterestNotice>> {
         let ready = std::iter::from_fn(|| frames.next().now_or_never()?);
-        ready.map(|frame| Notice::of(&frame.unwrap())).collect()
+        ready
+            .map(|frame| InterestNotice::from_frame(&frame.unwrap()))
+            .collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_leader_hears_when_clients_come_and_go() {
+    async fn notices_follow_client_requests_and_watches() {
         let commit_interest = CommitInterest::default();
         let is_watched = AtomicBool::new(false);
         let (sender, responses) = mpsc::unbounded();
         let respond = || sender.unbounded_send(shortest_response()).unwrap();
         let has_watches = || is_watched.load(Ordering::Relaxed);
-        let mut frames = commit_interest.clone().among(responses, has_watches);
-        assert_eq!(packet(&mut frames), []);
+        let mut frames = commit_interest
+            .clone()
+            .insert_notices(responses, has_watches);
+        assert_eq!(drain_ready(&mut frames), []);
         respond();
         respond();
-        assert_eq!(packet(&mut frames), [Some(Unawaited), None, None]);
+        assert_eq!(drain_ready(&mut frames), [Some(Unawaited), None, None]);
 
-        commit_interest.note();
-        assert_eq!(packet(&mut frames), [Some(Awaited)]);
+        commit_interest.record_request();
+        assert_eq!(drain_ready(&mut frames), [Some(Awaited)]);
         respond();
-        assert_eq!(packet(&mut frames), [None]);
-        tokio::time::advance(LINGER).await;
+        assert_eq!(drain_ready(&mut frames), [None]);
+        tokio::time::advance(INTEREST_TTL).await;
         respond();
-        assert_eq!(packet(&mut frames), [Some(Unawaited), None]);
+        assert_eq!(drain_ready(&mut frames), [Some(Unawaited), None]);
 
         is_watched.store(true, Ordering::Relaxed);
         respond();
-        assert_eq!(packet(&mut frames), [Some(Awaited), None]);
-        tokio::time::advance(10 * LINGER).await;
+        assert_eq!(drain_ready(&mut frames), [Some(Awaited), None]);
+        tokio::time::advance(10 * INTEREST_TTL).await;
         respond();
-        assert_eq!(packet(&mut frames), [None]);
+        assert_eq!(drain_ready(&mut frames), [None]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_wakes_a_stream_without_responses() {
         let commit_interest = CommitInterest::default();
         let responses = stream::iter([shortest_response()]).chain(stream::pending());
-        let frames = commit_interest.clone().among(responses, || false);
+        let frames = commit_interest.clone().insert_notices(responses, || false);
         let sent = tokio::spawn(frames.take(3).collect::<Vec<_>>());
-        tokio::time::sleep(LINGER).await;
-        commit_interest.note();
-        let sent = tokio::time::timeout(LINGER, sent).await.unwrap().unwrap();
-        assert_eq!(Notice::of(sent[2].as_ref().unwrap()), Some(Awaited));
+        tokio::time::sleep(INTEREST_TTL).await;
+
+        commit_interest.record_request();
+        let sent = tokio::time::timeout(INTEREST_TTL, sent)
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            InterestNotice::from_frame(sent[2].as_ref().unwrap()),
+            Some(Awaited)
+        );
     }
 }

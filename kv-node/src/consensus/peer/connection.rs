@@ -23,18 +23,18 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 
 use super::{
-    commit_interest::{self, Notice},
-    deadlines::Messages,
-    flow::Flow,
-    log_headers::{self, with_summary},
+    commit_interest::{self, InterestNotice},
+    deadlines::MessageSize,
+    flow::AppendFlow,
+    log_headers::{self, request_with_summary},
     network::{Client, Network},
 };
 use crate::{
     consensus::raft::{
-        heartbeats::Lane,
-        log_store::Extent,
+        heartbeats::HeartbeatStream,
+        log_store::LogExtent,
         promises::{Promise, Promises},
-        snapshot_transfer::transfers::Transfers,
+        snapshot_transfer::transfers::SnapshotTransfers,
         term_history::TermHistory,
     },
     format::{
@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// A stream of AppendEntries ends if its requests are not answered for one to two of these periods.
-const ANSWER_PERIOD: Duration = Duration::from_secs(30);
+const RESPONSE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// One connection to one peer, used by one task of openraft.
 pub struct Connection {
@@ -54,7 +54,7 @@ pub struct Connection {
     peer_urls: Vec<String>,
     client: Result<Client, Status>,
     /// Set on connections for heartbeats.
-    heartbeats: Option<Lane>,
+    heartbeats: Option<HeartbeatStream>,
 }
 
 impl Connection {
@@ -65,19 +65,21 @@ impl Connection {
 
     /// Creates a connection to a member that only carries heartbeats.
     pub(crate) fn for_heartbeats(network: Network, target: u64, member: &Member) -> Connection {
-        Connection::open(network, target, member, Some(Lane::default()))
+        Connection::open(network, target, member, Some(HeartbeatStream::default()))
     }
 
     fn open(
         network: Network,
         target: u64,
         member: &Member,
-        heartbeats: Option<Lane>,
+        heartbeats: Option<HeartbeatStream>,
     ) -> Connection {
-        let messages = heartbeats
-            .as_ref()
-            .map_or(Messages::Any, |_| Messages::Small);
-        let transport = network.transport(target, member, messages);
+        let message_size = match heartbeats {
+            Some(_) => MessageSize::Small,
+            None => MessageSize::Any,
+        };
+        let transport = network.transport(target, member, message_size);
+
         Connection {
             client: transport.map(|transport| network.client(target, transport)),
             network,
@@ -87,17 +89,18 @@ impl Connection {
         }
     }
 
-    pub(crate) fn snapshot_transfers(&self) -> &Transfers {
+    pub(crate) fn snapshot_transfers(&self) -> &SnapshotTransfers {
         self.network.snapshot_transfers()
     }
 
+    /// The gRPC client. Reconnects first if the member's addresses have changed.
     #[expect(
         clippy::result_large_err,
         reason = "openraft's error has room for a member"
     )]
     pub(crate) fn client(&mut self) -> Result<Client, RPCError<TypeConfig>> {
-        if let Some(member) = self.network.moved(self.target, &self.peer_urls) {
-            let heartbeats = self.heartbeats.as_ref().map(|_| Lane::default());
+        if let Some(member) = self.network.member_if_moved(self.target, &self.peer_urls) {
+            let heartbeats = self.heartbeats.as_ref().map(|_| HeartbeatStream::default());
             *self = Connection::open(self.network.clone(), self.target, &member, heartbeats);
         }
         self.client.clone().map_err(|status| rpc_error(&status))
@@ -128,13 +131,14 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(request).map_err(|e| network_error(&e))?,
         };
-        let frame = with_summary(frame, self.network.history().summary().as_ref());
-        let timeout = self.network.deadlines().call();
+        let frame = request_with_summary(frame, self.network.history().summary().as_ref());
+
+        let timeout = self.network.timeouts().call();
         match tokio::time::timeout(timeout, send(self.client()?, frame)).await {
             Ok(Ok(response)) => {
                 format::decode(&response.into_inner().payload).map_err(|e| network_error(&e))
             }
-            Ok(Err(status)) => Err(refusal(&status, self.network.history())),
+            Ok(Err(status)) => Err(handle_rejection(&status, self.network.history())),
             Err(_) => {
                 let target = self.target;
                 Err(RPCError::Timeout(Timeout {
@@ -165,9 +169,9 @@ pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
 
 /// Like [`rpc_error`], but also records a forked history. The peer may not know this node's
 /// address, so this node must start the log comparison.
-fn refusal(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
+fn handle_rejection(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
     if log_headers::is_forked(status) {
-        history.note_conflict();
+        history.report_conflict();
     }
     rpc_error(status)
 }
@@ -180,7 +184,7 @@ impl NetBackoff<TypeConfig> for Connection {
 }
 
 /// Opens a stream of AppendEntries.
-pub(crate) async fn open_append(
+pub(crate) async fn open_append_stream(
     client: &mut Client,
     frames: impl IntoStreamingRequest<Message = Frame>,
     timeout: Duration,
@@ -188,19 +192,19 @@ pub(crate) async fn open_append(
 ) -> Result<Streaming<Frame>, RPCError<TypeConfig>> {
     match tokio::time::timeout(timeout, client.append(frames)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(refusal(&status, history)),
+        Ok(Err(status)) => Err(handle_rejection(&status, history)),
         Err(_) => Err(rpc_error(&Status::unavailable("no answer"))),
     }
 }
 
-pub(crate) type AppendAnswer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(crate) type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 #[expect(
     clippy::result_large_err,
     reason = "openraft's error has room for a member"
 )]
-pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
-    match answer {
+pub(crate) fn decode_append_response(response: Result<Frame, Status>) -> AppendRpcResult {
+    match response {
         Ok(frame) => format::decode(&frame.payload).map_err(|e| network_error(&e)),
         Err(status) => Err(rpc_error(&status)),
     }
@@ -213,35 +217,35 @@ pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
     clippy::result_large_err,
     reason = "openraft's error has room for a member"
 )]
-fn hold_to_promise(
+fn track_acknowledgement(
     promises: &Promises,
     target: u64,
     term: u64,
-    answer: AppendAnswer,
-) -> AppendAnswer {
-    planted!("older-disk-goes-on" => return answer);
-    match &answer {
+    response: AppendRpcResult,
+) -> AppendRpcResult {
+    planted!("older-disk-goes-on" => return response);
+    match &response {
         // Without an entry, a heartbeat may be answered before the vote is stored.
         Ok(Ok(Some(confirmed))) => {
             let index = Some(confirmed.index);
-            promises.note(target, Promise { term, index });
+            promises.record(target, Promise { term, index });
         }
-        Ok(Err(AppendError::Conflict { log_id: lacks, .. }))
-            if promises.is_broken(target, term, lacks.index) =>
-        {
+        Ok(Err(AppendError::Conflict {
+            log_id: missing, ..
+        })) if promises.is_broken(target, term, missing.index) => {
             let lost = Status::unavailable("the peer has lost entries that it had confirmed");
             return Err(rpc_error(&lost));
         }
         Ok(_) | Err(_) => {}
     }
-    answer
+    response
 }
 
 impl Connection {
-    async fn heartbeat<'s, S>(
+    async fn send_heartbeat<'s, S>(
         &mut self,
         mut input: S,
-    ) -> Result<BoxStream<'s, AppendAnswer>, RPCError<TypeConfig>>
+    ) -> Result<BoxStream<'s, AppendRpcResult>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     {
@@ -251,6 +255,7 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(&request).map_err(|e| network_error(&e))?,
         };
+
         // A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged, through
         // either AppendEntries or a snapshot.
         let term = request.vote.leader_id.term;
@@ -258,17 +263,18 @@ impl Connection {
         if index.is_some() {
             self.network
                 .promises()
-                .note(self.target, Promise { term, index });
+                .record(self.target, Promise { term, index });
         }
+
         let client = self.client()?;
-        let timeout = self.network.deadlines().call();
+        let timeout = self.network.timeouts().call();
         if !self
             .heartbeats
             .as_ref()
-            .is_some_and(|lane| lane.is_open_in(term))
+            .is_some_and(|heartbeat_stream| heartbeat_stream.is_open_for_term(term))
         {
             let summary = self.summary_as_leader(term)?;
-            self.heartbeats = Some(Lane::open(
+            self.heartbeats = Some(HeartbeatStream::open(
                 client,
                 term,
                 summary,
@@ -276,13 +282,16 @@ impl Connection {
                 timeout,
             ));
         }
-        let lane = self.heartbeats.get_or_insert_default();
-        let sent = Instant::now();
-        let answer = lane.send(frame, timeout).await;
-        let answer = hold_to_promise(self.network.promises(), self.target, term, answer);
+
+        let heartbeat_stream = self.heartbeats.get_or_insert_default();
+        let sent_at = Instant::now();
+        let response = heartbeat_stream.send(frame, timeout).await;
+        let response = track_acknowledgement(self.network.promises(), self.target, term, response);
         self.network
-            .beat(self.target, answer.is_ok().then(|| sent.elapsed()));
-        Ok(Box::pin(futures::stream::once(std::future::ready(answer))))
+            .record_heartbeat(self.target, response.is_ok().then(|| sent_at.elapsed()));
+        Ok(Box::pin(futures::stream::once(std::future::ready(
+            response,
+        ))))
     }
 }
 
@@ -303,29 +312,33 @@ impl NetStreamAppend<TypeConfig> for Connection {
     {
         Box::pin(async move {
             if self.heartbeats.is_some() {
-                return self.heartbeat(input).await;
+                return self.send_heartbeat(input).await;
             }
+
             // openraft's pause after failures is part of its stream: connecting before the stream
             // returns the first request would retry a dead peer without a pause.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
+
             let mut client = self.client()?;
-            planted!("unanswered-append-counts" => return Ok(counted(client, first, input)));
+            planted!("unanswered-append-counts" => return Ok(append_without_waiting(client, first, input)));
             let promises = self.network.promises().clone();
             let target = self.target;
             let term = first.vote.leader_id.term;
             let summary = self.summary_as_leader(term)?;
-            let flow = Flow::default();
-            let over = CancellationToken::new();
-            let ended = over.clone().cancelled_owned();
-            let over = over.drop_guard();
+
+            let flow = AppendFlow::default();
+            let cancel = CancellationToken::new();
+            let ended = cancel.clone().cancelled_owned();
+            let cancel_guard = cancel.drop_guard();
+
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
             // A request that cannot be encoded ends the stream. openraft gets no response and
             // retries.
             let frames = flow
                 .clone()
-                .requests(requests, self.network.extent().subscribe())
+                .schedule_requests(requests, self.network.log_extent().subscribe())
                 .map(|request| format::encode(&request))
                 .scan((), |(), frame| {
                     let frame = frame.inspect_err(
@@ -336,91 +349,105 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // Without `take_until`, HTTP/2 would keep consuming requests that belong to the next
             // stream. It must be the outermost adapter, because the inner ones may wait without
             // polling their input.
-            let frames =
-                paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
-            let mut request = with_summary(frames, Some(&summary));
-            commit_interest::invite(&mut request);
-            let timeout = self.network.deadlines().call();
-            let answers =
-                open_append(&mut client, request, timeout, self.network.history()).await?;
-            let answers = without_notices(answers, flow.clone());
-            let log = self.network.extent().subscribe();
+            let frames = throttle_learner(self.network.clone(), self.target, Box::pin(frames))
+                .take_until(ended);
+
+            let mut request = request_with_summary(frames, Some(&summary));
+            commit_interest::request_notices(&mut request);
+            let timeout = self.network.timeouts().call();
+            let responses =
+                open_append_stream(&mut client, request, timeout, self.network.history()).await?;
+
+            let responses = extract_notices(responses, flow.clone());
+            let log = self.network.log_extent().subscribe();
             #[expect(
                 clippy::result_large_err,
                 reason = "openraft's error has room for a member"
             )]
-            let answers = answers
-                .map(move |answer| hold_to_promise(&promises, target, term, decode_answer(answer)));
-            let answers = unless_stuck(answers, flow.clone(), log, over);
-            Ok(Box::pin(answers.inspect(move |_| flow.answered())) as BoxStream<'s, _>)
+            let responses = responses.map(move |response| {
+                track_acknowledgement(&promises, target, term, decode_append_response(response))
+            });
+            let responses = end_on_stall(responses, flow.clone(), log, cancel_guard);
+            Ok(Box::pin(responses.inspect(move |_| flow.record_response())) as BoxStream<'s, _>)
         })
     }
 }
 
 /// Passes the follower's notices to `flow`, and yields only the responses.
-fn without_notices(
+fn extract_notices(
     frames: Streaming<Frame>,
-    flow: Flow,
+    flow: AppendFlow,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + Unpin {
     frames.filter(move |frame| {
-        let notice = frame.as_ref().ok().and_then(Notice::of);
-        std::future::ready(notice.map(|notice| flow.told(notice)).is_none())
+        let notice = frame.as_ref().ok().and_then(InterestNotice::from_frame);
+        if let Some(notice) = notice {
+            flow.record_notice(notice);
+        }
+        std::future::ready(notice.is_none())
     })
 }
 
 /// Ends a stream whose requests are not answered, for example because the follower's disk is full.
 /// openraft keeps all entries that it is sending, so the leader's log would grow until the leader's
 /// disk is full as well. For the same reason, a stream ends if its follower is so slow that it
-/// needs entries for which `log` has no more room. `over` ends the requests when the responses are
-/// dropped.
-fn unless_stuck(
-    answers: impl Stream<Item = AppendAnswer> + Send + Unpin,
-    flow: Flow,
-    log: watch::Receiver<Extent>,
-    over: DropGuard,
-) -> impl Stream<Item = AppendAnswer> + Send {
-    futures::stream::unfold(Some((answers, flow, log, over)), |state| async move {
-        let (mut answers, flow, log, over) = state?;
-        let mut has_waited = false;
-        loop {
-            match tokio::time::timeout(ANSWER_PERIOD, answers.next()).await {
-                Ok(answer) => {
-                    let answer = answer?;
-                    let unwanted = log.borrow().unwanted;
-                    if matches!(&answer, Ok(Ok(confirmed)) if confirmed.map_or(0, |id| id.index) < unwanted)
-                    {
-                        let behind =
-                            Status::unavailable("the peer is too far behind, and needs a snapshot");
-                        return Some((Err(rpc_error(&behind)), None));
+/// needs entries for which `log` has no more room. `cancel_guard` ends the requests when the
+/// responses are dropped.
+fn end_on_stall(
+    responses: impl Stream<Item = AppendRpcResult> + Send + Unpin,
+    flow: AppendFlow,
+    log: watch::Receiver<LogExtent>,
+    cancel_guard: DropGuard,
+) -> impl Stream<Item = AppendRpcResult> + Send {
+    futures::stream::unfold(
+        Some((responses, flow, log, cancel_guard)),
+        |state| async move {
+            let (mut responses, flow, log, cancel_guard) = state?;
+            let mut has_waited = false;
+            loop {
+                match tokio::time::timeout(RESPONSE_CHECK_INTERVAL, responses.next()).await {
+                    Ok(response) => {
+                        let response = response?;
+                        let purge_index = log.borrow().must_purge_upto;
+                        if let Ok(Ok(confirmed)) = &response
+                            && confirmed.map_or(0, |id| id.index) < purge_index
+                        {
+                            let behind = Status::unavailable(
+                                "the peer is too far behind, and needs a snapshot",
+                            );
+                            return Some((Err(rpc_error(&behind)), None));
+                        }
+                        return Some((response, Some((responses, flow, log, cancel_guard))));
                     }
-                    return Some((answer, Some((answers, flow, log, over))));
+                    Err(_) if has_waited && !flow.is_idle() => {
+                        let stuck = Status::unavailable("the peer is not storing entries");
+                        return Some((Err(rpc_error(&stuck)), None));
+                    }
+                    Err(_) => has_waited = !flow.is_idle(),
                 }
-                Err(_) if has_waited && !flow.is_idle() => {
-                    let stuck = Status::unavailable("the peer is not storing entries");
-                    return Some((Err(rpc_error(&stuck)), None));
-                }
-                Err(_) => has_waited = !flow.is_idle(),
             }
-        }
-    })
+        },
+    )
 }
 
 /// Limits the rate at which entries are sent to a learner that is far behind. Voters have to catch
 /// up as fast as possible, because the cluster tolerates fewer failures until then.
-fn paced(
+fn throttle_learner(
     network: Network,
     target: u64,
     frames: impl Stream<Item = Frame> + Send + Unpin + 'static,
 ) -> impl Stream<Item = Frame> + Send + 'static {
-    let pace = network.snapshot_transfers().pace();
-    let start = (frames, network, pace);
-    futures::stream::unfold(start, move |(mut frames, network, mut pace)| async move {
-        let frame = frames.next().await?;
-        if !network.votes(target) {
-            pace.pass(frame.payload.len()).await;
-        }
-        Some((frame, (frames, network, pace)))
-    })
+    let limiter = network.snapshot_transfers().rate_limiter();
+    let state = (frames, network, limiter);
+    futures::stream::unfold(
+        state,
+        move |(mut frames, network, mut limiter)| async move {
+            let frame = frames.next().await?;
+            if !network.is_voter(target) {
+                limiter.acquire(frame.payload.len()).await;
+            }
+            Some((frame, (frames, network, limiter)))
+        },
+    )
 }
 
 impl NetVote<TypeConfig> for Connection {
@@ -430,13 +457,17 @@ impl NetVote<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.vote(frame).await;
-        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, send).await;
-        planted!("vote-request-is-grant" if answer.is_err() => return Ok(granted(&request)));
-        if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
-            let promise = Promise::vote(request.vote.leader_id.term);
-            self.network.promises().note(self.target, promise);
+        let response: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, send).await;
+        planted!("vote-request-is-grant" if response.is_err() => return Ok(fake_granted_vote(&request)));
+
+        if response
+            .as_ref()
+            .is_ok_and(|response| response.vote_granted)
+        {
+            let promise = Promise::from_vote(request.vote.leader_id.term);
+            self.network.promises().record(self.target, promise);
         }
-        answer
+        response
     }
 
     async fn pre_vote(
@@ -445,9 +476,10 @@ impl NetVote<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.pre_vote(frame).await;
-        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::PreVote, &request, send).await;
-        planted!("vote-request-is-grant" if answer.is_err() => return Ok(granted(&request)));
-        answer
+        let response: Result<VoteResponse<_>, _> =
+            self.call(RPCTypes::PreVote, &request, send).await;
+        planted!("vote-request-is-grant" if response.is_err() => return Ok(fake_granted_vote(&request)));
+        response
     }
 }
 
@@ -464,29 +496,35 @@ impl NetTransferLeader<TypeConfig> for Connection {
 
 /// A planted mistake: the response of a peer that votes for this node.
 #[cfg(feature = "planted")]
-fn granted(request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
+fn fake_granted_vote(request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
     VoteResponse::new(request.vote, None, true)
 }
 
 /// A planted mistake: sends requests and treats each as acknowledged immediately.
 #[cfg(feature = "planted")]
-fn counted<'s, S>(
+fn append_without_waiting<'s, S>(
     mut client: Client,
     first: AppendEntriesRequest<TypeConfig>,
     input: S,
-) -> BoxStream<'s, AppendAnswer>
+) -> BoxStream<'s, AppendRpcResult>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
     let (sender, frames) = tokio::sync::mpsc::channel(64);
     tokio::spawn(async move {
         let frames = tokio_stream::wrappers::ReceiverStream::new(frames);
-        if let Ok(mut answers) =
-            open_append(&mut client, frames, ANSWER_PERIOD, &TermHistory::default()).await
+        if let Ok(mut responses) = open_append_stream(
+            &mut client,
+            frames,
+            RESPONSE_CHECK_INTERVAL,
+            &TermHistory::default(),
+        )
+        .await
         {
-            while answers.next().await.is_some() {}
+            while responses.next().await.is_some() {}
         }
     });
+
     let requests = futures::stream::once(std::future::ready(first)).chain(input);
     Box::pin(requests.then(move |request| {
         let sender = sender.clone();
@@ -514,38 +552,51 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_ends_if_its_requests_are_not_answered() {
-        let flow = Flow::default();
-        let over = CancellationToken::new().drop_guard();
-        let (_extent, log) = watch::channel(Extent::default());
+        let flow = AppendFlow::default();
+        let cancel_guard = CancellationToken::new().drop_guard();
+        let (_extent, log) = watch::channel(LogExtent::default());
         let silence = futures::stream::pending();
-        let mut answers = Box::pin(unless_stuck(silence, flow.clone(), log.clone(), over));
-        let idle = tokio::time::timeout(10 * ANSWER_PERIOD, answers.next()).await;
+        let mut responses = Box::pin(end_on_stall(
+            silence,
+            flow.clone(),
+            log.clone(),
+            cancel_guard,
+        ));
+        let idle = tokio::time::timeout(10 * RESPONSE_CHECK_INTERVAL, responses.next()).await;
         assert!(idle.is_err(), "there is nothing to answer");
+
         let request = AppendEntriesRequest {
             vote: Vote::new(1, 1),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        let mut requests = Box::pin(flow.requests(futures::stream::iter([request]), log));
+        let mut requests = Box::pin(flow.schedule_requests(futures::stream::iter([request]), log));
         assert!(requests.next().await.is_some());
-        assert!(answers.next().await.unwrap().is_err());
-        assert!(answers.next().await.is_none());
+        assert!(responses.next().await.unwrap().is_err());
+        assert!(responses.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn a_stream_ends_if_its_follower_needs_entries_for_which_there_is_no_room() {
-        let over = CancellationToken::new().drop_guard();
-        let (extent, log) = watch::channel(Extent::default());
+    async fn stream_ends_if_its_follower_needs_entries_that_must_be_purged() {
+        let cancel_guard = CancellationToken::new().drop_guard();
+        let (extent, log) = watch::channel(LogExtent::default());
         let confirmed = [7, 8, 9].map(|index| Some(LogId::new_term_index(1, index)));
         let received = futures::stream::iter(confirmed.map(Ok).map(Ok));
-        let mut answers = Box::pin(unless_stuck(received, Flow::default(), log, over));
-        assert!(answers.next().await.unwrap().is_ok());
-        extent.send_modify(|extent| extent.unwanted = 8);
-        assert!(answers.next().await.unwrap().is_ok());
-        extent.send_modify(|extent| extent.unwanted = 10);
-        assert!(answers.next().await.unwrap().is_err());
-        assert!(answers.next().await.is_none());
+        let mut responses = Box::pin(end_on_stall(
+            received,
+            AppendFlow::default(),
+            log,
+            cancel_guard,
+        ));
+        assert!(responses.next().await.unwrap().is_ok());
+
+        extent.send_modify(|extent| extent.must_purge_upto = 8);
+        assert!(responses.next().await.unwrap().is_ok());
+
+        extent.send_modify(|extent| extent.must_purge_upto = 10);
+        assert!(responses.next().await.unwrap().is_err());
+        assert!(responses.next().await.is_none());
     }
 
     /// openraft's request stream yields nothing while openraft pauses after a failure.
@@ -559,6 +610,7 @@ mod tests {
         let mut connection = network.new_client(2, &member).await;
         let silent = futures::stream::pending::<AppendEntriesRequest<TypeConfig>>();
         let appending = connection.stream_append(silent, RPCOption::new(Duration::from_secs(1)));
+
         // A call to the same address fails, and so would the stream if it had tried.
         let mut client = network.connect(2, &member).unwrap();
         tokio::select! {

@@ -7,83 +7,83 @@ use crate::consensus::health::limits;
 
 /// Lower bound of the base timeout. A shorter election timeout replaces leaders sooner, but does
 /// not make a busy peer respond faster.
-const UNIT_MIN: Duration = Duration::from_secs(1);
+const BASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// The timeouts derived from an election timeout. Like the leader lease, each tolerates a
 /// round-trip time of two thirds of the election timeout.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Deadlines {
-    unit: Duration,
+pub(crate) struct PeerTimeouts {
+    base: Duration,
 }
 
-impl Deadlines {
-    pub(crate) fn of(election: Duration) -> Deadlines {
-        Deadlines {
-            unit: election.max(UNIT_MIN),
+impl PeerTimeouts {
+    pub(crate) fn from_election_timeout(election_timeout: Duration) -> PeerTimeouts {
+        PeerTimeouts {
+            base: election_timeout.max(BASE_TIMEOUT_MIN),
         }
     }
 
     /// The election timeout, but not less than its default.
-    pub(crate) fn unit(self) -> Duration {
-        self.unit
+    pub(crate) fn base(self) -> Duration {
+        self.base
     }
 
     /// The interval at which health is measured.
     pub(crate) fn tick(self) -> Duration {
-        self.unit / limits::ELECTION
+        self.base / limits::ELECTION_TICKS
     }
 
     /// Timeout for opening a connection, which takes two round trips with TLS, and for the TCP
     /// acknowledgement of sent data.
     pub(crate) fn connect(self) -> Duration {
-        self.unit * 3 / 2
+        self.base * 3 / 2
     }
 
     /// Timeout for a small call, which may have to open a connection.
     pub(crate) fn call(self) -> Duration {
-        self.unit * 3
+        self.base * 3
     }
 
     /// Timeout for confirming a read index. A follower needs up to five round trips if a
     /// confirmation round and a heartbeat are already in progress.
-    pub(crate) fn round(self) -> Duration {
-        self.unit * 4
+    pub(crate) fn read_index(self) -> Duration {
+        self.base * 4
     }
 
     /// Timeout for a readiness probe. The default is below the usual timeout of health checkers.
-    pub(crate) fn probe(self) -> Duration {
-        self.unit * 9 / 10
+    pub(crate) fn readiness_probe(self) -> Duration {
+        self.base * 9 / 10
     }
 
     /// Timeout for a leader transfer.
-    pub(crate) fn transfer(self) -> Duration {
-        self.unit
+    pub(crate) fn leader_transfer(self) -> Duration {
+        self.base
     }
 
     /// How long to wait for a former leader's outstanding responses after a new leader is elected.
-    pub(crate) fn last_answers(self) -> Duration {
-        self.unit / 5
+    pub(crate) fn former_leader_grace(self) -> Duration {
+        self.base / 5
     }
 
     /// The idle time after which a connection is pinged.
     pub(crate) fn ping_interval(self) -> Duration {
-        self.unit / 2
+        self.base / 2
     }
 
     /// Timeout for the reply to a ping. On a low-bandwidth link, the reply queues behind the
     /// connection's other messages. A failed link is detected sooner, by the missing TCP
     /// acknowledgements.
-    pub(crate) fn ping(self, messages: Messages) -> Duration {
-        match messages {
-            Messages::Small => self.connect(),
-            Messages::Any => self.unit * 5,
+    pub(crate) fn ping(self, message_size: MessageSize) -> Duration {
+        match message_size {
+            MessageSize::Small => self.connect(),
+            MessageSize::Any => self.base * 5,
         }
     }
 }
 
 /// The size of the messages on a connection, which determines its ping timeout.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Messages {
+pub(crate) enum MessageSize {
     Small,
     Any,
 }

@@ -2,8 +2,8 @@
 //!
 //! openraft sends requests with entries, and requests without entries that only announce the commit
 //! index. If no client of the follower waits for commits ([`super::commit_interest`]), the
-//! announcement waits up to [`HOLD_MAX`] for the next entries, which carry the commit index too.
-//! openraft creates a request only when its stream is polled, so not polling delays the
+//! announcement waits up to [`COMMIT_DELAY_MAX`] for the next entries, which carry the commit index
+//! too. openraft creates a request only when its stream is polled, so not polling delays the
 //! announcement.
 
 use std::{
@@ -21,78 +21,80 @@ use tokio::{
 };
 use tokio_stream::wrappers::WatchStream;
 
-use super::commit_interest::Notice;
-use crate::{consensus::raft::log_store::Extent, format::types::TypeConfig};
+use super::commit_interest::InterestNotice;
+use crate::{consensus::raft::log_store::LogExtent, format::types::TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// How long after its entries a follower without clients may have to wait for their commit.
-const HOLD_MAX: Duration = Duration::from_millis(10);
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// One stream of requests. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Flow(Arc<Mutex<Sent>>);
+pub(super) struct AppendFlow(Arc<Mutex<FlowState>>);
 
 #[derive(Default)]
-struct Sent {
-    unanswered: usize,
+struct FlowState {
+    in_flight: usize,
     /// The index of the entry with which the latest request ended.
-    last: Option<u64>,
+    last_index: Option<u64>,
     /// Whether the latest request had entries, and only commands. A change of members is never held
     /// back.
     had_commands: bool,
-    notice: Notice,
+    notice: InterestNotice,
     /// The task that sends the requests, while it waits. A notice wakes it.
-    sender: Option<Waker>,
+    sender_waker: Option<Waker>,
 }
 
-impl Sent {
+impl FlowState {
     /// Whether the next request has to wait, unless there are new entries.
-    fn holds(&self) -> bool {
-        self.notice == Notice::Unawaited && self.had_commands
+    fn should_delay(&self) -> bool {
+        self.notice == InterestNotice::Unawaited && self.had_commands
     }
 
-    fn note(&mut self, request: &Request) {
-        let mut payloads = request
-            .entries
-            .iter()
-            .map(|entry| &entry.payload)
-            .peekable();
-        self.had_commands = payloads.peek().is_some()
-            && payloads.all(|payload| matches!(payload, EntryPayload::Normal(_)));
-        self.last = last_index(request);
-        self.unanswered += 1;
+    fn record_request(&mut self, request: &Request) {
+        self.had_commands = !request.entries.is_empty()
+            && request
+                .entries
+                .iter()
+                .all(|entry| matches!(entry.payload, EntryPayload::Normal(_)));
+        self.last_index = last_index(request);
+        self.in_flight += 1;
     }
 }
 
-impl Flow {
+impl AppendFlow {
     /// Passes requests on. `log` is the extent of the log from which they are created.
-    pub(super) fn requests(
+    pub(super) fn schedule_requests(
         self,
         mut requests: impl Stream<Item = Request> + Send + Unpin,
-        log: watch::Receiver<Extent>,
+        log: watch::Receiver<LogExtent>,
     ) -> impl Stream<Item = Request> + Send {
         let mut log = WatchStream::new(log);
-        let mut extent = Extent::default();
-        let mut due = Box::pin(sleep(HOLD_MAX));
+        let mut extent = LogExtent::default();
+        let mut delay_timer = Box::pin(sleep(COMMIT_DELAY_MAX));
+
         stream::poll_fn(move |context| {
-            let mut sent = self.0.lock();
+            let mut state = self.0.lock();
             // The log only grows, so it matters only while the request waits.
-            while sent.holds() && Some(extent.appended) <= sent.last {
-                if let Poll::Ready(Some(now)) = log.poll_next_unpin(context) {
-                    extent = now;
-                } else if due.poll_unpin(context).is_ready() {
-                    sent.had_commands = false;
+            while state.should_delay() && Some(extent.appended) <= state.last_index {
+                if let Poll::Ready(Some(latest)) = log.poll_next_unpin(context) {
+                    extent = latest;
+                } else if delay_timer.poll_unpin(context).is_ready() {
+                    state.had_commands = false;
                 } else {
-                    sent.sender = Some(context.waker().clone());
+                    state.sender_waker = Some(context.waker().clone());
                     return Poll::Pending;
                 }
             }
+
             let request = ready!(requests.poll_next_unpin(context));
             if let Some(request) = &request {
-                sent.note(request);
-                if sent.holds() {
-                    due.as_mut().reset(Instant::now() + HOLD_MAX);
+                state.record_request(request);
+                if state.should_delay() {
+                    delay_timer
+                        .as_mut()
+                        .reset(Instant::now() + COMMIT_DELAY_MAX);
                 }
             }
             Poll::Ready(request)
@@ -101,21 +103,21 @@ impl Flow {
 
     /// Whether all requests have been answered.
     pub(super) fn is_idle(&self) -> bool {
-        self.0.lock().unanswered == 0
+        self.0.lock().in_flight == 0
     }
 
     /// Notes the response to the oldest request.
-    pub(super) fn answered(&self) {
-        let mut sent = self.0.lock();
-        sent.unanswered = sent.unanswered.saturating_sub(1);
+    pub(super) fn record_response(&self) {
+        let mut state = self.0.lock();
+        state.in_flight = state.in_flight.saturating_sub(1);
     }
 
     /// Notes what the follower says about its clients.
-    pub(super) fn told(&self, notice: Notice) {
-        let mut sent = self.0.lock();
-        sent.notice = notice;
-        if let Some(sender) = sent.sender.take() {
-            sender.wake();
+    pub(super) fn record_notice(&self, notice: InterestNotice) {
+        let mut state = self.0.lock();
+        state.notice = notice;
+        if let Some(waker) = state.sender_waker.take() {
+            waker.wake();
         }
     }
 }
@@ -133,66 +135,71 @@ mod tests {
         types::{Entry, LogId, Proposal},
     };
 
-    fn id(index: u64) -> LogId {
+    fn log_id(index: u64) -> LogId {
         LogId::new_term_index(3, index)
     }
 
     /// A request with the entries after `prev` up to `last`.
     fn request(prev: u64, last: u64) -> Request {
         let entry = |index| Entry {
-            log_id: id(index),
+            log_id: log_id(index),
             payload: EntryPayload::Normal(Proposal {
                 encoded: "put".into(),
             }),
         };
         Request {
             vote: votes()[1],
-            prev_log_id: Some(id(prev)),
+            prev_log_id: Some(log_id(prev)),
             entries: (prev + 1..=last).map(entry).collect(),
             leader_commit: None,
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_that_nobody_awaits_waits_for_entries_or_a_client_or_a_while() {
-        let (log, extent) = watch::channel(Extent::default());
-        let flow = Flow::default();
-        flow.told(Notice::Unawaited);
+    async fn unawaited_commit_is_delayed_until_new_entries_a_client_or_the_timeout() {
+        let (log, extent) = watch::channel(LogExtent::default());
+        let flow = AppendFlow::default();
+        flow.record_notice(InterestNotice::Unawaited);
         let created =
             [(0, 1), (1, 2), (2, 2), (2, 3), (3, 3)].map(|(prev, last)| request(prev, last));
-        let mut requests = flow.clone().requests(stream::iter(created), extent);
-        let began = Instant::now();
+        let mut requests = flow
+            .clone()
+            .schedule_requests(stream::iter(created), extent);
+
+        let started_at = Instant::now();
         for index in 1..=3 {
             log.send_modify(|extent| extent.appended = index);
             assert!(
                 requests.next().now_or_never().is_some(),
                 "entries never wait"
             );
-            flow.answered();
+            flow.record_response();
             log.send_modify(|extent| extent.committed = index);
             assert!(requests.next().now_or_never().is_none());
             if index == 2 {
                 assert!(requests.next().await.is_some());
-                flow.answered();
+                flow.record_response();
             }
         }
-        flow.told(Notice::Awaited);
+
+        flow.record_notice(InterestNotice::Awaited);
         assert!(requests.next().await.is_some());
-        assert_eq!(began.elapsed(), HOLD_MAX);
+        assert_eq!(started_at.elapsed(), COMMIT_DELAY_MAX);
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_the_commit_of_commands_is_held_back() {
-        let (_log, extent) = watch::channel(Extent::default());
-        let flow = Flow::default();
-        flow.told(Notice::Unawaited);
+        let (_log, extent) = watch::channel(LogExtent::default());
+        let flow = AppendFlow::default();
+        flow.record_notice(InterestNotice::Unawaited);
         let mut first = request(0, 2);
         first.entries[0].payload = EntryPayload::Blank;
         let mut requests = flow
             .clone()
-            .requests(stream::iter([first, request(2, 2)]), extent);
+            .schedule_requests(stream::iter([first, request(2, 2)]), extent);
+
         assert!(requests.next().await.is_some());
-        flow.answered();
+        flow.record_response();
         assert!(requests.next().now_or_never().is_some());
     }
 }

@@ -7,7 +7,7 @@ use tonic::{
 };
 
 use crate::{
-    consensus::raft::term_history::{Forked, TermHistory},
+    consensus::raft::term_history::{ForkError, TermHistory},
     format::types::LogSummary,
 };
 
@@ -16,19 +16,19 @@ use crate::{
 const SUMMARY_HEADER: &str = "quorate-log";
 /// The ID of the term that the sender follows, in decimal. It is sent with requests to the leader,
 /// which are too frequent for a summary.
-const FOLLOWED_HEADER: &str = "quorate-term-id";
+const TERM_ID_HEADER: &str = "quorate-term-id";
 
 /// With `FailedPrecondition`, the caller knows that the call was not executed, and pauses before
 /// the next one.
-impl From<Forked> for Status {
-    fn from(forked: Forked) -> Status {
+impl From<ForkError> for Status {
+    fn from(forked: ForkError) -> Status {
         Status::failed_precondition(forked.to_string())
     }
 }
 
-/// Whether a peer has refused a call because of [`Forked`].
+/// Whether a peer has refused a call because of [`ForkError`].
 pub(crate) fn is_forked(status: &Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition && status.message() == Forked.to_string()
+    status.code() == tonic::Code::FailedPrecondition && status.message() == ForkError.to_string()
 }
 
 pub(crate) fn set_summary(headers: &mut MetadataMap, summary: Option<&LogSummary>) {
@@ -39,7 +39,7 @@ pub(crate) fn set_summary(headers: &mut MetadataMap, summary: Option<&LogSummary
 }
 
 /// A request that carries the summary of the sender's log.
-pub(crate) fn with_summary<T>(message: T, summary: Option<&LogSummary>) -> Request<T> {
+pub(crate) fn request_with_summary<T>(message: T, summary: Option<&LogSummary>) -> Request<T> {
     let mut request = Request::new(message);
     set_summary(request.metadata_mut(), summary);
     request
@@ -49,7 +49,7 @@ pub(crate) fn with_summary<T>(message: T, summary: Option<&LogSummary>) -> Reque
 ///
 /// # Errors
 /// If it cannot be decoded.
-pub(crate) fn summary_in(headers: &MetadataMap) -> Result<Option<LogSummary>, Status> {
+pub(crate) fn read_summary(headers: &MetadataMap) -> Result<Option<LogSummary>, Status> {
     let header = headers.get(SUMMARY_HEADER);
     let summary = header
         .map(|json| serde_json::from_slice(json.as_bytes()))
@@ -58,11 +58,11 @@ pub(crate) fn summary_in(headers: &MetadataMap) -> Result<Option<LogSummary>, St
 }
 
 /// Builds a request that only the leader followed by this node may answer.
-pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
+pub(crate) fn request_for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
-        .insert(FOLLOWED_HEADER, history.followed().into());
+        .insert(TERM_ID_HEADER, history.followed_term_id().into());
     request
 }
 
@@ -75,11 +75,12 @@ pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
 /// reached it.
 pub(crate) fn check_follower<T>(request: &Request<T>, history: &TermHistory) -> Result<(), Status> {
     planted!("terms-trusted" => return Ok(()));
-    let Some(header) = request.metadata().get(FOLLOWED_HEADER) else {
+    let Some(header) = request.metadata().get(TERM_ID_HEADER) else {
         return Ok(());
     };
-    let followed = header.to_str().ok().and_then(|id| id.parse().ok());
-    if followed == Some(history.followed()) {
+
+    let term_id = header.to_str().ok().and_then(|id| id.parse().ok());
+    if term_id == Some(history.followed_term_id()) {
         return Ok(());
     }
     Err(Status::failed_precondition(

@@ -8,20 +8,20 @@
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
 //! | `log_headers` | says which history a call belongs to |
-//! | `names` | finds their addresses |
+//! | `resolver` | finds their addresses |
 //! | `deadlines` | how long they wait |
 //! | `flow` | holds back requests that can wait for the next one |
 //! | `commit_interest` | lets a follower say whether anybody waits for commits |
-//! | `repeats` | holds back responses that confirm nothing new |
+//! | `delayed_acks` | holds back responses that confirm nothing new |
 //!
 //! The port also serves rare calls outside Raft, which are in `cluster::control`.
 
 pub(crate) mod commit_interest;
 pub(crate) mod connection;
 pub(crate) mod deadlines;
+mod delayed_acks;
 mod flow;
 pub(crate) mod log_headers;
-pub(crate) mod names;
 pub(crate) mod network;
-mod repeats;
+pub(crate) mod resolver;
 pub(crate) mod service;

@@ -1,4 +1,4 @@
-//! Connections to other members, at the addresses passed to [`Network::know`].
+//! Connections to other members, at the addresses passed to [`Network::set_members`].
 //!
 //! Every call names its cluster and its target node, and is rejected by any other node (see
 //! [`super::service`]). openraft's calls go through [`super::connection`].
@@ -36,12 +36,12 @@ use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 
 use super::{
     connection::Connection,
-    deadlines::{Deadlines, Messages},
-    names::{self, Names},
+    deadlines::{MessageSize, PeerTimeouts},
+    resolver::{self, CachingResolver},
 };
 use crate::{
     consensus::raft::{
-        log_store::Extent, promises::Promises, snapshot_transfer::transfers::Transfers,
+        log_store::LogExtent, promises::Promises, snapshot_transfer::transfers::SnapshotTransfers,
         term_history::TermHistory,
     },
     format::{
@@ -60,7 +60,7 @@ pub(crate) const TARGET_HEADER: &str = "quorate-target-id";
 const SOURCE_HEADER: &str = "quorate-source-id";
 
 /// Interval at which the names of all members are looked up.
-const NAMES_INTERVAL: Duration = Duration::from_secs(10);
+const DNS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Flow-control windows. A stream must hold the entries sent during one round trip.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -68,13 +68,13 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// A transport error: the call has no response.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct CarryError(#[source] pub BoxError);
+pub struct TransportError(#[source] pub BoxError);
 
 /// Sends calls to a peer.
-pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, CarryError>;
+pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, TransportError>;
 
 /// A gRPC client of a peer.
-pub(crate) type Client = PeerClient<InterceptedService<Transport, Stamp>>;
+pub(crate) type Client = PeerClient<InterceptedService<Transport, IdInterceptor>>;
 
 /// Opens a connection lazily, with the connector if it uses TLS. Simulations replace the network
 /// here.
@@ -83,83 +83,96 @@ pub type Dial = Arc<dyn Fn(Endpoint, Connector) -> Transport + Send + Sync>;
 /// Connects over TCP, with TLS if the URL is an `https` URL.
 pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
     let resolver = service_fn(|name: Name| {
-        let found = names::SYSTEM.clone().resolve(name.as_str().to_owned());
-        found.map_ok(Vec::into_iter).boxed()
+        let lookup = resolver::SYSTEM_RESOLVER
+            .clone()
+            .resolve(name.as_str().to_owned());
+        lookup.map_ok(Vec::into_iter).boxed()
     });
+
     // The connector divides the connect timeout among the addresses of a host, and excludes the DNS
     // lookup from it.
-    let mut plain = HttpConnector::new_with_resolver(resolver);
-    plain.enforce_http(false);
-    plain.set_nodelay(endpoint.get_tcp_nodelay());
+    let mut tcp = HttpConnector::new_with_resolver(resolver);
+    tcp.enforce_http(false);
+    tcp.set_nodelay(endpoint.get_tcp_nodelay());
     // Unlike a ping, the TCP user timeout distinguishes a slow link from a failed one.
     #[cfg(target_os = "linux")]
-    plain.set_tcp_user_timeout(endpoint.get_connect_timeout());
+    tcp.set_tcp_user_timeout(endpoint.get_connect_timeout());
+
     if endpoint.uri().scheme_str() == Some("https") {
         let secure = service_fn(move |url| {
-            with_tls(
-                plain.clone().oneshot(Uri::clone(&url)),
+            connect_tls(
+                tcp.clone().oneshot(Uri::clone(&url)),
                 url,
                 connector.clone(),
             )
             .boxed()
         });
-        return over_http2(endpoint.connect_with_connector_lazy(secure.map_response(corked)));
+        return http2_transport(
+            endpoint.connect_with_connector_lazy(secure.map_response(coalesce_writes)),
+        );
     }
-    plain.set_connect_timeout(endpoint.get_connect_timeout());
-    // `never_taken` looks for this error.
-    let plain = plain.map_err(|error| tonic::ConnectError(error.into()));
-    over_http2(Channel::new(plain.map_response(corked), endpoint))
+
+    tcp.set_connect_timeout(endpoint.get_connect_timeout());
+    // `was_never_accepted` looks for this error.
+    let tcp = tcp.map_err(|error| tonic::ConnectError(error.into()));
+    http2_transport(Channel::new(tcp.map_response(coalesce_writes), endpoint))
 }
 
-async fn with_tls(
-    plain: impl Future<Output = Result<TokioIo<TcpStream>, impl Into<BoxError>>>,
+async fn connect_tls(
+    tcp: impl Future<Output = Result<TokioIo<TcpStream>, impl Into<BoxError>>>,
     url: Uri,
     connector: Connector,
 ) -> Result<TokioIo<Stream>, BoxError> {
-    let unconfigured = || format!("{url}: no certificates are configured for https");
-    let tls = connector.tls.ok_or_else(unconfigured)?;
-    let stream = plain.await.map_err(Into::into)?.into_inner();
-    let name = connector.server_name.as_deref().unwrap_or(host_of(&url));
+    let tls = connector
+        .tls
+        .ok_or_else(|| format!("{url}: no certificates are configured for https"))?;
+    let stream = tcp.await.map_err(Into::into)?.into_inner();
+    let name = connector.server_name.as_deref().unwrap_or(url_host(&url));
     let stream = tls.connect(stream, name, connector.alpn).await?;
     Ok(TokioIo::new(Stream::Tls(Box::new(stream))))
 }
 
-pub(crate) fn host_of(url: &Uri) -> &str {
+pub(crate) fn url_host(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
-fn corked<S>(stream: TokioIo<S>) -> TokioIo<Corked<S>> {
+/// Wraps a stream in [`Corked`], which combines small writes.
+fn coalesce_writes<S>(stream: TokioIo<S>) -> TokioIo<Corked<S>> {
     TokioIo::new(Corked::new(stream.into_inner()))
 }
 
 /// Sends calls through a tonic channel.
-pub fn over_http2(channel: Channel) -> Transport {
-    let calls = channel
+pub fn http2_transport(channel: Channel) -> Transport {
+    let service = channel
         .map_request(|request: http::Request<Body>| request.map(ends_with_its_last_frame))
-        .map_err(|error| CarryError(error.into()));
-    BoxCloneSyncService::new(calls)
+        .map_err(|error| TransportError(error.into()));
+    BoxCloneSyncService::new(service)
 }
 
 /// The ID of the calling member, if the headers contain it.
-pub(crate) fn member_of(headers: &HeaderMap) -> Option<u64> {
+pub(crate) fn caller_id(headers: &HeaderMap) -> Option<u64> {
     headers.get(SOURCE_HEADER)?.to_str().ok()?.parse().ok()
 }
 
 /// Counts the bytes that are sent to a member in calls, and those received in the responses.
-fn counted(calls: Transport, member: u64) -> Transport {
+fn with_traffic_metrics(service: Transport, member: u64) -> Transport {
     let Some(Traffic { received, sent }) = Traffic::with_member(member) else {
-        return calls;
+        return service;
     };
-    let calls = calls
-        .map_request(|request: http::Request<Body>| request.map(|body| count(body, sent)))
-        .map_response(|response: http::Response<Body>| response.map(|body| count(body, received)));
-    BoxCloneSyncService::new(calls)
+    let service = service
+        .map_request(|request: http::Request<Body>| {
+            request.map(|body| count_body_bytes(body, sent))
+        })
+        .map_response(|response: http::Response<Body>| {
+            response.map(|body| count_body_bytes(body, received))
+        });
+    BoxCloneSyncService::new(service)
 }
 
-fn count(body: Body, bytes: &'static Counter) -> Body {
+fn count_body_bytes(body: Body, counter: &'static Counter) -> Body {
     Body::new(body.map_frame(|frame| {
         if let Some(data) = frame.data_ref() {
-            bytes.increment(data.len() as u64);
+            counter.increment(data.len() as u64);
         }
         frame
     }))
@@ -167,23 +180,18 @@ fn count(body: Body, bytes: &'static Counter) -> Body {
 
 /// Adds the IDs of the cluster, the calling node and the target node to every call.
 #[derive(Clone)]
-pub struct Stamp {
+pub struct IdInterceptor {
     cluster: MetadataValue<Ascii>,
     source: MetadataValue<Ascii>,
     target: MetadataValue<Ascii>,
 }
 
-impl Interceptor for Stamp {
+impl Interceptor for IdInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request
-            .metadata_mut()
-            .insert(CLUSTER_HEADER, self.cluster.clone());
-        request
-            .metadata_mut()
-            .insert(SOURCE_HEADER, self.source.clone());
-        request
-            .metadata_mut()
-            .insert(TARGET_HEADER, self.target.clone());
+        let headers = request.metadata_mut();
+        headers.insert(CLUSTER_HEADER, self.cluster.clone());
+        headers.insert(SOURCE_HEADER, self.source.clone());
+        headers.insert(TARGET_HEADER, self.target.clone());
         Ok(request)
     }
 }
@@ -195,17 +203,17 @@ pub struct Network {
     node_id: u64,
     dial: Dial,
     tls: Option<ClientTls>,
-    deadlines: Deadlines,
-    known: Arc<Mutex<AddressBook>>,
+    timeouts: PeerTimeouts,
+    address_book: Arc<Mutex<AddressBook>>,
     /// The connections that stay open, by node ID, with the address they were created for.
-    shared: Arc<Mutex<BTreeMap<u64, (String, Transport)>>>,
-    transfers: Transfers,
+    shared_transports: Arc<Mutex<BTreeMap<u64, (String, Transport)>>>,
+    transfers: SnapshotTransfers,
     promises: Promises,
     history: TermHistory,
     /// How long the latest heartbeat to each follower took, while this node leads.
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     /// The extent of this node's log.
-    extent: Arc<watch::Sender<Extent>>,
+    log_extent: Arc<watch::Sender<LogExtent>>,
 }
 
 /// The members as last seen by this node. openraft keeps using an existing connection when a
@@ -214,26 +222,28 @@ pub struct Network {
 struct AddressBook {
     members: BTreeMap<u64, Member>,
     voters: BTreeSet<u64>,
-    found: BTreeMap<u64, DiscoveredUrls>,
+    discovered: BTreeMap<u64, DiscoveredUrls>,
 }
 
 /// The addresses where a member was found, if the membership expects it at others. If all members
 /// move at once, there is no leader that could update the membership.
 struct DiscoveredUrls {
     listed: Vec<String>,
-    at: Vec<String>,
+    actual: Vec<String>,
 }
 
 impl AddressBook {
     /// The member with the addresses to call: those where it was found, unless the membership has
     /// been updated since.
-    fn found(&self, id: u64, member: &Member) -> Member {
-        let found = self
-            .found
+    fn locate(&self, id: u64, member: &Member) -> Member {
+        let discovered = self
+            .discovered
             .get(&id)
-            .filter(|found| found.listed == member.addresses());
+            .filter(|discovered| discovered.listed == member.addresses());
         Member {
-            peer_urls: found.map_or(member.addresses(), |found| &found.at).to_vec(),
+            peer_urls: discovered
+                .map_or(member.addresses(), |discovered| &discovered.actual)
+                .to_vec(),
             former_peer_urls: Vec::new(),
             ..member.clone()
         }
@@ -248,20 +258,20 @@ impl Network {
             node_id,
             dial,
             tls,
-            deadlines: Deadlines::of(Duration::ZERO),
-            known: Arc::default(),
-            shared: Arc::default(),
-            transfers: Transfers::default(),
+            timeouts: PeerTimeouts::from_election_timeout(Duration::ZERO),
+            address_book: Arc::default(),
+            shared_transports: Arc::default(),
+            transfers: SnapshotTransfers::default(),
             promises: Promises::default(),
             history: TermHistory::default(),
             round_trips: Arc::default(),
-            extent: Arc::default(),
+            log_extent: Arc::default(),
         }
     }
 
     /// Derives the deadlines from the election timeout.
-    pub(crate) fn with_election_timeout(mut self, election: Duration) -> Network {
-        self.deadlines = Deadlines::of(election);
+    pub(crate) fn with_election_timeout(mut self, election_timeout: Duration) -> Network {
+        self.timeouts = PeerTimeouts::from_election_timeout(election_timeout);
         self
     }
 
@@ -276,17 +286,17 @@ impl Network {
         &self.history
     }
 
-    pub(crate) fn deadlines(&self) -> Deadlines {
-        self.deadlines
+    pub(crate) fn timeouts(&self) -> PeerTimeouts {
+        self.timeouts
     }
 
     /// The channel that publishes the extent of this node's log.
-    pub(crate) fn extent(&self) -> &Arc<watch::Sender<Extent>> {
-        &self.extent
+    pub(crate) fn log_extent(&self) -> &Arc<watch::Sender<LogExtent>> {
+        &self.log_extent
     }
 
     /// The snapshots being sent to other nodes.
-    pub(crate) fn snapshot_transfers(&self) -> &Transfers {
+    pub(crate) fn snapshot_transfers(&self) -> &SnapshotTransfers {
         &self.transfers
     }
 
@@ -296,7 +306,7 @@ impl Network {
     }
 
     /// Records a heartbeat: its round trip, if it was answered.
-    pub(super) fn beat(&self, target: u64, round_trip: Option<Duration>) {
+    pub(super) fn record_heartbeat(&self, target: u64, round_trip: Option<Duration>) {
         metrics::heartbeat(self.node_id, target, round_trip);
         if let Some(round_trip) = round_trip {
             self.round_trips.lock().insert(target, round_trip);
@@ -309,96 +319,115 @@ impl Network {
     }
 
     /// Updates the addresses of the members and the set of voters.
-    pub fn know(&self, members: BTreeMap<u64, Member>, voters: BTreeSet<u64>) {
-        self.shared.lock().retain(|id, _| members.contains_key(id));
+    pub fn set_members(&self, members: BTreeMap<u64, Member>, voters: BTreeSet<u64>) {
+        self.shared_transports
+            .lock()
+            .retain(|id, _| members.contains_key(id));
         self.round_trips
             .lock()
             .retain(|id, _| members.contains_key(id));
-        let mut known = self.known.lock();
-        known.found.retain(|id, found| {
+
+        let mut address_book = self.address_book.lock();
+        address_book.discovered.retain(|id, discovered| {
             members
                 .get(id)
-                .is_some_and(|member| member.addresses() == found.listed)
+                .is_some_and(|member| member.addresses() == discovered.listed)
         });
-        known.members = members;
-        known.voters = voters;
+        address_book.members = members;
+        address_book.voters = voters;
     }
 
     /// Periodically resolves the host names of the other members. Followers need each other's
     /// addresses only once the leader is gone, and the name server may be gone with it.
-    pub(crate) async fn remember_addresses(self, names: Arc<Names>) {
-        let mut hosts_before = BTreeSet::new();
-        let mut due = Instant::now();
+    pub(crate) async fn refresh_dns_cache(self, resolver: Arc<CachingResolver>) {
+        let mut previous_hosts = BTreeSet::new();
+        let mut next_refresh = Instant::now();
         loop {
             let hosts = self.host_names();
-            if hosts != hosts_before || due <= Instant::now() {
-                due = Instant::now() + NAMES_INTERVAL;
+            if hosts != previous_hosts || next_refresh <= Instant::now() {
+                next_refresh = Instant::now() + DNS_REFRESH_INTERVAL;
                 // Errors are reported when a connection needs the name.
-                join_all(hosts.iter().map(|host| names.clone().resolve(host.clone()))).await;
-                hosts_before = hosts;
+                join_all(
+                    hosts
+                        .iter()
+                        .map(|host| resolver.clone().resolve(host.clone())),
+                )
+                .await;
+                previous_hosts = hosts;
             }
-            tokio::time::sleep(NAMES_INTERVAL / 10).await;
+            tokio::time::sleep(DNS_REFRESH_INTERVAL / 10).await;
         }
     }
 
     fn host_names(&self) -> BTreeSet<String> {
-        let known = self.known.lock();
-        let others = known.members.iter().filter(|(id, _)| **id != self.node_id);
-        let urls = others
-            .filter_map(|(id, member)| known.found(*id, member).peer_urls.first()?.parse().ok());
-        urls.map(|url: Uri| host_of(&url).to_owned())
+        let address_book = self.address_book.lock();
+        let others = address_book
+            .members
+            .iter()
+            .filter(|(id, _)| **id != self.node_id);
+        let urls = others.filter_map(|(id, member)| {
+            address_book
+                .locate(*id, member)
+                .peer_urls
+                .first()?
+                .parse()
+                .ok()
+        });
+        urls.map(|url: Uri| url_host(&url).to_owned())
             .filter(|host| host.parse::<IpAddr>().is_err())
             .collect()
     }
 
     /// Records that a member responds at these addresses, even if the membership lists others.
-    pub fn found(&self, id: u64, peer_urls: Vec<String>) {
-        let mut known = self.known.lock();
-        let Some(member) = known.members.get(&id) else {
+    pub fn record_discovered_urls(&self, id: u64, peer_urls: Vec<String>) {
+        let mut address_book = self.address_book.lock();
+        let Some(member) = address_book.members.get(&id) else {
             return;
         };
+
         let listed = member.addresses().to_vec();
         if listed.first() == peer_urls.first() {
-            known.found.remove(&id);
+            address_book.discovered.remove(&id);
             return;
         }
-        if known
-            .found
+        if address_book
+            .discovered
             .get(&id)
-            .is_some_and(|found| found.at == peer_urls)
+            .is_some_and(|discovered| discovered.actual == peer_urls)
         {
             return;
         }
+
         tracing::info!(
             member_id = format!("{id:x}"),
             name = member.name,
             at = peer_urls.join(","),
             "found a member at another address"
         );
-        known.found.insert(
+        address_book.discovered.insert(
             id,
             DiscoveredUrls {
                 listed,
-                at: peer_urls,
+                actual: peer_urls,
             },
         );
     }
 
     /// The member, if its addresses differ from `peer_urls`.
-    pub(super) fn moved(&self, id: u64, peer_urls: &[String]) -> Option<Member> {
-        let known = self.known.lock();
-        let member = known.found(id, known.members.get(&id)?);
+    pub(super) fn member_if_moved(&self, id: u64, peer_urls: &[String]) -> Option<Member> {
+        let address_book = self.address_book.lock();
+        let member = address_book.locate(id, address_book.members.get(&id)?);
         (member.peer_urls != peer_urls).then_some(member)
     }
 
     /// Whether a member is a voter.
-    pub(super) fn votes(&self, id: u64) -> bool {
-        self.known.lock().voters.contains(&id)
+    pub(super) fn is_voter(&self, id: u64) -> bool {
+        self.address_book.lock().voters.contains(&id)
     }
 
     /// The number of voters.
-    pub(crate) fn voters(&self) -> usize {
-        self.known.lock().voters.len()
+    pub(crate) fn voter_count(&self) -> usize {
+        self.address_book.lock().voters.len()
     }
 
     /// Creates a client with its own connection, which is opened by the first call.
@@ -406,17 +435,17 @@ impl Network {
     /// # Errors
     /// If the member has no usable peer URL.
     pub fn connect(&self, target: u64, member: &Member) -> Result<Client, Status> {
-        Ok(self.client(target, self.transport(target, member, Messages::Any)?))
+        Ok(self.client(target, self.transport(target, member, MessageSize::Any)?))
     }
 
     /// A client that sends its calls to `target` through `transport`.
     pub(super) fn client(&self, target: u64, transport: Transport) -> Client {
-        let stamp = Stamp {
+        let interceptor = IdInterceptor {
             cluster: self.cluster_id.into(),
             source: self.node_id.into(),
             target: target.into(),
         };
-        PeerClient::with_interceptor(transport, stamp)
+        PeerClient::with_interceptor(transport, interceptor)
             // Each frame in a response is limited, but not their number.
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(format::MAX_FRAME_BYTES)
@@ -427,18 +456,21 @@ impl Network {
         &self,
         target: u64,
         member: &Member,
-        messages: Messages,
+        message_size: MessageSize,
     ) -> Result<Transport, Status> {
-        let url = self.url_of(target, member);
+        let url = self.peer_url(target, member);
         let url = url.ok_or_else(|| Status::unavailable("the peer has no address yet"))?;
-        Ok(counted(self.transport_to(&url, messages)?, target))
+        Ok(with_traffic_metrics(
+            self.transport_to(&url, message_size)?,
+            target,
+        ))
     }
 
     /// The peer URL at which a member is called.
-    pub(crate) fn url_of(&self, id: u64, member: &Member) -> Option<String> {
-        self.known
+    pub(crate) fn peer_url(&self, id: u64, member: &Member) -> Option<String> {
+        self.address_book
             .lock()
-            .found(id, member)
+            .locate(id, member)
             .peer_urls
             .into_iter()
             .next()
@@ -450,16 +482,21 @@ impl Network {
     }
 
     /// Creates a connection whose traffic is not counted in the metrics.
-    pub(crate) fn transport_to(&self, url: &str, messages: Messages) -> Result<Transport, Status> {
+    pub(crate) fn transport_to(
+        &self,
+        url: &str,
+        message_size: MessageSize,
+    ) -> Result<Transport, Status> {
         let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| Status::unavailable(format!("peer URL {url}: {error}")))?
-            .connect_timeout(self.deadlines.connect())
+            .connect_timeout(self.timeouts.connect())
             .tcp_nodelay(true)
-            .http2_keep_alive_interval(self.deadlines.ping_interval())
-            .keep_alive_timeout(self.deadlines.ping(messages))
+            .http2_keep_alive_interval(self.timeouts.ping_interval())
+            .keep_alive_timeout(self.timeouts.ping(message_size))
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+
         let connector = Connector {
             tls: self.tls.clone(),
             alpn: Alpn::Http2,
@@ -472,19 +509,27 @@ impl Network {
     ///
     /// # Errors
     /// See [`Network::connect`].
-    pub fn forwarding(&self, target: u64, member: &Member) -> Result<Client, Status> {
-        Ok(self.client(target, self.shared(target, member)?))
+    pub fn forwarding_client(&self, target: u64, member: &Member) -> Result<Client, Status> {
+        Ok(self.client(target, self.shared_transport(target, member)?))
     }
 
     /// The connection to `target` that stays open.
-    pub(crate) fn shared(&self, target: u64, member: &Member) -> Result<Transport, Status> {
-        let member = self.known.lock().found(target, member);
+    pub(crate) fn shared_transport(
+        &self,
+        target: u64,
+        member: &Member,
+    ) -> Result<Transport, Status> {
+        let member = self.address_book.lock().locate(target, member);
         let url = member.peer_urls.first().cloned().unwrap_or_default();
-        let mut shared = self.shared.lock();
-        if let Some((_, transport)) = shared.get(&target).filter(|(known, _)| *known == url) {
+
+        let mut shared = self.shared_transports.lock();
+        if let Some((cached_url, transport)) = shared.get(&target)
+            && *cached_url == url
+        {
             return Ok(transport.clone());
         }
-        let transport = self.transport(target, &member, Messages::Any)?;
+
+        let transport = self.transport(target, &member, MessageSize::Any)?;
         shared.insert(target, (url, transport.clone()));
         Ok(transport)
     }
@@ -511,10 +556,11 @@ fn is_connect_timeout(error: &io::Error) -> bool {
 }
 
 /// Whether a call was certainly not executed, because it was never sent or was refused.
-pub fn never_taken(status: &Status) -> bool {
+pub fn was_never_accepted(status: &Status) -> bool {
     if was_refused(status) {
         return true;
     }
+
     let mut source = status.source();
     while let Some(error) = source {
         // `is_canceled`: the connection was closed before the request was sent.
@@ -553,9 +599,10 @@ pub(super) mod tests {
             ..Member::default()
         };
         let mut client = network.connect(2, &member).unwrap();
+
         for _ in 0..3 {
             let status = client.read_index(ReadIndexRequest {}).await.unwrap_err();
-            assert!(never_taken(&status), "{status:?}");
+            assert!(was_never_accepted(&status), "{status:?}");
         }
     }
 
@@ -576,24 +623,26 @@ pub(super) mod tests {
             let serving = server.serve_connection(TokioIo::new(stream), service);
             tokio::select! { _ = serving => panic!("the client disconnected"), () = called.notified() => {} }
         });
+
         let network = Network::new(1, 1, Arc::new(dial), None);
         let member = Member {
             peer_urls: vec![format!("http://127.0.0.1:{port}")],
             ..Member::default()
         };
         let mut client = network.connect(2, &member).unwrap();
+
         let status = client.read_index(ReadIndexRequest {}).await.unwrap_err();
         closing.await.unwrap();
-        assert!(!never_taken(&status), "{status:?}");
+        assert!(!was_never_accepted(&status), "{status:?}");
     }
 
     #[test]
     fn the_round_trip_of_a_removed_member_is_dropped() {
         let network = Network::new(1, 1, Arc::new(dial), None);
-        network.beat(2, Some(Duration::ZERO));
-        network.beat(3, Some(Duration::ZERO));
+        network.record_heartbeat(2, Some(Duration::ZERO));
+        network.record_heartbeat(3, Some(Duration::ZERO));
 
-        network.know([(2, Member::default())].into(), [2].into());
+        network.set_members([(2, Member::default())].into(), [2].into());
         assert_eq!(network.round_trips(), BTreeMap::from([(2, Duration::ZERO)]));
     }
 }

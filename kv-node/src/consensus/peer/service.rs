@@ -26,10 +26,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::InterceptedService};
 
 use super::{
-    commit_interest,
-    log_headers::{check_follower, set_summary, summary_in},
-    network::{CLUSTER_HEADER, TARGET_HEADER, member_of},
-    repeats,
+    commit_interest, delayed_acks,
+    log_headers::{check_follower, read_summary, set_summary},
+    network::{CLUSTER_HEADER, TARGET_HEADER, caller_id},
 };
 use crate::{
     consensus::{
@@ -37,13 +36,13 @@ use crate::{
             Raft, elections,
             forks::PeerLogs,
             guards,
-            heartbeats::{self, Answerer},
+            heartbeats::{self, HeartbeatResponder},
             leader::LeaderContact,
             promises::{Promise, Promises},
             snapshot_transfer::{
-                receive::{Arrival, Arrivals},
+                receive::{ReceivePermit, SnapshotReceiver},
                 send,
-                transfers::Transfers,
+                transfers::SnapshotTransfers,
             },
             state_machine::{Snapshot, SnapshotData},
             term_ack::TermAck,
@@ -69,7 +68,7 @@ const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
 /// The peer service behind the interceptor that checks the cluster ID and node ID of every call.
-pub(crate) type PeerServerGuarded = InterceptedService<PeerServer<PeerService>, Guard>;
+pub(crate) type GuardedPeerServer = InterceptedService<PeerServer<PeerService>, Guard>;
 
 /// The service behind the peer port of a running node.
 pub struct PeerService {
@@ -78,26 +77,27 @@ pub struct PeerService {
     pub(crate) hub: Hub,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
-    pub(crate) heard: LeaderContact,
+    pub(crate) leader_contact: LeaderContact,
     pub(crate) promises: Promises,
     pub(crate) peer_logs: PeerLogs,
     pub(crate) space: Space,
-    pub(crate) heartbeats: Answerer,
-    pub(crate) arrivals: Arrivals,
-    pub(crate) transfers: Transfers,
+    pub(crate) heartbeats: HeartbeatResponder,
+    pub(crate) snapshot_receiver: SnapshotReceiver,
+    pub(crate) transfers: SnapshotTransfers,
     pub(crate) instruments: Instruments,
     /// Ends the latest stream of entries from each member, by its ID.
-    pub(crate) appending: Mutex<BTreeMap<u64, CancellationToken>>,
+    pub(crate) append_streams: Mutex<BTreeMap<u64, CancellationToken>>,
     /// Ends the streams and all calls into Raft, just before it is shut down.
     pub(crate) stop: CancellationToken,
 }
 
 /// Checks every call before its body is read.
-pub(crate) type Gate = Arc<dyn Fn(Request<()>) -> Result<Request<()>, Status> + Send + Sync>;
+pub(crate) type RequestCheck =
+    Arc<dyn Fn(Request<()>) -> Result<Request<()>, Status> + Send + Sync>;
 
-/// The gate as a tonic interceptor.
+/// A `RequestCheck` as a tonic interceptor.
 #[derive(Clone)]
-pub struct Guard(Gate);
+pub struct Guard(RequestCheck);
 
 impl tonic::service::Interceptor for Guard {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
@@ -112,28 +112,45 @@ impl PeerService {
     /// A leader cannot end a stream that it has given up while the flow-control window of that
     /// stream is full. With a full disk, this node would keep the contents of one more window in
     /// memory every minute.
-    fn replace_append(&self, leader: Option<u64>) -> CancellationToken {
+    fn register_append_stream(&self, leader: Option<u64>) -> CancellationToken {
         let metrics = self.raft.server_metrics();
         let stored = metrics.borrow_watched().membership_config.clone();
         let members: Vec<u64> = stored.membership().nodes().map(|(id, _)| *id).collect();
 
-        let over = self.stop.child_token();
+        let cancel = self.stop.child_token();
         if let Some(leader) = leader {
-            replace_stream(&mut self.appending.lock(), leader, over.clone(), &members);
+            replace_stream(
+                &mut self.append_streams.lock(),
+                leader,
+                cancel.clone(),
+                &members,
+            );
         }
-        over
+        cancel
     }
 
     /// Makes a call into Raft, unless it is being shut down.
-    async fn call<T>(
+    async fn call_raft<T>(
         &self,
         call: impl Future<Output = Result<T, impl std::fmt::Display>>,
     ) -> Result<T, Status> {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => Err(stopped("shutting down")),
-            result = call => result.map_err(stopped),
+            () = self.stop.cancelled() => Err(stopped_status("shutting down")),
+            result = call => result.map_err(stopped_status),
         }
+    }
+
+    /// Waits until Raft responds. While it is blocked by a full disk, each new stream would add
+    /// requests to its queue.
+    async fn wait_for_raft(&self) -> Result<(), Status> {
+        let (sender, receiver) = oneshot::channel();
+        let ping = self.raft.external_request(move |_| {
+            // The leader may have given up.
+            let _ = sender.send(());
+        });
+        self.call_raft(ping).await?;
+        receiver.await.map_err(stopped_status)
     }
 
     /// The summary of the caller's log, if it has sent one.
@@ -141,17 +158,17 @@ impl PeerService {
     /// # Errors
     /// If the caller's history has forked from this node's. Raft must not see such a call: even its
     /// term could depose a leader.
-    fn checked_log<T>(&self, request: &Request<T>) -> Result<Option<LogSummary>, Status> {
-        let log = summary_in(request.metadata())?;
+    fn check_caller_log<T>(&self, request: &Request<T>) -> Result<Option<LogSummary>, Status> {
+        let log = read_summary(request.metadata())?;
         if let Some(log) = &log {
-            self.peer_logs.history().check(log)?;
+            self.peer_logs.history().check_for_fork(log)?;
         }
         Ok(log)
     }
 
     /// Rejects a request for a vote or pre-vote that Raft must not grant. Returns `None` to let
     /// Raft decide.
-    fn rejection(
+    fn vote_rejection(
         &self,
         request: &VoteRequest<TypeConfig>,
         log: Option<LogSummary>,
@@ -164,48 +181,56 @@ impl PeerService {
         // Release 0.1.4 can send a summary that ends too early.
         let log = log.filter(|log| log.end() >= end);
         let log = log.or(end.map(|(term, index)| LogSummary::ending_with(term, index)));
+
         // Raft itself rejects a candidate whose log is behind, and its response speeds up the
         // election.
-        let is_behind = end < self.peer_logs.history().summary().and_then(|own| own.end());
+        let is_behind = end
+            < self
+                .peer_logs
+                .history()
+                .summary()
+                .and_then(|local| local.end());
         if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
-            return elections::rejection(&self.raft, &self.heard, request);
+            return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }
+
         let vote = self.raft.server_metrics().borrow_watched().vote;
         Some(VoteResponse::new(vote, None, false))
     }
 
     /// Answers each heartbeat of a stream.
-    fn answer_heartbeats(&self, leader: Sender) -> FrameStream {
-        let start = (leader, self.heartbeats.clone());
-        let answers = futures::stream::unfold(start, |(mut leader, heartbeats)| async move {
-            let answer = match leader.next().await? {
-                Ok(heartbeat) => heartbeats.answer(heartbeat).await,
+    fn respond_to_heartbeats(&self, leader: LeaderStream) -> FrameStream {
+        let state = (leader, self.heartbeats.clone());
+        let responses = futures::stream::unfold(state, |(mut leader, heartbeats)| async move {
+            let response = match leader.next().await? {
+                Ok(heartbeat) => heartbeats.respond(heartbeat).await,
                 Err(status) => return Some((Err(status), (leader, heartbeats))),
             };
-            let answer = answer.ok_or_else(|| stopped("Raft has ended"));
+            let response = response.ok_or_else(|| stopped_status("Raft has ended"));
             Some((
-                answer.and_then(|answer| encode(&answer)),
+                response.and_then(|response| encode(&response)),
                 (leader, heartbeats),
             ))
         });
-        Box::pin(answers.take_until(self.stop.clone().cancelled_owned()))
+        Box::pin(responses.take_until(self.stop.clone().cancelled_owned()))
     }
 
     /// Creates a tonic server that accepts only calls for this cluster and this node.
-    pub(crate) fn into_server(self, cluster_id: u64, node_id: u64) -> PeerServerGuarded {
-        let gate: Gate = Arc::new(move |request| check(request, cluster_id, node_id));
+    pub(crate) fn into_server(self, cluster_id: u64, node_id: u64) -> GuardedPeerServer {
+        let request_check: RequestCheck =
+            Arc::new(move |request| check_destination(request, cluster_id, node_id));
         let server = PeerServer::new(self)
             .max_decoding_message_size(format::MAX_FRAME_BYTES)
             // One response can hold the results of many forwarded requests.
             .max_encoding_message_size(usize::MAX);
-        InterceptedService::new(server, Guard(gate))
+        InterceptedService::new(server, Guard(request_check))
     }
 }
 
 /// A stream of AppendEntries from a leader. Each request counts as contact with the leader.
-struct Sender {
+struct LeaderStream {
     frames: Fuse<Streaming<Frame>>,
-    heard: LeaderContact,
+    leader_contact: LeaderContact,
     promises: Promises,
     history: TermHistory,
     /// The summary of the leader's log; `None` if its release does not send one.
@@ -214,23 +239,27 @@ struct Sender {
     term: Option<u64>,
 }
 
-impl Drop for Sender {
+impl Drop for LeaderStream {
     /// Checks the unread frames for a connection error. When the connection breaks, this stream is
     /// dropped with the responses, usually before the error has been read.
     fn drop(&mut self) {
         while let Some(Some(frame)) = self.frames.next().now_or_never() {
             if let Err(status) = frame {
-                return self.note_end(&status);
+                return self.record_disconnect(&status);
             }
         }
     }
 }
 
-impl Sender {
-    fn new(service: &PeerService, frames: Streaming<Frame>, log: Option<LogSummary>) -> Sender {
-        Sender {
+impl LeaderStream {
+    fn new(
+        service: &PeerService,
+        frames: Streaming<Frame>,
+        log: Option<LogSummary>,
+    ) -> LeaderStream {
+        LeaderStream {
             frames: frames.fuse(),
-            heard: service.heard.clone(),
+            leader_contact: service.leader_contact.clone(),
             promises: service.promises.clone(),
             history: service.peer_logs.history().clone(),
             log,
@@ -238,13 +267,13 @@ impl Sender {
         }
     }
 
-    fn note_end(&self, status: &Status) {
+    fn record_disconnect(&self, status: &Status) {
         // `Cancelled` means that the leader closed the stream deliberately. A crash of the leader
         // produces a different status.
         if status.code() != Code::Cancelled
             && let Some(term) = self.term
         {
-            self.heard.lost(term);
+            self.leader_contact.record_disconnect(term);
         }
     }
 
@@ -253,27 +282,30 @@ impl Sender {
         let frame = match self.frames.next().await? {
             Ok(frame) => frame,
             Err(status) => {
-                self.note_end(&status);
+                self.record_disconnect(&status);
                 return Some(Err(status));
             }
         };
+
         let request = format::peer::decode_append(&frame.payload)
-            .map(guards::own_commit)
-            .map_err(unreadable);
+            .map(guards::strip_later_term_commit)
+            .map_err(decode_error_status);
         if let Ok(request) = &request {
             if let Err(forked) = self.history.admit_leader(&request.vote, self.log.as_ref()) {
                 return Some(Err(forked.into()));
             }
+
             let term = request.vote.leader_id.term;
-            self.heard
-                .note(term, request.leader_commit.map_or(0, |id| id.index));
+            self.leader_contact
+                .record_contact(term, request.leader_commit.map_or(0, |id| id.index));
             if self.term.replace(term) != Some(term) {
                 // Record only the leader's vote for itself. Its entries may not be durable yet,
                 // because it sends them before it stores them.
                 self.promises
-                    .note(request.vote.leader_id.voted_for, Promise::vote(term));
+                    .record(request.vote.leader_id.voted_for, Promise::from_vote(term));
             }
-            while self.heard.is_held(term) {
+
+            while self.leader_contact.should_delay_request(term) {
                 tokio::time::sleep(HOLD_CHECK_INTERVAL).await;
             }
         }
@@ -284,12 +316,12 @@ impl Sender {
 async fn receive_snapshot(
     raft: Raft,
     store: Store,
-    mut arrival: Arrival,
+    mut permit: ReceivePermit,
     request: Request<Streaming<Frame>>,
     history: TermHistory,
     stop: CancellationToken,
 ) -> Result<Frame, Status> {
-    let log = summary_in(request.metadata())?;
+    let log = read_summary(request.metadata())?;
     let mut frames = request.into_inner();
     let first = frames
         .message()
@@ -297,31 +329,37 @@ async fn receive_snapshot(
         .ok_or_else(|| Status::invalid_argument("empty snapshot"))?;
     let (vote, meta, header): (Vote, SnapshotMeta, SnapshotHeader) = decode(&first.payload)?;
     history.admit_leader(&vote, log.as_ref())?;
+
     tracing::info!(%meta, "receiving a snapshot");
-    let prepared = arrival.receive(&store, header, frames, &stop).await?;
+    let prepared = permit.receive(&store, header, frames, &stop).await?;
+
     // This node may have followed another leader during the transfer.
     history.admit_leader(&vote, log.as_ref())?;
     let snapshot = Snapshot {
         meta,
         snapshot: SnapshotData::Received(Box::new(prepared)),
     };
-    let answer = raft.install_full_snapshot(vote, snapshot).await;
-    encode(&answer.map_err(stopped)?)
+    let response = raft.install_full_snapshot(vote, snapshot).await;
+    encode(&response.map_err(stopped_status)?)
 }
 
-fn check(request: Request<()>, cluster_id: u64, node_id: u64) -> Result<Request<()>, Status> {
-    for (header, ours, what) in [
+fn check_destination(
+    request: Request<()>,
+    cluster_id: u64,
+    node_id: u64,
+) -> Result<Request<()>, Status> {
+    for (header, expected, kind) in [
         (CLUSTER_HEADER, cluster_id, "cluster"),
         (TARGET_HEADER, node_id, "node"),
     ] {
-        let theirs = request
+        let actual = request
             .metadata()
             .get(header)
             .and_then(|value| value.to_str().ok());
-        if theirs.and_then(|id| id.parse().ok()) != Some(ours) {
-            let theirs = theirs.unwrap_or("none");
+        if actual.and_then(|id| id.parse().ok()) != Some(expected) {
+            let actual = actual.unwrap_or("none");
             return Err(Status::failed_precondition(format!(
-                "this call is for {what} {theirs}, but this is {what} {ours}"
+                "this call is for {kind} {actual}, but this is {kind} {expected}"
             )));
         }
     }
@@ -329,11 +367,11 @@ fn check(request: Request<()>, cluster_id: u64, node_id: u64) -> Result<Request<
 }
 
 fn decode<T: Record>(frame: &[u8]) -> Result<T, Status> {
-    format::decode(frame).map_err(unreadable)
+    format::decode(frame).map_err(decode_error_status)
 }
 
 /// With `FailedPrecondition`, the sender pauses before it calls this node again (see `rpc_error`).
-fn unreadable(error: FormatError) -> Status {
+fn decode_error_status(error: FormatError) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
@@ -342,7 +380,7 @@ fn encode<T: Record>(value: &T) -> Result<Frame, Status> {
     Ok(Frame { payload })
 }
 
-fn stopped(error: impl std::fmt::Display) -> Status {
+fn stopped_status(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("etcdserver: server stopped: {error}"))
 }
 
@@ -355,31 +393,25 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<FrameStream>, Status> {
-        let log = self.checked_log(&request)?;
-        if heartbeats::are_in(&request) {
-            let leader = Sender::new(self, request.into_inner(), log);
-            return Ok(Response::new(self.answer_heartbeats(leader)));
+        let log = self.check_caller_log(&request)?;
+        if heartbeats::is_heartbeat_stream(&request) {
+            let leader = LeaderStream::new(self, request.into_inner(), log);
+            return Ok(Response::new(self.respond_to_heartbeats(leader)));
         }
-        // Wait until Raft responds. While it is blocked by a full disk, each new stream would add
-        // requests to its queue.
-        let (alive, responds) = oneshot::channel();
-        let asked = self.raft.external_request(move |_| {
-            // The leader may have given up.
-            let _ = alive.send(());
-        });
-        self.call(asked).await?;
-        responds.await.map_err(stopped)?;
-        let over = self.replace_append(member_of(request.metadata().as_ref()));
-        let takes_notices = commit_interest::is_invited(&request);
-        let leader = Sender::new(self, request.into_inner(), log);
+
+        self.wait_for_raft().await?;
+        let cancel = self.register_append_stream(caller_id(request.metadata().as_ref()));
+        let wants_notices = commit_interest::are_notices_requested(&request);
+        let leader = LeaderStream::new(self, request.into_inner(), log);
         let space = self.space.clone();
+
         // A broken stream or frame ends the input. Earlier requests are still answered, and then
         // the leader receives the error.
-        let why = Arc::new(OnceLock::new());
-        let broken = why.clone();
+        let input_error = Arc::new(OnceLock::new());
+        let error_slot = input_error.clone();
         let requests = futures::stream::unfold(leader, move |mut leader| {
             let space = space.clone();
-            let broken = broken.clone();
+            let error_slot = error_slot.clone();
             async move {
                 // Not reading slows the leader down until the disk has caught up.
                 space.log_has_caught_up().await;
@@ -387,101 +419,111 @@ impl Peer for PeerService {
                     Ok(request) => Some((request, leader)),
                     Err(status) => {
                         tracing::debug!(%status, "append stream ended");
-                        let _ = broken.set(status);
+                        let _ = error_slot.set(status);
                         None
                     }
                 }
             }
         });
-        let requests = requests.take_until(over.clone().cancelled_owned());
-        let answers =
-            repeats::held_back(self.raft.stream_append(requests)).map(|answer| match answer {
-                Ok(result) => encode(&result),
-                Err(fatal) => Err(stopped(fatal)),
+        let requests = requests.take_until(cancel.clone().cancelled_owned());
+
+        let responses =
+            delayed_acks::delay_duplicates(self.raft.stream_append(requests)).map(|response| {
+                match response {
+                    Ok(result) => encode(&result),
+                    Err(fatal) => Err(stopped_status(fatal)),
+                }
             });
-        let end = futures::stream::once(async move { why.get().cloned().map(Err) });
-        let answers = answers
+        let end = futures::stream::once(async move { input_error.get().cloned().map(Err) });
+        let responses = responses
             .chain(end.filter_map(std::future::ready))
-            .take_until(over.cancelled_owned());
-        if !takes_notices {
-            return Ok(Response::new(Box::pin(answers)));
+            .take_until(cancel.cancelled_owned());
+        if !wants_notices {
+            return Ok(Response::new(Box::pin(responses)));
         }
+
         let commit_interest = self.read_index.commit_interest().clone();
         let hub = self.hub.clone();
-        let frames = commit_interest.among(answers, move || hub.has_watches());
+        let frames = commit_interest.insert_notices(responses, move || hub.has_watches());
         Ok(Response::new(Box::pin(frames)))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let log = self.checked_log(&request)?;
+        let log = self.check_caller_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
-        let request = elections::with_predecessor(&self.raft, request);
-        let election = request.vote.leader_id;
-        let their_log = request.last_log_id;
-        let answer = match self.rejection(&request, log) {
+        let request = elections::with_transfer_source(&self.raft, request);
+        let candidate = request.vote.leader_id;
+        let candidate_last = request.last_log_id;
+
+        let response = match self.vote_rejection(&request, log) {
             Some(rejection) => rejection,
-            None => self.call(self.raft.vote(request)).await?,
+            None => self.call_raft(self.raft.vote(request)).await?,
         };
-        if elections::note_answer(&self.heard, their_log, &answer) {
-            elections::give_up_leader(&self.raft, &self.heard, election.term);
+
+        if elections::record_vote_response(&self.leader_contact, candidate_last, &response) {
+            elections::abandon_leader(&self.raft, &self.leader_contact, candidate.term);
         }
         self.instruments.voted(LastVote {
-            term: election.term,
-            candidate: election.voted_for,
-            granted: answer.vote_granted,
+            term: candidate.term,
+            candidate: candidate.voted_for,
+            granted: response.vote_granted,
         });
-        Ok(Response::new(encode(&answer)?))
+        Ok(Response::new(encode(&response)?))
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let log = self.checked_log(&request)?;
+        let log = self.check_caller_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
-        let their_log = request.last_log_id;
-        elections::note_candidate(&self.raft, &self.heard, &request);
-        let answer = match self.rejection(&request, log) {
+        let candidate_last = request.last_log_id;
+
+        elections::detect_leader_step_down(&self.raft, &self.leader_contact, &request);
+        let response = match self.vote_rejection(&request, log) {
             Some(rejection) => rejection,
             None => {
-                elections::hold_requests(&self.raft, &self.heard);
-                self.call(self.raft.pre_vote(request)).await?
+                elections::delay_leader_requests(&self.raft, &self.leader_contact);
+                self.call_raft(self.raft.pre_vote(request)).await?
             }
         };
-        elections::note_answer(&self.heard, their_log, &answer);
-        Ok(Response::new(encode(&answer)?))
+
+        elections::record_vote_response(&self.leader_contact, candidate_last, &response);
+        Ok(Response::new(encode(&response)?))
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        self.checked_log(&request)?;
+        self.check_caller_log(&request)?;
         let transfer: TransferLeaderRequest<TypeConfig> = decode(&request.get_ref().payload)?;
-        self.heard
-            .transferred(transfer.from_leader().leader_id.term);
-        let answer = self
-            .call(self.raft.handle_transfer_leader(transfer))
+        self.leader_contact
+            .record_transfer(transfer.from_leader().leader_id.term);
+        let response = self
+            .call_raft(self.raft.handle_transfer_leader(transfer))
             .await?;
-        Ok(Response::new(encode(&answer)?))
+        Ok(Response::new(encode(&response)?))
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Frame>, Status> {
-        let arrival = self.arrivals.enter()?;
+        let permit = self.snapshot_receiver.try_acquire()?;
         let raft = self.raft.clone();
         let store = self.store.clone();
         let stop = self.stop.clone();
         let history = self.peer_logs.history().clone();
+
         // If the connection breaks, the call is cancelled, but this task continues and keeps the
         // received part.
-        let received = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = stop.cancelled() => Err(stopped("shutting down")),
-                answer = receive_snapshot(raft, store, arrival, request, history, stop.clone()) => answer,
+                () = stop.cancelled() => Err(stopped_status("shutting down")),
+                response = receive_snapshot(raft, store, permit, request, history, stop.clone()) => response,
             }
         });
-        let answer = received
+
+        let response = task
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
-        answer.map(Response::new)
+        response.map(Response::new)
     }
 
     async fn snapshot_progress(
@@ -489,11 +531,12 @@ impl Peer for PeerService {
         request: Request<SnapshotProgressRequest>,
     ) -> Result<Response<SnapshotProgressResponse>, Status> {
         let header: SnapshotHeader = decode(&request.get_ref().header)?;
-        let arrival = self.arrivals.enter()?;
-        let begun = arrival.begun(&header);
-        let progress = begun
+        let permit = self.snapshot_receiver.try_acquire()?;
+        let partial = permit.partial_install(&header);
+        let progress = partial
             .ok_or_else(|| Status::not_found("no part of this snapshot has been received"))?
             .progress();
+
         Ok(Response::new(SnapshotProgressResponse {
             chunks: progress.chunks,
             hash: Bytes::copy_from_slice(&progress.hash),
@@ -504,20 +547,27 @@ impl Peer for PeerService {
         &self,
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<FrameStream>, Status> {
-        self.checked_log(&request)?;
+        self.check_caller_log(&request)?;
         let encoding = if request.metadata().contains_key(send::PACKED_HEADER) {
             SnapshotEncoding::Packed
         } else {
             SnapshotEncoding::Plain
         };
+
         let store = self.store.clone();
         let view = spawn_blocking(move || store.snapshot())
             .await
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|fault| Status::internal(fault.to_string()))?;
+
         let header = encode(&view.header_in(encoding));
         let head = futures::stream::once(std::future::ready(header));
-        let chunks = send::chunks(Arc::new(view), encoding, None, self.transfers.pace());
+        let chunks = send::chunk_stream(
+            Arc::new(view),
+            encoding,
+            None,
+            self.transfers.rate_limiter(),
+        );
         let mut response = Response::new(Box::pin(head.chain(chunks)) as FrameStream);
         set_summary(
             response.metadata_mut(),
@@ -535,6 +585,7 @@ impl Peer for PeerService {
             .proposer
             .propose_forwarded(request.into_inner().commands)
             .await;
+
         let outcomes = outcomes.iter().map(|outcome| {
             // The request has been executed, and so have the others in this call, whose results can
             // be sent.
@@ -544,6 +595,7 @@ impl Peer for PeerService {
             });
             frame.map(|frame| frame.payload)
         });
+
         Ok(Response::new(ProposeResponse {
             outcomes: outcomes.collect::<Result<_, _>>()?,
             applied_index: Some(self.read_index.applied_index()),
@@ -557,7 +609,7 @@ impl Peer for PeerService {
         check_follower(&request, self.peer_logs.history())?;
         let index = self
             .read_index
-            .for_follower(TermAck::attached(&request))
+            .confirm_for_follower(TermAck::from_request(&request))
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ReadIndexResponse { index }))

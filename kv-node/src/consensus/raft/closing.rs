@@ -8,20 +8,20 @@ use tokio_util::sync::CancellationToken;
 use super::Raft;
 
 #[derive(Clone, Default)]
-struct Closing(CancellationToken);
+struct ShutdownToken(CancellationToken);
 
 /// The token that is cancelled just before Raft is shut down.
-pub(crate) fn token(raft: &Raft) -> CancellationToken {
-    raft.extension::<Closing>().0
+pub(crate) fn shutdown_token(raft: &Raft) -> CancellationToken {
+    raft.extension::<ShutdownToken>().0
 }
 
 /// Runs a future that calls Raft. Returns `None`, without polling it again, once Raft is about to
 /// be shut down.
-pub(crate) async fn unless_closed<T>(raft: &Raft, call: impl Future<Output = T>) -> Option<T> {
-    let closing = token(raft);
+pub(crate) async fn run_until_shutdown<T>(raft: &Raft, call: impl Future<Output = T>) -> Option<T> {
+    let shutdown = shutdown_token(raft);
     tokio::select! {
         biased;
-        () = closing.cancelled() => None,
+        () = shutdown.cancelled() => None,
         result = call => Some(result),
     }
 }

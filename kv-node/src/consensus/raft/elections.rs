@@ -17,7 +17,7 @@
 //!   does not campaign ([`super::forks`]).
 //!
 //! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they
-//! hear from the leader (see also [`rejection`]).
+//! hear from the leader (see also [`vote_rejection`]).
 //!
 //! Heartbeats are also sent from here, because openraft's timer for them would fill its queue while
 //! it waits for a full disk.
@@ -35,7 +35,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::{
     Raft,
     forks::PeerLogs,
-    leader::{LeaderContact, Signs, lease},
+    leader::{LeaderActivity, LeaderContact, leader_lease},
 };
 use crate::format::types::{LogId, TypeConfig, Vote};
 
@@ -47,17 +47,17 @@ const NO_NODE: u64 = 0;
 
 /// The input of the election timer at one tick.
 #[derive(Debug, Clone, Copy)]
-struct View {
+struct TimerInput {
     /// The node's current term.
     term: u64,
     /// Whether the term has a leader, dead or alive.
-    is_led: bool,
+    has_leader: bool,
     /// The signs of life from leaders.
-    signs: Signs,
+    activity: LeaderActivity,
     /// How many voters may campaign before this node.
-    turn: u32,
+    campaign_rank: u32,
     /// Whether this node is the only voter.
-    is_alone: bool,
+    is_sole_voter: bool,
     /// Whether this node waits for votes.
     is_candidate: bool,
     /// How much longer than the others this node waits.
@@ -71,29 +71,30 @@ struct View {
 enum ElectionAction {
     Wait,
     /// Consider the leader dead, so that this node can vote for other candidates.
-    GiveUp,
+    AbandonLeader,
     Campaign,
 }
 
 /// Decides when to start an election, without I/O or a clock.
 #[derive(Debug)]
 struct ElectionTimer {
-    heartbeat: Duration,
-    election: Duration,
+    heartbeat_interval: Duration,
+    election_timeout: Duration,
     ticked_at: Duration,
     /// The term and the number of signs of life at the last check.
-    known: (u64, u64),
+    last_term: u64,
+    last_activity_count: u64,
     /// How long nothing has changed, counting only time in which this node was running.
-    quiet: Duration,
+    quiet_for: Duration,
     /// Whether the leader of this term is considered dead.
-    gave_up: bool,
+    has_abandoned_leader: bool,
     /// Whether the leader's connection was lost at the last check.
-    was_lost: bool,
+    was_disconnected: bool,
     /// Campaigns since the last sign of life from a leader, and the pause after the latest
     /// campaign.
     campaigns: u32,
     pause: Duration,
-    /// [`Signs::rejected_candidates`] at the last check.
+    /// [`LeaderActivity::rejected_candidates`] at the last check.
     rejected_candidates: u64,
     early_campaign: EarlyCampaign,
 }
@@ -111,15 +112,20 @@ enum EarlyCampaign {
 }
 
 impl ElectionTimer {
-    fn new(heartbeat: Duration, election: Duration, now: Duration) -> ElectionTimer {
+    fn new(
+        heartbeat_interval: Duration,
+        election_timeout: Duration,
+        now: Duration,
+    ) -> ElectionTimer {
         ElectionTimer {
-            heartbeat,
-            election,
+            heartbeat_interval,
+            election_timeout,
             ticked_at: now,
-            known: (0, 0),
-            quiet: Duration::ZERO,
-            gave_up: false,
-            was_lost: false,
+            last_term: 0,
+            last_activity_count: 0,
+            quiet_for: Duration::ZERO,
+            has_abandoned_leader: false,
+            was_disconnected: false,
             campaigns: 0,
             pause: Duration::ZERO,
             rejected_candidates: 0,
@@ -128,69 +134,87 @@ impl ElectionTimer {
     }
 
     fn tick_interval(&self) -> Duration {
-        self.heartbeat / TICKS_PER_HEARTBEAT
+        self.heartbeat_interval / TICKS_PER_HEARTBEAT
     }
 
-    /// Decides what to do at `now`. `chance` is a random number between 0 and 1.
-    fn decide(&mut self, now: Duration, view: &View, chance: f64) -> ElectionAction {
-        let passed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
-        self.quiet += passed.min(2 * self.tick_interval());
-        let was_lost = std::mem::replace(&mut self.was_lost, is_lost(view));
-        if self.was_lost && !was_lost && self.campaigns == 0 {
+    /// Updates the timer with the time that has passed, and with what has changed meanwhile.
+    fn advance(&mut self, now: Duration, input: &TimerInput) {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
+        self.quiet_for += elapsed.min(2 * self.tick_interval());
+
+        let is_disconnected = is_leader_disconnected(input);
+        if is_disconnected && !self.was_disconnected && self.campaigns == 0 {
             // After a long silence, the turns of all voters would be over at once.
-            self.quiet = self.quiet.min(self.until_dead() + view.campaign_delay);
+            self.quiet_for = self
+                .quiet_for
+                .min(self.reconnect_timeout() + input.campaign_delay);
         }
-        self.early_campaign = self.next_early_campaign(view);
-        self.rejected_candidates = view.signs.rejected_candidates;
-        if view.signs.count != self.known.1 {
+        self.was_disconnected = is_disconnected;
+
+        self.early_campaign = self.next_early_campaign(input);
+        self.rejected_candidates = input.activity.rejected_candidates;
+
+        let has_new_activity = input.activity.count != self.last_activity_count;
+        if has_new_activity {
             self.campaigns = 0;
         }
-        if self.known != (view.term, view.signs.count) {
-            self.known = (view.term, view.signs.count);
-            self.quiet = Duration::ZERO;
-            self.gave_up = false;
+        if has_new_activity || input.term != self.last_term {
+            self.last_term = input.term;
+            self.last_activity_count = input.activity.count;
+            self.quiet_for = Duration::ZERO;
+            self.has_abandoned_leader = false;
         }
-        if view.may_campaign && self.quiet >= self.timeout(view) + self.delay(view) {
+    }
+
+    /// Decides what to do at `now`. `jitter` is a random number between 0 and 1.
+    fn decide(&mut self, now: Duration, input: &TimerInput, jitter: f64) -> ElectionAction {
+        self.advance(now, input);
+
+        if input.may_campaign
+            && self.quiet_for >= self.campaign_timeout(input) + self.campaign_delay(input)
+        {
             self.campaigns += 1;
             self.early_campaign = match self.early_campaign {
                 EarlyCampaign::First(_) => EarlyCampaign::Tried,
                 _ => EarlyCampaign::No,
             };
-            self.quiet = Duration::ZERO;
-            self.pause = self.next_pause(chance);
+            self.quiet_for = Duration::ZERO;
+            self.pause = self.next_pause(jitter);
             return ElectionAction::Campaign;
         }
-        let until_given_up = if is_lost(view) {
-            self.until_dead()
+
+        let leader_timeout = if is_leader_disconnected(input) {
+            self.reconnect_timeout()
         } else {
-            self.election
+            self.election_timeout
         };
-        if view.is_led && !self.gave_up && self.quiet >= until_given_up {
-            self.gave_up = true;
-            return ElectionAction::GiveUp;
+        if input.has_leader && !self.has_abandoned_leader && self.quiet_for >= leader_timeout {
+            self.has_abandoned_leader = true;
+            return ElectionAction::AbandonLeader;
         }
         ElectionAction::Wait
     }
 
-    fn next_early_campaign(&self, view: &View) -> EarlyCampaign {
-        let own_turn = self.heartbeat / 2 * (1 + view.turn);
-        let is_led =
-            view.signs.count != self.known.1 || (view.is_led && !self.gave_up && !is_lost(view));
-        let is_new_term = view.term != self.known.0;
-        let quiet = if is_new_term {
+    fn next_early_campaign(&self, input: &TimerInput) -> EarlyCampaign {
+        let rank_delay = self.heartbeat_interval / 2 * (1 + input.campaign_rank);
+        let has_leader = input.activity.count != self.last_activity_count
+            || (input.has_leader && !self.has_abandoned_leader && !is_leader_disconnected(input));
+        let is_new_term = input.term != self.last_term;
+        let quiet_for = if is_new_term {
             Duration::ZERO
         } else {
-            self.quiet
+            self.quiet_for
         };
+
         match self.early_campaign {
-            _ if is_led || view.is_candidate => EarlyCampaign::No,
+            _ if has_leader || input.is_candidate => EarlyCampaign::No,
             EarlyCampaign::No | EarlyCampaign::Tried
-                if view.signs.rejected_candidates != self.rejected_candidates =>
+                if input.activity.rejected_candidates != self.rejected_candidates =>
             {
-                EarlyCampaign::First(quiet + own_turn)
+                EarlyCampaign::First(quiet_for + rank_delay)
             }
             EarlyCampaign::First(_) | EarlyCampaign::Tried if is_new_term => {
-                EarlyCampaign::Second(own_turn)
+                EarlyCampaign::Second(rank_delay)
             }
             EarlyCampaign::Second(_) if is_new_term => EarlyCampaign::No,
             early_campaign => early_campaign,
@@ -198,74 +222,80 @@ impl ElectionTimer {
     }
 
     /// How long a leader has to reconnect after its connection was lost.
-    fn until_dead(&self) -> Duration {
-        self.heartbeat * 3 / 2
+    fn reconnect_timeout(&self) -> Duration {
+        self.heartbeat_interval * 3 / 2
     }
 
-    fn timeout(&self, view: &View) -> Duration {
+    fn campaign_timeout(&self, input: &TimerInput) -> Duration {
         if let EarlyCampaign::First(due) | EarlyCampaign::Second(due) = self.early_campaign {
             due
         } else if self.campaigns > 0 {
             // Even the only voter pauses: a new campaign discards the votes of the previous one,
             // and storing a vote may take longer than a tick.
             self.pause
-        } else if view.is_alone {
+        } else if input.is_sole_voter {
             Duration::ZERO
-        } else if is_lost(view) {
+        } else if is_leader_disconnected(input) {
             // First, the other voters must also have noticed that the leader is dead.
-            self.until_dead() + self.heartbeat / 4 + self.heartbeat / 2 * view.turn
-        } else if view.is_led {
+            self.reconnect_timeout()
+                + self.heartbeat_interval / 4
+                + self.heartbeat_interval / 2 * input.campaign_rank
+        } else if input.has_leader {
             // The leader's last heartbeat may have reached the other voters later.
-            self.election + self.heartbeat + self.election / 8 * view.turn
+            self.election_timeout
+                + self.heartbeat_interval
+                + self.election_timeout / 8 * input.campaign_rank
         } else {
-            self.election / 4 + self.election / 8 * view.turn
+            self.election_timeout / 4 + self.election_timeout / 8 * input.campaign_rank
         }
     }
 
     /// The campaign delay. A node with a longer log than a candidate may be the only one that can
     /// win, so a single unreachable voter does not delay it.
-    fn delay(&self, view: &View) -> Duration {
+    fn campaign_delay(&self, input: &TimerInput) -> Duration {
         match self.early_campaign {
-            EarlyCampaign::First(_) | EarlyCampaign::Second(_) => {
-                view.campaign_delay.saturating_sub(all_turns(self.election))
-            }
-            EarlyCampaign::No | EarlyCampaign::Tried => view.campaign_delay,
+            EarlyCampaign::First(_) | EarlyCampaign::Second(_) => input
+                .campaign_delay
+                .saturating_sub(campaign_spread(self.election_timeout)),
+            EarlyCampaign::No | EarlyCampaign::Tried => input.campaign_delay,
         }
     }
 
-    fn next_pause(&self, chance: f64) -> Duration {
-        let doubled = self.election / 4 * (1 << self.campaigns.min(3).saturating_sub(1));
-        doubled.mul_f64(1.0 + chance)
+    /// Exponential backoff from a quarter of the election timeout to a whole one, plus jitter.
+    fn next_pause(&self, jitter: f64) -> Duration {
+        let backoff = self.election_timeout / 4 * (1 << self.campaigns.min(3).saturating_sub(1));
+        backoff.mul_f64(1.0 + jitter)
     }
 }
 
 /// The time between the turns of the first and the last of four candidates.
-pub(crate) fn all_turns(election: Duration) -> Duration {
-    election * 3 / 8
+pub(crate) fn campaign_spread(election_timeout: Duration) -> Duration {
+    election_timeout * 3 / 8
 }
 
 /// Whether there is a leader whose connection is lost.
-fn is_lost(view: &View) -> bool {
-    view.is_led && !(view.signs.is_connected && view.signs.term >= view.term)
+fn is_leader_disconnected(input: &TimerInput) -> bool {
+    input.has_leader && !(input.activity.is_connected && input.activity.term >= input.term)
 }
 
 /// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped.
 /// `campaign_delay` says by how much its campaigns are to be delayed.
 pub(crate) async fn run(
     raft: Raft,
-    heard: LeaderContact,
+    leader_contact: LeaderContact,
     peer_logs: PeerLogs,
-    (heartbeat, election): (Duration, Duration),
+    (heartbeat_interval, election_timeout): (Duration, Duration),
     campaign_delay: impl Fn() -> Duration,
 ) {
     let started = Instant::now();
-    let mut timer = ElectionTimer::new(heartbeat, election, Duration::ZERO);
+    let mut timer = ElectionTimer::new(heartbeat_interval, election_timeout, Duration::ZERO);
     let mut ticks = interval(timer.tick_interval());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let metrics = raft.server_metrics();
     let mut heartbeat_due = started;
+
     loop {
-        let was_paused = ticks.tick().await.elapsed() > heartbeat;
+        let was_paused = ticks.tick().await.elapsed() > heartbeat_interval;
         if metrics.borrow_watched().state == ServerState::Leader {
             if was_paused {
                 // openraft suspends heartbeats if its lease has expired, which it seems to have
@@ -275,45 +305,47 @@ pub(crate) async fn run(
             // Heartbeats follow the clock, because a process that is short of CPU time misses most
             // ticks.
             if Instant::now() >= heartbeat_due {
-                heartbeat_due = Instant::now() + heartbeat - timer.tick_interval() / 2;
+                heartbeat_due = Instant::now() + heartbeat_interval - timer.tick_interval() / 2;
                 if raft.trigger().heartbeat().await.is_err() {
                     return;
                 }
             }
             continue;
         }
-        let (view, vote) = {
+
+        let (input, vote) = {
             let metrics = metrics.borrow_watched();
             (
-                view(&metrics, heard.signs(), campaign_delay()),
+                timer_input(&metrics, leader_contact.activity(), campaign_delay()),
                 metrics.vote,
             )
         };
-        let Some(mut view) = view else { continue };
-        view.may_campaign =
-            peer_logs.may_campaign() && (view.is_alone || !peer_logs.may_be_duplicate());
-        let stopped = match timer.decide(started.elapsed(), &view, rand::random()) {
+        let Some(mut input) = input else { continue };
+        input.may_campaign =
+            peer_logs.may_campaign() && (input.is_sole_voter || !peer_logs.may_be_duplicate());
+
+        let has_stopped = match timer.decide(started.elapsed(), &input, rand::random()) {
             ElectionAction::Wait => continue,
-            ElectionAction::GiveUp => {
-                if is_lost(&view) {
+            ElectionAction::AbandonLeader => {
+                if is_leader_disconnected(&input) {
                     tracing::info!(
-                        term = view.term,
+                        term = input.term,
                         "lost the connection to the leader; starting an election"
                     );
                 }
-                let give_up = TransferLeaderRequest::new(vote, NO_NODE, None);
-                raft.handle_transfer_leader(give_up).await.is_err()
+                let end_lease = TransferLeaderRequest::new(vote, NO_NODE, None);
+                raft.handle_transfer_leader(end_lease).await.is_err()
             }
             ElectionAction::Campaign => {
                 tracing::info!(
-                    term = view.term,
+                    term = input.term,
                     "no heartbeat from a leader; starting an election"
                 );
-                hold_requests(&raft, &heard);
+                delay_leader_requests(&raft, &leader_contact);
                 raft.trigger().elect(true).await.is_err()
             }
         };
-        if stopped {
+        if has_stopped {
             return;
         }
     }
@@ -322,58 +354,62 @@ pub(crate) async fn run(
 /// Rejects a request for a vote or pre-vote while this node hears from its leader. Returns `None`
 /// to let openraft decide.
 ///
-/// openraft has the same rule, but [`ElectionAction::GiveUp`] turns it off for the rest of the
-/// term, even if the leader is back a moment later. The next node that loses its connection could
-/// then depose a leader that works.
+/// openraft has the same rule, but [`ElectionAction::AbandonLeader`] turns it off for the rest of
+/// the term, even if the leader is back a moment later. The next node that loses its connection
+/// could then depose a leader that works.
 ///
 /// A former leader that this node does not reach is rejected too. It has the longest log, and would
 /// win whenever another candidate loses.
-pub(crate) fn rejection(
+pub(crate) fn vote_rejection(
     raft: &Raft,
-    heard: &LeaderContact,
+    leader_contact: &LeaderContact,
     request: &VoteRequest<TypeConfig>,
 ) -> Option<VoteResponse<TypeConfig>> {
     planted!("given-up-leader-stays-lost" => return None);
     let vote = raft.server_metrics().borrow_watched().vote;
-    let election = Duration::from_millis(raft.config().election_timeout_min);
-    let is_led = vote.committed && heard.is_alive(vote.leader_id.term, election);
-    let is_unwanted = is_led || heard.is_distrusted(request.vote.leader_id.voted_for);
+    let election_timeout = Duration::from_millis(raft.config().election_timeout_min);
+    let has_leader =
+        vote.committed && leader_contact.is_alive(vote.leader_id.term, election_timeout);
+    let should_reject =
+        has_leader || leader_contact.is_distrusted(request.vote.leader_id.voted_for);
+
     // The last entry is left out: it would only delay the candidate's timer in openraft, which is
     // off.
-    (is_unwanted && request.leadership_transfer_from.is_none())
+    (should_reject && request.leadership_transfer_from.is_none())
         .then(|| VoteResponse::new(vote, None, false))
 }
 
 /// Treats this node's leader as lost if it asks for a pre-vote. It has stepped down then, and its
 /// voters would otherwise reject all candidates until its lease ends.
-pub(crate) fn note_candidate(
+pub(crate) fn detect_leader_step_down(
     raft: &Raft,
-    heard: &LeaderContact,
+    leader_contact: &LeaderContact,
     request: &VoteRequest<TypeConfig>,
 ) {
     let leader = raft.server_metrics().borrow_watched().vote.leader_id;
     let candidate = request.vote.leader_id;
     if candidate.voted_for == leader.voted_for && candidate.term > leader.term {
-        heard.lost(leader.term);
+        leader_contact.record_disconnect(leader.term);
     }
 }
 
 /// Gives an election that is beginning enough time for two candidates, because the first one may
-/// have a shorter log than a voter. See [`LeaderContact::hold_requests`].
-pub(crate) fn hold_requests(raft: &Raft, heard: &LeaderContact) {
-    heard.hold_requests(Duration::from_millis(raft.config().election_timeout_min) * 3 / 4);
+/// have a shorter log than a voter. See [`LeaderContact::delay_requests`].
+pub(crate) fn delay_leader_requests(raft: &Raft, leader_contact: &LeaderContact) {
+    leader_contact
+        .delay_requests(Duration::from_millis(raft.config().election_timeout_min) * 3 / 4);
 }
 
 /// Records a rejected candidate if this node's answer shows that its own log is longer. Returns
 /// whether the log is longer.
-pub(crate) fn note_answer(
-    heard: &LeaderContact,
-    theirs: Option<LogId>,
-    answer: &VoteResponse<TypeConfig>,
+pub(crate) fn record_vote_response(
+    leader_contact: &LeaderContact,
+    candidate_last: Option<LogId>,
+    response: &VoteResponse<TypeConfig>,
 ) -> bool {
-    let is_longer = answer.last_log_id > theirs;
+    let is_longer = response.last_log_id > candidate_last;
     if is_longer {
-        heard.note_rejected_candidate();
+        leader_contact.record_rejected_candidate();
     }
     is_longer
 }
@@ -381,35 +417,39 @@ pub(crate) fn note_answer(
 /// Stops following the leader after this node has rejected a candidate with an outdated log. The
 /// candidate's new term ends the leader's anyway. But entries of that leader can keep arriving on a
 /// slow link, and would keep this node from campaigning although only it may be able to win.
-pub(crate) fn give_up_leader(raft: &Raft, heard: &LeaderContact, candidate_term: u64) {
+pub(crate) fn abandon_leader(raft: &Raft, leader_contact: &LeaderContact, candidate_term: u64) {
     let vote = raft.server_metrics().borrow_watched().vote;
     if vote.committed && vote.leader_id.term < candidate_term {
-        let election = Duration::from_millis(raft.config().election_timeout_min);
-        heard.distrust(vote.leader_id, lease(election), Duration::MAX);
+        let election_timeout = Duration::from_millis(raft.config().election_timeout_min);
+        leader_contact.distrust(
+            vote.leader_id,
+            leader_lease(election_timeout),
+            Duration::MAX,
+        );
     }
 }
 
 /// Names the leader that has handed over to a candidate, if this node follows it. See
 /// `format::peer::predecessor`.
-pub(crate) fn with_predecessor(
+pub(crate) fn with_transfer_source(
     raft: &Raft,
     mut request: VoteRequest<TypeConfig>,
 ) -> VoteRequest<TypeConfig> {
-    let own = raft.server_metrics().borrow_watched().vote;
+    let local_vote = raft.server_metrics().borrow_watched().vote;
     if let Some(from) = &mut request.leadership_transfer_from
-        && from.leader_id.term == own.leader_id.term
+        && from.leader_id.term == local_vote.leader_id.term
     {
-        *from = Vote::new_committed(own.leader_id.term, own.leader_id.voted_for);
+        *from = Vote::new_committed(local_vote.leader_id.term, local_vote.leader_id.voted_for);
     }
     request
 }
 
 /// Returns `None` if this node must not campaign.
-fn view(
+fn timer_input(
     metrics: &RaftServerMetrics<TypeConfig>,
-    signs: Signs,
+    activity: LeaderActivity,
     campaign_delay: Duration,
-) -> Option<View> {
+) -> Option<TimerInput> {
     let membership = metrics.membership_config.membership();
     // A voter whose removal is not committed may be the only node that has this entry. Its log is
     // then longer than those of the others, so it votes for none of them, and only it can be
@@ -419,22 +459,24 @@ fn view(
     if metrics.state == ServerState::Learner && !was_voter {
         return None;
     }
+
     let leader = metrics.current_leader;
     let mut voters: Vec<u64> = membership.voter_ids().collect();
     voters.sort_unstable();
     voters.dedup();
-    let before = voters
+    let earlier_voters = voters
         .iter()
         .filter(|id| **id < metrics.id && Some(**id) != leader);
-    let is_alone = voters == [metrics.id];
-    Some(View {
+    let is_sole_voter = voters == [metrics.id];
+
+    Some(TimerInput {
         term: metrics.vote.leader_id.term,
-        is_led: leader.is_some(),
-        signs,
-        turn: before.count() as u32,
-        is_alone,
+        has_leader: leader.is_some(),
+        activity,
+        campaign_rank: earlier_voters.count() as u32,
+        is_sole_voter,
         is_candidate: metrics.state == ServerState::Candidate,
-        campaign_delay: if is_alone {
+        campaign_delay: if is_sole_voter {
             Duration::ZERO
         } else {
             campaign_delay
@@ -456,19 +498,19 @@ mod tests {
     const ELECTION: Duration = Duration::from_millis(1000);
     const TICK: Duration = Duration::from_millis(25);
 
-    fn follower() -> View {
-        let signs = Signs {
+    fn follower() -> TimerInput {
+        let activity = LeaderActivity {
             term: 1,
             count: 1,
             is_connected: true,
             rejected_candidates: 0,
         };
-        View {
+        TimerInput {
             term: 1,
-            is_led: true,
-            signs,
-            turn: 0,
-            is_alone: false,
+            has_leader: true,
+            activity,
+            campaign_rank: 0,
+            is_sole_voter: false,
             is_candidate: false,
             campaign_delay: Duration::ZERO,
             may_campaign: true,
@@ -476,7 +518,7 @@ mod tests {
     }
 
     /// The metrics of node 1, which is no longer a member according to its log.
-    fn leaving(committed: Vec<BTreeSet<u64>>) -> RaftServerMetrics<TypeConfig> {
+    fn removed_node_metrics(committed: Vec<BTreeSet<u64>>) -> RaftServerMetrics<TypeConfig> {
         let stored = |voters| {
             Arc::new(StoredMembership::new(
                 None,
@@ -496,54 +538,81 @@ mod tests {
 
     #[test]
     fn a_voter_campaigns_until_its_removal_is_committed() {
-        let may_campaign =
-            |committed| view(&leaving(committed), Signs::default(), Duration::ZERO).is_some();
+        let may_campaign = |committed| {
+            timer_input(
+                &removed_node_metrics(committed),
+                LeaderActivity::default(),
+                Duration::ZERO,
+            )
+            .is_some()
+        };
         assert!(may_campaign(vec![[1, 2].into(), [2].into()]));
         assert!(may_campaign(vec![[1, 2].into()]));
         assert!(!may_campaign(vec![[2].into()]));
     }
 
-    /// Checks a view that does not change. Returns after how many milliseconds the timer gives up
-    /// the leader and campaigns.
-    fn wait_for(view: &View) -> (Option<u128>, u128) {
+    /// Runs the timer with an input that does not change. Returns after how many milliseconds the
+    /// timer gives up the leader and campaigns.
+    fn action_times_ms(input: &TimerInput) -> (Option<u128>, u128) {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
-        timer.decide(Duration::ZERO, view, 0.5);
-        let mut gave_up = None;
+        timer.decide(Duration::ZERO, input, 0.5);
+
+        let mut abandoned_ms = None;
         for tick in 1.. {
-            match timer.decide(TICK * tick, view, 0.5) {
+            match timer.decide(TICK * tick, input, 0.5) {
                 ElectionAction::Wait => {}
-                ElectionAction::GiveUp => gave_up = Some((TICK * tick).as_millis()),
-                ElectionAction::Campaign => return (gave_up, (TICK * tick).as_millis()),
+                ElectionAction::AbandonLeader => abandoned_ms = Some((TICK * tick).as_millis()),
+                ElectionAction::Campaign => return (abandoned_ms, (TICK * tick).as_millis()),
             }
         }
         unreachable!("the loop ends only with a campaign")
     }
 
     #[test]
-    fn a_lost_connection_counts_at_once_and_silence_for_longer() {
+    fn disconnected_leader_is_replaced_sooner_than_a_silent_one() {
         let silent = follower();
-        assert_eq!(wait_for(&silent), (Some(1000), 1100));
-        assert_eq!(wait_for(&View { turn: 1, ..silent }), (Some(1000), 1225));
-        let delayed = View {
+        assert_eq!(action_times_ms(&silent), (Some(1000), 1100));
+        assert_eq!(
+            action_times_ms(&TimerInput {
+                campaign_rank: 1,
+                ..silent
+            }),
+            (Some(1000), 1225)
+        );
+
+        let delayed = TimerInput {
             campaign_delay: ELECTION,
             ..silent
         };
-        assert_eq!(wait_for(&delayed), (Some(1000), 2100));
+        assert_eq!(action_times_ms(&delayed), (Some(1000), 2100));
+
         let mut lost = silent;
-        lost.signs.is_connected = false;
-        assert_eq!(wait_for(&lost), (Some(150), 175));
-        assert_eq!(wait_for(&View { turn: 1, ..lost }), (Some(150), 225));
+        lost.activity.is_connected = false;
+        assert_eq!(action_times_ms(&lost), (Some(150), 175));
+        assert_eq!(
+            action_times_ms(&TimerInput {
+                campaign_rank: 1,
+                ..lost
+            }),
+            (Some(150), 225)
+        );
+
         // Only connected to the leader of an older term.
-        assert_eq!(wait_for(&View { term: 2, ..silent }), (Some(150), 175));
-        let not_led = View {
-            is_led: false,
+        assert_eq!(
+            action_times_ms(&TimerInput { term: 2, ..silent }),
+            (Some(150), 175)
+        );
+
+        let leaderless = TimerInput {
+            has_leader: false,
             ..silent
         };
-        assert_eq!(wait_for(&not_led), (None, 250));
+        assert_eq!(action_times_ms(&leaderless), (None, 250));
+
         // The only voter needs no timeout, but its disk may need time to store the vote.
-        let alone = View {
-            is_alone: true,
-            ..not_led
+        let alone = TimerInput {
+            is_sole_voter: true,
+            ..leaderless
         };
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
         assert_eq!(
@@ -555,15 +624,21 @@ mod tests {
 
     #[test]
     fn voters_take_turns_if_the_connection_breaks_after_a_silence() {
-        let first_campaign = |turn| {
+        let first_campaign = |campaign_rank| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
-            let mut view = View { turn, ..follower() };
-            let campaigns = |tick: &u32| {
-                view.signs.is_connected = *tick < 20;
-                timer.decide(TICK * *tick, &view, 0.0) == ElectionAction::Campaign
+            let mut input = TimerInput {
+                campaign_rank,
+                ..follower()
             };
-            (0..).find(campaigns).map(|tick| (TICK * tick).as_millis())
+            for tick in 0_u32.. {
+                input.activity.is_connected = tick < 20;
+                if timer.decide(TICK * tick, &input, 0.0) == ElectionAction::Campaign {
+                    return Some((TICK * tick).as_millis());
+                }
+            }
+            None
         };
+
         assert_eq!([0, 1, 2].map(first_campaign), [525, 575, 625].map(Some));
     }
 
@@ -571,43 +646,47 @@ mod tests {
     fn failed_campaigns_are_repeated_after_growing_pauses() {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
         let mut campaigns = Vec::new();
-        let mut view = follower();
+        let mut input = follower();
+
         for tick in 0..400 {
-            if timer.decide(TICK * tick, &view, 0.0) == ElectionAction::Campaign {
+            if timer.decide(TICK * tick, &input, 0.0) == ElectionAction::Campaign {
                 campaigns.push((TICK * tick).as_millis());
                 // The node has become a candidate.
-                view.term += 1;
-                view.is_led = false;
+                input.term += 1;
+                input.has_leader = false;
             }
         }
-        let apart: Vec<_> = campaigns.windows(2).map(|two| two[1] - two[0]).collect();
-        assert_eq!(apart[..4], [275, 525, 1025, 1025]);
+
+        let intervals_ms: Vec<_> = campaigns.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(intervals_ms[..4], [275, 525, 1025, 1025]);
     }
 
     #[test]
     fn a_node_with_a_longer_log_than_a_candidate_skips_its_pause() {
         // The node refuses a candidate after 550 ms, and learns of a new term every 100 ms from
         // 650 ms on.
-        let campaigns = |view: View| {
+        let campaigns = |input: TimerInput| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let campaigns = (0..40_u32).filter(|tick| {
-                let mut view = view;
-                view.signs.rejected_candidates = u64::from(*tick >= 22);
-                view.term += u64::from(tick.saturating_sub(22) / 4);
-                timer.decide(TICK * *tick, &view, 0.0) == ElectionAction::Campaign
+                let mut input = input;
+                input.activity.rejected_candidates = u64::from(*tick >= 22);
+                input.term += u64::from(tick.saturating_sub(22) / 4);
+                timer.decide(TICK * *tick, &input, 0.0) == ElectionAction::Campaign
             });
             campaigns
                 .map(|tick| (TICK * tick).as_millis())
                 .collect::<Vec<_>>()
         };
-        let not_led = View {
-            is_led: false,
+
+        let leaderless = TimerInput {
+            has_leader: false,
             ..follower()
         };
-        assert_eq!(campaigns(not_led), [250, 500, 600, 700]);
-        let candidate = View {
+        assert_eq!(campaigns(leaderless), [250, 500, 600, 700]);
+
+        let candidate = TimerInput {
             is_candidate: true,
-            ..not_led
+            ..leaderless
         };
         assert_eq!(campaigns(candidate), [250, 500]);
         assert_eq!(campaigns(follower()), [0; 0]);
@@ -617,22 +696,25 @@ mod tests {
         /// However late the checks are: a node starts no election if it hears from its leader at
         /// least once per election timeout, measured by its own running time.
         #[test]
-        fn a_node_that_is_held_up_does_not_blame_its_leader(ticks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300)) {
+        fn paused_node_does_not_campaign(
+            ticks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300),
+        ) {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let mut now = Duration::ZERO;
-            let mut view = follower();
-            let mut without = 0;
-            for (late_ms, heard) in ticks {
+            let mut input = follower();
+            let mut silent_ticks = 0;
+
+            for (late_ms, draw) in ticks {
                 now += Duration::from_millis(late_ms);
                 // At least one heartbeat in twenty checks, because each check counts for at most
                 // 50 ms.
-                if heard == 0 || without == 20 {
-                    view.signs.count += 1;
-                    without = 0;
+                if draw == 0 || silent_ticks == 20 {
+                    input.activity.count += 1;
+                    silent_ticks = 0;
                 } else {
-                    without += 1;
+                    silent_ticks += 1;
                 }
-                prop_assert_ne!(timer.decide(now, &view, 0.0), ElectionAction::Campaign);
+                prop_assert_ne!(timer.decide(now, &input, 0.0), ElectionAction::Campaign);
             }
         }
     }

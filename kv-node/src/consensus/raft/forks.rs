@@ -26,10 +26,10 @@ use crate::format::types::LogSummary;
 /// For how many election timeouts after its start a node also waits for members that open their
 /// logs, and for voters with entries that are not known to be committed. Such a voter may be unable
 /// to win an election, so this wait has to end.
-const GRACE_ELECTIONS: u32 = 10;
+const GRACE_ELECTION_TIMEOUTS: u32 = 10;
 /// For how many election timeouts the report of a member counts if it accepts connections, but does
 /// not respond.
-const REPORT_ELECTIONS: u32 = 3;
+const REPORT_TTL_ELECTION_TIMEOUTS: u32 = 3;
 
 /// What a member says about its log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl LogReport {
 }
 
 /// The result of asking the node at a peer URL.
-pub(crate) enum Answer {
+pub(crate) enum SurveyResponse {
     Report(LogReport),
     /// No member that can report runs there.
     Absent,
@@ -70,11 +70,11 @@ pub(crate) enum Answer {
 #[derive(Clone)]
 pub(crate) struct PeerLogs {
     history: TermHistory,
-    election: Duration,
-    state: Arc<Mutex<State>>,
+    election_timeout: Duration,
+    state: Arc<Mutex<SurveyState>>,
 }
 
-struct State {
+struct SurveyState {
     /// The reports and their times of arrival, by peer URL.
     reports: BTreeMap<String, (LogReport, Instant)>,
     /// When the node began to take part in elections; `None` once it has caught up.
@@ -86,8 +86,8 @@ struct State {
 
 impl PeerLogs {
     /// Creates the tracker for a node that is about to start Raft.
-    pub(crate) fn new(history: TermHistory, election: Duration) -> PeerLogs {
-        let state = State {
+    pub(crate) fn new(history: TermHistory, election_timeout: Duration) -> PeerLogs {
+        let state = SurveyState {
             reports: BTreeMap::new(),
             starting_since: Some(Instant::now()),
             may_be_duplicate: false,
@@ -95,7 +95,7 @@ impl PeerLogs {
         };
         PeerLogs {
             history,
-            election,
+            election_timeout,
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -104,20 +104,22 @@ impl PeerLogs {
         &self.history
     }
 
-    pub(crate) fn record(&self, url: &str, answer: Answer) {
-        if let Answer::Report(LogReport { log: Some(log), .. }) = &answer {
-            self.history.note_peer_summary(log);
+    pub(crate) fn record(&self, url: &str, response: SurveyResponse) {
+        if let SurveyResponse::Report(LogReport { log: Some(log), .. }) = &response {
+            self.history.record_peer_summary(log);
         }
 
         let reports = &mut self.state.lock().reports;
-        let is_recent =
-            |(_, at): &(LogReport, Instant)| at.elapsed() < self.election * REPORT_ELECTIONS;
-        match answer {
-            Answer::Report(report) => {
-                drop(reports.insert(url.to_owned(), (report, Instant::now())))
+        let report_ttl = self.election_timeout * REPORT_TTL_ELECTION_TIMEOUTS;
+        match response {
+            SurveyResponse::Report(report) => {
+                reports.insert(url.to_owned(), (report, Instant::now()));
             }
-            Answer::TimedOut if reports.get(url).is_some_and(is_recent) => {}
-            Answer::TimedOut | Answer::Absent => drop(reports.remove(url)),
+            SurveyResponse::TimedOut
+                if reports
+                    .get(url)
+                    .is_some_and(|(_, at)| at.elapsed() < report_ttl) => {}
+            SurveyResponse::TimedOut | SurveyResponse::Absent => drop(reports.remove(url)),
         }
     }
 
@@ -125,8 +127,8 @@ impl PeerLogs {
     /// report.
     pub(crate) fn summary_for(&self, url: &str) -> Option<LogSummary> {
         let latest = self.state.lock().reports.get(url).cloned();
-        let theirs = latest.and_then(|(report, _)| report.log);
-        self.history.summary_for(theirs.as_ref())
+        let remote_log = latest.and_then(|(report, _)| report.log);
+        self.history.summary_for(remote_log.as_ref())
     }
 
     /// Forgets the reports from all other peer URLs.
@@ -147,21 +149,23 @@ impl PeerLogs {
     }
 
     /// The reports of the members whose history has forked from that of this node.
-    pub(crate) fn conflicting(&self) -> Vec<LogReport> {
-        let own = self.history.full_summary().unwrap_or_default();
+    pub(crate) fn conflicting_reports(&self) -> Vec<LogReport> {
+        let local_log = self.history.full_summary().unwrap_or_default();
         let mut reports = self.reports();
-        reports.retain(|report| report.conflicts_with(&own));
+        reports.retain(|report| report.conflicts_with(&local_log));
         reports
     }
 
     /// Whether a member with a forked history has not been outvoted. This node must not give up its
     /// membership because such a member rejects it.
     pub(crate) fn has_rival(&self) -> bool {
-        self.conflicting().iter().any(|report| !report.is_outvoted)
+        self.conflicting_reports()
+            .iter()
+            .any(|report| !report.is_outvoted)
     }
 
     /// From now on, this node votes by the rules of Raft alone.
-    pub(crate) fn note_caught_up(&self) {
+    pub(crate) fn mark_caught_up(&self) {
         self.state.lock().starting_since = None;
     }
 
@@ -182,21 +186,21 @@ impl PeerLogs {
 
     /// Whether another member is known to have all committed entries of this one.
     pub(crate) fn has_other_copy(&self) -> bool {
-        let own = self.history.summary().unwrap_or_default();
+        let local_log = self.history.summary().unwrap_or_default();
         let reports = self
             .reports()
             .into_iter()
             .filter(|report| !report.is_outvoted);
         reports
             .filter_map(|report| report.log)
-            .any(|log| log.has_committed(&own))
+            .any(|log| log.has_committed(&local_log))
     }
 
     /// Whether this node has only just started, and waits for any member that may be ahead of a
     /// candidate.
-    pub(crate) fn is_in_grace(&self) -> bool {
+    pub(crate) fn is_in_grace_period(&self) -> bool {
         let since = self.state.lock().starting_since;
-        since.is_some_and(|since| since.elapsed() < self.election * GRACE_ELECTIONS)
+        since.is_some_and(|since| since.elapsed() < self.election_timeout * GRACE_ELECTION_TIMEOUTS)
     }
 
     /// The voters of the side to which this node has yielded, or none.
@@ -205,35 +209,35 @@ impl PeerLogs {
     }
 
     /// Restores [`PeerLogs::outvoted_by`] after a restart. It takes effect with the next
-    /// [`PeerLogs::judge`].
-    pub(crate) fn restore_verdict(&self, outvoted_by: BTreeSet<u64>) {
+    /// [`PeerLogs::update_outvoted`].
+    pub(crate) fn restore_outvoted_by(&self, outvoted_by: BTreeSet<u64>) {
         self.state.lock().outvoted_by = outvoted_by;
     }
 
-    /// Decides from the latest reports whether this node is outvoted. `is_led` says whether it
+    /// Decides from the latest reports whether this node is outvoted. `has_leader` says whether it
     /// leads or follows a leader.
-    pub(crate) fn judge(&self, own_voters: &BTreeSet<u64>, is_led: bool) {
+    pub(crate) fn update_outvoted(&self, local_voters: &BTreeSet<u64>, has_leader: bool) {
         let was_outvoted = self.history.is_outvoted();
-        let own_id = self.history.node_id().unwrap_or_default();
-        let own = self.history.full_summary().unwrap_or_default();
+        let local_id = self.history.node_id().unwrap_or_default();
+        let local_log = self.history.full_summary().unwrap_or_default();
         let reports = self.reports();
-        let voters = later_voters(&own, &reports).unwrap_or(own_voters);
+        let voters = latest_voters(&local_log, &reports).unwrap_or(local_voters);
 
-        let mut rivals = self.conflicting();
+        let mut rivals = self.conflicting_reports();
         for rival in &mut rivals {
-            rival.has_quorum &= !is_quorum_refuted(rival, own_id, &own, &reports);
+            rival.has_quorum &= !is_quorum_refuted(rival, local_id, &local_log, &reports);
         }
 
         let winners = rivals
             .iter()
-            .filter(|rival| prevails(rival, voters, is_led));
+            .filter(|rival| is_winning_rival(rival, voters, has_leader));
         let outvoted_by = winners
             .map(|winner| winner.voters.clone())
             .chain([self.outvoted_by()])
-            .find(|winners| verdict_holds(winners, &own, own_voters, &reports));
+            .find(|winners| must_keep_yielding(winners, &local_log, local_voters, &reports));
         let is_outvoted = outvoted_by.is_some()
-            || is_outvoted(voters, is_led, &rivals)
-            || (was_outvoted && stays_outvoted(&own, voters, &reports));
+            || is_outvoted(voters, has_leader, &rivals)
+            || (was_outvoted && should_stay_outvoted(&local_log, voters, &reports));
 
         self.state.lock().outvoted_by = outvoted_by.unwrap_or_default();
         self.history.set_outvoted(is_outvoted);
@@ -247,61 +251,73 @@ impl PeerLogs {
 
     /// Whether this node may vote for a candidate whose log is at least as recent as its own.
     pub(crate) fn may_elect(&self, candidate: &LogSummary) -> bool {
-        let own = self.history.summary().unwrap_or_default();
+        let local_log = self.history.summary().unwrap_or_default();
         !self.history.is_outvoted()
-            && !candidate.lacks_committed(&own)
-            && self.awaited_instead_of(candidate).is_none()
+            && !candidate.lacks_committed(&local_log)
+            && self.find_member_ahead_of(candidate).is_none()
     }
 
     /// Whether this node may vote for itself.
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.history.is_outvoted() && self.awaited().is_none()
+        !self.history.is_outvoted() && self.campaign_blocker().is_none()
     }
 
     /// The member because of which this node does not campaign.
-    pub(crate) fn awaited(&self) -> Option<u64> {
-        let own = self.is_starting().then(|| self.history.summary())??;
-        self.awaited_instead_of(&own)
+    pub(crate) fn campaign_blocker(&self) -> Option<u64> {
+        let local_log = self.summary_while_starting()?;
+        self.find_member_ahead_of(&local_log)
     }
 
-    fn awaited_instead_of(&self, candidate: &LogSummary) -> Option<u64> {
+    /// The summary of this node's log; `None` once the node has caught up.
+    fn summary_while_starting(&self) -> Option<LogSummary> {
+        if !self.is_starting() {
+            return None;
+        }
+        self.history.summary()
+    }
+
+    /// The member because of which this starting node must not vote for the candidate.
+    fn find_member_ahead_of(&self, candidate: &LogSummary) -> Option<u64> {
         planted!("starting-node-votes" => return None);
-        let own = self.is_starting().then(|| self.history.summary())??;
-        let is_in_grace = self.is_in_grace();
+        let local_log = self.summary_while_starting()?;
+        let is_in_grace = self.is_in_grace_period();
         let mut reports = self.reports().into_iter();
-        let ahead = reports.find(|report| is_ahead(report, candidate, &own, is_in_grace));
+        let ahead = reports.find(|report| is_ahead(report, candidate, &local_log, is_in_grace));
         ahead.map(|report| report.member_id)
     }
 }
 
 /// Whether a member may have acknowledged writes that a candidate lacks. Members with another
-/// history than this node's `own` do not count: they would keep a majority from electing any
+/// history than `local_log` do not count: they would keep a majority from electing any
 /// leader.
 fn is_ahead(
     member: &LogReport,
     candidate: &LogSummary,
-    own: &LogSummary,
+    local_log: &LogSummary,
     is_in_grace: bool,
 ) -> bool {
     let Some(log) = &member.log else {
         return is_in_grace;
     };
-    if member.is_outvoted || log.conflicts_with(own) {
+    if member.is_outvoted || log.conflicts_with(local_log) {
         return false;
     }
+
     let is_learner = !member.voters.is_empty() && !member.voters.contains(&member.member_id);
     candidate.lacks_committed(log) || (is_in_grace && !is_learner && log.end() > candidate.end())
 }
 
-/// The voters according to the longest log that continues this node's `own`. An older copy of a
+/// The voters according to the longest log that continues `local_log`. An older copy of a
 /// disk does not know that its side has grown.
-fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BTreeSet<u64>> {
+fn latest_voters<'a>(
+    local_log: &LogSummary,
+    reports: &'a [LogReport],
+) -> Option<&'a BTreeSet<u64>> {
     let end = |report: &LogReport| report.log.as_ref().and_then(LogSummary::end);
-    let is_later = |report: &&LogReport| end(report) > own.end() && !report.conflicts_with(own);
     let later = reports
         .iter()
         .filter(|report| !report.voters.is_empty())
-        .filter(is_later);
+        .filter(|report| end(report) > local_log.end() && !report.conflicts_with(local_log));
     later
         .max_by_key(|report| end(report))
         .map(|report| &report.voters)
@@ -310,22 +326,28 @@ fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BT
 /// Whether a node is outvoted by the members that conflict with it: they leave its `voters` no
 /// quorum, or they have a leader and more voters. Both sides can have a quorum if one was restored
 /// to a time when the cluster was smaller.
-fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) -> bool {
-    let is_against = |id: &&u64| conflicting.iter().any(|report| report.member_id == **id);
-    let against = voters.iter().filter(is_against).count();
-    leaves_no_quorum(against, voters)
+fn is_outvoted(voters: &BTreeSet<u64>, has_leader: bool, conflicting: &[LogReport]) -> bool {
+    let opposing_voters = voters
+        .iter()
+        .filter(|id| conflicting.iter().any(|report| report.member_id == **id))
+        .count();
+    leaves_no_quorum(opposing_voters, voters)
         || conflicting
             .iter()
-            .any(|rival| prevails(rival, voters, is_led))
+            .any(|rival| is_winning_rival(rival, voters, has_leader))
 }
 
-fn leaves_no_quorum(against: usize, voters: &BTreeSet<u64>) -> bool {
-    against > 0 && voters.len() - against <= voters.len() / 2
+fn leaves_no_quorum(opposing_voters: usize, voters: &BTreeSet<u64>) -> bool {
+    opposing_voters > 0 && voters.len() - opposing_voters <= voters.len() / 2
 }
 
 /// Whether a rival leads more voters than this node has, or as many while this node has no leader.
-fn prevails(rival: &LogReport, voters: &BTreeSet<u64>, is_led: bool) -> bool {
-    let is_larger = rival.voters.len() + usize::from(!is_led) > voters.len();
+fn is_winning_rival(rival: &LogReport, voters: &BTreeSet<u64>, has_leader: bool) -> bool {
+    let is_larger = if has_leader {
+        rival.voters.len() > voters.len()
+    } else {
+        rival.voters.len() >= voters.len()
+    };
     rival.has_quorum && !rival.is_outvoted && is_larger
 }
 
@@ -333,17 +355,21 @@ fn prevails(rival: &LogReport, voters: &BTreeSet<u64>, is_led: bool) -> bool {
 /// consist of copies of their disks.
 fn is_quorum_refuted(
     rival: &LogReport,
-    own_id: u64,
-    own: &LogSummary,
+    local_id: u64,
+    local_log: &LogSummary,
     reports: &[LogReport],
 ) -> bool {
-    let Some(theirs) = &rival.log else {
+    let Some(remote_log) = &rival.log else {
         return false;
     };
+
     let allies = reports
         .iter()
-        .filter(|report| report.conflicts_with(theirs) && !report.conflicts_with(own));
-    let side: BTreeSet<u64> = allies.map(|ally| ally.member_id).chain([own_id]).collect();
+        .filter(|report| report.conflicts_with(remote_log) && !report.conflicts_with(local_log));
+    let side: BTreeSet<u64> = allies
+        .map(|ally| ally.member_id)
+        .chain([local_id])
+        .collect();
     leaves_no_quorum(side.intersection(&rival.voters).count(), &rival.voters)
 }
 
@@ -353,37 +379,46 @@ fn is_quorum_refuted(
 /// Sides with the same voters need no verdict, because only one can have a quorum. Otherwise it
 /// takes a member with this node's history to overturn it, by showing that their side has grown or
 /// still serves.
-fn verdict_holds(
+fn must_keep_yielding(
     winners: &BTreeSet<u64>,
-    own: &LogSummary,
+    local_log: &LogSummary,
     voters: &BTreeSet<u64>,
     reports: &[LogReport],
 ) -> bool {
-    let continues_own = |log: &LogSummary| log.has_committed(own) && !log.conflicts_with(own);
     let mut allies = reports.to_vec();
-    allies.retain(|report| report.log.as_ref().is_some_and(continues_own));
+    allies.retain(|report| {
+        report
+            .log
+            .as_ref()
+            .is_some_and(|log| log.has_committed(local_log) && !log.conflicts_with(local_log))
+    });
 
-    let voters = later_voters(own, &allies).unwrap_or(voters);
-    let side_serves = allies
+    let voters = latest_voters(local_log, &allies).unwrap_or(voters);
+    let is_side_serving = allies
         .iter()
         .any(|ally| ally.has_quorum && !ally.is_outvoted);
-    winners != voters && winners.len() >= voters.len() && !side_serves
+    winners != voters && winners.len() >= voters.len() && !is_side_serving
 }
 
 /// Whether a node that was outvoted remains so although its rivals have no leader, which may only
 /// mean that they hold an election. It is released once the running voters with its own history
 /// outnumber them, because a minority must not stop a majority.
-fn stays_outvoted(own: &LogSummary, voters: &BTreeSet<u64>, reports: &[LogReport]) -> bool {
+fn should_stay_outvoted(
+    local_log: &LogSummary,
+    voters: &BTreeSet<u64>,
+    reports: &[LogReport],
+) -> bool {
     let mut rivals = BTreeSet::new();
     let mut allies = BTreeSet::new();
     for report in reports.iter().filter(|report| report.log.is_some()) {
-        let conflicts = report.conflicts_with(own);
+        let conflicts = report.conflicts_with(local_log);
         if conflicts && !report.is_outvoted {
             rivals.insert(report.member_id);
         } else if !conflicts && voters.contains(&report.member_id) {
             allies.insert(report.member_id);
         }
     }
+
     // The node's side has one member more than `allies`, and a tie does not release it.
     rivals.len() > allies.len()
 }
@@ -406,12 +441,13 @@ mod tests {
 
     #[test]
     fn a_starting_node_waits_for_committed_entries_and_briefly_for_others() {
-        let own = summary(&LOG[..2], 1);
+        let local_log = summary(&LOG[..2], 1);
         let outvoted = LogReport {
             is_outvoted: true,
             ..report(2, 3, Some(summary(&LOG, 3)))
         };
-        for (case, member, in_grace, later) in [
+
+        for (case, member, in_grace, after_grace) in [
             (
                 "committed",
                 report(2, 3, Some(summary(&LOG, 2))),
@@ -437,7 +473,7 @@ mod tests {
                 false,
             ),
             ("opening its log", report(2, 0, None), true, false),
-            ("equal", report(2, 3, Some(own.clone())), false, false),
+            ("equal", report(2, 3, Some(local_log.clone())), false, false),
             (
                 "another lineage",
                 report(2, 3, Some(summary(&[(0, 0), (1, 9), (1, 9)], 2))),
@@ -446,8 +482,9 @@ mod tests {
             ),
             ("outvoted", outvoted, false, false),
         ] {
-            let found = [true, false].map(|is_in_grace| is_ahead(&member, &own, &own, is_in_grace));
-            assert_eq!(found, [in_grace, later], "{case}");
+            let actual = [true, false]
+                .map(|is_in_grace| is_ahead(&member, &local_log, &local_log, is_in_grace));
+            assert_eq!(actual, [in_grace, after_grace], "{case}");
         }
     }
 
@@ -457,7 +494,8 @@ mod tests {
             has_quorum: true,
             ..report(1, voters, None)
         };
-        for (case, voters, is_led, conflicting, expected) in [
+
+        for (case, voters, has_leader, conflicting, expected) in [
             ("one of three", 3, false, vec![report(1, 3, None)], false),
             (
                 "one of three at two URLs",
@@ -487,7 +525,7 @@ mod tests {
         ] {
             let voters = (1..=voters).collect();
             assert_eq!(
-                is_outvoted(&voters, is_led, &conflicting),
+                is_outvoted(&voters, has_leader, &conflicting),
                 expected,
                 "{case}"
             );
@@ -496,13 +534,14 @@ mod tests {
 
     #[test]
     fn an_outvoted_node_is_released_when_its_side_outnumbers_its_rivals() {
-        let own = summary(&LOG, 3);
-        let ally = |id| report(id, 5, Some(own.clone()));
+        let local_log = summary(&LOG, 3);
+        let ally = |id| report(id, 5, Some(local_log.clone()));
         let rival = |id| report(id, 5, Some(summary(&[(0, 0), (1, 9), (1, 9)], 2)));
         let outvoted_rival = LogReport {
             is_outvoted: true,
             ..rival(2)
         };
+
         for (case, reports, expected) in [
             ("alone", vec![], false),
             ("one against one", vec![rival(2)], true),
@@ -517,20 +556,25 @@ mod tests {
             ),
         ] {
             let voters = (1..=5).collect();
-            assert_eq!(stays_outvoted(&own, &voters, &reports), expected, "{case}");
+            assert_eq!(
+                should_stay_outvoted(&local_log, &voters, &reports),
+                expected,
+                "{case}"
+            );
         }
     }
 
     #[test]
     fn only_a_member_with_the_same_history_overturns_a_verdict() {
-        let own = summary(&LOG[..3], 2);
+        let local_log = summary(&LOG[..3], 2);
         let ally = |voters| report(2, voters, Some(summary(&LOG, 3)));
         let leader = LogReport {
             has_quorum: true,
             ..ally(2)
         };
         let crashed_rival = report(2, 3, Some(summary(&[(0, 0), (1, 7), (2, 9)], 1)));
-        for (case, reports, holds) in [
+
+        for (case, reports, expected) in [
             ("alone", vec![], true),
             ("its whole side runs", vec![ally(2)], true),
             (
@@ -547,18 +591,20 @@ mod tests {
             ("its side has more voters", vec![ally(5)], false),
             ("its side serves", vec![leader], false),
         ] {
-            let found = verdict_holds(&[1, 2, 3].into(), &own, &[1, 2].into(), &reports);
-            assert_eq!(found, holds, "{case}");
+            let actual =
+                must_keep_yielding(&[1, 2, 3].into(), &local_log, &[1, 2].into(), &reports);
+            assert_eq!(actual, expected, "{case}");
         }
     }
 
     #[test]
-    fn copies_of_running_members_are_no_quorum() {
-        let own = summary(&LOG, 3);
+    fn quorum_of_disk_copies_of_running_members_is_refuted() {
+        let local_log = summary(&LOG, 3);
         let rival = report(4, 4, Some(summary(&[(0, 0), (1, 7), (2, 9)], 2)));
-        let is_refuted_with = |log| is_quorum_refuted(&rival, 1, &own, &[report(2, 3, Some(log))]);
+        let is_refuted_with =
+            |log| is_quorum_refuted(&rival, 1, &local_log, &[report(2, 3, Some(log))]);
 
-        assert!(is_refuted_with(own.clone()));
+        assert!(is_refuted_with(local_log.clone()));
         assert!(
             !is_refuted_with(summary(&LOG[..2], 1)),
             "from before the fork"
@@ -566,17 +612,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_has_died_is_no_longer_awaited() {
-        let election = Duration::from_secs(1);
-        let peers = PeerLogs::new(TermHistory::default(), election);
+    async fn reports_of_absent_or_timed_out_members_are_dropped() {
+        let election_timeout = Duration::from_secs(1);
+        let peers = PeerLogs::new(TermHistory::default(), election_timeout);
         for url in ["refuses", "hangs"] {
-            peers.record(url, Answer::Report(report(2, 3, None)));
+            peers.record(url, SurveyResponse::Report(report(2, 3, None)));
         }
-        peers.record("refuses", Answer::Absent);
-        peers.record("hangs", Answer::TimedOut);
+
+        peers.record("refuses", SurveyResponse::Absent);
+        peers.record("hangs", SurveyResponse::TimedOut);
         assert_eq!(peers.reports().len(), 1);
-        tokio::time::sleep(election * REPORT_ELECTIONS).await;
-        peers.record("hangs", Answer::TimedOut);
+
+        tokio::time::sleep(election_timeout * REPORT_TTL_ELECTION_TIMEOUTS).await;
+        peers.record("hangs", SurveyResponse::TimedOut);
         assert_eq!(peers.reports(), []);
     }
 }

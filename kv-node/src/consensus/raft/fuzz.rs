@@ -21,30 +21,30 @@ use crate::format::{
 
 /// A decoder for each kind of frame, selected by the first byte of the input. It returns whether
 /// the frame is valid.
-const FRAMES: [fn(&[u8]) -> bool; 15] = [
+const DECODERS: [fn(&[u8]) -> bool; 15] = [
     |frame| {
-        with_shared(frame, format::peer::decode_append, |request| {
-            append(&request)
+        check_zero_copy_frame(frame, format::peer::decode_append, |request| {
+            check_append_request(&request)
         })
     },
-    |frame| with(frame, |_: VoteRequest<TypeConfig>| {}),
-    |frame| with(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
-    |frame| with(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
-    |frame| with(frame, |_: AppendResult<TypeConfig>| {}),
-    |frame| with(frame, |_: VoteResponse<TypeConfig>| {}),
-    |frame| with(frame, |_: SnapshotResponse<TypeConfig>| {}),
-    |frame| with(frame, |_: Attempt| {}),
+    |frame| check_frame(frame, |_: VoteRequest<TypeConfig>| {}),
+    |frame| check_frame(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
+    |frame| check_frame(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
+    |frame| check_frame(frame, |_: AppendResult<TypeConfig>| {}),
+    |frame| check_frame(frame, |_: VoteResponse<TypeConfig>| {}),
+    |frame| check_frame(frame, |_: SnapshotResponse<TypeConfig>| {}),
+    |frame| check_frame(frame, |_: Attempt| {}),
     |frame| {
-        with_shared(frame, format::decode_whole_command, |command| {
+        check_zero_copy_frame(frame, format::decode_whole_command, |command| {
             apply(&command)
         })
     },
-    |frame| with(frame, |_: RaftPoint| {}),
-    |frame| with(frame, |_: Vote| {}),
-    |frame| with(frame, |_: SnapshotHeader| {}),
-    logged,
-    |frame| with(frame, |_: TransferLeaderResponse<TypeConfig>| {}),
-    |frame| with(frame, |_: Membership<u64, Member>| {}),
+    |frame| check_frame(frame, |_: RaftPoint| {}),
+    |frame| check_frame(frame, |_: Vote| {}),
+    |frame| check_frame(frame, |_: SnapshotHeader| {}),
+    check_log_record,
+    |frame| check_frame(frame, |_: TransferLeaderResponse<TypeConfig>| {}),
+    |frame| check_frame(frame, |_: Membership<u64, Member>| {}),
 ];
 
 /// Decodes the input as a frame of the kind selected by its first byte: once unchanged, and once
@@ -56,16 +56,16 @@ pub fn frame(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else {
         return;
     };
-    let read = FRAMES[usize::from(*kind) % FRAMES.len()];
-    read(bytes);
-    read(&format::repaired(bytes));
+    let decoder = DECODERS[usize::from(*kind) % DECODERS.len()];
+    decoder(bytes);
+    decoder(&format::repaired(bytes));
 }
 
 /// Whether the input is a valid frame of the kind selected by its first byte.
 #[cfg(test)]
 pub(crate) fn is_valid(input: &[u8]) -> bool {
     let (kind, frame) = input.split_first().expect("it is not empty");
-    FRAMES[usize::from(*kind)](frame)
+    DECODERS[usize::from(*kind)](frame)
 }
 
 /// A valid input for every kind of frame.
@@ -79,6 +79,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
         seed(11, &samples::header()),
         seed(14, &samples::later_membership()),
     ];
+
     seeds.extend(samples::appends().iter().map(|request| seed(0, request)));
     seeds.extend(
         samples::vote_requests()
@@ -88,9 +89,13 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     seeds.extend(
         samples::append_answers()
             .iter()
-            .map(|answer| seed(4, answer)),
+            .map(|response| seed(4, response)),
     );
-    seeds.extend(samples::vote_answers().iter().map(|answer| seed(5, answer)));
+    seeds.extend(
+        samples::vote_answers()
+            .iter()
+            .map(|response| seed(5, response)),
+    );
     seeds.extend(
         samples::attempts()
             .iter()
@@ -105,8 +110,9 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     seeds.extend(
         samples::transfer_answers()
             .iter()
-            .map(|answer| seed(13, answer)),
+            .map(|response| seed(13, response)),
     );
+
     for entry in samples::entries(members()) {
         let entry = to_wal(&entry).expect("it is small");
         seeds.push([&[12], &entry.payload[..]].concat());
@@ -114,16 +120,17 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
+/// Encodes a value as an input. `kind` is the index of its decoder in [`DECODERS`].
 fn seed(kind: u8, value: &impl Record) -> Vec<u8> {
     [&[kind], &format::encode(value).expect("it is small")[..]].concat()
 }
 
-/// Decodes a frame and passes its value to the checks for all values and to `take`.
-fn with<T: Record>(frame: &[u8], take: impl Fn(T)) -> bool {
+/// Decodes a frame and passes its value to the checks for all values and to `check`.
+fn check_frame<T: Record>(frame: &[u8], check: impl Fn(T)) -> bool {
     match format::decode(frame) {
         Ok(value) => {
             again(&value);
-            take(value);
+            check(value);
             true
         }
         Err(error) => {
@@ -133,38 +140,41 @@ fn with<T: Record>(frame: &[u8], take: impl Fn(T)) -> bool {
     }
 }
 
-/// Like [`with`], and checks that `shared`, which decodes without copying, agrees.
-fn with_shared<T: Record>(
+/// Like [`check_frame`], and checks that `decode_zero_copy`, which decodes without copying, agrees.
+fn check_zero_copy_frame<T: Record>(
     frame: &[u8],
-    shared: fn(&Bytes) -> Result<T, FormatError>,
-    take: impl Fn(T),
+    decode_zero_copy: fn(&Bytes) -> Result<T, FormatError>,
+    check: impl Fn(T),
 ) -> bool {
-    let encoded = |value: Result<T, FormatError>| format::encode(&value.ok()?).ok();
+    let reencode = |value: Result<T, FormatError>| format::encode(&value.ok()?).ok();
     let bytes = Bytes::copy_from_slice(frame);
-    assert_eq!(encoded(shared(&bytes)), encoded(format::decode(frame)));
-    with(frame, take)
+    assert_eq!(
+        reencode(decode_zero_copy(&bytes)),
+        reencode(format::decode(frame))
+    );
+    check_frame(frame, check)
 }
 
 /// Checks that the entries of a leader can be written to the log and read back.
-fn append(request: &AppendEntriesRequest<TypeConfig>) {
+fn check_append_request(request: &AppendEntriesRequest<TypeConfig>) {
     assert!(!request.to_string().is_empty());
     for entry in &request.entries {
         let written = to_wal(entry).expect("it is small");
         let read = from_wal(written).expect("it was encoded here");
         assert_eq!(&read, entry);
-        command_in(entry);
+        apply_entry_command(entry);
     }
 }
 
 /// Decodes the payload of a log record: the kind of the entry, followed by a frame.
-fn logged(payload: &[u8]) -> bool {
+fn check_log_record(payload: &[u8]) -> bool {
     let entry = kv_wal::Entry {
         position: Position::new(3, 17),
         payload: Bytes::copy_from_slice(payload),
     };
     match from_wal(entry) {
         Ok(entry) => {
-            command_in(&entry);
+            apply_entry_command(&entry);
             true
         }
         Err(error) => {
@@ -174,7 +184,7 @@ fn logged(payload: &[u8]) -> bool {
     }
 }
 
-fn command_in(entry: &Entry) {
+fn apply_entry_command(entry: &Entry) {
     if let EntryPayload::Normal(proposal) = &entry.payload
         && let Ok(command) = proposal.command()
     {

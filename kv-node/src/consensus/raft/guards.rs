@@ -11,7 +11,7 @@ use crate::format::types::TypeConfig;
 /// #2245). If the thread is delayed in between until the node leads a later term, the follower
 /// would commit entries of the old term that have been replaced. Leaders only announce commits of
 /// their own term, so the terms reveal every such request.
-pub(crate) fn own_commit(
+pub(crate) fn strip_later_term_commit(
     mut request: AppendEntriesRequest<TypeConfig>,
 ) -> AppendEntriesRequest<TypeConfig> {
     let term = request.vote.leader_id.term;
@@ -56,7 +56,7 @@ mod tests {
     }
 
     impl Follower {
-        async fn of(leader: Vote) -> Follower {
+        async fn new(leader: Vote) -> Follower {
             let options = kv_wal::Options {
                 segment_bytes: 64 << 10,
                 max_record_bytes: 1 << 10,
@@ -64,11 +64,13 @@ mod tests {
                 ..kv_wal::Options::default()
             };
             let (wal, _) = Wal::open(SimDisk::new().mount(), options).unwrap();
+
             let options = kv_store::Options {
                 drive: kv_store::Drive::Caller,
                 ..kv_store::Options::default()
             };
             let store = Store::open_simulated(&SimDir::new(), options).unwrap();
+
             let network = Network::new(1, 2, Arc::new(dial), None);
             let machine = StateMachine::new(
                 (wal.clone(), store.clone()),
@@ -82,6 +84,7 @@ mod tests {
                 Default::default(),
                 Default::default(),
             );
+
             let config = Arc::new(openraft::Config {
                 enable_tick: false,
                 enable_elect: false,
@@ -95,8 +98,9 @@ mod tests {
                 machine.unwrap(),
             );
             let raft = raft.await.unwrap();
+
             let follower = Follower { raft, wal, store };
-            follower.receive(append(leader, 0, None)).await;
+            follower.receive(append_request(leader, 0, None)).await;
             follower.flush();
             follower
         }
@@ -112,7 +116,11 @@ mod tests {
     }
 
     /// A request with the first `entries` entries of the leader's log.
-    fn append(vote: Vote, entries: u64, commit: Option<LogId>) -> AppendEntriesRequest<TypeConfig> {
+    fn append_request(
+        vote: Vote,
+        entries: u64,
+        commit: Option<LogId>,
+    ) -> AppendEntriesRequest<TypeConfig> {
         let entry = |index| Entry {
             log_id: LogId::new_term_index(vote.leader_id.term, index),
             payload: EntryPayload::Blank,
@@ -126,14 +134,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_commit_of_a_later_term_commits_nothing_of_an_earlier_one() {
+    async fn commit_index_of_a_later_term_is_ignored() {
         let leader = Vote::new_committed(1, 1);
-        let own = LogId::new_term_index(1, 2);
-        let later = LogId::new_term_index(3, 13);
-        for (commit, committed) in [(own, Some(own)), (later, None)] {
-            let follower = Follower::of(leader).await;
+        let same_term = LogId::new_term_index(1, 2);
+        let later_term = LogId::new_term_index(3, 13);
+
+        for (commit, committed) in [(same_term, Some(same_term)), (later_term, None)] {
+            let follower = Follower::new(leader).await;
             follower
-                .receive(own_commit(append(leader, 4, Some(commit))))
+                .receive(strip_later_term_commit(append_request(
+                    leader,
+                    4,
+                    Some(commit),
+                )))
                 .await;
             let metrics = follower.raft.metrics();
             assert_eq!(metrics.borrow_watched().local_committed, committed);
@@ -142,11 +155,11 @@ mod tests {
 
     /// Versions of openraft before 0.10.2 respond at once, which can lose an acknowledged write.
     #[tokio::test(start_paused = true)]
-    async fn a_needless_snapshot_is_confirmed_only_after_the_log_is_flushed() {
+    async fn redundant_snapshot_is_acknowledged_only_after_the_log_is_flushed() {
         let leader = Vote::new_committed(1, 1);
         let last = Some(LogId::new_term_index(1, 3));
-        let follower = Follower::of(leader).await;
-        follower.receive(append(leader, 4, last)).await;
+        let follower = Follower::new(leader).await;
+        follower.receive(append_request(leader, 4, last)).await;
         let snapshot = Snapshot {
             meta: SnapshotMeta {
                 last_log_id: last,
@@ -154,8 +167,10 @@ mod tests {
             },
             snapshot: SnapshotData::View(Arc::new(follower.store.snapshot().unwrap())),
         };
+
         let mut installed = Box::pin(follower.raft.install_full_snapshot(leader, snapshot));
         assert!(timeout(UNTIL_IDLE, &mut installed).await.is_err());
+
         follower.flush();
         assert_eq!(installed.await.unwrap().vote, leader);
     }

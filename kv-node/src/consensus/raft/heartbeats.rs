@@ -19,11 +19,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use super::{Raft, closing::unless_closed, term_history::TermHistory};
+use super::{Raft, closing::run_until_shutdown, term_history::TermHistory};
 use crate::{
     consensus::peer::{
-        connection::{AppendAnswer, decode_answer, open_append, rpc_error},
-        log_headers::with_summary,
+        connection::{AppendRpcResult, decode_append_response, open_append_stream, rpc_error},
+        log_headers::request_with_summary,
         network::Client,
     },
     format::{
@@ -34,29 +34,29 @@ use crate::{
 };
 
 /// Marks a stream of AppendEntries that carries only heartbeats.
-const HEADER: &str = "quorate-heartbeats";
+const HEARTBEATS_HEADER: &str = "quorate-heartbeats";
 /// Maximum number of unanswered heartbeats per stream.
-const WAITING_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of heartbeats waiting for a follower's openraft, which does not need to see every
 /// one.
 const QUEUED_MAX: usize = 16;
 /// For how long a follower does not pass identical heartbeats on to openraft. Reads cause thousands
 /// of them a second.
-const REPEATS_FOR: Duration = Duration::from_millis(5);
+const DEDUP_WINDOW: Duration = Duration::from_millis(5);
 
 /// All that a heartbeat says: who leads, the follower's last entry, and what is committed.
-type Content = (Vote, Option<LogId>, Option<LogId>);
+type HeartbeatContent = (Vote, Option<LogId>, Option<LogId>);
 
 /// The leader's side: the stream of heartbeats to one peer, and the term for which it was opened.
 #[derive(Default)]
-pub(crate) struct Lane(Option<(mpsc::Sender<HeartbeatRequest>, u64)>);
+pub(crate) struct HeartbeatStream(Option<(mpsc::Sender<HeartbeatRequest>, u64)>);
 
 struct HeartbeatRequest {
     frame: Frame,
-    answer: oneshot::Sender<AppendAnswer>,
+    reply: oneshot::Sender<AppendRpcResult>,
 }
 
-impl Lane {
+impl HeartbeatStream {
     /// Opens a stream for the heartbeats of a term, in which the leader has this log.
     pub(crate) fn open(
         client: Client,
@@ -64,79 +64,84 @@ impl Lane {
         log: LogSummary,
         history: TermHistory,
         timeout: Duration,
-    ) -> Lane {
-        let (lane, waiting) = mpsc::channel(1);
-        kv_process::spawn(carry(client, log, history, waiting, timeout));
-        Lane(Some((lane, term)))
+    ) -> HeartbeatStream {
+        let (sender, receiver) = mpsc::channel(1);
+        kv_process::spawn(run_stream(client, log, history, receiver, timeout));
+        HeartbeatStream(Some((sender, term)))
     }
 
-    pub(crate) fn is_open_in(&self, term: u64) -> bool {
-        matches!(&self.0, Some((lane, of)) if *of == term && !lane.is_closed())
+    pub(crate) fn is_open_for_term(&self, term: u64) -> bool {
+        matches!(&self.0, Some((sender, stream_term)) if *stream_term == term && !sender.is_closed())
     }
 
     /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other
     /// heartbeats.
-    pub(crate) async fn send(&mut self, frame: Frame, timeout: Duration) -> AppendAnswer {
-        let Some((lane, _)) = &self.0 else {
+    pub(crate) async fn send(&mut self, frame: Frame, timeout: Duration) -> AppendRpcResult {
+        let Some((sender, _)) = &self.0 else {
             return Err(rpc_error(&Status::unavailable("the stream is not open")));
         };
-        let (answer, answered) = oneshot::channel();
-        let sent = lane.try_send(HeartbeatRequest { frame, answer });
-        let behind = |_| {
-            rpc_error(&Status::deadline_exceeded(
+
+        let (reply, receiver) = oneshot::channel();
+        if sender.try_send(HeartbeatRequest { frame, reply }).is_err() {
+            return Err(rpc_error(&Status::deadline_exceeded(
                 "earlier heartbeats are still unanswered",
-            ))
-        };
-        sent.map_err(behind)?;
-        match tokio::time::timeout(timeout, answered).await {
-            Ok(Ok(answer)) => answer,
+            )));
+        }
+
+        match tokio::time::timeout(timeout, receiver).await {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(rpc_error(&Status::unavailable("the stream has ended"))),
             Err(_) => Err(rpc_error(&Status::deadline_exceeded("no answer"))),
         }
     }
 }
 
-/// Sends heartbeats until the stream breaks or the [`Lane`] is dropped.
-async fn carry(
+/// Sends heartbeats until the stream breaks or the [`HeartbeatStream`] is dropped.
+async fn run_stream(
     mut client: Client,
     log: LogSummary,
     history: TermHistory,
     mut heartbeats: mpsc::Receiver<HeartbeatRequest>,
     timeout: Duration,
 ) {
-    let (frames, sent) = mpsc::channel(WAITING_MAX);
-    let mut request = with_summary(ReceiverStream::new(sent), Some(&log));
-    request
-        .metadata_mut()
-        .insert(HEADER, tonic::metadata::MetadataValue::from_static("1"));
-    let mut answers = match open_append(&mut client, request, timeout, &history).await {
-        Ok(answers) => answers,
+    let (frames, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
+    let mut request = request_with_summary(ReceiverStream::new(outgoing), Some(&log));
+    request.metadata_mut().insert(
+        HEARTBEATS_HEADER,
+        tonic::metadata::MetadataValue::from_static("1"),
+    );
+
+    let mut responses = match open_append_stream(&mut client, request, timeout, &history).await {
+        Ok(responses) => responses,
         Err(error) => {
             if let Some(first) = heartbeats.recv().await {
                 // The caller may have timed out.
-                let _ = first.answer.send(Err(error));
+                let _ = first.reply.send(Err(error));
             }
             return;
         }
     };
+
     // Responses arrive in the order of the heartbeats.
-    let mut waiting: VecDeque<oneshot::Sender<AppendAnswer>> = VecDeque::new();
+    let mut in_flight: VecDeque<oneshot::Sender<AppendRpcResult>> = VecDeque::new();
     loop {
         tokio::select! {
-            answer = answers.next() => {
-                let (Some(answer), Some(first)) = (answer, waiting.pop_front()) else { return };
-                let is_broken = answer.is_err();
-                let _ = first.send(decode_answer(answer));
+            response = responses.next() => {
+                let (Some(response), Some(first)) = (response, in_flight.pop_front()) else {
+                    return;
+                };
+                let is_broken = response.is_err();
+                let _ = first.send(decode_append_response(response));
                 if is_broken {
                     return;
                 }
             }
-            heartbeat = heartbeats.recv(), if waiting.len() < WAITING_MAX => {
-                let Some(HeartbeatRequest { frame, answer }) = heartbeat else { return };
+            heartbeat = heartbeats.recv(), if in_flight.len() < IN_FLIGHT_MAX => {
+                let Some(HeartbeatRequest { frame, reply }) = heartbeat else { return };
                 if frames.try_send(frame).is_err() {
                     return;
                 }
-                waiting.push_back(answer);
+                in_flight.push_back(reply);
             }
         }
     }
@@ -144,76 +149,78 @@ async fn carry(
 
 /// Whether a stream of AppendEntries carries only heartbeats. Older releases do not mark such
 /// streams.
-pub(crate) fn are_in<T>(request: &Request<T>) -> bool {
-    request.metadata().contains_key(HEADER)
+pub(crate) fn is_heartbeat_stream<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(HEARTBEATS_HEADER)
 }
 
 /// Answers heartbeats on a follower.
 #[derive(Clone)]
-pub(crate) struct Answerer {
+pub(crate) struct HeartbeatResponder {
     raft: Raft,
     wal: Wal,
     queue_slots: Arc<Semaphore>,
     /// The last heartbeat that openraft was given, and when.
-    passed_on: Arc<Mutex<Option<(Content, Instant)>>>,
-    rolled_back: CancellationToken,
+    last_forwarded: Arc<Mutex<Option<(HeartbeatContent, Instant)>>>,
+    rollback_detected: CancellationToken,
 }
 
-impl Answerer {
-    /// Creates an answerer for a running node.
-    pub(crate) fn new(raft: Raft, wal: Wal) -> Answerer {
-        Answerer {
+impl HeartbeatResponder {
+    /// Creates a responder for a running node.
+    pub(crate) fn new(raft: Raft, wal: Wal) -> HeartbeatResponder {
+        HeartbeatResponder {
             raft,
             wal,
             queue_slots: Arc::new(Semaphore::new(QUEUED_MAX)),
-            passed_on: Arc::default(),
-            rolled_back: CancellationToken::new(),
+            last_forwarded: Arc::default(),
+            rollback_detected: CancellationToken::new(),
         }
     }
 
     /// Resolves when a heartbeat has shown that this node has lost an entry. Heartbeats refer to
     /// the last entry that the node has confirmed to their sender.
-    pub(crate) async fn rolled_back(&self) {
-        self.rolled_back.cancelled().await;
+    pub(crate) async fn wait_for_rollback(&self) {
+        self.rollback_detected.cancelled().await;
     }
 
     /// Answers a heartbeat. Returns `None` if Raft has stopped, or has to.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Option<AppendResult<TypeConfig>> {
-        if !self.knows(&request) {
-            let answers = self.raft.stream_append(stream::iter([request]));
-            let answer = std::pin::pin!(answers).next().await?.ok()?;
-            planted!("older-disk-goes-on" => return Some(answer));
-            if let Err(AppendError::Conflict { log_id: lost, .. }) = answer {
+        if !self.matches_stored_state(&request) {
+            let responses = self.raft.stream_append(stream::iter([request]));
+            let response = std::pin::pin!(responses).next().await?.ok()?;
+            planted!("older-disk-goes-on" => return Some(response));
+            if let Err(AppendError::Conflict { log_id: lost, .. }) = response {
                 tracing::error!(
                     "the log lacks entry {}, which this member has confirmed",
                     lost.index
                 );
-                self.rolled_back.cancel();
+                self.rollback_detected.cancel();
                 return None;
             }
-            return Some(answer);
+            return Some(response);
         }
+
         let matching = request.prev_log_id;
-        self.pass_on(request);
+        self.forward_to_raft(request);
         Some(Ok(matching))
     }
 
     /// Tells openraft who leads and what is committed, without waiting for it.
-    fn pass_on(&self, request: AppendEntriesRequest<TypeConfig>) {
+    fn forward_to_raft(&self, request: AppendEntriesRequest<TypeConfig>) {
         let content = (request.vote, request.prev_log_id, request.leader_commit);
-        let mut passed_on = self.passed_on.lock();
-        if passed_on.is_some_and(|(last, at)| last == content && at.elapsed() < REPEATS_FOR) {
+        let mut last_forwarded = self.last_forwarded.lock();
+        if last_forwarded.is_some_and(|(last, at)| last == content && at.elapsed() < DEDUP_WINDOW) {
             return;
         }
-        if let Ok(place) = self.queue_slots.clone().try_acquire_owned() {
-            *passed_on = Some((content, Instant::now()));
+
+        if let Ok(permit) = self.queue_slots.clone().try_acquire_owned() {
+            *last_forwarded = Some((content, Instant::now()));
             let raft = self.raft.clone();
             tokio::spawn(async move {
-                unless_closed(&raft, raft.append_entries(request)).await;
-                drop(place);
+                run_until_shutdown(&raft, raft.append_entries(request)).await;
+                drop(permit);
             });
         }
     }
@@ -224,18 +231,12 @@ impl Answerer {
     /// A vote for another candidate is stored in the log before that candidate receives it. So as
     /// long as the stored vote is for the sender, this node has not helped to elect a later leader,
     /// and that is all the response confirms.
-    fn knows(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    fn matches_stored_state(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let vote = self
             .wal
             .vote()
             .and_then(|vote| format::decode::<Vote>(&vote).ok());
-        let is_logged = |prev: Position| match self.wal.position(prev.index) {
-            Some(logged) => logged == prev,
-            None => self
-                .wal
-                .purged()
-                .is_some_and(|purged| purged.index >= prev.index),
-        };
+
         request.entries.is_empty()
             && request.vote.is_committed()
             && vote.as_ref() == Some(&request.vote)
@@ -243,6 +244,17 @@ impl Answerer {
                 .prev_log_id
                 .as_ref()
                 .map(position)
-                .is_none_or(is_logged)
+                .is_none_or(|prev| self.is_logged(prev))
+    }
+
+    /// Whether the log has this entry, or has been purged up to its index.
+    fn is_logged(&self, entry: Position) -> bool {
+        match self.wal.position(entry.index) {
+            Some(logged) => logged == entry,
+            None => self
+                .wal
+                .purged()
+                .is_some_and(|purged| purged.index >= entry.index),
+        }
     }
 }

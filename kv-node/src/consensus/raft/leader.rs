@@ -21,32 +21,32 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Raft, roles::Roles};
+use super::{Raft, roles::RoleWatcher};
 use crate::{
     consensus::{
         health::{limits, serving::ServingState},
-        peer::deadlines::Deadlines,
+        peer::deadlines::PeerTimeouts,
     },
     format::types::{LogId, Member, StoredMembership, TypeConfig},
 };
 
 /// A leader that transferred its leadership still works, unlike most leaders that are replaced. So
 /// other nodes wait this many times longer for its last responses.
-const TRANSFER_GRACE: u32 = 10;
+const TRANSFER_GRACE_FACTOR: u32 = 10;
 
 /// For how long after a heartbeat that a quorum has answered a leader accepts writes. There is one
 /// heartbeat at a time, so this has to cover two round trips.
-pub(crate) fn lease(election: Duration) -> Duration {
-    election * 3 / 2
+pub(crate) fn leader_lease(election_timeout: Duration) -> Duration {
+    election_timeout * 3 / 2
 }
 
 /// Where to send a request for the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Leader {
     /// This node leads, or believes so. Reads and writes still need a quorum.
-    Here,
+    Local,
     /// Another node leads.
-    There(u64, Arc<Member>),
+    Remote(u64, Arc<Member>),
     /// An election is in progress, or there is no quorum.
     Unknown,
 }
@@ -56,27 +56,27 @@ pub(crate) enum Leader {
 pub(crate) struct LeaderContact(Arc<Mutex<ContactState>>);
 
 struct ContactState {
-    last: Instant,
-    signs: Signs,
+    last_contact: Instant,
+    activity: LeaderActivity,
     /// The latest term whose leader transferred its leadership.
-    transferred: u64,
+    transferred_term: u64,
     /// The highest index that a leader has called committed.
     committed: u64,
     /// When `committed` last rose.
     committed_at: Instant,
-    distrust: Option<Distrust>,
+    distrust: Option<DistrustedLeader>,
 }
 
 /// A leader whose signs of life do not count in elections for a while.
-struct Distrust {
+struct DistrustedLeader {
     leader: LeaderIdOf<TypeConfig>,
     until: Instant,
     /// Until when the leader's requests are delayed.
-    held_until: Instant,
+    delayed_until: Instant,
 }
 
 impl ContactState {
-    fn distrust(&mut self) -> Option<&mut Distrust> {
+    fn active_distrust(&mut self) -> Option<&mut DistrustedLeader> {
         self.distrust
             .as_mut()
             .filter(|distrust| Instant::now() < distrust.until)
@@ -85,7 +85,7 @@ impl ContactState {
 
 /// Signs of life from leaders.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Signs {
+pub(crate) struct LeaderActivity {
     /// The latest term whose leader has shown a sign of life.
     pub term: u64,
     /// The number of signs of life. Leaders of earlier terms are ignored, because they may not know
@@ -99,11 +99,11 @@ pub(crate) struct Signs {
 
 impl LeaderContact {
     /// Starts as if a leader had been heard just now, but is not connected.
-    pub(crate) fn now() -> LeaderContact {
+    pub(crate) fn new() -> LeaderContact {
         let state = ContactState {
-            last: Instant::now(),
-            signs: Signs::default(),
-            transferred: 0,
+            last_contact: Instant::now(),
+            activity: LeaderActivity::default(),
+            transferred_term: 0,
             committed: 0,
             committed_at: Instant::now(),
             distrust: None,
@@ -112,70 +112,74 @@ impl LeaderContact {
     }
 
     /// Records a sign of life from the leader of a term, and the index that it calls committed.
-    pub(crate) fn note(&self, term: u64, committed: u64) {
+    pub(crate) fn record_contact(&self, term: u64, committed: u64) {
         let mut state = self.0.lock();
         if committed > state.committed {
             state.committed = committed;
             state.committed_at = Instant::now();
         }
-        if term >= state.signs.term {
-            state.last = Instant::now();
+
+        if term >= state.activity.term {
+            state.last_contact = Instant::now();
             if state
-                .distrust()
+                .active_distrust()
                 .is_some_and(|distrust| distrust.leader.term == term)
             {
-                state.signs.is_connected = false;
+                state.activity.is_connected = false;
                 return;
             }
-            state.signs = Signs {
+            state.activity = LeaderActivity {
                 term,
-                count: state.signs.count + 1,
+                count: state.activity.count + 1,
                 is_connected: true,
-                ..state.signs
+                ..state.activity
             };
         }
     }
 
     /// Records that a connection from the leader of a term was lost.
-    pub(crate) fn lost(&self, term: u64) {
+    pub(crate) fn record_disconnect(&self, term: u64) {
         let mut state = self.0.lock();
-        if term == state.signs.term {
-            state.signs.is_connected = false;
+        if term == state.activity.term {
+            state.activity.is_connected = false;
         }
     }
 
     /// Records that a candidate cannot have this node's vote, because its log is behind.
-    pub(crate) fn note_rejected_candidate(&self) {
-        self.0.lock().signs.rejected_candidates += 1;
+    pub(crate) fn record_rejected_candidate(&self) {
+        self.0.lock().activity.rejected_candidates += 1;
     }
 
     /// Treats a leader for a while as if its connection were lost. It is replaced only if a
     /// majority does so.
     ///
-    /// If the leader has been `silent` for some time, that begins with its next sign of life: it
-    /// may be paused, and has the whole election timeout.
+    /// If the leader has been silent for `silence_threshold`, that begins with its next sign of
+    /// life: it may be paused, and has the whole election timeout.
     pub(crate) fn distrust(
         &self,
         leader: LeaderIdOf<TypeConfig>,
         duration: Duration,
-        silent: Duration,
+        silence_threshold: Duration,
     ) {
         let now = Instant::now();
         let mut state = self.0.lock();
-        let held_until = state.distrust().map_or(now, |distrust| distrust.held_until);
-        state.distrust = Some(Distrust {
+        let delayed_until = state
+            .active_distrust()
+            .map_or(now, |distrust| distrust.delayed_until);
+        state.distrust = Some(DistrustedLeader {
             leader,
             until: now + duration,
-            held_until,
+            delayed_until,
         });
         drop(state);
-        if self.ago() < silent {
-            self.lost(leader.term);
+
+        if self.since_last_contact() < silence_threshold {
+            self.record_disconnect(leader.term);
         }
     }
 
     /// Ends [`LeaderContact::distrust`] early, if it applies to this leader.
-    pub(crate) fn trust(&self, leader: LeaderIdOf<TypeConfig>) {
+    pub(crate) fn clear_distrust(&self, leader: LeaderIdOf<TypeConfig>) {
         self.0
             .lock()
             .distrust
@@ -186,49 +190,49 @@ impl LeaderContact {
     /// applies to.
     pub(crate) fn is_distrusted(&self, id: u64) -> bool {
         let mut state = self.0.lock();
-        let distrust = state.distrust();
+        let distrust = state.active_distrust();
         distrust.is_some_and(|distrust| distrust.leader.voted_for == id)
     }
 
     /// Delays the requests of a distrusted leader, so that an election can finish. Each of them
     /// would cancel this node's pre-vote, and each entry would make its log longer than the
     /// candidate's.
-    pub(crate) fn hold_requests(&self, duration: Duration) {
-        if let Some(distrust) = self.0.lock().distrust() {
-            distrust.held_until = Instant::now() + duration;
+    pub(crate) fn delay_requests(&self, duration: Duration) {
+        if let Some(distrust) = self.0.lock().active_distrust() {
+            distrust.delayed_until = Instant::now() + duration;
         }
     }
 
     /// Whether a request from the leader of a term has to wait. That ends with a transfer, because
     /// the successor needs all entries.
-    pub(crate) fn is_held(&self, term: u64) -> bool {
+    pub(crate) fn should_delay_request(&self, term: u64) -> bool {
         let mut state = self.0.lock();
-        let holds = |distrust: &mut Distrust| {
-            distrust.leader.term == term && Instant::now() < distrust.held_until
-        };
-        state.transferred != term && state.distrust().is_some_and(holds)
+        state.transferred_term != term
+            && state.active_distrust().is_some_and(|distrust| {
+                distrust.leader.term == term && Instant::now() < distrust.delayed_until
+            })
     }
 
     /// Records that the leader of a term is transferring its leadership.
-    pub(crate) fn transferred(&self, term: u64) {
+    pub(crate) fn record_transfer(&self, term: u64) {
         // An earlier leader's message may arrive later.
         let mut state = self.0.lock();
-        state.transferred = state.transferred.max(term);
+        state.transferred_term = state.transferred_term.max(term);
     }
 
     /// Whether the leader of a term is connected, has shown a sign of life `within` this time, and
     /// is not transferring its leadership.
     pub(crate) fn is_alive(&self, term: u64, within: Duration) -> bool {
         let state = self.0.lock();
-        state.signs.term == term
-            && state.signs.is_connected
-            && state.transferred != term
-            && state.last.elapsed() < within
+        state.activity.term == term
+            && state.activity.is_connected
+            && state.transferred_term != term
+            && state.last_contact.elapsed() < within
     }
 
     /// The time since the last sign of life.
-    pub(crate) fn ago(&self) -> Duration {
-        self.0.lock().last.elapsed()
+    pub(crate) fn since_last_contact(&self) -> Duration {
+        self.0.lock().last_contact.elapsed()
     }
 
     /// The highest index that a leader has called committed.
@@ -237,8 +241,8 @@ impl LeaderContact {
     }
 
     /// The signs of life so far.
-    pub(crate) fn signs(&self) -> Signs {
-        self.0.lock().signs
+    pub(crate) fn activity(&self) -> LeaderActivity {
+        self.0.lock().activity
     }
 }
 
@@ -246,17 +250,17 @@ impl LeaderContact {
 #[derive(Clone)]
 pub(crate) struct Leadership {
     node_id: u64,
-    metrics: Roles,
+    metrics: RoleWatcher,
     /// Unlike `metrics`, these change with every entry.
     all_metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-    heard: LeaderContact,
-    election: Duration,
+    contact: LeaderContact,
+    election_timeout: Duration,
     /// The last leader other than this node.
-    other: Arc<Mutex<Option<OtherLeader>>>,
+    remote_leader: Arc<Mutex<Option<RemoteLeader>>>,
     serving: Arc<ServingState>,
 }
 
-struct OtherLeader {
+struct RemoteLeader {
     id: u64,
     member: Arc<Member>,
     /// The membership that the record is from.
@@ -264,32 +268,36 @@ struct OtherLeader {
 }
 
 impl Leadership {
-    /// Tracks the leader for a running node. `election` is the election timeout.
-    pub(crate) fn new(raft: &Raft, heard: LeaderContact, election: Duration) -> Leadership {
+    /// Tracks the leader for a running node. `election_timeout` is the election timeout.
+    pub(crate) fn new(
+        raft: &Raft,
+        contact: LeaderContact,
+        election_timeout: Duration,
+    ) -> Leadership {
         Leadership {
             node_id: *raft.node_id(),
-            metrics: Roles::of(raft),
+            metrics: RoleWatcher::new(raft),
             all_metrics: raft.metrics(),
-            heard,
-            election,
-            other: Arc::default(),
+            contact,
+            election_timeout,
+            remote_leader: Arc::default(),
             serving: Arc::default(),
         }
     }
 
     /// The election timeout. Operators choose it by the round trips of their network.
-    pub(crate) fn election(&self) -> Duration {
-        self.election
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.election_timeout
     }
 
     /// The interval at which health is measured.
-    pub(crate) fn tick(&self) -> Duration {
-        Deadlines::of(self.election).tick()
+    pub(crate) fn tick_interval(&self) -> Duration {
+        PeerTimeouts::from_election_timeout(self.election_timeout).tick()
     }
 
     /// A leader that is silent for longer is considered lost.
     fn silence_max(&self) -> Duration {
-        lease(self.election)
+        leader_lease(self.election_timeout)
     }
 
     pub(crate) fn serving(&self) -> &ServingState {
@@ -300,20 +308,23 @@ impl Leadership {
     pub(crate) fn is_isolated(&self) -> bool {
         let is_left_behind = *self.serving.left_behind.borrow();
         let was_leaderless = self.serving.is_long_leaderless.load(Ordering::Relaxed);
-        is_left_behind || (was_leaderless && !self.is_led()) || self.serving.is_unheard(self.tick())
+        is_left_behind
+            || (was_leaderless && !self.has_leader())
+            || self.serving.is_leader_unreachable(self.tick_interval())
     }
 
     /// Whether the leader has neither handled this node's calls nor committed anything for some
     /// time. A leader that has lost its quorum still sends heartbeats at intervals, and for each
     /// read.
     pub(crate) fn has_stalled_leader(&self) -> bool {
-        let limit = self.tick() * limits::UNANSWERED;
-        self.serving.unanswered_for() > limit && self.heard.0.lock().committed_at.elapsed() > limit
+        let limit = self.tick_interval() * limits::UNANSWERED;
+        self.serving.unanswered_for() > limit
+            && self.contact.0.lock().committed_at.elapsed() > limit
     }
 
     /// The deadline for finding a leader, for a request that arrives now.
-    pub(crate) fn give_up(&self) -> Instant {
-        Instant::now() + self.election * 5 / 2
+    pub(crate) fn retry_deadline(&self) -> Instant {
+        Instant::now() + self.election_timeout * 5 / 2
     }
 
     /// The current leader.
@@ -322,31 +333,32 @@ impl Leadership {
         match metrics.current_leader {
             None => Leader::Unknown,
             Some(id) if id == self.node_id => {
-                if leads(&metrics) {
-                    Leader::Here
+                if is_leader(&metrics) {
+                    Leader::Local
                 } else {
                     Leader::Unknown
                 }
             }
-            Some(_) if self.heard.ago() > self.silence_max() => Leader::Unknown,
-            Some(id) => match self.member(id, &metrics.membership_config) {
-                Some(member) => Leader::There(id, member),
+            Some(_) if self.contact.since_last_contact() > self.silence_max() => Leader::Unknown,
+            Some(id) => match self.cached_member(id, &metrics.membership_config) {
+                Some(member) => Leader::Remote(id, member),
                 None => Leader::Unknown,
             },
         }
     }
 
     /// A member's record. Each forwarded write asks for it, so it is not copied every time.
-    fn member(&self, id: u64, membership: &StoredMembership) -> Option<Arc<Member>> {
-        let mut other = self.other.lock();
-        if let Some(known) = &*other
-            && known.id == id
-            && known.membership == *membership.log_id()
+    fn cached_member(&self, id: u64, membership: &StoredMembership) -> Option<Arc<Member>> {
+        let mut cache = self.remote_leader.lock();
+        if let Some(cached) = &*cache
+            && cached.id == id
+            && cached.membership == *membership.log_id()
         {
-            return Some(known.member.clone());
+            return Some(cached.member.clone());
         }
+
         let member = Arc::new(membership.membership().get_node(&id)?.clone());
-        *other = Some(OtherLeader {
+        *cache = Some(RemoteLeader {
             id,
             member: member.clone(),
             membership: *membership.log_id(),
@@ -356,71 +368,80 @@ impl Leadership {
 
     /// Whether the leader of a term has shown a sign of life since this node was started.
     /// Otherwise, the node only remembers for whom it voted.
-    pub(crate) fn has_heard(&self, term: u64) -> bool {
-        self.heard.signs().term >= term
+    pub(crate) fn has_contact_in_term(&self, term: u64) -> bool {
+        self.contact.activity().term >= term
     }
 
     /// The term in which this node leads, if it does.
-    pub(crate) fn own_term(&self) -> Option<u64> {
+    pub(crate) fn leading_term(&self) -> Option<u64> {
         let metrics = self.metrics.borrow_watched();
-        leads(&metrics).then_some(metrics.vote.leader_id.term)
+        is_leader(&metrics).then_some(metrics.vote.leader_id.term)
     }
 
     /// The leader's ID, unless the leader is considered lost.
-    pub(crate) fn alive(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
-        let silent = if metrics.state == ServerState::Leader {
-            let alone = metrics.membership_config.membership().voter_ids().count() == 1;
-            !alone
+    pub(crate) fn live_leader_id(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
+        let is_silent = if metrics.state == ServerState::Leader {
+            let is_sole_voter = metrics.membership_config.membership().voter_ids().count() == 1;
+            !is_sole_voter
                 && metrics
                     .last_quorum_acked
                     .as_ref()
                     .is_none_or(|acked| acked.elapsed() > self.silence_max())
         } else {
-            self.heard.ago() > self.silence_max()
+            self.contact.since_last_contact() > self.silence_max()
         };
-        metrics.current_leader.filter(|_| !silent)
+
+        if is_silent {
+            None
+        } else {
+            metrics.current_leader
+        }
     }
 
     /// Whether there is a leader that is not considered lost.
-    pub(crate) fn is_led(&self) -> bool {
-        self.alive(&self.all_metrics.borrow_watched()).is_some()
+    pub(crate) fn has_leader(&self) -> bool {
+        self.live_leader_id(&self.all_metrics.borrow_watched())
+            .is_some()
     }
 
     /// Whether this node leads and a quorum responds to it.
     pub(crate) fn has_quorum(&self) -> bool {
         let metrics = self.all_metrics.borrow_watched();
-        self.alive(&metrics) == Some(self.node_id)
+        self.live_leader_id(&metrics) == Some(self.node_id)
     }
 
     /// Resolves `grace` after another node has replaced `leader`, which can still answer pending
-    /// requests during that time. After a leadership transfer, it waits [`TRANSFER_GRACE`] times as
-    /// long.
-    pub(crate) async fn replaced(&self, leader: u64, grace: Duration) {
+    /// requests during that time. After a leadership transfer, it waits [`TRANSFER_GRACE_FACTOR`]
+    /// times as long.
+    pub(crate) async fn wait_until_replaced(&self, leader: u64, grace: Duration) {
         let mut leadership = self.clone();
         let term = self.metrics.borrow_watched().vote.leader_id.term;
         loop {
             match leadership.current() {
-                Leader::Here => break,
-                Leader::There(id, _) if id != leader => break,
-                Leader::There(..) | Leader::Unknown => {}
+                Leader::Local => break,
+                Leader::Remote(id, _) if id != leader => break,
+                Leader::Remote(..) | Leader::Unknown => {}
             }
-            leadership.changed(Instant::now() + self.election).await;
+            leadership
+                .wait_for_change(Instant::now() + self.election_timeout)
+                .await;
         }
+
         tokio::time::sleep(grace).await;
         // Check only after the grace period: the old leader's transfer request can arrive after the
         // new leader's first message.
-        let is_transfer = self.heard.0.lock().transferred == term;
+        let is_transfer = self.contact.0.lock().transferred_term == term;
         if is_transfer {
-            tokio::time::sleep(grace * (TRANSFER_GRACE - 1)).await;
+            tokio::time::sleep(grace * (TRANSFER_GRACE_FACTOR - 1)).await;
         }
     }
 
     /// Calls `attempt` with the current leader until it returns a result. `None` from an attempt
     /// means that the node was not the leader. Between attempts, waits for a change of leader, but
-    /// not longer than `pause`. Returns `None` after `give_up`.
-    pub(crate) async fn ask<T, F: Future<Output = Option<T>>>(
+    /// not longer than `pause`. Returns `None` after `deadline`.
+    pub(crate) async fn retry_on_leader<T, F: Future<Output = Option<T>>>(
         &mut self,
-        give_up: Instant,
+        deadline: Instant,
         pause: Duration,
         attempt: impl Fn(Leader) -> F,
     ) -> Option<T> {
@@ -428,15 +449,16 @@ impl Leadership {
             if let Some(result) = attempt(self.current()).await {
                 return Some(result);
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 return None;
             }
-            self.changed(give_up.min(Instant::now() + pause)).await;
+            self.wait_for_change(deadline.min(Instant::now() + pause))
+                .await;
         }
     }
 
     /// Waits for a change of the leader or the membership. Returns `false` at the deadline.
-    pub(crate) async fn changed(&mut self, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_change(&mut self, deadline: Instant) -> bool {
         match tokio::time::timeout_at(deadline, self.metrics.changed()).await {
             Ok(Ok(())) => true,
             // Raft has stopped, so nothing will change. Wait anyway, because callers retry in a
@@ -452,7 +474,7 @@ impl Leadership {
 
 /// Whether this node leads. openraft keeps naming a leader that stepped down because it was
 /// removed, since its vote is still the latest one.
-fn leads(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
+fn is_leader(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
     metrics.state == ServerState::Leader
 }
 
@@ -465,18 +487,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_requests_of_a_distrusted_leader_are_held() {
-        let heard = LeaderContact::now();
-        heard.hold_requests(SECOND);
-        assert!(!heard.is_held(5));
-        heard.distrust(Vote::new(5, 1).leader_id, 3 * SECOND, SECOND);
-        assert!(!heard.is_held(5));
-        heard.hold_requests(SECOND);
-        assert!(heard.is_held(5));
-        assert!(!heard.is_held(6));
+        let contact = LeaderContact::new();
+        contact.delay_requests(SECOND);
+        assert!(!contact.should_delay_request(5));
+
+        contact.distrust(Vote::new(5, 1).leader_id, 3 * SECOND, SECOND);
+        assert!(!contact.should_delay_request(5));
+        contact.delay_requests(SECOND);
+        assert!(contact.should_delay_request(5));
+        assert!(!contact.should_delay_request(6));
+
         tokio::time::advance(SECOND).await;
-        assert!(!heard.is_held(5));
-        heard.hold_requests(SECOND);
-        heard.transferred(5);
-        assert!(!heard.is_held(5));
+        assert!(!contact.should_delay_request(5));
+
+        contact.delay_requests(SECOND);
+        contact.record_transfer(5);
+        assert!(!contact.should_delay_request(5));
     }
 }

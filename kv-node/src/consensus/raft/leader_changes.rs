@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering;
 
 use super::{
     Raft,
-    leader::{Leadership, lease},
-    roles::Roles,
+    leader::{Leadership, leader_lease},
+    roles::RoleWatcher,
 };
 use crate::{
-    consensus::health::{limits, streak},
+    consensus::health::{limits, next_streak},
     telemetry::metrics,
 };
 
@@ -19,25 +19,28 @@ const LEADERLESS_CHECKS: u32 = 3;
 
 /// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and
 /// clears it when there is one again.
-pub(crate) async fn notice_no_leader(leadership: Leadership) {
+pub(crate) async fn detect_leader_loss(leadership: Leadership) {
     let serving = leadership.serving();
-    let election = leadership.election();
-    let long = leadership.tick() * limits::UNANSWERED - lease(election);
-    let mut without = 0_u32;
-    let settle = election / 50;
-    let is_led = || leadership.is_led() && !leadership.has_stalled_leader();
+    let election_timeout = leadership.election_timeout();
+    let long_outage =
+        leadership.tick_interval() * limits::UNANSWERED - leader_lease(election_timeout);
+    let mut leaderless_checks = 0_u32;
+    let sample_gap = election_timeout / 50;
+    let has_working_leader = || leadership.has_leader() && !leadership.has_stalled_leader();
+
     loop {
-        tokio::time::sleep(election / 2 - settle).await;
+        tokio::time::sleep(election_timeout / 2 - sample_gap).await;
         // After a pause of the process, timers fire before the leader's messages are read. So a
         // check has two samples.
-        let was_led = is_led();
-        tokio::time::sleep(settle).await;
-        without = streak(without, !was_led && !is_led());
-        let lost = without >= LEADERLESS_CHECKS;
-        serving
-            .leaderless
-            .send_if_modified(|leaderless| std::mem::replace(leaderless, lost) != lost);
-        let is_long = election / 2 * without >= long;
+        let had_leader = has_working_leader();
+        tokio::time::sleep(sample_gap).await;
+        leaderless_checks = next_streak(leaderless_checks, !had_leader && !has_working_leader());
+
+        let is_leaderless = leaderless_checks >= LEADERLESS_CHECKS;
+        serving.leaderless.send_if_modified(|leaderless| {
+            std::mem::replace(leaderless, is_leaderless) != is_leaderless
+        });
+        let is_long = election_timeout / 2 * leaderless_checks >= long_outage;
         serving.is_long_leaderless.store(is_long, Ordering::Relaxed);
     }
 }
@@ -45,20 +48,22 @@ pub(crate) async fn notice_no_leader(leadership: Leadership) {
 /// Counts and logs changes of the leader.
 pub(crate) async fn count_leader_changes(raft: Raft) {
     let changes = metrics::leader_changes();
-    let mut metrics = Roles::of(&raft);
-    let mut last = None;
+    let mut metrics = RoleWatcher::new(&raft);
+    let mut last_leader = None;
+
     loop {
         let leader = metrics.borrow_and_update().current_leader;
-        if leader.is_some() && leader != last {
-            if last.is_some() {
+        if leader.is_some() && leader != last_leader {
+            if last_leader.is_some() {
                 changes.increment(1);
             }
             tracing::info!(
                 leader = leader.map(|id| format!("{id:x}")),
                 "leader changed"
             );
-            last = leader;
+            last_leader = leader;
         }
+
         if metrics.changed().await.is_err() {
             return;
         }

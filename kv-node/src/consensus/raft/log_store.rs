@@ -45,18 +45,18 @@ pub(crate) const APPEND_ENTRIES_MAX: u64 = 1024;
 
 /// How far a log reaches.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Extent {
+pub(crate) struct LogExtent {
     /// The index of the last entry that has been appended.
     pub(crate) appended: u64,
     /// The index of the last entry that this node knows to be committed.
     pub(crate) committed: u64,
     /// Entries up to this index must be purged to free space, even if a follower still needs them.
-    pub(crate) unwanted: u64,
+    pub(crate) must_purge_upto: u64,
     /// Entries up to this index are committed too, although Raft may not have said so since the
     /// start.
     pub(crate) applied_at_start: u64,
     /// Some entries up to this index cannot be read, see `node::maintenance::unreadable_log`.
-    pub(crate) unreadable: Option<u64>,
+    pub(crate) unreadable_upto: Option<u64>,
 }
 
 /// The log of one node. Clones share it.
@@ -65,11 +65,11 @@ pub struct LogStore {
     wal: Wal,
     instruments: Instruments,
     /// Receives how far the log reaches.
-    extent: Arc<watch::Sender<Extent>>,
+    extent: Arc<watch::Sender<LogExtent>>,
     history: TermHistory,
     /// The last committed entry, until the next append stores it. A mark that waited in the queue
     /// would look like a stalled disk.
-    unmarked: Option<LogId>,
+    unsaved_commit: Option<LogId>,
     /// The entries that change the membership, by index, from when they are appended until they are
     /// to be applied.
     membership_changes: Arc<Mutex<BTreeMap<u64, Entry>>>,
@@ -78,7 +78,7 @@ pub struct LogStore {
 impl LogStore {
     /// Adapts an open log.
     pub fn new(wal: Wal) -> LogStore {
-        LogStore::measured_by(
+        LogStore::with_observers(
             wal,
             Instruments::default(),
             Arc::default(),
@@ -88,10 +88,10 @@ impl LogStore {
 
     /// Adapts an open log. `instruments` receives the times at which entries are appended and
     /// synced, `extent` how far the log reaches, and `history` its terms.
-    pub(crate) fn measured_by(
+    pub(crate) fn with_observers(
         wal: Wal,
         instruments: Instruments,
-        extent: Arc<watch::Sender<Extent>>,
+        extent: Arc<watch::Sender<LogExtent>>,
         history: TermHistory,
     ) -> LogStore {
         LogStore {
@@ -99,7 +99,7 @@ impl LogStore {
             instruments,
             extent,
             history,
-            unmarked: None,
+            unsaved_commit: None,
             membership_changes: Arc::default(),
         }
     }
@@ -115,17 +115,22 @@ impl LogStore {
 
     /// Requests a purge of entries that cannot be read for a follower. Returns the error if they
     /// may not be committed: no snapshot can replace them, so another member must lead.
-    fn give_up(&self, range: std::ops::Range<u64>, error: io::Error) -> io::Result<()> {
+    fn request_purge_of_unreadable(
+        &self,
+        range: std::ops::Range<u64>,
+        error: io::Error,
+    ) -> io::Result<()> {
         let extent = *self.extent.borrow();
         let committed = extent.committed.max(extent.applied_at_start);
         if range.start > committed {
             return Err(error);
         }
-        if extent.unreadable < Some(range.start) {
+
+        if extent.unreadable_upto < Some(range.start) {
             tracing::error!(%error, "sending a snapshot instead of log entries that cannot be read: check the disk");
             let upto = Some(committed.min(range.end - 1));
             self.extent
-                .send_modify(|extent| extent.unreadable = extent.unreadable.max(upto));
+                .send_modify(|extent| extent.unreadable_upto = extent.unreadable_upto.max(upto));
         }
         Ok(())
     }
@@ -135,17 +140,17 @@ impl LogStore {
         let mut entries = Vec::new();
         let mut next = range.start;
         while next < range.end {
-            let more = self.read(next..range.end, READ_BYTES_MAX)?;
-            let Some(last) = more.last() else { break };
+            let batch = self.read(next..range.end, READ_BYTES_MAX)?;
+            let Some(last) = batch.last() else { break };
             next = last.log_id.index + 1;
-            entries.extend(more);
+            entries.extend(batch);
         }
         Ok(entries)
     }
 }
 
 /// The half-open form of a range of indexes.
-fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+fn to_half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(&index) => index,
         Bound::Excluded(&index) => index + 1,
@@ -163,15 +168,15 @@ fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
 ///
 /// # Errors
 /// When the log has failed or stopped.
-pub(crate) async fn durable(
+pub(crate) async fn wait_until_durable(
     start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>),
 ) -> io::Result<()> {
-    let (done, waiting) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     start(Box::new(move |result| {
         // The receiver is gone only when the node is stopping.
-        let _ = done.send(result);
+        let _ = sender.send(result);
     }));
-    waiting
+    receiver
         .await
         .map_err(|_| io::Error::other("the write-ahead log has stopped"))?
 }
@@ -181,29 +186,35 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        self.read_all(half_open(&range))
+        self.read_all(to_half_open(&range))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let behind = self
+        let lag_entries = self
             .wal
             .last()
             .map_or(0, |last| last.index.saturating_sub(start));
-        let max_bytes = if behind > APPEND_ENTRIES_MAX {
+        let max_bytes = if lag_entries > APPEND_ENTRIES_MAX {
             CATCH_UP_BYTES_MAX
         } else {
             READ_BYTES_MAX
         };
+
         let entries = match self.read(start..end, max_bytes) {
             Ok(entries) => entries,
-            Err(error) => return self.give_up(start..end, error).map(|()| Vec::new()),
+            Err(error) => {
+                return self
+                    .request_purge_of_unreadable(start..end, error)
+                    .map(|()| Vec::new());
+            }
         };
+
         // Return nothing if the first entries have just been purged. openraft would send the rest,
         // and the follower's log refuses a gap, which ends its process.
-        let is_whole = entries
+        let is_contiguous = entries
             .first()
             .is_none_or(|first| first.log_id.index == start);
-        Ok(if is_whole { entries } else { Vec::new() })
+        Ok(if is_contiguous { entries } else { Vec::new() })
     }
 
     /// Returns blank entries with the right IDs. openraft calls this only for the state machine,
@@ -219,25 +230,27 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let range = half_open(&range);
+        let range = to_half_open(&range);
         let first = self.wal.purged().map_or(0, |purged| purged.index + 1);
         let end = self.wal.last().map_or(0, |last| last.index + 1);
+
         let mut changes = self.membership_changes.lock();
         let later = changes.split_off(&range.end);
-        let mut due = std::mem::replace(&mut *changes, later);
+        let mut changes_to_apply = std::mem::replace(&mut *changes, later);
         drop(changes);
+
         let indexes = range.start..range.end.min(end);
         futures::stream::iter(indexes.map(move |index| {
-            let purged =
-                || io::Error::other(format!("the log entry {index} is purged, but not applied"));
-            let log_id = log_id(
-                self.wal
-                    .position(index)
-                    .filter(|_| index >= first)
-                    .ok_or_else(purged)?,
-            );
+            let stored = self.wal.position(index).filter(|_| index >= first);
+            let Some(stored) = stored else {
+                return Err(io::Error::other(format!(
+                    "the log entry {index} is purged, but not applied"
+                )));
+            };
+            let log_id = log_id(stored);
+
             // A change may have been truncated, and replaced by another entry.
-            let change = due
+            let change = changes_to_apply
                 .remove(&log_id.index)
                 .filter(|entry| entry.log_id == log_id);
             let payload = change.map_or(EntryPayload::Blank, |entry| entry.payload);
@@ -269,9 +282,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.history.note_vote(vote);
+        self.history.record_vote(vote);
         let vote = format::encode(vote)?;
-        durable(|done| self.wal.save_vote(vote, done)).await
+        wait_until_durable(|done| self.wal.save_vote(vote, done)).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -290,15 +303,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             })
             .map(|entry| to_wal(&entry))
             .collect::<io::Result<Vec<_>>>()?;
-        self.history.note_appended(&mut entries);
-        if let Some(committed) = self.unmarked.take() {
+        self.history.record_appended(&mut entries);
+
+        if let Some(committed) = self.unsaved_commit.take() {
             // A mark that is refused leaves an older one, which is still true. If the log has
             // failed, the append reports it.
             let _ = self
                 .wal
                 .save_committed(to_commit_mark(position(&committed)));
         }
-        planted!("flushed-early" => return unflushed(&self.wal, entries, callback));
+
+        planted!("flushed-early" => return append_with_early_ack(&self.wal, entries, callback));
         let last = entries.last().map_or(0, |entry| entry.position.index);
         self.instruments.reached(Stage::Appended, last);
         let instruments = self.instruments.clone();
@@ -312,9 +327,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = &committed {
-            self.history.note_committed(committed.index);
+            self.history.record_committed(committed.index);
         }
-        self.unmarked = committed;
+        self.unsaved_commit = committed;
+
         let committed = committed.map_or(0, |id| id.index);
         self.extent
             .send_modify(|extent| extent.committed = committed);
@@ -324,8 +340,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let last = last_log_id.map(|id| id.index);
         self.history
-            .note_truncation(last_log_id.as_ref().map(position))?;
-        durable(|done| self.wal.truncate_after(last, done)).await
+            .record_truncation(last_log_id.as_ref().map(position))?;
+        wait_until_durable(|done| self.wal.truncate_after(last, done)).await
     }
 
     /// Does not wait for the disk: after a power failure, the log may still contain purged entries,
@@ -338,7 +354,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
 /// A planted mistake: appends entries, and reports them as flushed before they are.
 #[cfg(feature = "planted")]
-fn unflushed(
+fn append_with_early_ack(
     wal: &Wal,
     entries: Vec<kv_wal::Entry>,
     callback: IOFlushed<TypeConfig>,

@@ -23,7 +23,7 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// The promise of a member that has voted in a term.
-    pub(crate) fn vote(term: u64) -> Promise {
+    pub(crate) fn from_vote(term: u64) -> Promise {
         Promise { term, index: None }
     }
 }
@@ -43,21 +43,21 @@ pub(crate) struct Promises(Arc<Mutex<BTreeMap<u64, Promise>>>);
 
 impl Promises {
     /// Records a promise, unless a later one is known.
-    pub(crate) fn note(&self, member: u64, promise: Promise) {
+    pub(crate) fn record(&self, member: u64, promise: Promise) {
         let mut promises = self.0.lock();
-        let known = promises.entry(member).or_default();
-        *known = promise.max(*known);
+        let latest = promises.entry(member).or_default();
+        *latest = promise.max(*latest);
     }
 
     /// What a member has promised; nothing if it is unknown.
-    pub(crate) fn of(&self, member: u64) -> Promise {
+    pub(crate) fn latest_for(&self, member: u64) -> Promise {
         self.0.lock().get(&member).copied().unwrap_or_default()
     }
 
     /// Whether a member that lacks the leader's entry at `index` had confirmed it to the leader of
     /// this term.
     pub(crate) fn is_broken(&self, member: u64, term: u64, index: u64) -> bool {
-        let promise = self.of(member);
+        let promise = self.latest_for(member);
         promise.term == term && promise.index >= Some(index)
     }
 }
@@ -74,19 +74,26 @@ mod tests {
     }
 
     #[test]
-    fn a_later_term_may_truncate_what_an_earlier_one_has_confirmed() {
+    fn promise_of_a_later_term_supersedes_a_higher_index() {
         let promises = Promises::default();
-        for promise in [entry(2, 9), entry(2, 7), Promise::vote(2), entry(1, 30)] {
-            promises.note(5, promise);
+        for promise in [
+            entry(2, 9),
+            entry(2, 7),
+            Promise::from_vote(2),
+            entry(1, 30),
+        ] {
+            promises.record(5, promise);
         }
-        assert_eq!(promises.of(5), entry(2, 9));
+
+        assert_eq!(promises.latest_for(5), entry(2, 9));
         assert!(promises.is_broken(5, 2, 9));
         assert!(
             !promises.is_broken(5, 2, 10)
                 && !promises.is_broken(5, 3, 9)
                 && !promises.is_broken(6, 2, 9)
         );
-        promises.note(5, Promise::vote(3));
-        assert!(entry(3, 4) > promises.of(5) && entry(2, 9) < promises.of(5));
+
+        promises.record(5, Promise::from_vote(3));
+        assert!(entry(3, 4) > promises.latest_for(5) && entry(2, 9) < promises.latest_for(5));
     }
 }

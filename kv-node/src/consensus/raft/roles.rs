@@ -20,25 +20,26 @@ type Metrics = RaftServerMetrics<TypeConfig>;
 
 /// The server metrics of one node.
 #[derive(Clone)]
-pub(crate) struct Roles {
+pub(crate) struct RoleWatcher {
     metrics: WatchReceiverOf<TypeConfig, Metrics>,
     changes: watch::Receiver<()>,
 }
 
 /// Kept in Raft's handle.
 #[derive(Clone, Default)]
-struct Changes(Arc<OnceLock<watch::Receiver<()>>>);
+struct SharedChangeReceiver(Arc<OnceLock<watch::Receiver<()>>>);
 
-impl Roles {
+impl RoleWatcher {
     /// Must be called inside a tokio runtime. The first report of Raft counts as a change.
-    pub(crate) fn of(raft: &Raft) -> Roles {
-        let shared = raft.extension::<Changes>().0;
+    pub(crate) fn new(raft: &Raft) -> RoleWatcher {
+        let shared = raft.extension::<SharedChangeReceiver>().0;
         let changes = shared.get_or_init(|| {
-            let (changed, changes) = watch::channel(());
-            kv_process::spawn(filter(raft.server_metrics(), changed));
+            let (sender, changes) = watch::channel(());
+            kv_process::spawn(notify_role_changes(raft.server_metrics(), sender));
             changes
         });
-        Roles {
+
+        RoleWatcher {
             metrics: raft.server_metrics(),
             changes: changes.clone(),
         }
@@ -63,21 +64,28 @@ impl Roles {
     }
 }
 
-async fn filter(mut metrics: WatchReceiverOf<TypeConfig, Metrics>, changed: watch::Sender<()>) {
-    let mut known = None;
+/// Notifies `sender` whenever the vote, the role, the leader or the membership changes.
+async fn notify_role_changes(
+    mut metrics: WatchReceiverOf<TypeConfig, Metrics>,
+    sender: watch::Sender<()>,
+) {
+    let mut previous = None;
     while metrics.changed().await.is_ok() {
-        let now = {
-            let now = metrics.borrow_watched();
-            let memberships = [&now.membership_config, &now.committed_membership_config];
+        let current = {
+            let current = metrics.borrow_watched();
+            let memberships = [
+                &current.membership_config,
+                &current.committed_membership_config,
+            ];
             (
-                now.vote,
-                now.state,
-                now.current_leader,
+                current.vote,
+                current.state,
+                current.current_leader,
                 memberships.map(|members| *members.log_id()),
             )
         };
-        if known.replace(now) != Some(now) {
-            changed.send_replace(());
+        if previous.replace(current) != Some(current) {
+            sender.send_replace(());
         }
     }
 }

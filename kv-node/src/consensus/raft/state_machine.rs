@@ -20,7 +20,7 @@ use openraft::{
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::{snapshot_transfer::transfers::Transfers, term_history::TermHistory};
+use super::{snapshot_transfer::transfers::SnapshotTransfers, term_history::TermHistory};
 use crate::{
     consensus::clock::ClusterClock,
     format::{
@@ -48,9 +48,9 @@ const BATCH_ENTRIES_MAX: usize = 512;
 /// memory to write it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Pause before an operation that failed because of a full disk is retried.
-const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
+const NO_SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause before entries that need a damaged value are tried again.
-const REPAIR_RETRY: Duration = Duration::from_millis(100);
+const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Applying a batch for longer than this is slow, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
@@ -69,20 +69,31 @@ pub enum SnapshotData {
     Received(Box<PreparedSnapshot>),
 }
 
+/// A batch of entries, decoded for the store.
+struct DecodedBatch<'a> {
+    entries: Vec<LogEntry<'a>>,
+    /// The term of the last command with a timestamp.
+    timestamp_term: Option<u64>,
+    /// The results of amendments that the store does not see, by their index.
+    early_results: Vec<(u64, Result<kv_core::Response, kv_core::Error>)>,
+    has_amendment: bool,
+}
+
 /// Applies entries to the store.
 pub(crate) struct StateMachine {
     wal: Wal,
     store: Store,
     hub: Hub,
+    /// The last applied entry, with the membership and the cluster configuration at that entry.
     point: RaftPoint,
     encoder: PointEncoder,
     applied: Arc<watch::Sender<Option<u64>>>,
     source: watch::Sender<Option<Source>>,
     cluster_config: watch::Sender<AppliedClusterConfig>,
     clock: ClusterClock,
-    leases: Counts,
-    operations: &'static Operations,
-    transfers: Transfers,
+    lease_metrics: Counts,
+    operation_metrics: &'static Operations,
+    transfers: SnapshotTransfers,
     history: TermHistory,
     instruments: Instruments,
     /// Ends the wait for a repair, which would keep the store open.
@@ -102,12 +113,13 @@ impl StateMachine {
         hub: Hub,
         applied: Arc<watch::Sender<Option<u64>>>,
         clock: ClusterClock,
-        (transfers, history): (Transfers, TermHistory),
+        (transfers, history): (SnapshotTransfers, TermHistory),
         instruments: Instruments,
         stop: CancellationToken,
     ) -> Result<StateMachine, format::FormatError> {
         let point = RaftPoint::of(&store)?;
         applied.send_replace(point.last_applied.map(|id| id.index));
+
         let machine = StateMachine {
             wal,
             store,
@@ -120,16 +132,17 @@ impl StateMachine {
             applied,
             source: watch::Sender::new(None),
             clock,
-            leases: Counts::new(),
-            operations: Operations::get(),
+            lease_metrics: Counts::new(),
+            operation_metrics: Operations::get(),
             transfers,
             history,
             instruments,
             stop,
         };
-        machine.set_lineage();
-        machine.set_clock();
-        machine.set_source();
+
+        machine.publish_lineage();
+        machine.restore_clock();
+        machine.publish_source();
         Ok(machine)
     }
 
@@ -149,50 +162,50 @@ impl StateMachine {
         if self.cluster_config.borrow().bytes != *bytes {
             self.cluster_config
                 .send_replace(AppliedClusterConfig::of(bytes.clone())?);
-            self.set_lineage();
+            self.publish_lineage();
         }
         Ok(())
     }
 
-    fn set_lineage(&self) {
+    fn publish_lineage(&self) {
         let lineage = self
             .cluster_config
             .borrow()
             .history
             .as_ref()
             .map(|lineage| lineage.id);
-        self.note_standby();
-        self.history.note_cluster_config(lineage);
+        self.publish_standby_status();
+        self.history.set_configured_lineage(lineage);
     }
 
-    fn note_standby(&self) {
+    fn publish_standby_status(&self) {
         let is_standby = self.store.with_state(|state| state.source().is_some());
         let config = self.cluster_config.borrow();
         let was_promoted = config.history.as_ref().is_some_and(|lineage| {
             lineage.promotions > 0 || lineage.ancestors.iter().any(|fork| fork.is_forced)
         });
         self.history
-            .note_standby(is_standby || config.has_followed || was_promoted);
+            .set_was_standby(is_standby || config.has_followed || was_promoted);
     }
 
-    fn set_source(&self) {
+    fn publish_source(&self) {
         let source = self.store.with_state(|state| state.source().copied());
-        self.note_standby();
+        self.publish_standby_status();
         self.source
-            .send_if_modified(|known| std::mem::replace(known, source) != source);
+            .send_if_modified(|current| std::mem::replace(current, source) != source);
     }
 
     /// Tells watches about the records of a batch that has changed a standby. A copy can bring
     /// revisions that are already compacted, of which it has only some records or none. Watches
     /// then continue from the store, which tells them so.
-    fn publish_copied(&self, records: &[(Revision, Record)]) {
-        self.set_source();
+    fn publish_standby_records(&self, records: &[(Revision, Record)]) {
+        self.publish_source();
         let next = self.hub.published() + 1;
-        let has_skipped = records
-            .first()
-            .map_or(self.store.revision() >= next, |(first, _)| {
-                first.main > next
-            });
+        let has_skipped = match records.first() {
+            Some((first, _)) => first.main > next,
+            None => self.store.revision() >= next,
+        };
+
         if has_skipped
             || self.store.compacted() > next
             || matches!(self.store.with_state(role), Role::Seeding { .. })
@@ -206,50 +219,56 @@ impl StateMachine {
     /// Continues the clock from the one in the store. It does not matter which leader set that
     /// timestamp: either there is no leader yet, or a snapshot replaced entries, so this node does
     /// not lead.
-    fn set_clock(&self) {
+    fn restore_clock(&self) {
         self.clock
-            .stamped(NO_TERM, self.store.with_state(State::clock_ms));
-        self.clock.applied(self.term());
+            .apply_timestamp(NO_TERM, self.store.with_state(State::clock_ms));
+        self.clock.set_applied_term(self.applied_term());
     }
 
-    fn builder(&self) -> Builder {
-        Builder {
+    fn snapshot_builder(&self) -> SnapshotBuilder {
+        SnapshotBuilder {
             store: self.store.clone(),
             transfers: self.transfers.clone(),
         }
     }
 
-    fn term(&self) -> u64 {
+    fn applied_term(&self) -> u64 {
         self.point
             .last_applied
             .map_or(NO_TERM, |id| *id.committed_leader_id().deref())
     }
 
-    async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+    /// Decodes the commands of a batch, and advances `self.point` past its entries.
+    fn decode_batch<'a>(
+        &mut self,
+        batch: &'a [EntryResponder<TypeConfig>],
+    ) -> io::Result<DecodedBatch<'a>> {
         let mut entries = Vec::with_capacity(batch.len());
-        let mut stamped = None;
-        // The results of amendments that the store does not see, by their index.
-        let mut decided = Vec::new();
-        let mut is_amended = false;
-        for (entry, _) in &batch {
+        let mut timestamp_term = None;
+        let mut early_results = Vec::new();
+        let mut has_amendment = false;
+
+        for (entry, _) in batch {
             let next = self.point.last_applied.map_or(0, |id| id.index + 1);
             assert_eq!(
                 entry.log_id.index, next,
                 "entries are applied in order, and none is skipped"
             );
-            let logged = match &entry.payload {
+
+            let command = match &entry.payload {
                 EntryPayload::Blank => {
                     let term = position(&entry.log_id).term;
-                    self.history.note_term_applied(term, self.store.revision());
+                    self.history
+                        .record_term_revision(term, self.store.revision());
                     None
                 }
                 EntryPayload::Normal(proposal) => {
-                    let logged = format::decode_command(&proposal.encoded)?;
-                    is_amended |= matches!(logged, LogCommand::Amend(_));
-                    match self.point.admit(logged) {
-                        Admission::Apply(logged) => Some(logged),
+                    let command = format::decode_command(&proposal.encoded)?;
+                    has_amendment |= matches!(command, LogCommand::Amend(_));
+                    match self.point.admit(command) {
+                        Admission::Apply(command) => Some(command),
                         Admission::Done(result) => {
-                            decided.push((entry.log_id.index, result));
+                            early_results.push((entry.log_id.index, result));
                             None
                         }
                     }
@@ -260,21 +279,39 @@ impl StateMachine {
                     None
                 }
             };
+
             self.point.last_applied = Some(entry.log_id);
-            if logged
+            if command
                 .as_ref()
                 .and_then(LogCommand::command)
                 .is_some_and(Command::is_stamped)
             {
-                stamped = Some(self.term());
+                timestamp_term = Some(self.applied_term());
             }
-            entries.push((entry.log_id.index, logged));
+            entries.push((entry.log_id.index, command));
         }
+
+        Ok(DecodedBatch {
+            entries,
+            timestamp_term,
+            early_results,
+            has_amendment,
+        })
+    }
+
+    async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        let DecodedBatch {
+            entries,
+            timestamp_term,
+            early_results,
+            has_amendment,
+        } = self.decode_batch(&batch)?;
         let last = self.point.last_applied.map_or(0, |id| id.index);
         self.instruments.reached(Stage::Committed, last);
-        if is_amended {
+        if has_amendment {
             self.set_cluster_config(&self.point.cluster_config)?;
         }
+
         let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
             outcomes.len(),
@@ -283,50 +320,50 @@ impl StateMachine {
                 .filter(|(_, command)| command.is_some())
                 .count()
         );
-        if let Some(term) = stamped {
+
+        if let Some(term) = timestamp_term {
             self.clock
-                .stamped(term, self.store.with_state(State::clock_ms));
+                .apply_timestamp(term, self.store.with_state(State::clock_ms));
         }
-        self.clock.applied(self.term());
-        self.leases.see(&outcomes);
-        self.operations.see(&outcomes);
+        self.clock.set_applied_term(self.applied_term());
+        self.lease_metrics.see(&outcomes);
+        self.operation_metrics.see(&outcomes);
+
         // Publish the events before the writers get their responses, so that a client that knows
         // about a write can rely on its event.
         if entries
             .iter()
-            .flat_map(|(_, logged)| logged)
+            .flat_map(|(_, command)| command)
             .any(LogCommand::is_standby_change)
         {
-            self.publish_copied(&records)
+            self.publish_standby_records(&records)
         } else {
             self.hub.publish(&records)
         }
         self.applied
             .send_replace(self.point.last_applied.map(|id| id.index));
+
         if self.instruments.are_on() {
             self.instruments.reached(Stage::Applied, last);
             self.instruments.stages().is_at(self.store.revision(), last);
             let keys = records.iter().map(|(_, record)| record.key().as_ref());
             self.instruments.keys().written(keys);
         }
-        let decided = decided.into_iter().map(|(index, result)| {
-            (
-                index,
-                Outcome {
-                    revision: self.store.revision(),
-                    result,
-                },
-            )
+
+        let early_results = early_results.into_iter().map(|(index, result)| {
+            let revision = self.store.revision();
+            (index, Outcome { revision, result })
         });
-        respond(batch, outcomes, decided);
+        respond(batch, outcomes, early_results);
         Ok(())
     }
 
     async fn store_batch(&mut self, entries: &[LogEntry<'_>]) -> io::Result<kv_store::Applied> {
-        let raft = self.encoder.encode(&self.point)?;
-        let began = Instant::now();
+        let encoded_point = self.encoder.encode(&self.point)?;
+        let started_at = Instant::now();
+
         loop {
-            let apply = || kv_store::internals::apply(&self.store, entries, raft.clone());
+            let apply = || kv_store::internals::apply(&self.store, entries, encoded_point.clone());
             // `block_in_place` wakes another thread, so it is only used if the store may block on
             // the disk.
             let applied = if kv_store::internals::apply_may_block(&self.store, entries) {
@@ -334,19 +371,20 @@ impl StateMachine {
             } else {
                 apply()
             };
+
             match applied {
                 Ok(applied) => {
-                    if began.elapsed() > SLOW_APPLY {
+                    if started_at.elapsed() > SLOW_APPLY {
                         metrics::slow_applies().increment(1);
                     }
                     return Ok(applied);
                 }
                 Err(StoreFault::NoSpace { .. }) => {
                     tracing::warn!("disk full: waiting for space to apply entries");
-                    tokio::time::sleep(NO_SPACE_RETRY).await;
+                    tokio::time::sleep(NO_SPACE_RETRY_INTERVAL).await;
                 }
-                Err(StoreFault::Damaged(_)) if self.awaits_repair() => {
-                    tokio::time::sleep(REPAIR_RETRY).await
+                Err(StoreFault::Damaged(_)) if self.can_wait_for_repair() => {
+                    tokio::time::sleep(REPAIR_RETRY_INTERVAL).await
                 }
                 Err(fault) => return Err(io::Error::other(fault)),
             }
@@ -354,7 +392,7 @@ impl StateMachine {
     }
 
     /// Whether entries that failed on a damaged value can be retried.
-    fn awaits_repair(&self) -> bool {
+    fn can_wait_for_repair(&self) -> bool {
         matches!(
             self.store.trouble(),
             None | Some(StoreFault::NoSpace { .. })
@@ -378,6 +416,7 @@ fn read_batch(
             "entry {first} is missing from the log"
         )));
     }
+
     let rest = unread.split_off(stored.len());
     let mut batch = std::mem::replace(unread, rest);
     for ((entry, _), stored) in batch.iter_mut().zip(stored) {
@@ -395,16 +434,18 @@ fn is_blank((entry, _): &EntryResponder<TypeConfig>) -> bool {
     matches!(entry.payload, EntryPayload::Blank)
 }
 
+/// Sends each entry's outcome to its proposer. `outcomes` come from the store, and `early_results`
+/// are for the commands that did not reach it.
 fn respond(
     batch: Vec<EntryResponder<TypeConfig>>,
     outcomes: Vec<Outcome>,
-    decided: impl Iterator<Item = (u64, Outcome)>,
+    early_results: impl Iterator<Item = (u64, Outcome)>,
 ) {
     let mut outcomes = outcomes.into_iter();
-    let mut decided = decided.peekable();
+    let mut early_results = early_results.peekable();
     for (entry, responder) in batch {
         let is_command = matches!(entry.payload, EntryPayload::Normal(_));
-        let outcome = match decided.next_if(|(index, _)| *index == entry.log_id.index) {
+        let outcome = match early_results.next_if(|(index, _)| *index == entry.log_id.index) {
             Some((_, outcome)) => Some(outcome),
             None if is_command => outcomes.next(),
             None => None,
@@ -413,15 +454,16 @@ fn respond(
             responder.send(EntryOutcome(outcome));
         }
     }
+
     assert!(
-        outcomes.next().is_none() && decided.next().is_none(),
+        outcomes.next().is_none() && early_results.next().is_none(),
         "each outcome belongs to an entry"
     );
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.point.last_applied, self.point.membership.clone()))
@@ -439,12 +481,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             {
                 unread.push(next?);
             }
+
             while !unread.is_empty() {
                 let mut batch = read_batch(&self.wal, &mut unread)?;
                 // The entry that begins a term comes first in its batch, so that the revision
                 // before it is that of the store.
-                while let Some(before) = batch.iter().skip(1).position(is_blank) {
-                    let next_term = batch.split_off(before + 1);
+                while let Some(last_of_term) = batch.iter().skip(1).position(is_blank) {
+                    let next_term = batch.split_off(last_of_term + 1);
                     self.apply_batch(std::mem::replace(&mut batch, next_term))
                         .await?;
                 }
@@ -454,8 +497,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        self.builder()
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.snapshot_builder()
     }
 
     async fn install_snapshot(
@@ -468,22 +511,26 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 "a snapshot must be received before it is installed",
             ));
         };
+
         if let Some(last) = &meta.last_log_id {
             let applied = self.point.last_applied.as_ref().map(position);
-            self.history.note_snapshot(applied, position(last))?;
+            self.history.record_snapshot(applied, position(last))?;
         }
+
         self.set_cluster_config(&RaftPoint::decode(&prepared.header().raft)?.cluster_config)?;
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
         self.hub.replaced(self.store.revision());
+
         let point = RaftPoint::of(&self.store)?;
-        planted!("membership-before-snapshot" => let point = half_new(&self.point, point));
+        planted!("membership-before-snapshot" => let point = with_stale_membership(&self.point, point));
         self.point = point;
         assert_eq!(
             self.point.last_applied, meta.last_log_id,
             "installed snapshot is not the one announced"
         );
-        self.set_clock();
-        self.set_source();
+
+        self.restore_clock();
+        self.publish_source();
         self.applied
             .send_replace(self.point.last_applied.map(|id| id.index));
         Ok(())
@@ -492,29 +539,29 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// Returns a new view each time, so that followers get the latest state and no file is kept.
     /// Only an interrupted transfer resumes with its previous view.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        if let Some(view) = self.transfers.unfinished() {
-            return snapshot_of(view).map(Some);
+        if let Some(view) = self.transfers.resumable_view() {
+            return snapshot_from_view(view).map(Some);
         }
         if self.point.last_applied.is_none() {
             return Ok(None);
         }
-        self.builder().view().await.map(Some)
+        self.snapshot_builder().take_snapshot().await.map(Some)
     }
 }
 
 /// Runs disk work on a thread that may block, and retries while the disk is full.
-async fn until_there_is_room<T: Send + 'static>(
+async fn retry_while_disk_full<T: Send + 'static>(
     work: impl Fn() -> Result<T, StoreFault> + Clone + Send + 'static,
 ) -> io::Result<T> {
     loop {
-        let done = spawn_blocking(work.clone())
+        let result = spawn_blocking(work.clone())
             .await
             .map_err(io::Error::other)?;
-        match done {
+        match result {
             Ok(value) => return Ok(value),
             Err(StoreFault::NoSpace { .. }) => {
                 tracing::warn!("disk full: waiting for space to create a snapshot");
-                tokio::time::sleep(NO_SPACE_RETRY).await;
+                tokio::time::sleep(NO_SPACE_RETRY_INTERVAL).await;
             }
             Err(fault) => return Err(io::Error::other(fault)),
         }
@@ -523,12 +570,12 @@ async fn until_there_is_room<T: Send + 'static>(
 
 /// "Building" a snapshot makes the applied state durable, so that the log can be purged up to that
 /// point.
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     store: Store,
-    transfers: Transfers,
+    transfers: SnapshotTransfers,
 }
 
-fn snapshot_of(view: Arc<SnapshotView>) -> io::Result<Snapshot> {
+fn snapshot_from_view(view: Arc<SnapshotView>) -> io::Result<Snapshot> {
     let point: RaftPoint = format::decode(&view.header().raft)?;
     Ok(Snapshot {
         meta: point.snapshot_meta(),
@@ -536,23 +583,24 @@ fn snapshot_of(view: Arc<SnapshotView>) -> io::Result<Snapshot> {
     })
 }
 
-impl Builder {
-    async fn view(&self) -> io::Result<Snapshot> {
+impl SnapshotBuilder {
+    async fn take_snapshot(&self) -> io::Result<Snapshot> {
         let store = self.store.clone();
-        snapshot_of(Arc::new(
-            until_there_is_room(move || store.snapshot()).await?,
+        snapshot_from_view(Arc::new(
+            retry_while_disk_full(move || store.snapshot()).await?,
         ))
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        self.transfers.all_over().await;
-        let snapshot = self.view().await?;
+        self.transfers.wait_until_purge_allowed().await;
+        let snapshot = self.take_snapshot().await?;
+
         let store = self.store.clone();
-        let durable = until_there_is_room(move || store.sync()).await?;
+        let durable = retry_while_disk_full(move || store.sync()).await?;
         assert!(
             Some(durable) >= snapshot.meta.last_log_id.map(|id| id.index),
             "log would be purged too far"
@@ -563,7 +611,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
 /// A planted mistake: the point of a new snapshot, but with the membership before it.
 #[cfg(feature = "planted")]
-fn half_new(before: &RaftPoint, point: RaftPoint) -> RaftPoint {
+fn with_stale_membership(before: &RaftPoint, point: RaftPoint) -> RaftPoint {
     RaftPoint {
         membership: before.membership.clone(),
         ..point

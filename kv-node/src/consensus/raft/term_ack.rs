@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tonic::Request;
 
-use super::{Raft, closing::unless_closed};
+use super::{Raft, closing::run_until_shutdown};
 use crate::{
-    consensus::peer::network::member_of,
+    consensus::peer::network::caller_id,
     format::{
         self,
         types::{LogId, TypeConfig, Vote},
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Header with the acknowledged term, in decimal. Releases before 0.1.3 ignore it.
-const HEADER: &str = "quorate-witness-term";
+const TERM_ACK_HEADER: &str = "quorate-witness-term";
 /// With more voters, two members are never a quorum.
 pub(crate) const VOTERS_MAX: usize = 3;
 
@@ -41,7 +41,7 @@ pub(crate) struct TermAck {
 struct LeaderState<'a> {
     id: u64,
     /// The term in which the node leads, if it does.
-    leads_in: Option<u64>,
+    leading_term: Option<u64>,
     committed: Option<LogId>,
     /// One set, or two during a change of members.
     voters: &'a [BTreeSet<u64>],
@@ -50,7 +50,7 @@ struct LeaderState<'a> {
 impl TermAck {
     /// Acknowledges the term of the vote in the log. A vote is stored before any candidate receives
     /// it, whereas openraft's metrics may lag.
-    pub(crate) fn of(member: u64, wal: &Wal) -> Option<TermAck> {
+    pub(crate) fn from_wal(member: u64, wal: &Wal) -> Option<TermAck> {
         let vote: Vote = format::decode(&wal.vote()?).ok()?;
         let term = vote.leader_id.term;
         Some(TermAck { member, term })
@@ -58,31 +58,28 @@ impl TermAck {
 
     /// Adds the acknowledgement to a request whose headers name its sender.
     pub(crate) fn attach<T>(self, request: &mut Request<T>) {
-        request.metadata_mut().insert(HEADER, self.term.into());
+        request
+            .metadata_mut()
+            .insert(TERM_ACK_HEADER, self.term.into());
     }
 
     /// The acknowledgement in a request, if there is one.
-    pub(crate) fn attached<T>(request: &Request<T>) -> Option<TermAck> {
-        let term = request
-            .metadata()
-            .get(HEADER)?
-            .to_str()
-            .ok()?
-            .parse()
-            .ok()?;
-        let member = member_of(request.metadata().as_ref())?;
+    pub(crate) fn from_request<T>(request: &Request<T>) -> Option<TermAck> {
+        let header = request.metadata().get(TERM_ACK_HEADER)?;
+        let term = header.to_str().ok()?.parse().ok()?;
+        let member = caller_id(request.metadata().as_ref())?;
         Some(TermAck { member, term })
     }
 
     /// The read index, if this acknowledgement is enough to confirm that `raft` leads.
     pub(crate) async fn confirm(self, raft: &Raft) -> Option<u64> {
         let id = *raft.node_id();
-        let (answer, index) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let read_state = move |state: &RaftState<TypeConfig>| {
-            let leads = state.server_state == ServerState::Leader;
+            let is_leader = state.server_state == ServerState::Leader;
             let leader = LeaderState {
                 id,
-                leads_in: leads.then(|| state.vote_ref().leader_id.term),
+                leading_term: is_leader.then(|| state.vote_ref().leader_id.term),
                 // Followers may apply a committed entry before the leader does.
                 committed: state
                     .cluster_committed()
@@ -91,28 +88,34 @@ impl TermAck {
                 voters: state.membership_state.effective().get_joint_config(),
             };
             // The follower may have given up.
-            let _ = answer.send(self.read_index(leader));
+            let _ = sender.send(self.read_index(leader));
         };
-        unless_closed(raft, raft.external_request(read_state))
+
+        run_until_shutdown(raft, raft.external_request(read_state))
             .await?
             .ok()?;
-        index.await.ok()?
+        receiver.await.ok()?
+    }
+
+    /// Whether the leader and the acknowledging member are a majority of `voters`.
+    fn forms_quorum(self, leader_id: u64, voters: &BTreeSet<u64>) -> bool {
+        let present = voters
+            .iter()
+            .filter(|id| [leader_id, self.member].contains(id));
+        2 * present.count() > voters.len()
     }
 
     fn read_index(self, leader: LeaderState<'_>) -> Option<u64> {
-        let is_quorum = |voters: &BTreeSet<u64>| {
-            let present = voters
-                .iter()
-                .filter(|id| [leader.id, self.member].contains(id));
-            2 * present.count() > voters.len()
-        };
         // Until an entry of its own term is committed, a leader does not know how far its
         // predecessors got.
         let committed = leader.committed?;
-        let knows_commit = **committed.committed_leader_id() == self.term;
-        let is_confirmed =
-            leader.leads_in == Some(self.term) && leader.voters.iter().all(is_quorum);
-        (knows_commit && is_confirmed).then_some(committed.index)
+        let has_committed_in_term = **committed.committed_leader_id() == self.term;
+        let is_confirmed = leader.leading_term == Some(self.term)
+            && leader
+                .voters
+                .iter()
+                .all(|voters| self.forms_quorum(leader.id, voters));
+        (has_committed_in_term && is_confirmed).then_some(committed.index)
     }
 }
 
@@ -125,14 +128,14 @@ mod tests {
     fn leader(voters: &[BTreeSet<u64>]) -> LeaderState<'_> {
         LeaderState {
             id: 1,
-            leads_in: Some(5),
+            leading_term: Some(5),
             committed: Some(LogId::new_term_index(5, 57)),
             voters,
         }
     }
 
     #[test]
-    fn the_two_must_be_a_majority_of_each_set_of_voters() {
+    fn leader_and_follower_must_be_a_majority_of_each_voter_set() {
         let cases: [(&[&[u64]], bool); 9] = [
             (&[&[1]], true),
             (&[&[1, 2]], true),
@@ -153,8 +156,9 @@ mod tests {
             let index = ACK.read_index(leader(&voters));
             assert_eq!(index, is_enough.then_some(57), "{sets:?}");
         }
-        let own = TermAck { member: 1, ..ACK };
-        assert_eq!(own.read_index(leader(&[[1, 2, 3].into()])), None);
+
+        let leader_ack = TermAck { member: 1, ..ACK };
+        assert_eq!(leader_ack.read_index(leader(&[[1, 2, 3].into()])), None);
     }
 
     #[test]
@@ -163,19 +167,21 @@ mod tests {
         for term in [4, 6] {
             assert_eq!(TermAck { term, ..ACK }.read_index(leader(&voters)), None);
         }
-        for leads_in in [None, Some(6)] {
+
+        for leading_term in [None, Some(6)] {
             let other = LeaderState {
-                leads_in,
+                leading_term,
                 ..leader(&voters)
             };
             assert_eq!(ACK.read_index(other), None);
         }
+
         for committed in [None, Some(LogId::new_term_index(4, 57))] {
-            let new = LeaderState {
+            let new_leader = LeaderState {
                 committed,
                 ..leader(&voters)
             };
-            assert_eq!(ACK.read_index(new), None);
+            assert_eq!(ACK.read_index(new_leader), None);
         }
     }
 }

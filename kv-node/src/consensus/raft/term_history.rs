@@ -35,7 +35,8 @@ use crate::format::{
     types::{LogSummary, TermRecord, Vote},
 };
 
-/// The value of [`TermHistory::followed`] before this node has admitted a leader with an ID.
+/// The value of [`TermHistory::followed_term_id`] before this node has admitted a leader with an
+/// ID.
 const NO_LEADER: u64 = 0;
 /// Maximum number of full summaries of other members that are kept. Beyond it, the oldest is
 /// dropped.
@@ -44,24 +45,24 @@ const PEER_SUMMARIES_MAX: usize = 8;
 /// The log of another member does not belong to the same history as that of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the histories of the two members have forked")]
-pub(crate) struct Forked;
+pub(crate) struct ForkError;
 
 /// The terms of this node's log. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct TermHistory(Arc<Inner>);
+pub(crate) struct TermHistory(Arc<SharedHistory>);
 
 #[derive(Default)]
-struct Inner {
-    state: Mutex<State>,
+struct SharedHistory {
+    state: Mutex<HistoryState>,
     /// The ID of the term that this node follows or leads. It is read for each request, so it needs
     /// no lock.
-    followed: AtomicU64,
-    unsaved: Notify,
+    followed_term_id: AtomicU64,
+    needs_save: Notify,
     conflict: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct HistoryState {
     /// `None` until the log is open.
     node_id: Option<u64>,
     log: LogSummary,
@@ -72,19 +73,19 @@ struct State {
     has_original_lineage: bool,
     /// The last entry that Raft has applied or called committed. `log` can know of later ones from
     /// before the start.
-    irrevocable: Option<u64>,
+    raft_committed: Option<u64>,
     vote: Option<Vote>,
     /// The ID that this node has drawn for the term of its vote.
-    own_id: Option<u64>,
+    local_term_id: Option<u64>,
     /// The log from which the next entries or the next snapshot come, if its member has described
     /// it.
-    source: Option<LogSummary>,
+    source_log: Option<LogSummary>,
     /// The full summaries of members that are far ahead, until a leader is admitted.
     peer_summaries: Vec<LogSummary>,
     is_outvoted: bool,
 }
 
-impl State {
+impl HistoryState {
     fn summary(&self) -> LogSummary {
         self.with_lineage(self.log.shortened())
     }
@@ -93,9 +94,9 @@ impl State {
         self.with_lineage(self.log.clone())
     }
 
-    fn summary_for(&self, theirs: Option<&LogSummary>) -> LogSummary {
+    fn summary_for(&self, remote: Option<&LogSummary>) -> LogSummary {
         let short = self.summary();
-        if theirs.is_some_and(|theirs| short.is_too_short_for(theirs)) {
+        if remote.is_some_and(|remote| short.is_too_short_for(remote)) {
             self.full_summary()
         } else {
             short
@@ -111,16 +112,16 @@ impl State {
     }
 
     /// Adds the earlier terms that are known here to the summary of another member.
-    fn extended(&self, mut theirs: LogSummary) -> LogSummary {
+    fn with_known_terms(&self, mut remote: LogSummary) -> LogSummary {
         for known in self
             .peer_summaries
             .iter()
-            .chain(&self.source)
+            .chain(&self.source_log)
             .chain([&self.log])
         {
-            theirs.extend_back(known);
+            remote.extend_back(known);
         }
-        theirs
+        remote
     }
 
     fn has_voted_for_itself(&self, term: u64) -> bool {
@@ -130,36 +131,40 @@ impl State {
 
     /// Returns the ID of the term in which this node was elected. The first such ID becomes the
     /// cluster's lineage ID.
-    fn lead(&mut self) -> u64 {
+    fn ensure_local_term_id(&mut self) -> u64 {
         let id = *self
-            .own_id
+            .local_term_id
             .get_or_insert_with(|| rand::random::<u64>().max(1));
         self.log.lineage.get_or_insert(id);
         id
     }
 
-    fn id_of(&self, term: u64) -> Option<u64> {
+    fn term_id(&self, term: u64) -> Option<u64> {
         if self.has_voted_for_itself(term) {
-            return self.own_id;
+            return self.local_term_id;
         }
-        self.source.as_ref()?.record_of(term)?.id
+        self.source_log.as_ref()?.record_of(term)?.id
     }
 
     /// Notes that the store has applied the log up to an entry, which it may have got with a
     /// snapshot from `source`.
-    fn reach(&mut self, applied: Position) {
+    fn advance_to(&mut self, applied: Position) {
         let Position { term, index } = applied;
         // After a crash, the store can be more terms behind the log than the summary remembers.
         if !self.log.has(term, index) && !self.log.may_have_forgotten(term, index) {
-            let source = self.source.clone().filter(|source| source.has(term, index));
+            let source = self
+                .source_log
+                .clone()
+                .filter(|source| source.has(term, index));
             let mut log = source.unwrap_or_else(|| LogSummary::ending_with(term, index));
             log.truncate_after(Some(index));
             log.lineage = self.log.lineage.or(log.lineage);
             log.omitted_from = None;
             self.log = log;
         }
+
         self.log.committed = self.log.committed.max(Some(index));
-        self.irrevocable = self.irrevocable.max(Some(index));
+        self.raft_committed = self.raft_committed.max(Some(index));
     }
 }
 
@@ -177,25 +182,25 @@ impl TermHistory {
     }
 
     /// The short summary, or the full one if a member with this log needs it.
-    pub(crate) fn summary_for(&self, theirs: Option<&LogSummary>) -> Option<LogSummary> {
+    pub(crate) fn summary_for(&self, remote: Option<&LogSummary>) -> Option<LogSummary> {
         let state = self.0.state.lock();
-        state.node_id.map(|_| state.summary_for(theirs))
+        state.node_id.map(|_| state.summary_for(remote))
     }
 
     /// Keeps the summary of another member if it has terms that this node needs, and that a leader
     /// would omit.
-    pub(crate) fn note_peer_summary(&self, theirs: &LogSummary) {
+    pub(crate) fn record_peer_summary(&self, remote: &LogSummary) {
         let mut state = self.0.state.lock();
-        if theirs.omitted_from.is_some() || !theirs.shortened().is_too_short_for(&state.log) {
+        if remote.omitted_from.is_some() || !remote.shortened().is_too_short_for(&state.log) {
             return;
         }
 
         let kept = &mut state.peer_summaries;
-        kept.retain(|known| known.terms != theirs.terms);
+        kept.retain(|known| known.terms != remote.terms);
         if kept.len() >= PEER_SUMMARIES_MAX {
             kept.remove(0);
         }
-        kept.push(theirs.clone());
+        kept.push(remote.clone());
     }
 
     /// The ID of this member; `None` until the log is open.
@@ -217,9 +222,10 @@ impl TermHistory {
         if !state.has_voted_for_itself(term) {
             return None;
         }
+
         // openraft starts to replicate before it stores its election, and before it appends the
         // first entry of the term.
-        let id = Some(state.lead());
+        let id = Some(state.ensure_local_term_id());
         let mut log = state.full_summary();
         if log.end().is_none_or(|(last, _)| last < term) {
             let first = log.end().map_or(0, |(_, index)| index + 1);
@@ -233,29 +239,29 @@ impl TermHistory {
     }
 
     /// The ID of the term that this node follows or leads.
-    pub(crate) fn followed(&self) -> u64 {
-        self.0.followed.load(Ordering::Relaxed)
+    pub(crate) fn followed_term_id(&self) -> u64 {
+        self.0.followed_term_id.load(Ordering::Relaxed)
     }
 
     /// Checks the log of another member before this node exchanges data with it.
     ///
     /// # Errors
     /// If the logs conflict.
-    pub(crate) fn check(&self, theirs: &LogSummary) -> Result<(), Forked> {
+    pub(crate) fn check_for_fork(&self, remote: &LogSummary) -> Result<(), ForkError> {
         let conflicts = self
             .0
             .state
             .lock()
-            .summary_for(Some(theirs))
-            .conflicts_with(theirs);
+            .summary_for(Some(remote))
+            .conflicts_with(remote);
         if conflicts {
-            Err(self.note_conflict())
+            Err(self.report_conflict())
         } else {
             Ok(())
         }
     }
 
-    /// Decides whether Raft may see a request from a leader. `theirs` is `None` if the leader runs
+    /// Decides whether Raft may see a request from a leader. `remote` is `None` if the leader runs
     /// an earlier release.
     ///
     /// # Errors
@@ -264,65 +270,69 @@ impl TermHistory {
     pub(crate) fn admit_leader(
         &self,
         vote: &Vote,
-        theirs: Option<&LogSummary>,
-    ) -> Result<(), Forked> {
-        let id = theirs.and_then(|theirs| theirs.terms.last()?.id);
-        if id == Some(self.followed()) {
+        remote: Option<&LogSummary>,
+    ) -> Result<(), ForkError> {
+        let id = remote.and_then(|remote| remote.terms.last()?.id);
+        if id == Some(self.followed_term_id()) {
             return Ok(());
         }
+
         let mut state = self.0.state.lock();
-        let own = state.summary_for(theirs);
-        let extended = theirs.map(|theirs| state.extended(theirs.clone()));
-        let theirs = extended.as_ref();
-        if state.is_outvoted || theirs.is_some_and(|theirs| own.conflicts_with(theirs)) {
-            return Err(self.note_conflict());
+        let local = state.summary_for(remote);
+        let extended = remote.map(|remote| state.with_known_terms(remote.clone()));
+        let remote = extended.as_ref();
+        if state.is_outvoted || remote.is_some_and(|remote| local.conflicts_with(remote)) {
+            return Err(self.report_conflict());
         }
-        let stored = state.vote.unwrap_or(*vote);
-        if stored.leader_id.term > vote.leader_id.term {
+
+        let stored_vote = state.vote.unwrap_or(*vote);
+        if stored_vote.leader_id.term > vote.leader_id.term {
             // A replaced leader may lack committed entries. Raft rejects it, and tells it the
             // current term.
             return Ok(());
         }
-        let is_second_leader = stored.committed
-            && stored.leader_id.term == vote.leader_id.term
-            && stored.leader_id.voted_for != vote.leader_id.voted_for;
-        if is_second_leader || theirs.is_some_and(|theirs| theirs.lacks_committed(&own)) {
-            return Err(self.note_conflict());
+
+        let is_second_leader = stored_vote.committed
+            && stored_vote.leader_id.term == vote.leader_id.term
+            && stored_vote.leader_id.voted_for != vote.leader_id.voted_for;
+        if is_second_leader || remote.is_some_and(|remote| remote.lacks_committed(&local)) {
+            return Err(self.report_conflict());
         }
-        if theirs
-            .zip(own.committed)
-            .is_some_and(|(theirs, index)| theirs.omits(index))
+        if let Some(remote) = remote
+            && let Some(index) = local.committed
+            && remote.omits(index)
         {
             // The refusal makes both members exchange their summaries.
-            return Err(self.note_conflict());
+            return Err(self.report_conflict());
         }
 
         state.peer_summaries.clear();
         self.0
-            .followed
+            .followed_term_id
             .store(id.unwrap_or(NO_LEADER), Ordering::Relaxed);
-        state.source = theirs.cloned();
-        if let Some(theirs) = theirs {
-            state.log.lineage = theirs.lineage.or(own.lineage);
-            state.log.complete_from(theirs);
+        state.source_log = remote.cloned();
+        if let Some(remote) = remote {
+            state.log.lineage = remote.lineage.or(local.lineage);
+            state.log.complete_from(remote);
         }
-        if state.summary() != own.shortened() {
-            self.0.unsaved.notify_one();
+
+        if state.summary() != local.shortened() {
+            self.0.needs_save.notify_one();
         }
         Ok(())
     }
 
     /// Notes the log of the member whose snapshot replaces the store before Raft starts.
-    pub(crate) fn restore_from(&self, donor: Option<LogSummary>) {
+    pub(crate) fn set_snapshot_source(&self, source: Option<LogSummary>) {
         let mut state = self.0.state.lock();
-        state.source = donor.map(|donor| state.extended(donor));
+        state.source_log = source.map(|source| state.with_known_terms(source));
     }
 
     /// Makes this node refuse all leaders, or admit them again.
     pub(crate) fn set_outvoted(&self, is_outvoted: bool) {
         self.0.state.lock().is_outvoted = is_outvoted;
         if is_outvoted {
-            self.0.followed.store(NO_LEADER, Ordering::Relaxed);
+            self.0.followed_term_id.store(NO_LEADER, Ordering::Relaxed);
         }
     }
 
@@ -332,37 +342,40 @@ impl TermHistory {
     }
 
     /// Notes that this node or a peer has refused a call because of a fork.
-    pub(crate) fn note_conflict(&self) -> Forked {
+    pub(crate) fn report_conflict(&self) -> ForkError {
         self.0.conflict.notify_one();
-        Forked
+        ForkError
     }
 
-    /// Resolves after [`TermHistory::note_conflict`].
-    pub(crate) async fn conflict_noted(&self) {
+    /// Resolves after [`TermHistory::report_conflict`].
+    pub(crate) async fn wait_for_conflict(&self) {
         self.0.conflict.notified().await;
     }
 
     /// Resolves when the summary has gained something that the log on disk does not hold.
-    pub(crate) async fn unsaved(&self) {
-        self.0.unsaved.notified().await;
+    pub(crate) async fn wait_for_unsaved_changes(&self) {
+        self.0.needs_save.notified().await;
     }
 }
 
 /// What the log store and the state machine report.
 impl TermHistory {
-    pub(crate) fn note_vote(&self, vote: &Vote) {
+    pub(crate) fn record_vote(&self, vote: &Vote) {
         let mut state = self.0.state.lock();
         if state.vote.map(|stored| stored.leader_id) != Some(vote.leader_id) {
-            state.own_id = None;
+            state.local_term_id = None;
         }
         state.vote = Some(*vote);
+
         if vote.committed && state.has_voted_for_itself(vote.leader_id.term) {
-            self.0.followed.store(state.lead(), Ordering::Relaxed);
+            self.0
+                .followed_term_id
+                .store(state.ensure_local_term_id(), Ordering::Relaxed);
         }
     }
 
     /// Notes entries that are being appended, and adds the IDs to those that begin a term.
-    pub(crate) fn note_appended(&self, entries: &mut [kv_wal::Entry]) {
+    pub(crate) fn record_appended(&self, entries: &mut [kv_wal::Entry]) {
         let mut state = self.0.state.lock();
         for appended in entries {
             let Position { term, index } = appended.position;
@@ -373,13 +386,15 @@ impl TermHistory {
             if follows_gap {
                 state.log.terms.clear();
             }
+
             if state.log.end().is_none_or(|(last, _)| last != term) {
-                let id = state.id_of(term);
+                let id = state.term_id(term);
                 state.log.push(TermRecord {
                     id,
                     ..TermRecord::at(term, index)
                 });
-                if let Some((id, lineage)) = id.zip(state.configured_lineage.or(state.log.lineage))
+                if let Some(id) = id
+                    && let Some(lineage) = state.configured_lineage.or(state.log.lineage)
                 {
                     entry::set_term_start(appended, TermStart { id, lineage });
                 }
@@ -388,9 +403,9 @@ impl TermHistory {
         }
     }
 
-    pub(crate) fn note_committed(&self, index: u64) {
+    pub(crate) fn record_committed(&self, index: u64) {
         let mut state = self.0.state.lock();
-        state.irrevocable = state.irrevocable.max(Some(index));
+        state.raft_committed = state.raft_committed.max(Some(index));
         // The index of a snapshot is committed before the summary has its terms.
         if index <= state.log.last {
             state.log.committed = state.log.committed.max(Some(index));
@@ -402,21 +417,24 @@ impl TermHistory {
     /// # Errors
     /// If one of them is committed. Only a leader of an earlier release can get this far with
     /// another history.
-    pub(crate) fn note_truncation(&self, kept: Option<Position>) -> io::Result<()> {
+    pub(crate) fn record_truncation(&self, kept: Option<Position>) -> io::Result<()> {
         let last = kept.map(|kept| kept.index);
         let mut state = self.0.state.lock();
         let committed = state
-            .irrevocable
+            .raft_committed
             .filter(|committed| Some(*committed) > last);
         planted!("terms-trusted" => let committed = None);
         if let Some(committed) = committed {
-            return Err(other_history(&format!(
+            return Err(fork_io_error(&format!(
                 "the leader asks to remove entry {committed}, which is committed"
             )));
         }
+
         state.log.truncate_after(last);
         // A summary without terms would describe an empty log.
-        if let Some(kept) = kept.filter(|_| state.log.terms.is_empty()) {
+        if let Some(kept) = kept
+            && state.log.terms.is_empty()
+        {
             state.log.push(TermRecord::at(kept.term, kept.index));
             state.log.last = kept.index;
         }
@@ -427,37 +445,38 @@ impl TermHistory {
     ///
     /// # Errors
     /// If the snapshot does not extend the history of the store.
-    pub(crate) fn note_snapshot(
+    pub(crate) fn record_snapshot(
         &self,
         applied: Option<Position>,
         snapshot: Position,
     ) -> io::Result<()> {
         let mut state = self.0.state.lock();
-        let own = state.summary();
-        let is_behind =
-            applied.is_some_and(|it| it.index >= snapshot.index || it.term > snapshot.term);
+        let local = state.summary();
+        let is_behind = applied
+            .is_some_and(|applied| applied.index >= snapshot.index || applied.term > snapshot.term);
         if is_behind
             || state
-                .source
+                .source_log
                 .as_ref()
-                .is_some_and(|it| it.lacks_committed(&own))
+                .is_some_and(|source| source.lacks_committed(&local))
         {
-            return Err(other_history(&format!(
+            return Err(fork_io_error(&format!(
                 "the leader's snapshot at {snapshot} lacks entries that the store has applied"
             )));
         }
-        state.reach(snapshot);
-        self.0.unsaved.notify_one();
+
+        state.advance_to(snapshot);
+        self.0.needs_save.notify_one();
         Ok(())
     }
 
     /// Notes the last entry in the store, before Raft starts.
-    pub(crate) fn note_applied(&self, applied: Position) {
-        self.0.state.lock().reach(applied);
+    pub(crate) fn record_applied(&self, applied: Position) {
+        self.0.state.lock().advance_to(applied);
     }
 
     /// Notes the revision of the store before the first entry of a term is applied.
-    pub(crate) fn note_term_applied(&self, term: u64, revision: i64) {
+    pub(crate) fn record_term_revision(&self, term: u64, revision: i64) {
         let mut state = self.0.state.lock();
         if let Some(record) = state
             .log
@@ -466,27 +485,27 @@ impl TermHistory {
             .find(|record| record.term == term)
         {
             record.revision = Some(revision);
-            self.0.unsaved.notify_one();
+            self.0.needs_save.notify_one();
         }
     }
 
     /// Notes whether the cluster is or was a standby, whose lineage ID can change.
-    pub(crate) fn note_standby(&self, was_standby: bool) {
+    pub(crate) fn set_was_standby(&self, was_standby: bool) {
         self.0.state.lock().has_original_lineage = !was_standby;
     }
 
     /// Notes the lineage ID in the applied cluster configuration.
-    pub(crate) fn note_cluster_config(&self, lineage: Option<u64>) {
+    pub(crate) fn set_configured_lineage(&self, lineage: Option<u64>) {
         let mut state = self.0.state.lock();
         if std::mem::replace(&mut state.configured_lineage, lineage) != lineage {
-            self.0.unsaved.notify_one();
+            self.0.needs_save.notify_one();
         }
     }
 }
 
-fn other_history(what: &str) -> io::Error {
+fn fork_io_error(reason: &str) -> io::Error {
     io::Error::other(format!(
-        "{what}, so the histories have forked. This data directory may hold the only copy of some writes: keep it, and see \
+        "{reason}, so the histories have forked. This data directory may hold the only copy of some writes: keep it, and see \
          \"Restoring machines from disk snapshots\" in the manual"
     ))
 }
@@ -504,13 +523,13 @@ mod tests {
     /// entry.
     fn follower() -> TermHistory {
         let history = TermHistory::default();
-        *history.0.state.lock() = State {
+        *history.0.state.lock() = HistoryState {
             node_id: Some(1),
             log: summary(&LOG, 0),
             vote: Some(Vote::new_committed(1, 2)),
-            ..State::default()
+            ..HistoryState::default()
         };
-        history.note_applied(Position::new(1, 2));
+        history.record_applied(Position::new(1, 2));
         history
     }
 
@@ -526,10 +545,13 @@ mod tests {
     fn a_leader_is_admitted_only_with_all_committed_entries() {
         let history = follower();
         let vote = Vote::new_committed(2, 3);
-        assert_eq!(history.admit_leader(&vote, Some(&leader(2))), Err(Forked));
-        assert_eq!(history.followed(), NO_LEADER);
+        assert_eq!(
+            history.admit_leader(&vote, Some(&leader(2))),
+            Err(ForkError)
+        );
+        assert_eq!(history.followed_term_id(), NO_LEADER);
         assert_eq!(history.admit_leader(&vote, Some(&leader(3))), Ok(()));
-        assert_eq!(history.followed(), 8);
+        assert_eq!(history.followed_term_id(), 8);
     }
 
     #[test]
@@ -537,16 +559,19 @@ mod tests {
         let leader = with_terms(200);
         let header = leader.shortened();
         let vote = Vote::new_committed(199, 3);
-        let (intact, forked) = (follower(), follower());
+        let intact = follower();
+        let forked = follower();
         intact.0.state.lock().log = with_terms(3);
 
-        for (history, expected) in [(&intact, Ok(())), (&forked, Err(Forked))] {
-            assert_eq!(history.admit_leader(&vote, Some(&header)), Err(Forked));
-            history.note_peer_summary(&leader);
+        for (history, expected) in [(&intact, Ok(())), (&forked, Err(ForkError))] {
+            assert_eq!(history.admit_leader(&vote, Some(&header)), Err(ForkError));
+            history.record_peer_summary(&leader);
             assert_eq!(history.admit_leader(&vote, Some(&header)), expected);
         }
 
-        intact.note_snapshot(None, Position::new(199, 199)).unwrap();
+        intact
+            .record_snapshot(None, Position::new(199, 199))
+            .unwrap();
         assert_eq!(intact.full_summary(), Some(leader));
         assert_eq!(intact.summary(), Some(header));
     }
@@ -559,34 +584,53 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_leader_is_left_to_raft_and_a_second_leader_is_not() {
+    fn second_leader_of_a_term_is_rejected_but_a_stale_leader_is_passed_to_raft() {
         let history = follower();
         assert_eq!(
             history.admit_leader(&Vote::new_committed(1, 3), None),
-            Err(Forked)
+            Err(ForkError)
         );
-        history.note_vote(&Vote::new(3, 2));
+
+        history.record_vote(&Vote::new(3, 2));
         assert_eq!(
             history.admit_leader(&Vote::new_committed(2, 3), Some(&leader(2))),
             Ok(())
         );
-        assert_eq!(history.followed(), NO_LEADER);
+        assert_eq!(history.followed_term_id(), NO_LEADER);
     }
 
     #[test]
     fn applied_entries_are_neither_truncated_nor_replaced() {
         let history = follower();
-        assert!(history.note_truncation(Some(Position::new(1, 1))).is_err());
-        assert!(history.note_truncation(Some(Position::new(1, 2))).is_ok());
+        assert!(
+            history
+                .record_truncation(Some(Position::new(1, 1)))
+                .is_err()
+        );
+        assert!(history.record_truncation(Some(Position::new(1, 2))).is_ok());
+
         let applied = Some(Position::new(1, 2));
-        history.restore_from(Some(leader(2)));
-        assert!(history.note_snapshot(applied, Position::new(2, 9)).is_err());
-        history.restore_from(Some(leader(3)));
-        assert!(history.note_snapshot(applied, Position::new(2, 2)).is_err());
-        assert!(history.note_snapshot(applied, Position::new(2, 9)).is_ok());
-        let own = history.summary().unwrap();
+        history.set_snapshot_source(Some(leader(2)));
+        assert!(
+            history
+                .record_snapshot(applied, Position::new(2, 9))
+                .is_err()
+        );
+        history.set_snapshot_source(Some(leader(3)));
+        assert!(
+            history
+                .record_snapshot(applied, Position::new(2, 2))
+                .is_err()
+        );
+        assert!(
+            history
+                .record_snapshot(applied, Position::new(2, 9))
+                .is_ok()
+        );
+
+        let local = history.summary().unwrap();
         assert_eq!(
-            (own.terms, own.last, own.committed),
+            (local.terms, local.last, local.committed),
             (leader(3).terms, 9, Some(9))
         );
     }
@@ -595,19 +639,21 @@ mod tests {
     fn a_leader_stores_the_id_that_it_has_announced() {
         let history = follower();
         assert_eq!(history.summary_as_leader(2), None);
-        history.note_vote(&Vote::new(2, 1));
+
+        history.record_vote(&Vote::new(2, 1));
         let announced = history.summary_as_leader(2).unwrap();
-        history.note_vote(&Vote::new_committed(2, 1));
+        history.record_vote(&Vote::new_committed(2, 1));
         let mut blank = [kv_wal::Entry {
             position: Position::new(2, 4),
             payload: Bytes::from_static(&[0]),
         }];
-        history.note_appended(&mut blank);
+        history.record_appended(&mut blank);
+
         let start = entry::term_start(&blank[0]).unwrap();
         assert_eq!(history.summary().unwrap().terms, announced.terms);
         assert_eq!(announced.terms.last().unwrap().id, Some(start.id));
         assert_eq!(
-            (history.followed(), history.lineage()),
+            (history.followed_term_id(), history.lineage()),
             (start.id, Some(start.lineage))
         );
     }

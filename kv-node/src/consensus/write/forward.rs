@@ -21,8 +21,8 @@ use super::propose::PENDING_MAX;
 use crate::{
     consensus::{
         peer::{
-            log_headers::for_leader,
-            network::{Client, Network, never_taken},
+            log_headers::request_for_leader,
+            network::{Client, Network, was_never_accepted},
         },
         raft::{
             leader::{Leader, Leadership},
@@ -50,26 +50,26 @@ tokio::task_local! {
 }
 
 /// Runs a write, and also returns when it was passed on to the leader; `None` if this node leads.
-pub(crate) async fn followed<F: Future>(write: F) -> (F::Output, Option<Instant>) {
-    let following = async { (write.await, FORWARDED_AT.with(Cell::get)) };
-    FORWARDED_AT.scope(Cell::default(), following).await
+pub(crate) async fn track_forwarding<F: Future>(write: F) -> (F::Output, Option<Instant>) {
+    let tracked = async { (write.await, FORWARDED_AT.with(Cell::get)) };
+    FORWARDED_AT.scope(Cell::default(), tracked).await
 }
 
 /// One proposal waiting to be sent.
 struct ForwardRequest {
     encoded: Bytes,
-    answer: oneshot::Sender<Attempt>,
+    responder: oneshot::Sender<Attempt>,
 }
 
 impl ForwardRequest {
     fn reply(self, attempt: Attempt) {
         // The caller may have timed out.
-        let _ = self.answer.send(attempt);
+        let _ = self.responder.send(attempt);
     }
 }
 
 /// The leader that a task forwards to, and the queue of that task.
-struct Lane {
+struct LeaderQueue {
     leader: u64,
     member: Arc<Member>,
     queue: mpsc::Sender<ForwardRequest>,
@@ -77,19 +77,19 @@ struct Lane {
 
 /// Keeps only the queue of the latest leader, so that former leaders hold no task or connection.
 #[derive(Default)]
-struct LaneCache(Option<Lane>);
+struct QueueCache(Option<LeaderQueue>);
 
-impl LaneCache {
+impl QueueCache {
     /// The queue for this leader, unless its addresses have changed.
     fn get(&self, leader: u64, member: &Member) -> Option<mpsc::Sender<ForwardRequest>> {
-        let lane = self.0.as_ref()?;
-        let is_current = lane.leader == leader && lane.member.addresses() == member.addresses();
-        is_current.then(|| lane.queue.clone())
+        let cached = self.0.as_ref()?;
+        let is_current = cached.leader == leader && cached.member.addresses() == member.addresses();
+        is_current.then(|| cached.queue.clone())
     }
 
     /// Replaces the queue. The task of the previous one handles what is queued, and then ends.
     fn set(&mut self, leader: u64, member: Arc<Member>, queue: mpsc::Sender<ForwardRequest>) {
-        self.0 = Some(Lane {
+        self.0 = Some(LeaderQueue {
             leader,
             member,
             queue,
@@ -104,7 +104,7 @@ pub(crate) struct Forwarder {
     leadership: Leadership,
     read_index: ReadIndex,
     call_timeout: Duration,
-    cache: Arc<Mutex<LaneCache>>,
+    cache: Arc<Mutex<QueueCache>>,
 }
 
 impl Forwarder {
@@ -132,52 +132,58 @@ impl Forwarder {
         encoded: Bytes,
         deadline: Instant,
     ) -> Attempt {
-        let lane = match self.lane(leader, member) {
-            Ok(lane) => lane,
+        let queue = match self.queue_for(leader, member) {
+            Ok(queue) => queue,
             Err(status) => {
                 tracing::debug!(%status, "cannot reach the leader");
                 return Attempt::NotLeader;
             }
         };
-        self.read_index.commit_interest().note();
+
+        self.read_index.commit_interest().record_request();
         // Fails unless this write is being traced, which is rare.
         let _ = FORWARDED_AT.try_with(|at| at.set(Some(Instant::now())));
-        let (answer, waiting) = oneshot::channel();
-        if lane.try_send(ForwardRequest { encoded, answer }).is_err() {
+
+        let (responder, receiver) = oneshot::channel();
+        if queue
+            .try_send(ForwardRequest { encoded, responder })
+            .is_err()
+        {
             return Attempt::Failed(ProposeError::TooManyRequests);
         }
-        match tokio::time::timeout_at(deadline, waiting).await {
+        match tokio::time::timeout_at(deadline, receiver).await {
             Ok(Ok(attempt)) => attempt,
             Ok(Err(_)) => Attempt::Failed(ProposeError::ConnectionLost),
             Err(_) => Attempt::Failed(ProposeError::TimedOut),
         }
     }
 
-    fn lane(
+    fn queue_for(
         &self,
         leader: u64,
         member: &Arc<Member>,
     ) -> Result<mpsc::Sender<ForwardRequest>, Status> {
         let mut cache = self.cache.lock();
-        if let Some(lane) = cache.get(leader, member) {
-            return Ok(lane);
+        if let Some(sender) = cache.get(leader, member) {
+            return Ok(sender);
         }
 
-        let client = self.network.forwarding(leader, member)?;
+        let client = self.network.forwarding_client(leader, member)?;
         // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
-        let (lane, queue) = mpsc::channel(PENDING_MAX);
-        let calls = LeaderCaller {
+        let (sender, queue) = mpsc::channel(PENDING_MAX);
+        let caller = LeaderCaller {
             client,
             leader,
             history: self.network.history().clone(),
             leadership: self.leadership.clone(),
             read_index: self.read_index.clone(),
             timeout: self.call_timeout,
-            last_answers: self.network.deadlines().last_answers(),
+            former_leader_grace: self.network.timeouts().former_leader_grace(),
         };
-        kv_process::spawn(run_lane(calls, queue));
-        cache.set(leader, member.clone(), lane.clone());
-        Ok(lane)
+
+        kv_process::spawn(forward_batches(caller, queue));
+        cache.set(leader, member.clone(), sender.clone());
+        Ok(sender)
     }
 }
 
@@ -190,148 +196,161 @@ struct LeaderCaller {
     leadership: Leadership,
     read_index: ReadIndex,
     timeout: Duration,
-    last_answers: Duration,
+    former_leader_grace: Duration,
 }
 
-async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
-    let places = Arc::new(Semaphore::new(CALLS_MAX));
-    let mut held = None;
+async fn forward_batches(caller: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
+    let permits = Arc::new(Semaphore::new(CALLS_MAX));
+    let mut overflow = None;
     let mut overlap = OverlapDetector::default();
-    while let Some(first) = next(&mut held, &mut queue).await {
-        let Ok(place) = places.clone().acquire_owned().await else {
+
+    while let Some(first) = next_request(&mut overflow, &mut queue).await {
+        let Ok(permit) = permits.clone().acquire_owned().await else {
             return;
         };
-        overlap
-            .let_senders_run(places.available_permits() < CALLS_MAX - 1)
-            .await;
-        let batch = take_batch(first, &mut held, &mut queue);
-        overlap.note(batch.len());
-        tokio::spawn(calls.clone().send(batch, place));
+
+        let is_busy = permits.available_permits() < CALLS_MAX - 1;
+        overlap.yield_if_overlapping(is_busy).await;
+        let batch = take_batch(first, &mut overflow, &mut queue);
+        overlap.record_batch(batch.len());
+        tokio::spawn(caller.clone().send(batch, permit));
     }
 }
 
-async fn next(
-    held: &mut Option<ForwardRequest>,
+async fn next_request(
+    overflow: &mut Option<ForwardRequest>,
     queue: &mut mpsc::Receiver<ForwardRequest>,
 ) -> Option<ForwardRequest> {
-    match held.take() {
-        Some(waiting) => Some(waiting),
+    match overflow.take() {
+        Some(request) => Some(request),
         None => queue.recv().await,
     }
 }
 
 /// Takes the proposals that are already queued, up to the limits of a call. One that no longer fits
-/// is `held` for the next call.
+/// is left in `overflow` for the next call.
 fn take_batch(
     first: ForwardRequest,
-    held: &mut Option<ForwardRequest>,
+    overflow: &mut Option<ForwardRequest>,
     queue: &mut mpsc::Receiver<ForwardRequest>,
 ) -> Vec<ForwardRequest> {
     let mut bytes = first.encoded.len();
     let mut batch = vec![first];
     while batch.len() < BATCH_MAX {
-        let Ok(waiting) = queue.try_recv() else { break };
-        bytes += waiting.encoded.len();
+        let Ok(request) = queue.try_recv() else { break };
+        bytes += request.encoded.len();
         if bytes > BATCH_BYTES_MAX {
-            *held = Some(waiting);
+            *overflow = Some(request);
             break;
         }
-        batch.push(waiting);
+        batch.push(request);
     }
     batch
 }
 
 impl LeaderCaller {
-    /// Sends a batch. `place` is released for the next call as soon as the leader has responded.
-    async fn send(mut self, batch: Vec<ForwardRequest>, place: OwnedSemaphorePermit) {
+    /// Sends a batch. `permit` is released for the next call as soon as the leader has responded.
+    async fn send(mut self, batch: Vec<ForwardRequest>, permit: OwnedSemaphorePermit) {
         let deadline = Instant::now() + self.timeout;
         // Proposals whose callers have stopped waiting are not sent.
         let batch: Vec<ForwardRequest> = batch
             .into_iter()
-            .filter(|waiting| !waiting.answer.is_closed())
+            .filter(|request| !request.responder.is_closed())
             .collect();
         if batch.is_empty() {
             return;
         }
+
         // Another node may have taken over while the proposals were queued. The old leader may be
         // about to stop, and would have little time to answer.
-        if !matches!(self.leadership.current(), Leader::There(id, _) if id == self.leader) {
-            answer_all(batch, || Attempt::NotLeader);
+        if !matches!(self.leadership.current(), Leader::Remote(id, _) if id == self.leader) {
+            reply_to_all(batch, || Attempt::NotLeader);
             return;
         }
+
         let commands = batch
             .iter()
-            .map(|waiting| waiting.encoded.clone())
+            .map(|request| request.encoded.clone())
             .collect();
-        let pending = self.leadership.serving().call();
-        let call = self
-            .client
-            .propose(for_leader(ProposeRequest { commands }, &self.history));
-        let answered = tokio::select! {
+        let pending = self.leadership.serving().start_call();
+        let call = self.client.propose(request_for_leader(
+            ProposeRequest { commands },
+            &self.history,
+        ));
+        let call_result = tokio::select! {
             response = tokio::time::timeout_at(deadline, call) => response.map_err(|_| ProposeError::TimedOut),
-            () = self.leadership.replaced(self.leader, self.last_answers) => Err(ProposeError::LeaderLost),
+            () = self.leadership.wait_until_replaced(self.leader, self.former_leader_grace) => Err(ProposeError::LeaderLost),
         };
-        drop(place);
-        let answered = answered.map(|result| {
+        drop(permit);
+
+        let call_result = call_result.map(|result| {
             result.map(|response| {
+                let response = response.get_ref();
                 (
-                    attempts(response.get_ref(), batch.len()),
-                    response.get_ref().applied_index,
+                    decode_attempts(response, batch.len()),
+                    response.applied_index,
                 )
             })
         });
-        match &answered {
-            Ok(Ok((attempts, _))) if attempts.iter().any(is_from_leader) => pending.answered(),
+        match &call_result {
+            Ok(Ok((attempts, _))) if attempts.iter().any(is_from_leader) => {
+                pending.record_response()
+            }
             _ => drop(pending),
         }
-        let why = match answered {
+
+        let error = match call_result {
             Ok(Ok((attempts, index))) => {
-                return self.answer(batch, attempts, index, deadline).await;
+                return self
+                    .reply_when_applied(batch, attempts, index, deadline)
+                    .await;
             }
             Ok(Err(status)) if was_not_executed(&status) => {
-                return answer_all(batch, || Attempt::NotLeader);
+                return reply_to_all(batch, || Attempt::NotLeader);
             }
             Ok(Err(status)) => {
                 tracing::debug!(%status, "a forwarded call failed");
                 ProposeError::ConnectionLost
             }
-            Err(why) => why,
+            Err(error) => error,
         };
+
         let leader = format!("{:x}", self.leader);
         let proposals = batch.len();
-        tracing::warn!(leader, proposals, %why, "the outcome of forwarded proposals is unknown");
-        planted!("unknown-reported-as-failed" => return answer_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
-        answer_all(batch, || Attempt::Failed(why));
+        tracing::warn!(leader, proposals, why = %error, "the outcome of forwarded proposals is unknown");
+        planted!("unknown-reported-as-failed" => return reply_to_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
+        reply_to_all(batch, || Attempt::Failed(error));
     }
 
     /// Returns the results to the callers: failures immediately, successful writes once they can be
     /// read on this node.
-    async fn answer(
+    async fn reply_when_applied(
         self,
         batch: Vec<ForwardRequest>,
         attempts: Vec<Attempt>,
         applied_index: Option<u64>,
         deadline: Instant,
     ) {
-        let mut done = Vec::new();
-        for (waiting, attempt) in batch.into_iter().zip(attempts) {
+        let mut succeeded = Vec::new();
+        for (request, attempt) in batch.into_iter().zip(attempts) {
             match attempt {
                 Attempt::Done(ref outcome) if outcome.result.is_ok() => {
-                    done.push((waiting, attempt))
+                    succeeded.push((request, attempt))
                 }
-                refused => waiting.reply(refused),
+                failure => request.reply(failure),
             }
         }
-        planted!("write-not-applied-here" => done.drain(..).for_each(|(one, attempt)| one.reply(attempt)));
-        if done.is_empty() {
+        planted!("write-not-applied-here" => succeeded.drain(..).for_each(|(request, attempt)| request.reply(attempt)));
+        if succeeded.is_empty() {
             return;
         }
+
         let applied = match applied_index {
-            Some(index) => self.read_index.applied(index, deadline).await,
+            Some(index) => self.read_index.wait_until_applied(index, deadline).await,
             None => self.read_index.barrier(deadline).await,
         };
-        for (waiting, attempt) in done {
-            waiting.reply(match applied {
+        for (request, attempt) in succeeded {
+            request.reply(match applied {
                 Ok(()) => attempt,
                 Err(ReadBarrierError::Stopped) => Attempt::Failed(ProposeError::ConnectionLost),
                 Err(_) => Attempt::Failed(ProposeError::TimedOut),
@@ -344,7 +363,7 @@ impl LeaderCaller {
 /// before reading its body.
 fn was_not_executed(status: &Status) -> bool {
     planted!("retry-of-unknown" => return true);
-    never_taken(status) || status.code() == tonic::Code::FailedPrecondition
+    was_never_accepted(status) || status.code() == tonic::Code::FailedPrecondition
 }
 
 /// Whether the other node has acted as a leader. One that has lost its quorum still responds, but
@@ -357,22 +376,25 @@ fn is_from_leader(attempt: &Attempt) -> bool {
 }
 
 /// The result of each proposal in the leader's response.
-fn attempts(response: &ProposeResponse, count: usize) -> Vec<Attempt> {
+fn decode_attempts(response: &ProposeResponse, count: usize) -> Vec<Attempt> {
     let mut outcomes = response.outcomes.iter();
-    let attempt = || match outcomes.next().map(|frame| format::decode(frame)) {
-        Some(Ok(attempt)) => attempt,
-        Some(Err(error)) => {
-            tracing::error!(%error, "cannot decode the leader's response");
-            Attempt::Failed(ProposeError::WrongAnswer)
-        }
-        None => Attempt::Failed(ProposeError::ConnectionLost),
-    };
-    std::iter::repeat_with(attempt).take(count).collect()
+    (0..count)
+        .map(
+            |_| match outcomes.next().map(|frame| format::decode(frame)) {
+                Some(Ok(attempt)) => attempt,
+                Some(Err(error)) => {
+                    tracing::error!(%error, "cannot decode the leader's response");
+                    Attempt::Failed(ProposeError::WrongAnswer)
+                }
+                None => Attempt::Failed(ProposeError::ConnectionLost),
+            },
+        )
+        .collect()
 }
 
-fn answer_all(batch: Vec<ForwardRequest>, attempt: impl Fn() -> Attempt) {
-    for waiting in batch {
-        waiting.reply(attempt());
+fn reply_to_all(batch: Vec<ForwardRequest>, attempt: impl Fn() -> Attempt) {
+    for request in batch {
+        request.reply(attempt());
     }
 }
 
@@ -383,7 +405,7 @@ mod tests {
     #[test]
     fn a_new_leader_closes_the_queue_of_the_former_leader() {
         let member = Arc::new(Member::default());
-        let mut cache = LaneCache::default();
+        let mut cache = QueueCache::default();
         let (sender, former_queue) = mpsc::channel(1);
         cache.set(1, member.clone(), sender);
         assert!(!former_queue.is_closed());

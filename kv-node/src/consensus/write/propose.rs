@@ -25,7 +25,7 @@ use crate::{
         raft::{
             Raft,
             leader::{Leader, Leadership},
-            snapshot_transfer::writes::Writes,
+            snapshot_transfer::write_stats::WriteStats,
         },
         read_index::ReadIndex,
     },
@@ -60,8 +60,8 @@ pub(crate) struct Proposer {
     /// Permits for pending proposals in this node's own Raft, in KiB.
     pending_kib: Arc<Semaphore>,
     /// Calls from other nodes that are in progress.
-    forwarded: TaskTracker,
-    writes: Writes,
+    forwarded_calls: TaskTracker,
+    write_stats: WriteStats,
     space: Space,
     clock: ClusterClock,
     unix_time: UnixClock,
@@ -80,12 +80,12 @@ impl Proposer {
         request_timeout: Duration,
     ) -> Proposer {
         Proposer {
-            writes: network.snapshot_transfers().writes(),
+            write_stats: network.snapshot_transfers().write_stats(),
             forwarder: Forwarder::new(network, leadership.clone(), read_index, request_timeout),
             leadership,
             pending: Arc::new(Semaphore::new(PENDING_MAX)),
             pending_kib: Arc::new(Semaphore::new(PENDING_KIB_MAX)),
-            forwarded: TaskTracker::new(),
+            forwarded_calls: TaskTracker::new(),
             submitter: Submitter::start(raft),
             space,
             clock,
@@ -95,12 +95,12 @@ impl Proposer {
     }
 
     /// The number of pending proposals on this node.
-    pub(crate) fn pending(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         PENDING_MAX - self.pending.available_permits()
     }
 
     /// Attaches the caller, its address and the current time to a command.
-    pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
+    pub(crate) fn with_origin(&self, command: Command, caller: Caller, address: String) -> Command {
         command.sent(caller, now_ms(&self.unix_time), address)
     }
 
@@ -114,8 +114,7 @@ impl Proposer {
         command: &Command,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let proposal = || Proposal::new(command);
-        self.propose_encoded(proposal, Some(command), deadline)
+        self.propose_encoded(|| Proposal::new(command), Some(command), deadline)
             .await
     }
 
@@ -123,44 +122,46 @@ impl Proposer {
     ///
     /// # Errors
     /// See [`ProposeError`].
-    pub(crate) async fn amend(
+    pub(crate) async fn propose_amendment(
         &self,
         amendment: Amendment,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let proposal = || {
+        let encode = || {
             format::encode_command(&LogCommand::Amend(amendment))
                 .map(|encoded| Proposal { encoded })
         };
-        self.propose_encoded(proposal, None, deadline).await
+        self.propose_encoded(encode, None, deadline).await
     }
 
     /// `command` is what the proposal contains, unless it is an amendment, which has no time and
     /// does not grow the store.
     async fn propose_encoded(
         &self,
-        proposal: impl FnOnce() -> Result<Proposal, format::FormatError>,
+        encode: impl FnOnce() -> Result<Proposal, format::FormatError>,
         command: Option<&Command>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         if self.leadership.is_isolated() {
             return Err(ProposeError::NoLeader);
         }
-        let _pending = self
+        let _permit = self
             .pending
             .try_acquire()
             .map_err(|_| ProposeError::TooManyRequests)?;
-        let proposal = &proposal().map_err(|_| ProposeError::TooLarge)?;
-        let sent_ms = command
+
+        let proposal = &encode().map_err(|_| ProposeError::TooLarge)?;
+        let timestamp_ms = command
             .and_then(Command::origin)
             .map(|origin| origin.unix_ms);
+
         let attempt = |leader| async move {
             let attempt = match leader {
-                Leader::Here => {
-                    self.here(proposal.clone(), command, sent_ms, deadline)
+                Leader::Local => {
+                    self.propose_local(proposal.clone(), command, timestamp_ms, deadline)
                         .await
                 }
-                Leader::There(id, member) => {
+                Leader::Remote(id, member) => {
                     self.forwarder
                         .forward(id, &member, proposal.encoded.clone(), deadline)
                         .await
@@ -173,9 +174,12 @@ impl Proposer {
                 Attempt::NotLeader => None,
             }
         };
+
         let mut leadership = self.leadership.clone();
-        let give_up = leadership.give_up().min(deadline);
-        let result = leadership.ask(give_up, REROUTE_PAUSE, attempt).await;
+        let retry_deadline = leadership.retry_deadline().min(deadline);
+        let result = leadership
+            .retry_on_leader(retry_deadline, REROUTE_PAUSE, attempt)
+            .await;
         result.unwrap_or(Err(ProposeError::NoLeader))
     }
 
@@ -191,7 +195,11 @@ impl Proposer {
         term: u64,
         deadline: Instant,
     ) -> Result<(), ProposeError> {
-        command.stamp(self.clock.stamp(term).ok_or(ProposeError::NoLeader)?);
+        command.stamp(
+            self.clock
+                .issue_timestamp(term)
+                .ok_or(ProposeError::NoLeader)?,
+        );
         let proposal = Proposal::new(&command).map_err(|_| ProposeError::TooLarge)?;
         self.submit_in_term(proposal, term, deadline)
             .await
@@ -204,20 +212,22 @@ impl Proposer {
     /// As [`Proposer::propose_in_term`].
     pub(crate) async fn propose_as_leader(
         &self,
-        logged: &LogCommand<'_>,
+        log_command: &LogCommand<'_>,
         term: u64,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        if logged.command().is_some_and(Command::grows) && self.space.is_exhausted() {
+        if log_command.command().is_some_and(Command::grows) && self.space.is_exhausted() {
             return Err(ProposeError::NoSpace);
         }
-        let encoded = format::encode_command(logged).ok();
-        let proposal = encoded
-            .map(|encoded| Proposal { encoded })
-            .filter(Proposal::fits_log);
-        let submitted =
-            self.submit_in_term(proposal.ok_or(ProposeError::TooLarge)?, term, deadline);
-        submitted.await?.0.ok_or(ProposeError::WrongAnswer)
+
+        let encoded = format::encode_command(log_command).map_err(|_| ProposeError::TooLarge)?;
+        let proposal = Proposal { encoded };
+        if !Proposal::fits_log(&proposal) {
+            return Err(ProposeError::TooLarge);
+        }
+
+        let EntryOutcome(outcome) = self.submit_in_term(proposal, term, deadline).await?;
+        outcome.ok_or(ProposeError::WrongAnswer)
     }
 
     async fn submit_in_term(
@@ -229,62 +239,72 @@ impl Proposer {
         if self.space.log_is_behind() {
             return Err(ProposeError::TooManyRequests);
         }
+
         match tokio::time::timeout_at(deadline, self.submitter.submit_in_term(proposal, term)).await
         {
             Ok(Ok(outcome)) => Ok(outcome),
             Ok(Err(SubmitError::NotLeader)) => Err(ProposeError::NoLeader),
             Ok(Err(SubmitError::Stopped)) => Err(ProposeError::Stopped),
-            Ok(Err(SubmitError::Lost)) => Err(ProposeError::LeaderLost),
+            Ok(Err(SubmitError::OutcomeUnknown)) => Err(ProposeError::LeaderLost),
             Err(_) => Err(ProposeError::TimedOut),
         }
     }
 
     /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum.
-    /// `sent_ms` is the time in the proposal.
-    async fn here(
+    /// `timestamp_ms` is the time in the proposal.
+    async fn propose_local(
         &self,
         proposal: Proposal,
         command: Option<&Command>,
-        sent_ms: Option<u64>,
+        timestamp_ms: Option<u64>,
         deadline: Instant,
     ) -> Attempt {
-        let Some(proposal) = self.on_time(proposal, sent_ms).filter(Proposal::fits_log) else {
+        let Some(proposal) = self
+            .correct_timestamp(proposal, timestamp_ms)
+            .filter(Proposal::fits_log)
+        else {
             return Attempt::Failed(ProposeError::TooLarge);
         };
         if command.is_some_and(Command::grows) && self.space.is_exhausted() {
             self.space.quota_alarm_is_raised(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
         }
+
         // Bytes are limited as well, because a few large proposals fill the log's queue as much as
         // many small ones.
         let kib = u32::try_from(proposal.encoded.len() / 1024 + 1).unwrap_or(u32::MAX);
-        let Ok(_bytes) = self.pending_kib.try_acquire_many(kib) else {
+        let Ok(_size_permit) = self.pending_kib.try_acquire_many(kib) else {
             return Attempt::Failed(ProposeError::TooManyRequests);
         };
         if self.space.log_is_behind() {
             return Attempt::Failed(ProposeError::TooManyRequests);
         }
-        let began = Instant::now();
+
+        let started_at = Instant::now();
         let bytes = proposal.encoded.len();
         let submitted = tokio::time::timeout_at(deadline, self.submit(proposal, command)).await;
-        self.writes.note(began, bytes);
+        self.write_stats.record_write(started_at, bytes);
+
         match submitted {
             Ok(Ok(EntryOutcome(Some(outcome)))) => Attempt::Done(outcome),
             Ok(Ok(EntryOutcome(None))) => unreachable!("a command has an outcome"),
             Ok(Err(SubmitError::NotLeader)) => Attempt::NotLeader,
             Ok(Err(SubmitError::Stopped)) => Attempt::Failed(ProposeError::Stopped),
-            Ok(Err(SubmitError::Lost)) => Attempt::Failed(ProposeError::LeaderLost),
+            Ok(Err(SubmitError::OutcomeUnknown)) => Attempt::Failed(ProposeError::LeaderLost),
             Err(_) => Attempt::Failed(ProposeError::TimedOut),
         }
     }
 
     /// The proposal, with a time that agrees with this node's clock. `None` if that makes it too
     /// large.
-    fn on_time(&self, proposal: Proposal, sent_ms: Option<u64>) -> Option<Proposal> {
+    fn correct_timestamp(&self, proposal: Proposal, timestamp_ms: Option<u64>) -> Option<Proposal> {
         let now_ms = now_ms(&self.unix_time);
-        if sent_ms.is_none_or(|sent_ms| sent_ms.abs_diff(now_ms) <= TIME_TOLERANCE_MS) {
+        if timestamp_ms
+            .is_none_or(|timestamp_ms| timestamp_ms.abs_diff(now_ms) <= TIME_TOLERANCE_MS)
+        {
             return Some(proposal);
         }
+
         let mut command = proposal.command().ok()?;
         command.set_time(now_ms);
         Proposal::new(&command).ok()
@@ -298,8 +318,16 @@ impl Proposer {
         if !command.is_some_and(Command::is_stamped) {
             return self.submitter.submit(proposal).await;
         }
-        let term = self.leadership.own_term().ok_or(SubmitError::NotLeader)?;
-        let stamp = self.clock.stamp(term).ok_or(SubmitError::NotLeader)?;
+
+        let term = self
+            .leadership
+            .leading_term()
+            .ok_or(SubmitError::NotLeader)?;
+        let stamp = self
+            .clock
+            .issue_timestamp(term)
+            .ok_or(SubmitError::NotLeader)?;
+
         // Decode the proposal, because `command` lacks the corrected timestamp.
         let mut command = proposal.command().map_err(|_| SubmitError::NotLeader)?;
         command.stamp(stamp);
@@ -309,37 +337,40 @@ impl Proposer {
 
     /// Refuses all further proposals of other nodes, and waits until the earlier ones have been
     /// answered.
-    pub(crate) async fn answered(&self) {
-        self.forwarded.close();
-        self.forwarded.wait().await;
+    pub(crate) async fn drain_forwarded(&self) {
+        self.forwarded_calls.close();
+        self.forwarded_calls.wait().await;
     }
 
     /// Proposes commands that another node forwarded. Returns the results in the same order.
     pub(crate) async fn propose_forwarded(&self, commands: Vec<Bytes>) -> Vec<Attempt> {
-        // Take the token before checking `is_closed`, so that `answered` waits for every call that
-        // passes the check.
-        let _in_progress = self.forwarded.token();
-        if self.forwarded.is_closed() {
+        // Take the token before checking `is_closed`, so that `drain_forwarded` waits for every
+        // call that passes the check.
+        let _in_progress = self.forwarded_calls.token();
+        if self.forwarded_calls.is_closed() {
             // Raft is about to stop. It would drop the proposals without saying whether it has
             // appended them.
             return commands.iter().map(|_| Attempt::NotLeader).collect();
         }
+
         let deadline = Instant::now() + self.request_timeout;
         let attempts = commands.into_iter().map(|encoded| async move {
-            let Ok(_pending) = self.pending.try_acquire() else {
+            let Ok(_permit) = self.pending.try_acquire() else {
                 return Attempt::Failed(ProposeError::TooManyRequests);
             };
+
             // A command that cannot be decoded must not reach the log, because every node would
             // stop when applying it.
-            let logged = match format::decode_command(&encoded) {
-                Ok(logged) => logged,
+            let log_command = match format::decode_command(&encoded) {
+                Ok(log_command) => log_command,
                 Err(error) => {
                     tracing::warn!(%error, "cannot decode a command forwarded by another node");
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
             };
-            let sent_ms = logged.origin().map(|origin| origin.unix_ms);
-            let command = match logged {
+
+            let timestamp_ms = log_command.origin().map(|origin| origin.unix_ms);
+            let command = match log_command {
                 LogCommand::Plain(command) | LogCommand::Write { command, .. } => Some(command),
                 LogCommand::Amend(_) => None,
                 // Copy commands originate on the leader and are never forwarded.
@@ -347,8 +378,14 @@ impl Proposer {
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
             };
-            self.here(Proposal { encoded }, command.as_ref(), sent_ms, deadline)
-                .await
+
+            self.propose_local(
+                Proposal { encoded },
+                command.as_ref(),
+                timestamp_ms,
+                deadline,
+            )
+            .await
         });
         futures::future::join_all(attempts).await
     }

@@ -18,7 +18,7 @@ use super::propose::PENDING_MAX;
 use crate::{
     consensus::raft::{Raft, closing},
     format::types::{EntryOutcome, Proposal, TypeConfig},
-    runtime::batch::{OverlapDetector, fill},
+    runtime::batch::{OverlapDetector, fill_batch},
 };
 
 /// Maximum number of proposals in one batch.
@@ -28,7 +28,7 @@ const BATCH_MAX: usize = 512;
 const BATCHES_MAX: usize = 2;
 /// Maximum time for which a batch blocks the next one. Without a quorum, no batch would ever
 /// finish, and the proposals behind it must be refused instead of waiting.
-const HOLD_MAX: Duration = Duration::from_millis(50);
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Why Raft returned no result.
 #[derive(Debug)]
@@ -38,12 +38,12 @@ pub(crate) enum SubmitError {
     /// This node is stopping: nothing was appended.
     Stopped,
     /// The entry was appended, but its outcome is unknown.
-    Lost,
+    OutcomeUnknown,
 }
 
 struct SubmitRequest {
     proposal: Proposal,
-    answer: oneshot::Sender<Result<EntryOutcome, SubmitError>>,
+    responder: oneshot::Sender<Result<EntryOutcome, SubmitError>>,
 }
 
 /// Submits proposals. Clones share the queue.
@@ -57,8 +57,8 @@ impl Submitter {
     /// Starts the task that creates the batches. Must be called inside a tokio runtime.
     pub(crate) fn start(raft: Raft) -> Submitter {
         // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
-        let (queue, waiting) = mpsc::channel(PENDING_MAX);
-        kv_process::spawn(run(raft.clone(), waiting));
+        let (queue, receiver) = mpsc::channel(PENDING_MAX);
+        kv_process::spawn(run_batcher(raft.clone(), receiver));
         Submitter { raft, queue }
     }
 
@@ -68,12 +68,15 @@ impl Submitter {
     /// # Errors
     /// See [`SubmitError`].
     pub(crate) async fn submit(&self, proposal: Proposal) -> Result<EntryOutcome, SubmitError> {
-        let (answer, result) = oneshot::channel();
+        let (responder, result) = oneshot::channel();
         self.queue
-            .send(SubmitRequest { proposal, answer })
+            .send(SubmitRequest {
+                proposal,
+                responder,
+            })
             .await
             .map_err(|_| SubmitError::Stopped)?;
-        result.await.unwrap_or(Err(SubmitError::Lost))
+        result.await.unwrap_or(Err(SubmitError::OutcomeUnknown))
     }
 
     /// Like [`Submitter::submit`], but only if this node leads in the given term, and without
@@ -92,21 +95,24 @@ impl Submitter {
             .write(proposal)
             .with_leader(term)
             .responder(responder);
-        let Some(Ok(())) = closing::unless_closed(&self.raft, write.into_future()).await else {
+        let Some(Ok(())) = closing::run_until_shutdown(&self.raft, write.into_future()).await
+        else {
             return Err(SubmitError::Stopped);
         };
+
         match result.await {
             Ok(Ok(response)) => Ok(response.data),
-            Ok(Err(error)) => Err(refusal(&error)),
-            Err(_) => Err(SubmitError::Lost),
+            Ok(Err(error)) => Err(to_submit_error(&error)),
+            Err(_) => Err(SubmitError::OutcomeUnknown),
         }
     }
 }
 
-async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
+async fn run_batcher(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
     let window = Arc::new(Semaphore::new(BATCHES_MAX));
     let mut batch = Vec::new();
     let mut overlap = OverlapDetector::default();
+
     loop {
         let Ok(permit) = window.clone().acquire_owned().await else {
             return;
@@ -114,71 +120,84 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
         if queue.recv_many(&mut batch, BATCH_MAX).await == 0 {
             return;
         }
-        overlap
-            .let_senders_run(window.available_permits() < BATCHES_MAX - 1)
-            .await;
-        fill(&mut queue, &mut batch, BATCH_MAX);
-        overlap.note(batch.len());
+
+        let is_busy = window.available_permits() < BATCHES_MAX - 1;
+        overlap.yield_if_overlapping(is_busy).await;
+        fill_batch(&mut queue, &mut batch, BATCH_MAX);
+        overlap.record_batch(batch.len());
+
         // Proposals whose callers have stopped waiting are not submitted.
-        batch.retain(|waiting| !waiting.answer.is_closed());
-        tokio::spawn(submit(raft.clone(), std::mem::take(&mut batch), permit));
+        batch.retain(|request| !request.responder.is_closed());
+        tokio::spawn(submit_batch(
+            raft.clone(),
+            std::mem::take(&mut batch),
+            permit,
+        ));
     }
 }
 
-async fn submit(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePermit) {
-    let (proposals, answers): (Vec<_>, Vec<_>) = batch
+async fn submit_batch(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePermit) {
+    let (proposals, responders): (Vec<_>, Vec<_>) = batch
         .into_iter()
-        .map(|waiting| (waiting.proposal, waiting.answer))
+        .map(|request| (request.proposal, request.responder))
         .unzip();
-    let Some(Ok(results)) = closing::unless_closed(
+
+    let Some(Ok(results)) = closing::run_until_shutdown(
         &raft,
         raft.client_write_many(proposals, WriteOption::default()),
     )
     .await
     else {
-        for answer in answers {
+        for responder in responders {
             // The caller may have timed out.
-            let _ = answer.send(Err(SubmitError::Stopped));
+            let _ = responder.send(Err(SubmitError::Stopped));
         }
         return;
     };
-    let deliver = deliver(results, answers);
-    tokio::pin!(deliver);
-    if tokio::time::timeout(HOLD_MAX, &mut deliver).await.is_err() {
+
+    let delivery = deliver_results(results, responders);
+    tokio::pin!(delivery);
+    if tokio::time::timeout(BATCH_WAIT_MAX, &mut delivery)
+        .await
+        .is_err()
+    {
         drop(permit);
-        deliver.await;
+        delivery.await;
     }
 }
 
 /// Returns the results to the callers. If Raft stops, the results end early, and the remaining
 /// outcomes are unknown.
-async fn deliver<S>(results: S, answers: Vec<oneshot::Sender<Result<EntryOutcome, SubmitError>>>)
-where
+async fn deliver_results<S>(
+    results: S,
+    responders: Vec<oneshot::Sender<Result<EntryOutcome, SubmitError>>>,
+) where
     S: Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>,
 {
     let results = results.fuse();
     tokio::pin!(results);
-    for answer in answers {
+
+    for responder in responders {
         let result = match results.next().await {
-            Some(Ok(result)) => outcome(result),
-            Some(Err(_)) | None => Err(SubmitError::Lost),
+            Some(Ok(result)) => to_outcome(result),
+            Some(Err(_)) | None => Err(SubmitError::OutcomeUnknown),
         };
         // The caller may have timed out.
-        let _ = answer.send(result);
+        let _ = responder.send(result);
     }
 }
 
-fn outcome(result: WriteResult<TypeConfig>) -> Result<EntryOutcome, SubmitError> {
+fn to_outcome(result: WriteResult<TypeConfig>) -> Result<EntryOutcome, SubmitError> {
     match result {
         Ok(response) => Ok(response.response),
-        Err(error) => Err(refusal(&error)),
+        Err(error) => Err(to_submit_error(&error)),
     }
 }
 
-fn refusal(error: &ClientWriteError<TypeConfig>) -> SubmitError {
+fn to_submit_error(error: &ClientWriteError<TypeConfig>) -> SubmitError {
     match error {
         ClientWriteError::ForwardToLeader(_) => SubmitError::NotLeader,
-        _ => SubmitError::Lost,
+        _ => SubmitError::OutcomeUnknown,
     }
 }
 
@@ -189,10 +208,10 @@ mod tests {
     #[tokio::test]
     async fn remaining_outcomes_are_unknown_when_raft_stops() {
         let ended = futures::stream::unfold((), |()| std::future::ready(None));
-        let (answers, results): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
-        deliver(ended, answers).await;
+        let (responders, results): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
+        deliver_results(ended, responders).await;
         for result in results {
-            assert!(matches!(result.await, Ok(Err(SubmitError::Lost))));
+            assert!(matches!(result.await, Ok(Err(SubmitError::OutcomeUnknown))));
         }
     }
 }

@@ -33,7 +33,7 @@ use self::source::Source;
 pub(crate) use self::source::upload_last_changes;
 use super::change_stream::{CopyOptions, LastFailure};
 use crate::{
-    consensus::raft::snapshot_transfer::writes::Writes,
+    consensus::raft::snapshot_transfer::write_stats::WriteStats,
     node::Node,
     telemetry::{archive_status as metrics, instruments::Kind},
 };
@@ -42,7 +42,7 @@ use crate::{
 const SHIP_INTERVAL: Duration = Duration::from_millis(800);
 
 /// Runs the archiver whenever this node leads. Full backups are throttled in favour of `writes`.
-pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writes: Writes) {
+pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writes: WriteStats) {
     loop {
         let term = node.next_own_term().await;
         let archiver = Archiver {
@@ -93,7 +93,7 @@ struct Archiver<'a> {
     node: &'a Node,
     archive: &'a Archive,
     options: &'a CopyOptions,
-    writes: &'a Writes,
+    writes: &'a WriteStats,
     term: u64,
     began: Instant,
     state: Mutex<Shared>,

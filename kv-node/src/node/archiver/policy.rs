@@ -67,7 +67,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
         .is_ok()
     {
         sleep(POLL_INTERVAL).await;
-        let Some(term) = node.inner.leadership.own_term() else {
+        let Some(term) = node.inner.leadership.leading_term() else {
             continue;
         };
         let seen = node.cluster_config();

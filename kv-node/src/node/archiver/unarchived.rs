@@ -112,7 +112,7 @@ fn has_archive(node: &Node, options: &CopyOptions) -> bool {
 
 /// The last revision in the archive, if this node leads and knows it.
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
-    node.inner.leadership.own_term()?;
+    node.inner.leadership.leading_term()?;
     match node.copies().archive {
         Some(_) if node.inner.copies.is_archive_foreign.load(Ordering::Relaxed) => {
             Some(NOTHING_NEEDED)
@@ -186,8 +186,8 @@ impl Keeper {
 
     async fn ask_leader(&self) -> Option<i64> {
         let leader = match self.node.inner.leadership.current() {
-            Leader::Here => return archived_revision(&self.node, &self.options),
-            Leader::There(_, leader) => leader,
+            Leader::Local => return archived_revision(&self.node, &self.options),
+            Leader::Remote(_, leader) => leader,
             Leader::Unknown => return None,
         };
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Archiver, note, span_of};
 use crate::{
-    consensus::raft::snapshot_transfer::pace::Pace,
+    consensus::raft::snapshot_transfer::rate_limiter::RateLimiter,
     node::{change_stream::POLL_INTERVAL, maintenance::backup},
 };
 
@@ -122,7 +122,7 @@ impl Archiver<'_> {
         let position = position.ok_or_else(|| {
             ArchiveError::Cluster("the store has no complete state now".to_owned())
         })?;
-        let start = Some((Box::pin(pieces), Pace::new(self.writes.clone())));
+        let start = Some((Box::pin(pieces), RateLimiter::new(self.writes.clone())));
         let pieces = stream::try_unfold(start, |left| async move {
             let Some((mut pieces, mut pace)) = left else {
                 return Ok(None);
@@ -133,7 +133,7 @@ impl Archiver<'_> {
                 .await
                 .ok_or_else(|| ArchiveError::Cluster("the upload has stalled".to_owned()))?;
             let piece = piece.map_err(|fault| ArchiveError::Cluster(fault.to_string()))?;
-            pace.pass(piece.bytes.len()).await;
+            pace.acquire(piece.bytes.len()).await;
             Ok(Some((
                 piece.bytes,
                 (piece.remaining_bytes > 0).then_some((pieces, pace)),

@@ -46,7 +46,7 @@ fn due(alarms: &[Alarm], own: u64, leads: bool, is_full: bool) -> Option<AlarmCh
 pub(crate) async fn run(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let leads = node.inner.leadership.current() == Leader::Here;
+        let leads = node.inner.leadership.current() == Leader::Local;
         let alarms = node.alarms();
         if alarms.is_empty() && !(leads && node.is_out_of_space()) {
             continue;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::{
     cluster::control::{Calls, ControlClient, ControlError, Local},
     consensus::raft::leader::Leader,
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     data_dir::{allowance::Allowance, quota::Space},
     format::types::Member,
     node::Node,
@@ -52,12 +52,12 @@ pub(crate) fn start(
 }
 
 async fn follow(node: Node, client: ControlClient, local: Arc<Mutex<Local>>, mut saved: Allowance) {
-    let mut metrics = Roles::of(&node.inner.raft);
+    let mut metrics = RoleWatcher::new(&node.inner.raft);
     loop {
         drop(metrics.borrow_and_update());
         let decided = match node.inner.leadership.current() {
-            Leader::Here => review(&node).await,
-            Leader::There(_, leader) => ask(&node, &client, &leader).await,
+            Leader::Local => review(&node).await,
+            Leader::Remote(_, leader) => ask(&node, &client, &leader).await,
             Leader::Unknown => {
                 tokio::time::sleep(LEADER_PAUSE).await;
                 continue;

@@ -121,7 +121,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
             continue;
         };
         if target <= last.max(node.store().compacted())
-            || node.inner.leadership.current() != Leader::Here
+            || node.inner.leadership.current() != Leader::Local
         {
             continue;
         }

@@ -163,7 +163,7 @@ pub(crate) async fn run(node: Node, client: ControlClient, checks: CorruptionChe
     };
     loop {
         tokio::time::sleep(interval).await;
-        if node.inner.leadership.current() == Leader::Here {
+        if node.inner.leadership.current() == Leader::Local {
             check(&node, &client).await;
         }
     }

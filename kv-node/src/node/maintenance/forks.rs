@@ -20,18 +20,18 @@ use crate::{
 pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
     let peers = &survey.peers;
     let history = peers.history();
-    let election = node.inner.leadership.election();
+    let election = node.inner.leadership.election_timeout();
     let mut asked_at = Instant::now();
     let mut stored = block_in_place(|| Marks::of(survey.local.lock().identity()));
     loop {
         update_marks(&survey, &mut stored);
-        if !peers.is_starting() && peers.conflicting().is_empty() {
-            history.conflict_noted().await;
+        if !peers.is_starting() && peers.conflicting_reports().is_empty() {
+            history.wait_for_conflict().await;
         }
         sleep(heartbeat).await;
         // Only an election that is imminent needs the latest reports.
-        let is_urgent = peers.is_in_grace() && !is_led(&node);
-        if peers.is_starting() || !peers.conflicting().is_empty() {
+        let is_urgent = peers.is_in_grace_period() && !is_led(&node);
+        if peers.is_starting() || !peers.conflicting_reports().is_empty() {
             let is_due = asked_at.elapsed() >= election;
             if !is_urgent && !is_due {
                 continue;
@@ -39,7 +39,7 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
         }
         asked_at = Instant::now();
         survey.round().await;
-        peers.judge(&node.log_report().voters, is_led(&node));
+        peers.update_outvoted(&node.log_report().voters, is_led(&node));
         update_marks(&survey, &mut stored);
         if history.is_outvoted() && !peers.is_starting() {
             // A restart ends all watches and streams, and the node then admits no client until it
@@ -98,7 +98,7 @@ fn is_led(node: &Node) -> bool {
         || node
             .inner
             .heard
-            .is_alive(node.term(), leadership.election())
+            .is_alive(node.term(), leadership.election_timeout())
 }
 
 /// Saves the terms of the log in the identity, so that they outlive their entries.
@@ -118,7 +118,7 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<Local>>) {
                 "cannot save the terms of the log"
             );
         }
-        history.unsaved().await;
+        history.wait_for_unsaved_changes().await;
     }
 }
 
@@ -135,7 +135,7 @@ impl Node {
         let peers = &self.inner.peer_logs;
         let history = peers.history();
         // The status needs the earlier terms only to locate a fork.
-        let log = if peers.conflicting().is_empty() {
+        let log = if peers.conflicting_reports().is_empty() {
             history.summary()
         } else {
             history.full_summary()

@@ -52,7 +52,7 @@ pub(crate) async fn bound_log(
     loop {
         tokio::time::sleep(LOG_CHECK_INTERVAL).await;
         let is_disk_low = space.is_disk_low();
-        network.snapshot_transfers().note_disk(is_disk_low);
+        network.snapshot_transfers().set_disk_low(is_disk_low);
         followers.note(matched(&raft), Instant::now());
         let store_bytes = store.size().map_or(0, |size| size.disk_bytes);
         let room_bytes = if is_disk_low {
@@ -86,8 +86,8 @@ pub(crate) async fn bound_log(
         }
         if is_disk_low {
             network
-                .extent()
-                .send_modify(|extent| extent.unwanted = upto);
+                .log_extent()
+                .send_modify(|extent| extent.must_purge_upto = upto);
         }
     }
 }

@@ -40,7 +40,7 @@ use crate::node::{archiver::policy::lacks_key, change_stream::CopyOptions};
 use crate::{
     consensus::raft::{
         leader::Leader,
-        snapshot_transfer::{pace::Pace, writes::Writes},
+        snapshot_transfer::{rate_limiter::RateLimiter, write_stats::WriteStats},
     },
     data_dir::quota,
     node::Node,
@@ -119,7 +119,7 @@ enum ScheduleError {
 }
 
 /// Saves backups while this node leads. Backups are throttled in favour of `writes`.
-pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, writes: Writes) {
+pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, writes: WriteStats) {
     describe_gauge!(
         LAST,
         "When the last scheduled backup succeeded, in seconds since 1970."
@@ -140,7 +140,7 @@ struct Scheduled {
     node: Node,
     schedule: Schedule,
     options: CopyOptions,
-    writes: Writes,
+    writes: WriteStats,
     last: Gauge,
     failures: Counter,
 }
@@ -163,7 +163,7 @@ impl Scheduled {
         if self.node.is_standby() {
             return Ok(());
         }
-        if self.node.inner.leadership.current() == Leader::Here {
+        if self.node.inner.leadership.current() == Leader::Local {
             return self.back_up_if_due().await;
         }
         // A follower may have a directory of its own. By the time it leads, a compaction may have
@@ -370,7 +370,7 @@ impl Scheduled {
     }
 
     async fn write(&self, mut out: File) -> Result<Point, ScheduleError> {
-        let mut pace = Pace::new(self.writes.clone());
+        let mut pace = RateLimiter::new(self.writes.clone());
         let mut unsynced = 0;
         let mut is_first = true;
         let (position, pieces) = backup::stream_of(&self.node).await;
@@ -387,7 +387,7 @@ impl Scheduled {
                 let checked = spawn_blocking(move || check_space(&dir, bytes));
                 timeout(STALLED_AFTER, checked).await???;
             }
-            pace.pass(piece.bytes.len()).await;
+            pace.acquire(piece.bytes.len()).await;
             unsynced += piece.bytes.len();
             let is_full = unsynced >= SYNC_BYTES;
             let bytes = encryptor.push(piece.bytes)?;

@@ -13,7 +13,7 @@ const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until Raft stops.
 pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
-    let extent = network.extent();
+    let extent = network.log_extent();
     let applied = store.applied().map_or(0, |applied| applied.index);
     extent.send_if_modified(|extent| {
         extent.applied_at_start = applied;
@@ -22,7 +22,7 @@ pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
     loop {
         tokio::time::sleep(UNREADABLE_CHECK_INTERVAL).await;
         let purged = wal.purged().map(|purged| purged.index);
-        let unreadable = extent.borrow().unreadable;
+        let unreadable = extent.borrow().unreadable_upto;
         // A damaged store yields no snapshot, and may need the other entries.
         let Some(upto) = unreadable.filter(|upto| Some(*upto) > purged && store.damage().is_none())
         else {
@@ -34,6 +34,6 @@ pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
         {
             return;
         }
-        extent.send_modify(|extent| extent.unwanted = extent.unwanted.max(upto));
+        extent.send_modify(|extent| extent.must_purge_upto = extent.must_purge_upto.max(upto));
     }
 }

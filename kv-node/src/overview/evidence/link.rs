@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::health::link::{Fault, LinkState};
+use crate::consensus::health::link::{LinkState, ProbeFault};
 
 /// A link in the evidence of the member that opens its connections.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(in crate::overview) struct Link {
 }
 
 impl Link {
-    pub(in crate::overview) fn fault(&self) -> Option<Fault> {
+    pub(in crate::overview) fn fault(&self) -> Option<ProbeFault> {
         match self.state {
             LinkState::Faulty(fault) => Some(fault),
             LinkState::Healthy | LinkState::Unsure => None,
@@ -55,9 +55,9 @@ mod tests {
             (r#""sound""#, LinkState::Healthy),
             (
                 r#"{"faulty": "thin"}"#,
-                LinkState::Faulty(Fault::LowBandwidth),
+                LinkState::Faulty(ProbeFault::LowBandwidth),
             ),
-            (r#"{"faulty": "new"}"#, LinkState::Faulty(Fault::Other)),
+            (r#"{"faulty": "new"}"#, LinkState::Faulty(ProbeFault::Other)),
         ] {
             let link: Link = serde_json::from_str(&format!(r#"{{"state": {state}}}"#)).unwrap();
             assert_eq!(link.state, expected);

@@ -20,11 +20,11 @@ use crate::{
     consensus::{
         health::{
             limits,
-            link::{Fault, LinkProgress, LinkState},
+            link::{LinkProgress, LinkState, ProbeFault},
         },
         peer::{
-            names::Names,
-            network::{Network, host_of},
+            network::{Network, url_host},
+            resolver::CachingResolver,
         },
     },
     node::Node,
@@ -61,7 +61,7 @@ impl Peer {
     fn is_reported(&self) -> bool {
         let is_misaddressed = matches!(
             self.link.state(),
-            LinkState::Faulty(Fault::Foreign | Fault::OtherCluster | Fault::Tls)
+            LinkState::Faulty(ProbeFault::Foreign | ProbeFault::OtherCluster | ProbeFault::Tls)
         );
         self.is_used || is_misaddressed
     }
@@ -72,7 +72,7 @@ impl Links {
         node: Node,
         network: Network,
         client: ControlClient,
-        names: Arc<Names>,
+        names: Arc<CachingResolver>,
         resources: fn() -> Resources,
     ) -> Links {
         Links(Arc::new(Inner {
@@ -120,15 +120,15 @@ impl Links {
                 url: address.clone(),
                 is_unused: !peer.is_used,
                 state: peer.link.state(),
-                why: peer.link.why(),
+                why: peer.link.error_message(),
                 is_blocked: peer.link.latest.is_blocked,
                 changed_ms_ago: ago(peer.link.changed_at),
                 probed_ms_ago: ago(peer.link.probed_at).unwrap_or(0),
                 called_ms_ago: ago(peer.called_at),
                 round_trip_us: peer.link.latest.round_trip.map(micros),
                 clock_offset_ms: peer.link.latest.clock_offset_ms,
-                lookup_error: names.fault(host_of(&url)).map(|fault| fault.why),
-                addresses: names.last_addresses(host_of(&url)),
+                lookup_error: names.fault(url_host(&url)).map(|fault| fault.reason),
+                addresses: names.last_addresses(url_host(&url)),
             }
         };
         let peers = self.0.peers.lock();
@@ -172,7 +172,12 @@ impl Links {
         for ((id, url), (name, is_used)) in addresses {
             let peer = peers.entry((id, url.clone())).or_default();
             peer.is_used = is_used;
-            if !peer.is_probing && peer.link.due(is_hurried).is_none_or(|due| due <= now) {
+            if !peer.is_probing
+                && peer
+                    .link
+                    .next_probe_at(is_hurried)
+                    .is_none_or(|due| due <= now)
+            {
                 peer.is_probing = true;
                 due.push(Target {
                     id,
@@ -194,7 +199,9 @@ impl Links {
         members.remove(&node.identity().member_id);
         let mut addresses = BTreeMap::new();
         for (id, member) in members {
-            let used = network.url_of(id, &member).filter(|_| member.is_started());
+            let used = network
+                .peer_url(id, &member)
+                .filter(|_| member.is_started());
             for url in member.peer_urls.iter().chain(&used) {
                 let is_used = Some(url) == used.as_ref();
                 addresses.insert((id, url.clone()), (member.name.clone(), is_used));
@@ -206,7 +213,7 @@ impl Links {
     fn next_due(&self, now: Instant) -> Instant {
         let peers = self.0.peers.lock();
         let idle = peers.values().filter(|peer| !peer.is_probing);
-        let due = idle.filter_map(|peer| peer.link.due(false));
+        let due = idle.filter_map(|peer| peer.link.next_probe_at(false));
         due.filter(|due| *due > now)
             .min()
             .unwrap_or(now + limits::LINK_INTERVAL)

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use crate::consensus::health::link::{Fault, LinkState};
-use crate::consensus::{health::disk::Waits, raft::forks::LogReport};
+pub(super) use crate::consensus::health::link::{LinkState, ProbeFault};
+use crate::consensus::{health::disk::DiskWaits, raft::forks::LogReport};
 pub(super) use link::Link;
 pub(super) use links::Links;
 pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
@@ -32,8 +32,8 @@ pub(super) struct Evidence {
     pub(super) member_id: String,
     pub(super) unix_ms: u64,
     pub(super) links: Vec<Link>,
-    pub(super) log_disk: Waits,
-    pub(super) store_disk: Waits,
+    pub(super) log_disk: DiskWaits,
+    pub(super) store_disk: DiskWaits,
     /// `None` before release 0.1.4.
     pub(super) storage_faults: Option<StorageFaults>,
     pub(super) free_inodes: Option<u64>,

@@ -25,12 +25,12 @@ use crate::{
     consensus::{
         health::{
             limits,
-            link::{Fault, ProbeResult},
+            link::{ProbeFault, ProbeResult},
         },
         peer::{
-            deadlines::Messages,
-            names::Names,
-            network::{Network, Transport, host_of, never_taken},
+            deadlines::MessageSize,
+            network::{Network, Transport, url_host, was_never_accepted},
+            resolver::CachingResolver,
         },
     },
     node::Node,
@@ -45,7 +45,7 @@ const SLOW_START_ROUND_TRIPS: u32 = 14;
 /// The round trips of a probe without its large message, with TLS and a reserve.
 const ROUND_TRIPS: u32 = 8;
 
-type Failure = (Fault, String);
+type Failure = (ProbeFault, String);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Ping {
@@ -69,7 +69,7 @@ pub(super) struct Prober {
     pub node: Node,
     pub network: Network,
     pub client: ControlClient,
-    pub names: Arc<Names>,
+    pub names: Arc<CachingResolver>,
     pub resources: fn() -> Resources,
 }
 
@@ -85,10 +85,10 @@ impl Prober {
     }
 
     async fn take_steps(&self, target: &Target, probed: &mut ProbeResult) -> Result<(), Failure> {
-        let deadlines = self.network.deadlines();
-        let transport = self.network.transport_to(&target.url, Messages::Any);
+        let deadlines = self.network.timeouts();
+        let transport = self.network.transport_to(&target.url, MessageSize::Any);
         let transport =
-            transport.map_err(|status| (Fault::Foreign, status.message().to_owned()))?;
+            transport.map_err(|status| (ProbeFault::Foreign, status.message().to_owned()))?;
         let began = Instant::now();
         probed.clock_offset_ms = self.ping(target, transport.clone()).await?;
         // Connecting is a round trip, too.
@@ -106,7 +106,7 @@ impl Prober {
             .usual_round_trip
             .map_or(round_trip, |usual| usual.min(round_trip));
         probed.round_trip = Some(round_trip);
-        probed.is_blocked = second.is_none() || round_trip > deadlines.unit();
+        probed.is_blocked = second.is_none() || round_trip > deadlines.base();
         probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + limits::RETRANSMISSION_DELAY;
         if round_trip > deadlines.tick() * limits::ROUND_TRIP {
             let mut why = format!("a round trip takes {} ms", round_trip.as_millis());
@@ -116,18 +116,18 @@ impl Prober {
                     SMALL_PROBE_BYTES >> 10
                 );
             }
-            return Err((Fault::Slow, why));
+            return Err((ProbeFault::Slow, why));
         }
         let Some(second) = second else {
             let why = format!(
                 "small messages pass, but not one of {} KiB",
                 SMALL_PROBE_BYTES >> 10
             );
-            return Err((Fault::DropsLarge, why));
+            return Err((ProbeFault::DropsLarge, why));
         };
         if second > 2 * usual + limits::BANDWIDTH_DELAY {
             self.send_large(target, transport, round_trip).await?;
-            probed.carries_large = true;
+            probed.carries_large_values = true;
         }
         Ok(())
     }
@@ -139,13 +139,13 @@ impl Prober {
         round_trip: Duration,
     ) -> Result<(), Failure> {
         let limit =
-            self.network.deadlines().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
+            self.network.timeouts().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
         let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
         let kib = LARGE_PROBE_BYTES >> 10;
         let ms = limit.as_millis();
         echoed.map(drop).ok_or_else(|| {
             (
-                Fault::LowBandwidth,
+                ProbeFault::LowBandwidth,
                 format!("{kib} KiB do not get there and back in {ms} ms"),
             )
         })
@@ -177,7 +177,7 @@ impl Prober {
             to: target.id,
         };
         let json = Bytes::from(serde_json::to_vec(&ping).expect("three numbers"));
-        let limit = self.network.deadlines().call();
+        let limit = self.network.timeouts().call();
         let began = Instant::now();
         let sent_ms = self.node.unix_ms();
         let failure = match timeout(limit, Box::pin(send(transport, PING, json))).await {
@@ -196,7 +196,7 @@ impl Prober {
 
     /// Finds out who has refused the call.
     async fn of_refusal(&self, target: &Target, status: &Status) -> Result<Option<i64>, Failure> {
-        let foreign = |why: String| Err((Fault::Foreign, why));
+        let foreign = |why: String| Err((ProbeFault::Foreign, why));
         match status.code() {
             _ if status.message() == CLIENT_PORT => {
                 return foreign("that is a port for clients".to_owned());
@@ -214,14 +214,14 @@ impl Prober {
             target.name.is_empty() && !self.node.membership().listed().contains_key(&node);
         match hello.seen.cluster_id {
             Some(other) if other != self.node.identity().cluster_id => Err((
-                Fault::OtherCluster,
+                ProbeFault::OtherCluster,
                 format!("the node {name:?} of the cluster {other:x} answers"),
             )),
             _ if node == target.id || is_joining => {
-                Err((Fault::Starting, "it is starting".to_owned()))
+                Err((ProbeFault::Starting, "it is starting".to_owned()))
             }
             _ if name == target.name => Err((
-                Fault::Replaced,
+                ProbeFault::Replaced,
                 format!("a node with its name answers, but with the ID {node:x}"),
             )),
             _ => foreign(format!("the node {name:?} answers")),
@@ -235,12 +235,12 @@ impl Prober {
         };
         if let Some(fault) = self
             .names
-            .fault(host_of(&url))
+            .fault(url_host(&url))
             .filter(|it| !it.has_addresses)
         {
-            return (Fault::NoAddress, fault.why);
+            return (ProbeFault::NoAddress, fault.reason);
         }
-        if failure.0 == Fault::Refused || url.scheme_str() != Some("https") {
+        if failure.0 == ProbeFault::Refused || url.scheme_str() != Some("https") {
             return failure;
         }
         Box::pin(self.handshake(&url)).await.unwrap_or(failure)
@@ -250,26 +250,26 @@ impl Prober {
     /// that is down, and a rejected certificate like a broken connection.
     async fn handshake(&self, url: &Uri) -> Option<Failure> {
         let tls = self.network.tls()?;
-        let limit = self.network.deadlines().connect();
+        let limit = self.network.timeouts().connect();
         let connect = async {
-            let mut addresses = self.names.clone().resolve(host_of(url).to_owned()).await?;
+            let mut addresses = self.names.clone().resolve(url_host(url).to_owned()).await?;
             addresses
                 .iter_mut()
                 .for_each(|address| address.set_port(url.port_u16().unwrap_or(443)));
             TcpStream::connect(&addresses[..]).await
         };
         let stream = timeout(limit, connect).await.ok()?.ok()?;
-        let mut stream = match timeout(limit, tls.connect(stream, host_of(url), Alpn::Http2)).await
+        let mut stream = match timeout(limit, tls.connect(stream, url_host(url), Alpn::Http2)).await
         {
             Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Some((Fault::Tls, error.to_string())),
+            Ok(Err(error)) => return Some((ProbeFault::Tls, error.to_string())),
             Err(_) => {
                 let why = "it accepts the connection, but the TLS handshake does not end";
-                return Some((Fault::Unanswered, why.to_owned()));
+                return Some((ProbeFault::Unanswered, why.to_owned()));
             }
         };
         let error = timeout(limit / 2, stream.read_u8()).await.ok()?.err()?;
-        Some((Fault::Tls, format!("TLS: {}", explain(&error))))
+        Some((ProbeFault::Tls, format!("TLS: {}", explain(&error))))
     }
 }
 
@@ -284,10 +284,10 @@ fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
 
 fn of_connection(status: &Status, is_prompt: bool) -> Failure {
     let why = innermost_cause(status);
-    if !never_taken(status) {
+    if !was_never_accepted(status) {
         let foreign = format!("it does not speak the protocol of members ({why})");
         return if is_prompt {
-            (Fault::Foreign, foreign)
+            (ProbeFault::Foreign, foreign)
         } else {
             unanswered()
         };
@@ -296,16 +296,18 @@ fn of_connection(status: &Status, is_prompt: bool) -> Failure {
     let io_errors = causes.filter_map(|error| error.downcast_ref::<io::Error>());
     match io_errors.last().map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => {
-            (Fault::Refused, "the connection is refused".to_owned())
+            (ProbeFault::Refused, "the connection is refused".to_owned())
         }
-        Some(io::ErrorKind::TimedOut) => (Fault::Unreachable, "connecting times out".to_owned()),
-        _ => (Fault::Unreachable, why),
+        Some(io::ErrorKind::TimedOut) => {
+            (ProbeFault::Unreachable, "connecting times out".to_owned())
+        }
+        _ => (ProbeFault::Unreachable, why),
     }
 }
 
 fn unanswered() -> Failure {
     (
-        Fault::Unanswered,
+        ProbeFault::Unanswered,
         "it accepts the connection, but does not answer".to_owned(),
     )
 }

@@ -8,7 +8,7 @@ use super::{
     case::{Case, Edge},
     finding::{Code, Finding},
 };
-use crate::overview::evidence::{Fault, LinkState};
+use crate::overview::evidence::{LinkState, ProbeFault};
 
 /// Whether a member reaches the target of this faulty link at other addresses.
 pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) -> Option<Finding> {
@@ -54,7 +54,9 @@ pub(super) fn failing(
     runs: impl Fn(&Edge<'_>) -> bool,
 ) -> Option<Finding> {
     let is_explained = |edge: &Edge<'_>| match edge.link.state {
-        LinkState::Faulty(Fault::Refused | Fault::Unreachable | Fault::Foreign) => !runs(edge),
+        LinkState::Faulty(ProbeFault::Refused | ProbeFault::Unreachable | ProbeFault::Foreign) => {
+            !runs(edge)
+        }
         state => state == LinkState::Unsure,
     };
     let failing = edges
@@ -68,7 +70,7 @@ pub(super) fn failing(
         .collect();
     let unknown: Vec<&Edge<'_>> = failing
         .clone()
-        .filter(|edge| edge.link.fault() == Some(Fault::NoAddress))
+        .filter(|edge| edge.link.fault() == Some(ProbeFault::NoAddress))
         .collect();
     let urls: BTreeSet<&String> = failing.map(|edge| &edge.link.url).collect();
     let effect = if unknown.is_empty() {

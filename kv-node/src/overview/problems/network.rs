@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     consensus::health::limits,
-    overview::evidence::{Fault, LinkState},
+    overview::evidence::{LinkState, ProbeFault},
 };
 
 /// The links that have one cause.
@@ -30,7 +30,7 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let is_faulty = |edge: &Edge<'_>| {
         edge.link
             .fault()
-            .is_some_and(|fault| fault != Fault::NoAddress)
+            .is_some_and(|fault| fault != ProbeFault::NoAddress)
     };
     let faulty: Vec<Edge<'_>> = edges.iter().copied().filter(is_faulty).collect();
     let blame = Blame::of(case, &healthy, &faulty);
@@ -45,7 +45,7 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
         }
         let is_told = is_answer(&edge) && !healthy.iter().any(|other| other.to == edge.to);
         // Packet loss is random, so another link may only appear healthy so far.
-        let is_early = edge.link.fault() == Some(Fault::Lossy)
+        let is_early = edge.link.fault() == Some(ProbeFault::Lossy)
             && edge.link.changed_ms_ago < Some(limits::LINK_PENDING_MS);
         let culprit = is_told
             .then_some(edge.to)
@@ -72,11 +72,11 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
 /// Whether the machine at the address has answered, which proves that the network path works.
 fn is_answer(edge: &Edge<'_>) -> bool {
     let answers = [
-        Fault::Refused,
-        Fault::Foreign,
-        Fault::OtherCluster,
-        Fault::Replaced,
-        Fault::Starting,
+        ProbeFault::Refused,
+        ProbeFault::Foreign,
+        ProbeFault::OtherCluster,
+        ProbeFault::Replaced,
+        ProbeFault::Starting,
     ];
     edge.link
         .fault()
@@ -122,26 +122,28 @@ fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
 }
 
 fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
-    let fault = edge.link.fault().unwrap_or(Fault::Other);
+    let fault = edge.link.fault().unwrap_or(ProbeFault::Other);
     match fault {
-        Fault::Tls => Code::TlsFails,
-        Fault::Foreign => Code::WrongAddress,
-        Fault::OtherCluster => Code::OtherCluster,
-        Fault::Replaced => Code::MemberLostData,
-        Fault::Starting => Code::MemberStarting,
-        Fault::Slow => Code::LinkSlow,
-        Fault::DropsLarge => Code::LinkDropsLargePackets,
-        Fault::LowBandwidth => Code::LinkThin,
-        Fault::Lossy => Code::LinkLosesPackets,
+        ProbeFault::Tls => Code::TlsFails,
+        ProbeFault::Foreign => Code::WrongAddress,
+        ProbeFault::OtherCluster => Code::OtherCluster,
+        ProbeFault::Replaced => Code::MemberLostData,
+        ProbeFault::Starting => Code::MemberStarting,
+        ProbeFault::Slow => Code::LinkSlow,
+        ProbeFault::DropsLarge => Code::LinkDropsLargePackets,
+        ProbeFault::LowBandwidth => Code::LinkThin,
+        ProbeFault::Lossy => Code::LinkLosesPackets,
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
-        Fault::Unanswered if !runs(case, edge) => Code::MemberHangs,
+        ProbeFault::Unanswered if !runs(case, edge) => Code::MemberHangs,
         // A ping fits into one packet, so the only large packet before its response is the one with
         // a certificate.
-        Fault::Unanswered if edge.link.url.starts_with("https:") => Code::LinkDropsLargePackets,
-        Fault::Unanswered => Code::LinkSlow,
+        ProbeFault::Unanswered if edge.link.url.starts_with("https:") => {
+            Code::LinkDropsLargePackets
+        }
+        ProbeFault::Unanswered => Code::LinkSlow,
         _ if runs(case, edge) => Code::PeerPortClosed,
-        Fault::Refused => Code::MemberDown,
+        ProbeFault::Refused => Code::MemberDown,
         _ => Code::MemberUnreachable,
     }
 }

@@ -5,11 +5,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    consensus::health::disk::Waits,
+    consensus::health::disk::DiskWaits,
     consensus::raft::forks::LogReport,
     format::types::log_summary::tests::summary as log_summary,
     overview::{
-        evidence::{Certificate, Evidence, Fault, Link, LinkState, StorageFaults},
+        evidence::{Certificate, Evidence, Link, LinkState, ProbeFault, StorageFaults},
         merge::show_fork,
     },
 };
@@ -79,7 +79,7 @@ impl Scene {
             .unwrap()
     }
 
-    fn failing(mut self, links: &[(usize, usize)], fault: Fault) -> Scene {
+    fn failing(mut self, links: &[(usize, usize)], fault: ProbeFault) -> Scene {
         for (from, to) in links {
             let link = self.link(*from, *to);
             link.state = LinkState::Faulty(fault);
@@ -158,7 +158,7 @@ const FROM_2: &[(usize, usize)] = &[(2, 0), (2, 1)];
 
 #[test]
 fn each_fault_of_the_network_has_its_culprit() {
-    use Fault::*;
+    use ProbeFault::*;
     let three = || Scene::new(3);
     let all = [TO_2, FROM_2, &[(0, 1), (1, 0)]].concat();
     for (scene, expected) in [
@@ -219,7 +219,7 @@ fn each_fault_of_the_network_has_its_culprit() {
 
 #[test]
 fn a_link_waits_for_the_probes_that_may_name_a_member() {
-    let mut scene = Scene::new(3).failing(&[(0, 2)], Fault::Unreachable);
+    let mut scene = Scene::new(3).failing(&[(0, 2)], ProbeFault::Unreachable);
     scene.link(1, 2).probed_ms_ago = 7_000;
     assert_eq!(scene.verdict(), "");
     scene.link(1, 2).state = LinkState::Unsure;
@@ -238,11 +238,19 @@ fn a_name_that_goes_with_its_member_is_no_fault_of_dns() {
     };
     assert_eq!(unresolved(Scene::new(3)), "dns-fails ?012");
     assert_eq!(
-        unresolved(Scene::new(3).failing(TO_2, Fault::NoAddress).without(2)),
+        unresolved(
+            Scene::new(3)
+                .failing(TO_2, ProbeFault::NoAddress)
+                .without(2)
+        ),
         "dns-fails ?012"
     );
     assert_eq!(
-        unresolved(Scene::new(3).failing(TO_2, Fault::Unreachable).without(2)),
+        unresolved(
+            Scene::new(3)
+                .failing(TO_2, ProbeFault::Unreachable)
+                .without(2)
+        ),
         "member-unreachable 2 remove"
     );
 }
@@ -256,7 +264,7 @@ fn after(change: impl FnOnce(&mut Scene)) -> String {
 
 #[test]
 fn a_member_that_finds_another_at_an_old_address_is_told_so() {
-    let mut scene = Scene::new(3).failing(&[(0, 2)], Fault::Unreachable);
+    let mut scene = Scene::new(3).failing(&[(0, 2)], ProbeFault::Unreachable);
     scene.link(0, 2).addresses = vec![[10, 0, 0, 9].into()];
     scene.link(1, 2).addresses = vec![[10, 0, 0, 9].into(), [10, 0, 0, 2].into()];
     assert_eq!(scene.verdict(), "link-broken ?02");
@@ -304,7 +312,7 @@ fn history_is_discarded_only_where_that_helps() {
 
 #[test]
 fn a_member_tells_of_its_own_machine() {
-    let stalled = Waits {
+    let stalled = DiskWaits {
         stalled_ms: Some(4_000),
         slow_ms: None,
     };
@@ -442,8 +450,8 @@ fn history_is_uncompacted_if_no_member_compacts_it() {
 fn the_leader_does_not_know_all_that_is_needed_without_it() {
     let spare = |scene: Scene| tolerance(&scene.case(), 1);
     assert_eq!(spare(Scene::new(3)), 1);
-    assert_eq!(spare(Scene::new(3).failing(&[(1, 2)], Fault::Tls)), 0);
-    let slow = || Scene::new(3).failing(&[(1, 2)], Fault::Slow);
+    assert_eq!(spare(Scene::new(3).failing(&[(1, 2)], ProbeFault::Tls)), 0);
+    let slow = || Scene::new(3).failing(&[(1, 2)], ProbeFault::Slow);
     assert_eq!(spare(slow()), 1);
     let mut blocked = slow();
     blocked.link(1, 2).is_blocked = true;
@@ -608,7 +616,7 @@ proptest! {
         faults in prop::collection::vec((0..3_usize, 0..7_usize, any::<bool>(), 0..6_usize), 0..40),
         unasked in prop::collection::btree_set(0..7_usize, 0..5),
     ) {
-        use Fault::*;
+        use ProbeFault::*;
         let mut scene = Scene::new(voters);
         for (faulty, other, is_outgoing, kind) in faults {
             let faulty = faulty % (voters / 2);

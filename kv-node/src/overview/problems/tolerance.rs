@@ -2,7 +2,7 @@
 //! a successor depends on the others.
 
 use super::{case::Case, summary::responds};
-use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::Fault};
+use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::ProbeFault};
 
 /// With more voters, trying all choices takes too long, and any broken link counts as the worst
 /// case.
@@ -31,7 +31,12 @@ pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
         .collect();
     let mut broken = case.edges();
     broken.retain(|edge| !edge.link.is_unused);
-    let only_delays = |fault| matches!(fault, Fault::Slow | Fault::LowBandwidth | Fault::Lossy);
+    let only_delays = |fault| {
+        matches!(
+            fault,
+            ProbeFault::Slow | ProbeFault::LowBandwidth | ProbeFault::Lossy
+        )
+    };
     broken.retain(|edge| {
         edge.link
             .fault()

@@ -250,7 +250,7 @@ impl TlsArgs {
             own: Own {
                 client: clients.take_if(|_| makes_client),
                 peer: peers.take_if(|_| makes_peer),
-                hosts: urls::hosts(&[client, peer].concat(), own_urls),
+                hosts: urls::certificate_hosts(&[client, peer].concat(), own_urls),
                 years: self.self_signed_cert_validity,
             },
             client: clients,

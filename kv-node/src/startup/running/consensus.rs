@@ -94,10 +94,10 @@ impl Running {
                     .map_err(|error| RunError::Raft(error.into()))?,
             ),
             network.clone(),
-            LogStore::measured_by(
+            LogStore::with_observers(
                 wal.clone(),
                 instruments.clone(),
-                network.extent().clone(),
+                network.log_extent().clone(),
                 self.history.clone(),
             ),
             machine,
@@ -106,7 +106,7 @@ impl Running {
         .map_err(|error| RunError::Raft(error.into()))?;
         let space = Space::new(wal.clone(), store.clone(), self.settings.quota_bytes);
         let timeout = self.settings.limits.request_timeout;
-        let heard = LeaderContact::now();
+        let heard = LeaderContact::new();
         let (_, election) = self.settings.timing();
         let leadership = Leadership::new(&raft, heard.clone(), election);
         let read_index = ReadIndex::start(
@@ -161,7 +161,7 @@ impl Running {
             self.settings.autopilot,
             unix_time,
         );
-        let progress = Arc::new(LocalProgress::new(leadership.tick()).into());
+        let progress = Arc::new(LocalProgress::new(leadership.tick_interval()).into());
         Ok(Node {
             inner: Shared::new(NodeInner {
                 ids,
@@ -212,7 +212,7 @@ impl Running {
 }
 
 fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
-    let lease_ms = leader::lease(settings.timing().1).as_millis() as u64;
+    let lease_ms = leader::leader_lease(settings.timing().1).as_millis() as u64;
     RaftConfig {
         cluster_name: format!("{cluster_id:x}"),
         // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat

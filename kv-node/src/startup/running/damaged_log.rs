@@ -16,7 +16,7 @@ use kv_wal::{
 
 use super::{Running, error::RunError};
 use crate::{
-    consensus::raft::log_store::durable,
+    consensus::raft::log_store::wait_until_durable,
     data_dir::{
         identity::Identity,
         log_dir,
@@ -128,7 +128,7 @@ impl Running {
             "the log is older than the store: writes that had not reached the store are lost"
         );
         let vote = format::encode(&Vote::new(term + 1, identity.node_id))?;
-        let saved = durable(|done| wal.save_vote(vote, done));
+        let saved = wait_until_durable(|done| wal.save_vote(vote, done));
         saved.await.map_err(StorageError::LogDisk)
     }
 }

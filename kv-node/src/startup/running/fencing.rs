@@ -45,7 +45,7 @@ pub(super) async fn watch_missing_members(
     client: ControlClient,
     local: Arc<Mutex<Local>>,
 ) {
-    let period = listening::call_interval(node.inner.leadership.election());
+    let period = listening::call_interval(node.inner.leadership.election_timeout());
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -69,8 +69,8 @@ pub(super) async fn watch_missing_members(
 
 async fn find_successor(node: &Node, client: &ControlClient, local: &Mutex<Local>) -> Option<u64> {
     let responds = match node.inner.leadership.current() {
-        Leader::Here => node.inner.membership.responds(),
-        Leader::There(..) => return None,
+        Leader::Local => node.inner.membership.responds(),
+        Leader::Remote(..) => return None,
         Leader::Unknown => BTreeMap::new(),
     };
     let is_missing = |id: u64| responds.get(&id) != Some(&true);

@@ -44,7 +44,7 @@ impl Running {
     ) -> Result<LogSurvey, RunError> {
         let point = RaftPoint::of(store).map_err(StorageError::from)?;
         if let Some(applied) = &point.last_applied {
-            self.history.note_applied(position(applied));
+            self.history.record_applied(position(applied));
         }
         let survey = self.survey(client, network).await;
         let (promises, ()) = tokio::join!(self.check_promises(client, wal, store), survey.round());
@@ -52,12 +52,12 @@ impl Running {
 
         let outvoted_by = self.local.lock().identity().outvoted_by.clone();
         let has_yielded = !outvoted_by.is_empty();
-        survey.peers.restore_verdict(outvoted_by);
+        survey.peers.restore_outvoted_by(outvoted_by);
         // The log is read only if there is something to judge.
-        if has_yielded || !survey.peers.conflicting().is_empty() {
+        if has_yielded || !survey.peers.conflicting_reports().is_empty() {
             let voters =
                 block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
-            survey.peers.judge(&voters, false);
+            survey.peers.update_outvoted(&voters, false);
         }
         Ok(survey)
     }

@@ -45,7 +45,7 @@ async fn run_with_restarts(
     env: Env,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), RunError> {
-    kv_wal::internals::set_blocking_hook(crate::runtime::blocking::block_anywhere);
+    kv_wal::internals::set_blocking_hook(crate::runtime::blocking::block_on_any_thread);
     let mut has_run = false;
     let mut repaired: Option<Instant> = None;
     loop {

@@ -218,9 +218,12 @@ async fn a_linearizable_member_list_includes_an_acknowledged_change() {
     drop(blocked_before);
     let index = leader.metrics().last_log_index.unwrap();
     let read_index = &learner.node.inner.read_index;
-    read_index.applied(index, deadline()).await.unwrap();
+    read_index
+        .wait_until_applied(index, deadline())
+        .await
+        .unwrap();
     assert_eq!(learner.node.members().len(), 2);
-    let early = read_index.until_reported(Instant::now()).await;
+    let early = read_index.wait_for_metrics(Instant::now()).await;
     assert_eq!(early, Err(ReadBarrierError::TimedOut));
 
     drop(blocked_after);

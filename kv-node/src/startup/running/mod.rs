@@ -71,7 +71,7 @@ use crate::{
     },
     consensus::{
         clock::ClusterClock,
-        peer::{network::Network, service::PeerServerGuarded},
+        peer::{network::Network, service::GuardedPeerServer},
         raft::term_history::TermHistory,
         reconcile::reconcile,
     },
@@ -101,7 +101,7 @@ const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
 const REPAIR_ELECTIONS: u32 = 10;
 
 /// The service of a peer port.
-pub type PeerPort = Front<PeerServerGuarded>;
+pub type PeerPort = Front<GuardedPeerServer>;
 
 /// A node's ports and data directory. They are open before Raft starts.
 pub struct Running {

@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use crate::{
     api::{Admission, ClientPort, server::switch::Port},
     consensus::raft::Raft,
-    consensus::raft::roles::Roles,
+    consensus::raft::roles::RoleWatcher,
     format::types::MemberRole,
     node::{Node, archiver::empty_cluster},
 };
@@ -24,7 +24,7 @@ pub(super) async fn open(
     admission: Admission,
 ) {
     let inner = &node.inner;
-    let mut metrics = Roles::of(&inner.raft);
+    let mut metrics = RoleWatcher::new(&inner.raft);
     loop {
         if !inner
             .read_index
@@ -40,7 +40,7 @@ pub(super) async fn open(
             return;
         }
     }
-    inner.peer_logs.note_caught_up();
+    inner.peer_logs.mark_caught_up();
     if let Some(archive) = &archive {
         empty_cluster::wait_until_allowed(&node, archive).await;
     }

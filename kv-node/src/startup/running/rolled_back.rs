@@ -21,7 +21,7 @@ use crate::{
     },
     consensus::{
         peer::network::Network,
-        raft::{heartbeats::Answerer, promises::Promise},
+        raft::{heartbeats::HeartbeatResponder, promises::Promise},
     },
     data_dir::storage::StorageError,
     format::{
@@ -54,7 +54,7 @@ pub(super) fn add_to(calls: Calls, cluster_id: u64, network: &Network) -> Calls 
         network.promises(),
         move |promises, asked: Question| async move {
             let is_ours = asked.cluster_id == cluster_id;
-            Ok(is_ours.then(|| promises.of(asked.node_id)))
+            Ok(is_ours.then(|| promises.latest_for(asked.node_id)))
         },
     )
 }
@@ -127,13 +127,13 @@ impl Running {
     pub(super) fn fail_if_rolled_back(
         &self,
         node: &Node,
-        heartbeats: Answerer,
+        heartbeats: HeartbeatResponder,
     ) -> impl Future<Output = ()> + use<> {
         let local = self.local.clone();
         let refused = node.inner.refused.clone();
         let why = RunError::RolledBack(node.identity().member_id).to_string();
         async move {
-            heartbeats.rolled_back().await;
+            heartbeats.wait_for_rollback().await;
             if let Err(error) =
                 block_in_place(|| local.lock().update(|identity| identity.rolled_back = true))
             {

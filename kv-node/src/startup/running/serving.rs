@@ -21,8 +21,8 @@ use crate::{
     consensus::{
         peer::{network::Network, service::PeerService},
         raft::{
-            closing, elections, heartbeats::Answerer, leader_changes,
-            snapshot_transfer::receive::Arrivals,
+            closing, elections, heartbeats::HeartbeatResponder, leader_changes,
+            snapshot_transfer::receive::SnapshotReceiver,
         },
     },
     data_dir::quota::FreeBytes,
@@ -96,7 +96,7 @@ impl Running {
             cluster_id,
             member_id,
         } = inner.ids;
-        let heartbeats = Answerer::new(inner.raft.clone(), inner.wal.clone());
+        let heartbeats = HeartbeatResponder::new(inner.raft.clone(), inner.wal.clone());
         tasks::spawn_finite(
             node,
             "rollback-detection",
@@ -108,16 +108,16 @@ impl Running {
             hub: inner.hub.clone(),
             proposer: inner.proposer.clone(),
             read_index: inner.read_index.clone(),
-            heard: inner.heard.clone(),
+            leader_contact: inner.heard.clone(),
             space: inner.space.clone(),
             promises: deps.network.promises().clone(),
             peer_logs: inner.peer_logs.clone(),
             heartbeats,
-            arrivals: Arrivals::default(),
+            snapshot_receiver: SnapshotReceiver::default(),
             transfers: deps.network.snapshot_transfers().clone(),
             instruments: inner.instruments.clone(),
-            appending: Default::default(),
-            stop: closing::token(&inner.raft),
+            append_streams: Default::default(),
+            stop: closing::shutdown_token(&inner.raft),
         };
         let calls = self.control.add_to(Calls::when_up());
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
@@ -187,7 +187,7 @@ impl Running {
         let read_index = inner.read_index.clone();
         tasks::spawn_finite(node, "announcement", async move {
             let why = announced.keep().await;
-            read_index.note_removal();
+            read_index.mark_removed();
             if why == Refused::Removed
                 && let Err(error) = block_in_place(|| {
                     // If this node had asked to leave, and stopped before the response arrived, it
@@ -277,13 +277,13 @@ impl Running {
                     node.clone(),
                     schedule,
                     self.settings.copies.clone(),
-                    deps.network.snapshot_transfers().writes(),
+                    deps.network.snapshot_transfers().write_stats(),
                 ),
             );
         }
         let options = &self.settings.copies;
         if let Some(archive) = options.archive.clone() {
-            let writes = deps.network.snapshot_transfers().writes();
+            let writes = deps.network.snapshot_transfers().write_stats();
             let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
             // The archiver compresses, hashes and encrypts megabytes at a time, for which requests
             // must not wait.
@@ -357,7 +357,7 @@ impl Running {
             "peer-addresses",
             deps.network
                 .clone()
-                .remember_addresses(self.settings.names.clone()),
+                .refresh_dns_cache(self.settings.names.clone()),
         );
         tasks::spawn_finite(
             node,
@@ -375,7 +375,7 @@ impl Running {
         tasks::spawn(
             node,
             "leader-loss",
-            leader_changes::notice_no_leader(inner.leadership.clone()),
+            leader_changes::detect_leader_loss(inner.leadership.clone()),
         );
         let monitor = Monitor {
             raft: inner.raft.clone(),

@@ -71,7 +71,7 @@ impl Running {
             return false;
         }
         tracing::info!("this node has left its cluster");
-        node.inner.read_index.note_removal();
+        node.inner.read_index.mark_removed();
         self.note(|identity| {
             identity.removed = true;
             identity.left = true;
@@ -89,7 +89,7 @@ impl Running {
     /// data directory.
     pub async fn stop(self, node: &Node) {
         let note_lead = || {
-            if node.inner.leadership.own_term().is_some() {
+            if node.inner.leadership.leading_term().is_some() {
                 *node.inner.led_at.lock() = Some(Instant::now());
             }
         };
@@ -100,7 +100,7 @@ impl Running {
         self.client_servers.wait().await;
         // Other nodes receive the outcomes of their proposals, which the new leader may not have
         // committed yet.
-        if tokio::time::timeout(ANSWER_TIMEOUT, node.inner.proposer.answered())
+        if tokio::time::timeout(ANSWER_TIMEOUT, node.inner.proposer.drain_forwarded())
             .await
             .is_err()
         {
@@ -111,7 +111,7 @@ impl Running {
         // Another stopping node may have transferred leadership to this one.
         note_lead();
         // The peer ports stay open for a moment, to deliver those outcomes.
-        closing::token(&node.inner.raft).cancel();
+        closing::shutdown_token(&node.inner.raft).cancel();
         // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task,
         // which is never cancelled, awaits the shutdown: openraft panics if others await it after
         // the first future has been dropped.
@@ -165,7 +165,7 @@ impl Running {
         self.stop_peers.cancel();
         self.repair_server.withdraw().await;
         if let Some(node) = node {
-            closing::token(&node.inner.raft).cancel();
+            closing::shutdown_token(&node.inner.raft).cancel();
             // If the log has failed, this returns an error, but Raft stops nevertheless.
             let _ = node.inner.raft.shutdown().await;
         }

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio_util::sync::CancellationToken;
 
-use crate::{consensus::raft::closing, node::Node, runtime::blocking::on_own_thread};
+use crate::{consensus::raft::closing, node::Node, runtime::blocking::run_on_dedicated_thread};
 
 /// How long a task is meant to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) fn spawn_on_own_thread(
     task: impl Future<Output = ()> + Send + 'static,
 ) {
     let task = supervised(node, name, Lifetime::UntilShutdown, Box::pin(task));
-    node.inner.background.spawn(on_own_thread(task));
+    node.inner.background.spawn(run_on_dedicated_thread(task));
 }
 
 /// Takes a boxed task, so that tokio's code for a task is compiled once and not for each caller.
@@ -53,7 +53,7 @@ fn supervised(
     lifetime: Lifetime,
     task: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    let closing = closing::token(&node.inner.raft);
+    let closing = closing::shutdown_token(&node.inner.raft);
     let node = node.clone();
     let may_end = move || lifetime == Lifetime::Finite || is_stopping_or_failed(&node);
     Box::pin(supervise(name, task, closing, may_end))

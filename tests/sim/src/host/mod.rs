@@ -14,7 +14,7 @@ use std::{
 
 use kv_node::{
     Env, Node, RunError, Running,
-    internals::{DataDir, Names, StoredIdentity, without_ports},
+    internals::{CachingResolver, DataDir, StoredIdentity, without_ports},
 };
 use kv_store::sim::SimDir;
 use kv_wal::{
@@ -266,7 +266,7 @@ impl Machine {
         &self,
         process: Process,
         store_format: u32,
-        names: Arc<Names>,
+        names: Arc<CachingResolver>,
         killed: CancellationToken,
         opened: Arc<Mutex<Option<Wal>>>,
     ) -> Env {

@@ -2,9 +2,9 @@
 //!
 //! A snapshot is not a file, but a pinned view of the store that is streamed.
 
-pub(crate) mod pace;
 mod rate;
+pub(crate) mod rate_limiter;
 pub(crate) mod receive;
 pub(crate) mod send;
 pub(crate) mod transfers;
-pub(crate) mod writes;
+pub(crate) mod write_stats;

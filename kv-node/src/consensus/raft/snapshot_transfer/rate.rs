@@ -11,28 +11,28 @@ use std::time::Duration;
 const MIB: f64 = (1 << 20) as f64;
 /// The rate with which a transfer starts while clients write, in bytes per second like all rates
 /// here.
-const INITIAL: f64 = 20.0 * MIB;
+const INITIAL_RATE: f64 = 20.0 * MIB;
 /// The lowest rate, so that every transfer ends. That is 30 GB an hour, and several times as much
 /// before compression.
-const LOWEST: f64 = 8.0 * MIB;
+const RATE_MIN: f64 = 8.0 * MIB;
 /// More than any disk or network delivers.
-const UNLIMITED: f64 = 1e12;
+const UNLIMITED_RATE: f64 = 1e12;
 /// A transfer may always be this many times as fast as clients write. Otherwise, its receiver might
 /// never catch up.
-const OUTRUN: f64 = 2.0;
+const CATCH_UP_FACTOR: f64 = 2.0;
 /// The share of writes that may be slow.
 const SLOW_SHARE: f64 = 0.01;
 /// Factors for the rate after a period. It grows by a factor too, because machines differ by orders
 /// of magnitude.
-const INCREASE: f64 = 1.1;
-const DECREASE: f64 = 0.7;
+const INCREASE_FACTOR: f64 = 1.1;
+const DECREASE_FACTOR: f64 = 0.7;
 /// The longest time for which slow writes keep the rate from rising. They may have had another
 /// cause.
 const HOLD_MAX_S: f64 = 10.0;
 
 /// What happened during a period.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Period {
+pub(super) struct PeriodStats {
     /// Not zero.
     pub(super) length: Duration,
     /// Bytes of the transfer.
@@ -44,36 +44,40 @@ pub(super) struct Period {
     pub(super) written_bytes: u64,
 }
 
-impl Period {
+impl PeriodStats {
     fn per_second(&self, bytes: u64) -> f64 {
         bytes as f64 / self.length.as_secs_f64()
     }
 
     /// The rate that is granted whatever it does to clients.
-    fn floor(&self) -> f64 {
-        LOWEST.max(OUTRUN * self.per_second(self.written_bytes))
+    fn rate_floor(&self) -> f64 {
+        RATE_MIN.max(CATCH_UP_FACTOR * self.per_second(self.written_bytes))
     }
 
     /// Whether the transfer was clearly above the floor. If not, it has nothing to give up for the
     /// clients.
-    pub(super) fn could_be_slower(&self) -> bool {
-        self.per_second(self.sent_bytes) > 1.25 * self.floor()
+    pub(super) fn is_above_floor(&self) -> bool {
+        self.per_second(self.sent_bytes) > 1.25 * self.rate_floor()
     }
 }
 
 /// The permitted rate of one transfer.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rate {
+pub(super) struct TransferRate {
     bytes_per_second: f64,
     /// How long it takes, without further slow writes, until their share is the permitted one
     /// again.
     hold_s: f64,
 }
 
-impl Rate {
-    pub(super) fn new(has_clients: bool) -> Rate {
-        Rate {
-            bytes_per_second: if has_clients { INITIAL } else { UNLIMITED },
+impl TransferRate {
+    pub(super) fn new(has_clients: bool) -> TransferRate {
+        TransferRate {
+            bytes_per_second: if has_clients {
+                INITIAL_RATE
+            } else {
+                UNLIMITED_RATE
+            },
             hold_s: 0.0,
         }
     }
@@ -83,24 +87,29 @@ impl Rate {
     }
 
     /// The rate for the period that follows `period`.
-    pub(super) fn after(self, period: &Period) -> Rate {
+    pub(super) fn adjust(self, period: &PeriodStats) -> TransferRate {
         if !period.has_clients {
-            return Rate::new(false);
+            return TransferRate::new(false);
         }
-        let excess = period.slow_writes as f64 / period.writes.max(1) as f64 / SLOW_SHARE - 1.0;
+
+        // Positive if more writes were slow than permitted.
+        let slow_share = period.slow_writes as f64 / period.writes.max(1) as f64;
+        let excess = slow_share / SLOW_SHARE - 1.0;
         let hold_s = (self.hold_s + excess * period.length.as_secs_f64()).clamp(0.0, HOLD_MAX_S);
-        let sent = period.per_second(period.sent_bytes);
-        let wanted = if excess > 0.0 && period.could_be_slower() {
-            self.bytes_per_second.min(sent) * DECREASE
+
+        let actual_rate = period.per_second(period.sent_bytes);
+        let target_rate = if excess > 0.0 && period.is_above_floor() {
+            self.bytes_per_second.min(actual_rate) * DECREASE_FACTOR
         } else if hold_s > 0.0 {
             self.bytes_per_second
         } else {
-            self.bytes_per_second * INCREASE
+            self.bytes_per_second * INCREASE_FACTOR
         };
+
         // Nothing is known about a rate that the transfer has not reached.
-        let ceiling = INITIAL.max(2.0 * sent);
-        Rate {
-            bytes_per_second: wanted.min(ceiling).max(period.floor()),
+        let ceiling = INITIAL_RATE.max(2.0 * actual_rate);
+        TransferRate {
+            bytes_per_second: target_rate.min(ceiling).max(period.rate_floor()),
             hold_s,
         }
     }
@@ -112,33 +121,42 @@ mod tests {
 
     use super::*;
 
-    const LENGTH: Duration = Duration::from_millis(250);
-    const WRITES: u64 = 1000;
+    const PERIOD_LENGTH: Duration = Duration::from_millis(250);
+    const WRITES_PER_PERIOD: u64 = 1000;
+    const WARM_UP_PERIODS: u64 = 240;
+    const MEASURED_PERIODS: u64 = 960;
 
-    /// Runs a transfer for five minutes on a machine where `slow` of the writes are slow at a rate.
-    /// Returns the mean rate and the share of slow writes after the first minute.
-    fn settled(mut rate: Rate, fastest: f64, slow: impl Fn(f64) -> u64) -> (f64, f64) {
-        let mut rates = 0.0;
+    /// Runs a transfer for five minutes on a machine where `slow_writes_at` counts the slow writes
+    /// at a rate. Returns the mean rate and the share of slow writes after the first minute.
+    fn simulate_transfer(
+        mut rate: TransferRate,
+        rate_max: f64,
+        slow_writes_at: impl Fn(f64) -> u64,
+    ) -> (f64, f64) {
+        let mut rate_sum = 0.0;
         let mut slow_writes = 0;
-        for number in 0..1200 {
-            let sent = rate.bytes_per_second().min(fastest);
-            if number >= 240 {
-                rates += sent;
-                slow_writes += slow(sent);
+        for number in 0..WARM_UP_PERIODS + MEASURED_PERIODS {
+            let actual_rate = rate.bytes_per_second().min(rate_max);
+            if number >= WARM_UP_PERIODS {
+                rate_sum += actual_rate;
+                slow_writes += slow_writes_at(actual_rate);
             }
-            rate = rate.after(&Period {
-                length: LENGTH,
-                sent_bytes: (sent * LENGTH.as_secs_f64()) as u64,
+            rate = rate.adjust(&PeriodStats {
+                length: PERIOD_LENGTH,
+                sent_bytes: (actual_rate * PERIOD_LENGTH.as_secs_f64()) as u64,
                 has_clients: true,
-                writes: WRITES,
-                slow_writes: slow(sent),
-                written_bytes: 100 * WRITES,
+                writes: WRITES_PER_PERIOD,
+                slow_writes: slow_writes_at(actual_rate),
+                written_bytes: 100 * WRITES_PER_PERIOD,
             });
         }
-        (rates / 960.0, slow_writes as f64 / (960 * WRITES) as f64)
+
+        let mean_rate = rate_sum / MEASURED_PERIODS as f64;
+        let slow_share = slow_writes as f64 / (MEASURED_PERIODS * WRITES_PER_PERIOD) as f64;
+        (mean_rate, slow_share)
     }
 
-    fn period() -> impl Strategy<Value = Period> {
+    fn period() -> impl Strategy<Value = PeriodStats> {
         let bytes = || prop_oneof![0..1_u64 << 22, 0..1_u64 << 30];
         let slow_percent = prop_oneof![Just(0), 0..=100_u64];
         let clients = (
@@ -147,8 +165,9 @@ mod tests {
             slow_percent,
             bytes(),
         );
+
         (250..5000_u64, bytes(), clients).prop_map(
-            |(ms, sent_bytes, (has_clients, writes, slow_percent, written_bytes))| Period {
+            |(ms, sent_bytes, (has_clients, writes, slow_percent, written_bytes))| PeriodStats {
                 length: Duration::from_millis(ms),
                 sent_bytes,
                 has_clients,
@@ -163,30 +182,33 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_transfer_always_ends_and_outruns_the_clients(periods in prop::collection::vec(period(), 1..50)) {
-            let mut rate = Rate::new(true);
+        fn rate_never_falls_below_the_floor(periods in prop::collection::vec(period(), 1..50)) {
+            let mut rate = TransferRate::new(true);
             for period in periods {
-                rate = rate.after(&period);
+                rate = rate.adjust(&period);
                 let permitted = rate.bytes_per_second();
-                prop_assert!(permitted >= LOWEST && permitted >= 2.0 * period.per_second(period.written_bytes));
-                prop_assert_eq!(permitted >= UNLIMITED, !period.has_clients);
+                prop_assert!(permitted >= RATE_MIN && permitted >= 2.0 * period.per_second(period.written_bytes));
+                prop_assert_eq!(permitted >= UNLIMITED_RATE, !period.has_clients);
             }
         }
 
         #[test]
-        fn the_rate_settles_below_the_one_that_hurts(
-            has_clients: bool, limit in 15.0 * MIB..2000.0 * MIB, usual in 0..5_u64, hurt in 11..400_u64,
+        fn rate_settles_below_the_limit_that_slows_writes(
+            has_clients: bool,
+            limit in 15.0 * MIB..2000.0 * MIB,
+            usual in 0..5_u64,
+            overloaded in 11..400_u64,
         ) {
-            let slow = |sent| if sent > limit { hurt } else { usual };
-            let (mean, slow_share) = settled(Rate::new(has_clients), 4000.0 * MIB, slow);
+            let slow = |sent| if sent > limit { overloaded } else { usual };
+            let (mean, slow_share) = simulate_transfer(TransferRate::new(has_clients), 4000.0 * MIB, slow);
             prop_assert!(mean > 0.65 * limit, "{mean}");
             // Stalls of nearly half a period are only made up for in part.
-            prop_assert!(slow_share < if hurt < 200 { 0.011 } else { 0.015 }, "{slow_share}");
+            prop_assert!(slow_share < if overloaded < 200 { 0.011 } else { 0.015 }, "{slow_share}");
         }
 
         #[test]
-        fn a_transfer_that_hurts_nobody_runs_at_full_speed(fastest in MIB..4000.0 * MIB, usual in 0..10_u64) {
-            let (mean, _) = settled(Rate::new(true), fastest, |_| usual);
+        fn harmless_transfer_runs_at_full_speed(fastest in MIB..4000.0 * MIB, usual in 0..10_u64) {
+            let (mean, _) = simulate_transfer(TransferRate::new(true), fastest, |_| usual);
             prop_assert!(mean > 0.999 * fastest, "{mean}");
         }
     }

@@ -1,6 +1,6 @@
 //! Receives a snapshot into the store, from the leader or any other member.
 //!
-//! If a transfer is interrupted, the received part is kept for [`KEPT_FOR`] in a separate
+//! If a transfer is interrupted, the received part is kept for [`RESUME_WINDOW`] in a separate
 //! generation of the store, unless another transfer starts. It is not used until it is complete,
 //! and does not survive a restart.
 
@@ -17,8 +17,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::transfers::KEPT_FOR;
-use crate::runtime::blocking::{block_in_place, is_alone, spawn_blocking};
+use super::transfers::RESUME_WINDOW;
+use crate::runtime::blocking::{block_in_place, is_single_threaded, spawn_blocking};
 
 /// A sender that is silent for longer is considered gone.
 pub(crate) const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,33 +27,35 @@ const QUEUE_CHUNKS: usize = 4;
 
 /// Admits snapshots from the leader, one at a time.
 #[derive(Clone, Default)]
-pub(crate) struct Arrivals(Arc<Mutex<Option<Parked>>>);
+pub(crate) struct SnapshotReceiver(Arc<Mutex<Option<PartialSnapshot>>>);
 
 /// The received part of a snapshot whose transfer was interrupted.
-struct Parked {
+struct PartialSnapshot {
     install: Install,
-    until: tokio::time::Instant,
+    expires_at: tokio::time::Instant,
 }
 
-impl Arrivals {
+impl SnapshotReceiver {
     /// Returns the right to receive a snapshot, from the start or resumed.
     ///
     /// # Errors
     /// If another snapshot is being received.
-    pub(crate) fn enter(&self) -> Result<Arrival, Status> {
-        let busy = |_| Status::unavailable("another snapshot is being received");
-        Ok(Arrival(self.0.clone().try_lock_owned().map_err(busy)?))
+    pub(crate) fn try_acquire(&self) -> Result<ReceivePermit, Status> {
+        match self.0.clone().try_lock_owned() {
+            Ok(guard) => Ok(ReceivePermit(guard)),
+            Err(_) => Err(Status::unavailable("another snapshot is being received")),
+        }
     }
 }
 
 /// The exclusive right to receive and install a snapshot.
-pub(crate) struct Arrival(OwnedMutexGuard<Option<Parked>>);
+pub(crate) struct ReceivePermit(OwnedMutexGuard<Option<PartialSnapshot>>);
 
-impl Arrival {
+impl ReceivePermit {
     /// The part of the snapshot that an interrupted transfer has left, if any.
-    pub(crate) fn begun(&self, header: &SnapshotHeader) -> Option<&Install> {
-        let parked = self.0.as_ref().map(|parked| &parked.install);
-        parked.filter(|install| install.header() == header)
+    pub(crate) fn partial_install(&self, header: &SnapshotHeader) -> Option<&Install> {
+        let partial = self.0.as_ref().map(|partial| &partial.install);
+        partial.filter(|install| install.header() == header)
     }
 
     /// Like [`receive`], but resumes an interrupted transfer if the frames continue where it
@@ -68,56 +70,68 @@ impl Arrival {
         mut frames: impl Stream<Item = Result<Frame, Status>> + Unpin,
         stop: &CancellationToken,
     ) -> Result<PreparedSnapshot, Status> {
-        let first = next(&mut frames)
+        let first = next_frame(&mut frames)
             .await?
-            .ok_or_else(|| refused("it is empty"))?;
-        let number = kv_store::chunk_number(&first.payload).map_err(refused)?;
-        let can_resume = |install: &Install| number > 0 && install.progress().chunks == number;
-        let install = if self.begun(&header).is_some_and(can_resume)
-            && let Some(parked) = self.0.take()
-        {
-            tracing::info!(chunks = number, "resuming a snapshot transfer");
-            parked.install
+            .ok_or_else(|| rejection_status("it is empty"))?;
+        let first_chunk = kv_store::chunk_number(&first.payload).map_err(rejection_status)?;
+
+        let can_resume = self
+            .partial_install(&header)
+            .is_some_and(|install| first_chunk > 0 && install.progress().chunks == first_chunk);
+        let install = if can_resume && let Some(partial) = self.0.take() {
+            tracing::info!(chunks = first_chunk, "resuming a snapshot transfer");
+            partial.install
         } else {
             discard(self.0.take()).await;
-            block_in_place(|| store.begin_install(header)).map_err(refused)?
+            block_in_place(|| store.begin_install(header)).map_err(rejection_status)?
         };
+
         let frames = futures::stream::iter([Ok(first)]).chain(frames);
-        let (install, broken) = take_in(install, frames).await?;
-        match broken {
+        let (install, stream_error) = receive_chunks(install, frames).await?;
+        match stream_error {
             None => finish(install).await,
             Some(status) => {
-                self.park(install, stop.clone());
+                self.keep_for_resume(install, stop.clone());
                 Err(status)
             }
         }
     }
 
-    fn park(&mut self, install: Install, stop: CancellationToken) {
+    fn keep_for_resume(&mut self, install: Install, stop: CancellationToken) {
         assert!(self.0.is_none(), "at most one incomplete snapshot is kept");
-        let until = tokio::time::Instant::now() + KEPT_FOR;
-        *self.0 = Some(Parked { install, until });
-        let place = Arc::downgrade(OwnedMutexGuard::mutex(&self.0));
+        let expires_at = tokio::time::Instant::now() + RESUME_WINDOW;
+        *self.0 = Some(PartialSnapshot {
+            install,
+            expires_at,
+        });
+
+        let slot = Arc::downgrade(OwnedMutexGuard::mutex(&self.0));
         kv_process::spawn(async move {
             tokio::select! {
-                () = tokio::time::sleep_until(until) => {}
+                () = tokio::time::sleep_until(expires_at) => {}
                 () = stop.cancelled() => {}
             }
-            clear(&place, until).await;
+            discard_if_expired(&slot, expires_at).await;
         });
     }
 }
 
-/// Removes the incomplete snapshot if it expires at or before `until`.
-async fn clear(place: &Weak<Mutex<Option<Parked>>>, until: tokio::time::Instant) {
-    let Some(place) = place.upgrade() else { return };
-    let parked = place.lock().await.take_if(|parked| parked.until <= until);
-    discard(parked).await;
+/// Removes the incomplete snapshot if it expires at or before `expires_at`.
+async fn discard_if_expired(
+    slot: &Weak<Mutex<Option<PartialSnapshot>>>,
+    expires_at: tokio::time::Instant,
+) {
+    let Some(slot) = slot.upgrade() else { return };
+    let partial = slot
+        .lock()
+        .await
+        .take_if(|partial| partial.expires_at <= expires_at);
+    discard(partial).await;
 }
 
 /// Deletes an incomplete snapshot with its files, which may take a while.
-async fn discard(parked: Option<Parked>) {
-    if spawn_blocking(move || drop(parked)).await.is_err() {
+async fn discard(partial: Option<PartialSnapshot>) {
+    if spawn_blocking(move || drop(partial)).await.is_err() {
         tracing::error!("cannot remove an incomplete snapshot");
     }
 }
@@ -132,56 +146,61 @@ pub(crate) async fn receive(
     header: SnapshotHeader,
     frames: impl Stream<Item = Result<Frame, Status>> + Unpin,
 ) -> Result<PreparedSnapshot, Status> {
-    let install = block_in_place(|| store.begin_install(header)).map_err(refused)?;
-    match take_in(install, frames).await? {
+    let install = block_in_place(|| store.begin_install(header)).map_err(rejection_status)?;
+    match receive_chunks(install, frames).await? {
         (install, None) => finish(install).await,
         (_, Some(status)) => Err(status),
     }
 }
 
 /// Receives chunks until the stream ends or breaks. If it breaks, the status says why.
-async fn take_in(
+async fn receive_chunks(
     install: Install,
     mut frames: impl Stream<Item = Result<Frame, Status>> + Unpin,
 ) -> Result<(Install, Option<Status>), Status> {
     let (sender, chunks) = mpsc::channel(QUEUE_CHUNKS);
     let feed = async move {
         loop {
-            let frame = match next(&mut frames).await {
+            let frame = match next_frame(&mut frames).await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return None,
                 Err(status) => return Some(status),
             };
-            // `push_all` has failed and returns the reason.
+            // `write_chunks` has failed and returns the reason.
             if sender.send(frame.payload).await.is_err() {
                 return None;
             }
         }
     };
-    let (broken, taken) = tokio::join!(feed, push_all(install, chunks));
-    Ok((taken?, broken))
+
+    let (stream_error, written) = tokio::join!(feed, write_chunks(install, chunks));
+    Ok((written?, stream_error))
 }
 
-async fn next(
+async fn next_frame(
     frames: &mut (impl Stream<Item = Result<Frame, Status>> + Unpin),
 ) -> Result<Option<Frame>, Status> {
-    let silent = |_| Status::deadline_exceeded("timed out waiting for the sender of the snapshot");
-    let frame = tokio::time::timeout(FRAME_TIMEOUT, frames.next()).await;
-    frame.map_err(silent)?.transpose()
+    match tokio::time::timeout(FRAME_TIMEOUT, frames.next()).await {
+        Ok(frame) => frame.transpose(),
+        Err(_) => Err(Status::deadline_exceeded(
+            "timed out waiting for the sender of the snapshot",
+        )),
+    }
 }
 
 /// Writes the chunks to the store, on a thread that may block.
-async fn push_all(
+async fn write_chunks(
     mut install: Install,
     mut chunks: mpsc::Receiver<Bytes>,
 ) -> Result<Install, Status> {
-    if is_alone() {
+    if is_single_threaded() {
         while let Some(chunk) = chunks.recv().await {
-            install.push(&chunk).map_err(refused)?;
+            install.push(&chunk).map_err(rejection_status)?;
         }
         return Ok(install);
     }
-    blocking(move || {
+
+    run_blocking(move || {
         while let Some(chunk) = chunks.blocking_recv() {
             install.push(&chunk)?;
         }
@@ -191,18 +210,18 @@ async fn push_all(
 }
 
 async fn finish(install: Install) -> Result<PreparedSnapshot, Status> {
-    blocking(move || install.finish()).await
+    run_blocking(move || install.finish()).await
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, Status> {
     spawn_blocking(work)
         .await
         .map_err(|error| Status::internal(error.to_string()))?
-        .map_err(refused)
+        .map_err(rejection_status)
 }
 
-fn refused(error: impl std::fmt::Display) -> Status {
+fn rejection_status(error: impl std::fmt::Display) -> Status {
     Status::data_loss(format!("snapshot refused: {error}"))
 }

@@ -29,14 +29,14 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 use super::{
-    pace::Pace,
-    transfers::{Transfer, Transfers},
+    rate_limiter::RateLimiter,
+    transfers::{SnapshotTransfers, TransferGuard},
 };
 use crate::{
     consensus::{
         peer::{
             connection::{Connection, network_error, rpc_error},
-            log_headers::with_summary,
+            log_headers::request_with_summary,
             network::Client,
         },
         raft::state_machine::{Snapshot, SnapshotData},
@@ -45,7 +45,7 @@ use crate::{
         self,
         types::{LogSummary, SnapshotMeta, TypeConfig, Vote},
     },
-    runtime::blocking::is_alone,
+    runtime::blocking::is_single_threaded,
 };
 
 /// Timeout for asking the receiver how much of a snapshot it has.
@@ -54,7 +54,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// example because its disk hangs. Until the transfer ends, this node cannot free what is
 /// compacted. The time that the receiver gets to verify the snapshot after the last chunk does not
 /// count.
-const STUCK_PERIOD: Duration = Duration::from_secs(600);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Approximate size of a chunk. Small, so that no chunk delays other users of the network, disk and
 /// CPU for long.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -62,23 +62,24 @@ const CHUNK_BYTES: usize = 32 << 10;
 const QUEUE_CHUNKS: usize = 4;
 
 /// What release 0.1.1 says to a packed snapshot.
-const PACKED_REFUSAL: &str = "the snapshot has format 3, this version reads 2";
+const PACKED_UNSUPPORTED_MESSAGE: &str = "the snapshot has format 3, this version reads 2";
 /// A node that fetches a snapshot sets this header if it can read a packed one.
 pub(crate) const PACKED_HEADER: &str = "quorate-packed-snapshot";
 
 /// The frames of a snapshot after the header, without the chunks that the receiver already has.
-pub(crate) fn chunks(
+pub(crate) fn chunk_stream(
     view: Arc<SnapshotView>,
     encoding: SnapshotEncoding,
-    has: Option<SnapshotProgress>,
-    pace: Pace,
+    resume_from: Option<SnapshotProgress>,
+    limiter: RateLimiter,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {
-    let start = (read_ahead(view, encoding, has), pace);
-    futures::stream::unfold(start, |(mut frames, mut pace)| async move {
+    let state = (read_ahead(view, encoding, resume_from), limiter);
+    futures::stream::unfold(state, |(mut frames, mut limiter)| async move {
         let frame = frames.next().await?;
-        pace.pass(frame.as_ref().map_or(0, |frame| frame.payload.len()))
+        limiter
+            .acquire(frame.as_ref().map_or(0, |frame| frame.payload.len()))
             .await;
-        Some((frame, (frames, pace)))
+        Some((frame, (frames, limiter)))
     })
 }
 
@@ -87,20 +88,21 @@ pub(crate) fn chunks(
 fn read_ahead(
     view: Arc<SnapshotView>,
     encoding: SnapshotEncoding,
-    has: Option<SnapshotProgress>,
+    resume_from: Option<SnapshotProgress>,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static {
-    if is_alone() {
+    if is_single_threaded() {
         let mut frames = Vec::new();
-        read(&view, encoding, has, |frame| {
+        read_chunks(&view, encoding, resume_from, |frame| {
             frames.push(frame);
             true
         });
         return futures::stream::iter(frames).left_stream();
     }
+
     let (sender, receiver) = mpsc::channel(QUEUE_CHUNKS);
     tokio::task::spawn_blocking(as_here(move || {
         // The receiver is gone if the transfer was cancelled.
-        read(&view, encoding, has, |frame| {
+        read_chunks(&view, encoding, resume_from, |frame| {
             sender.blocking_send(frame).is_ok()
         });
     }));
@@ -108,47 +110,52 @@ fn read_ahead(
 }
 
 /// Passes the remaining chunks to `send` until it returns `false`.
-fn read(
+fn read_chunks(
     view: &SnapshotView,
     encoding: SnapshotEncoding,
-    has: Option<SnapshotProgress>,
+    resume_from: Option<SnapshotProgress>,
     mut send: impl FnMut(Result<Frame, Status>) -> bool,
 ) {
-    let unread = |fault: StoreFault| Status::data_loss(fault.to_string());
-    match view.chunks_in(encoding, has.as_ref(), CHUNK_BYTES) {
-        Ok(mut chunks) => {
-            while let Some(chunk) = chunks.next()
-                && send(chunk.map(|payload| Frame { payload }).map_err(unread))
-            {}
+    let to_status = |fault: StoreFault| Status::data_loss(fault.to_string());
+    match view.chunks_in(encoding, resume_from.as_ref(), CHUNK_BYTES) {
+        Ok(chunks) => {
+            for chunk in chunks {
+                let frame = chunk.map(|payload| Frame { payload }).map_err(to_status);
+                if !send(frame) {
+                    break;
+                }
+            }
         }
-        Err(fault) => drop(send(Err(unread(fault)))),
+        Err(fault) => drop(send(Err(to_status(fault)))),
     }
 }
 
-/// Resolves once `count` has stayed the same for a whole [`STUCK_PERIOD`], unless the receiver is
-/// verifying the snapshot.
-async fn stuck(count: &AtomicU64, transfer: &Transfer) {
-    let mut before = count.load(Ordering::Relaxed);
+/// Resolves once `sent_chunks` has stayed the same for a whole [`STALL_CHECK_INTERVAL`], unless the
+/// receiver is verifying the snapshot.
+async fn wait_for_stall(sent_chunks: &AtomicU64, transfer: &TransferGuard) {
+    let mut previous = sent_chunks.load(Ordering::Relaxed);
     loop {
-        tokio::time::sleep(STUCK_PERIOD).await;
-        let now = count.load(Ordering::Relaxed);
-        if std::mem::replace(&mut before, now) == now && !transfer.verification.is_running() {
+        tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+        let current = sent_chunks.load(Ordering::Relaxed);
+        if std::mem::replace(&mut previous, current) == current
+            && !transfer.verification.is_running()
+        {
             return;
         }
     }
 }
 
 /// Asks the receiver how much of a snapshot it has from an interrupted transfer.
-async fn progress(
+async fn fetch_progress(
     client: &mut Client,
     view: &SnapshotView,
     encoding: SnapshotEncoding,
 ) -> Result<Option<SnapshotProgress>, Status> {
     let header = format::encode(&view.header_in(encoding))
         .map_err(|error| Status::internal(error.to_string()))?;
-    let asked = client.snapshot_progress(SnapshotProgressRequest { header });
-    let answer = match tokio::time::timeout(PROGRESS_TIMEOUT, asked).await {
-        Ok(Ok(answer)) => answer.into_inner(),
+    let call = client.snapshot_progress(SnapshotProgressRequest { header });
+    let response = match tokio::time::timeout(PROGRESS_TIMEOUT, call).await {
+        Ok(Ok(response)) => response.into_inner(),
         // The receiver has nothing, or its release cannot resume transfers.
         Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
             return Ok(None);
@@ -156,40 +163,43 @@ async fn progress(
         Ok(Err(status)) => return Err(status),
         Err(_) => return Err(Status::unavailable("no answer")),
     };
-    let hash = answer.hash.as_ref().try_into();
+
+    let hash = response.hash.as_ref().try_into();
     Ok(hash.ok().map(|hash| SnapshotProgress {
-        chunks: answer.chunks,
+        chunks: response.chunks,
         hash,
     }))
 }
 
 /// One attempt to get a snapshot to a node.
-struct Attempt<'a> {
+struct SendAttempt<'a> {
     view: Arc<SnapshotView>,
     vote: Vote,
     meta: SnapshotMeta,
     log: LogSummary,
-    transfers: Transfers,
-    transfer: &'a Transfer,
+    transfers: SnapshotTransfers,
+    transfer: &'a TransferGuard,
     /// Number of chunks that the connection has taken.
-    taken: Arc<AtomicU64>,
+    sent_chunks: Arc<AtomicU64>,
 }
 
-impl Attempt<'_> {
+impl SendAttempt<'_> {
     /// Returns the response of the receiver.
     async fn run(&self, mut client: Client) -> Result<Frame, Status> {
         if self.view.made() > 0 {
             for encoding in [SnapshotEncoding::Packed, SnapshotEncoding::Plain] {
-                if let Some(has) = progress(&mut client, &self.view, encoding).await? {
-                    return self.send(&mut client, encoding, Some(has)).await;
+                if let Some(resume_from) = fetch_progress(&mut client, &self.view, encoding).await?
+                {
+                    return self.send(&mut client, encoding, Some(resume_from)).await;
                 }
             }
         }
+
         match self.send(&mut client, SnapshotEncoding::Packed, None).await {
-            Err(status) if status.message().contains(PACKED_REFUSAL) => {
+            Err(status) if status.message().contains(PACKED_UNSUPPORTED_MESSAGE) => {
                 self.send(&mut client, SnapshotEncoding::Plain, None).await
             }
-            answer => answer,
+            response => response,
         }
     }
 
@@ -197,33 +207,39 @@ impl Attempt<'_> {
         &self,
         client: &mut Client,
         encoding: SnapshotEncoding,
-        has: Option<SnapshotProgress>,
+        resume_from: Option<SnapshotProgress>,
     ) -> Result<Frame, Status> {
         let header = (self.vote, self.meta.clone(), self.view.header_in(encoding));
         let payload =
             format::encode(&header).map_err(|error| Status::internal(error.to_string()))?;
         let head = futures::stream::once(std::future::ready(Frame { payload }));
-        let taken = self.taken.clone();
+
+        let sent_chunks = self.sent_chunks.clone();
         // If the store cannot be read, the stream ends early, and the receiver detects that the
         // trailer is missing.
-        let chunks = chunks(self.view.clone(), encoding, has, self.transfers.pace()).scan(
-            (),
-            move |(), chunk| {
-                taken.fetch_add(1, Ordering::Relaxed);
-                let chunk =
-                    chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
-                std::future::ready(chunk.ok())
-            },
-        );
+        let chunks = chunk_stream(
+            self.view.clone(),
+            encoding,
+            resume_from,
+            self.transfers.rate_limiter(),
+        )
+        .scan((), move |(), chunk| {
+            sent_chunks.fetch_add(1, Ordering::Relaxed);
+            let chunk =
+                chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
+            std::future::ready(chunk.ok())
+        });
+
         let verification = self.transfer.verification.clone();
         let bytes = self.view.header().bytes_estimate;
         let end = futures::stream::poll_fn(move |_| {
             verification.begin(bytes);
             Poll::Ready(None)
         });
-        let request = with_summary(head.chain(chunks).chain(end), Some(&self.log));
-        let answer = client.install_snapshot(request).await?;
-        Ok(answer.into_inner())
+
+        let request = request_with_summary(head.chain(chunks).chain(end), Some(&self.log));
+        let response = client.install_snapshot(request).await?;
+        Ok(response.into_inner())
     }
 }
 
@@ -242,27 +258,30 @@ impl NetSnapshot<TypeConfig> for Connection {
         };
         let client = self.client()?;
         let log = self.summary_as_leader(vote.leader_id.term)?;
+
         let mut transfer = self.snapshot_transfers().begin(view.clone());
-        let attempt = Attempt {
+        let attempt = SendAttempt {
             view,
             vote,
             meta: snapshot.meta,
             log,
             transfers: self.snapshot_transfers().clone(),
             transfer: &transfer,
-            taken: Arc::default(),
+            sent_chunks: Arc::default(),
         };
-        let answer = tokio::select! {
+
+        let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            answer = attempt.run(client) => answer,
-            () = stuck(&attempt.taken, &transfer) => Err(Status::unavailable("the peer is not storing the snapshot")),
+            response = attempt.run(client) => response,
+            () = wait_for_stall(&attempt.sent_chunks, &transfer) => Err(Status::unavailable("the peer is not storing the snapshot")),
         };
+
         // The transfer of a rejected snapshot is not resumed.
-        transfer.over = answer
-            .as_ref()
-            .err()
-            .is_none_or(|status| status.code() == Code::DataLoss);
-        match answer {
+        transfer.is_finished = match &response {
+            Ok(_) => true,
+            Err(status) => status.code() == Code::DataLoss,
+        };
+        match response {
             Ok(frame) => Ok(format::decode(&frame.payload).map_err(|e| network_error(&e))?),
             Err(status) => Err(rpc_error(&status).into()),
         }

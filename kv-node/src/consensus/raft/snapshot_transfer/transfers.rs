@@ -13,11 +13,11 @@ use std::{
 use kv_store::SnapshotView;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::{pace::Pace, writes::Writes};
+use super::{rate_limiter::RateLimiter, write_stats::WriteStats};
 
 /// How long both sides keep an interrupted transfer so that it can be resumed. The receiver may
 /// need up to [`super::receive::FRAME_TIMEOUT`] of this time to notice the interruption.
-pub(crate) const KEPT_FOR: Duration = Duration::from_secs(60);
+pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(60);
 /// How long transfers can delay purging the log without sending anything. The log grows meanwhile.
 /// For those that make progress, the only limit is the disk: after a purge, the receiver would need
 /// another snapshot, which takes as long.
@@ -28,86 +28,91 @@ const VERIFIED_BYTES_PER_SECOND: u64 = 20 << 20;
 
 /// The transfers of one node.
 #[derive(Clone)]
-pub(crate) struct Transfers(Arc<watch::Sender<TransferState>>);
+pub(crate) struct SnapshotTransfers(Arc<watch::Sender<TransferState>>);
 
 #[derive(Default)]
 struct TransferState {
     /// The views being sent.
-    running: Vec<(Arc<SnapshotView>, Verification)>,
+    running: Vec<(Arc<SnapshotView>, VerificationWindow)>,
     /// The client writes in favour of which transfers are throttled.
-    writes: Writes,
+    write_stats: WriteStats,
     /// The view of the last interrupted transfer.
-    unfinished: Option<Unfinished>,
+    interrupted: Option<InterruptedTransfer>,
     /// The node is stopping: no more views are kept.
     is_closed: bool,
     /// The disk is nearly full, so purging the log cannot wait.
     is_disk_low: bool,
 }
 
-struct Unfinished {
+struct InterruptedTransfer {
     view: Arc<SnapshotView>,
-    until: tokio::time::Instant,
+    expires_at: tokio::time::Instant,
 }
 
 /// The time after the last chunk, in which the receiver reads the whole snapshot again and reports
 /// nothing. It counts as progress, for as long as that can take. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Verification(Arc<OnceLock<tokio::time::Instant>>);
+pub(super) struct VerificationWindow(Arc<OnceLock<tokio::time::Instant>>);
 
-impl Verification {
+impl VerificationWindow {
     /// Notes that the last chunk of a snapshot of this size has been sent.
     pub(super) fn begin(&self, bytes: u64) {
-        let within = Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND);
-        self.0.get_or_init(|| tokio::time::Instant::now() + within);
+        let duration = Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND);
+        self.0
+            .get_or_init(|| tokio::time::Instant::now() + duration);
     }
 
     pub(super) fn is_running(&self) -> bool {
         self.0
             .get()
-            .is_some_and(|until| tokio::time::Instant::now() < *until)
+            .is_some_and(|expires_at| tokio::time::Instant::now() < *expires_at)
     }
 }
 
-impl Default for Transfers {
+impl Default for SnapshotTransfers {
     fn default() -> Self {
-        Transfers(Arc::new(watch::Sender::new(TransferState::default())))
+        SnapshotTransfers(Arc::new(watch::Sender::new(TransferState::default())))
     }
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     /// Where the writes of clients are to be recorded.
-    pub(crate) fn writes(&self) -> Writes {
-        self.0.borrow().writes.clone()
+    pub(crate) fn write_stats(&self) -> WriteStats {
+        self.0.borrow().write_stats.clone()
     }
 
-    /// The pace for another bulk transfer.
-    pub(crate) fn pace(&self) -> Pace {
-        Pace::new(self.writes())
+    /// A rate limiter for another bulk transfer.
+    pub(crate) fn rate_limiter(&self) -> RateLimiter {
+        RateLimiter::new(self.write_stats())
     }
 
     /// The view of a recently interrupted transfer.
-    pub(crate) fn unfinished(&self) -> Option<Arc<SnapshotView>> {
+    pub(crate) fn resumable_view(&self) -> Option<Arc<SnapshotView>> {
         let state = self.0.borrow();
         state
-            .unfinished
+            .interrupted
             .as_ref()
-            .map(|unfinished| unfinished.view.clone())
+            .map(|interrupted| interrupted.view.clone())
     }
 
     /// Waits until no transfer is running or can be resumed, unless none has made progress for
     /// `PURGE_WAIT_MAX`, or the disk is nearly full.
-    pub(crate) async fn all_over(&self) {
+    pub(crate) async fn wait_until_purge_allowed(&self) {
         let mut changes = self.0.subscribe();
-        let mut made = self.made();
+        let mut chunks_read = self.chunks_read();
         loop {
-            let over = changes.wait_for(|state| {
-                state.is_disk_low || state.running.is_empty() && state.unfinished.is_none()
+            let purge_allowed = changes.wait_for(|state| {
+                state.is_disk_low || state.running.is_empty() && state.interrupted.is_none()
             });
-            if tokio::time::timeout(PURGE_WAIT_MAX, over).await.is_ok() {
+            if tokio::time::timeout(PURGE_WAIT_MAX, purge_allowed)
+                .await
+                .is_ok()
+            {
                 return;
             }
-            let before = std::mem::replace(&mut made, self.made());
-            if made == before && !self.is_verifying() {
+
+            let before = std::mem::replace(&mut chunks_read, self.chunks_read());
+            if chunks_read == before && !self.is_verifying() {
                 tracing::warn!("purging the log although a snapshot transfer is still in progress");
                 return;
             }
@@ -115,13 +120,13 @@ impl Transfers {
     }
 
     /// Notes whether the disk is nearly full.
-    pub(crate) fn note_disk(&self, is_low: bool) {
+    pub(crate) fn set_disk_low(&self, is_low: bool) {
         self.0
             .send_if_modified(|state| std::mem::replace(&mut state.is_disk_low, is_low) != is_low);
     }
 
     /// Number of chunks that the running transfers have read.
-    pub(crate) fn made(&self) -> u64 {
+    pub(crate) fn chunks_read(&self) -> u64 {
         self.0
             .borrow()
             .running
@@ -143,15 +148,16 @@ impl Transfers {
             .any(|(_, verification)| verification.is_running())
     }
 
-    pub(super) fn begin(&self, view: Arc<SnapshotView>) -> Transfer {
-        let verification = Verification::default();
+    pub(super) fn begin(&self, view: Arc<SnapshotView>) -> TransferGuard {
+        let verification = VerificationWindow::default();
         self.0
             .send_modify(|state| state.running.push((view.clone(), verification.clone())));
-        Transfer {
+
+        TransferGuard {
             verification,
-            made_before: view.made(),
+            chunks_read_at_start: view.made(),
             view,
-            over: false,
+            is_finished: false,
             transfers: self.clone(),
             runtime: Handle::current(),
         }
@@ -161,61 +167,65 @@ impl Transfers {
     /// locked, and the same process may have to open them again.
     pub(crate) fn close(&self) {
         self.0.send_modify(|state| state.is_closed = true);
-        self.forget(|_| true);
+        self.drop_interrupted_if(|_| true);
     }
 
-    /// Drops the unfinished view if `which` returns `true` for it.
-    fn forget(&self, which: impl FnOnce(&Unfinished) -> bool) {
-        let mut forgotten = None;
+    /// Drops the unfinished view if `predicate` returns `true` for it.
+    fn drop_interrupted_if(&self, predicate: impl FnOnce(&InterruptedTransfer) -> bool) {
+        let mut removed = None;
         self.0.send_modify(|state| {
-            forgotten = state.unfinished.take_if(|unfinished| which(unfinished))
+            removed = state
+                .interrupted
+                .take_if(|interrupted| predicate(interrupted))
         });
         // Dropped outside the lock, because the last view of a store that was replaced also deletes
         // that store.
-        drop(forgotten);
+        drop(removed);
     }
 }
 
-/// A running transfer. If it is dropped before `over` is set, it was interrupted.
-pub(super) struct Transfer {
+/// A running transfer. If it is dropped before `is_finished` is set, it was interrupted.
+pub(super) struct TransferGuard {
     view: Arc<SnapshotView>,
     /// How many chunks of the view had been read before this transfer began.
-    made_before: u64,
-    pub(super) verification: Verification,
-    pub(super) over: bool,
-    transfers: Transfers,
+    chunks_read_at_start: u64,
+    pub(super) verification: VerificationWindow,
+    pub(super) is_finished: bool,
+    transfers: SnapshotTransfers,
     runtime: Handle,
 }
 
-impl Drop for Transfer {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
-        if self.over {
+        if self.is_finished {
             self.transfers
-                .forget(|unfinished| Arc::ptr_eq(&unfinished.view, &self.view));
-        } else if self.view.made() > self.made_before {
+                .drop_interrupted_if(|interrupted| Arc::ptr_eq(&interrupted.view, &self.view));
+        } else if self.view.made() > self.chunks_read_at_start {
             // Without progress, for example because the receiver is gone, the view is not kept any
             // longer.
-            let until = tokio::time::Instant::now() + KEPT_FOR;
+            let expires_at = tokio::time::Instant::now() + RESUME_WINDOW;
             let view = self.view.clone();
             self.transfers.0.send_modify(|state| {
                 if !state.is_closed {
-                    state.unfinished = Some(Unfinished { view, until });
+                    state.interrupted = Some(InterruptedTransfer { view, expires_at });
                 }
             });
+
             let transfers = self.transfers.clone();
             self.runtime.spawn(async move {
-                tokio::time::sleep_until(until).await;
-                transfers.forget(|unfinished| unfinished.until <= until);
+                tokio::time::sleep_until(expires_at).await;
+                transfers.drop_interrupted_if(|interrupted| interrupted.expires_at <= expires_at);
             });
         }
+
         self.transfers.0.send_modify(|state| {
-            // Not the last reference, see `forget`.
-            if let Some(place) = state
+            // Not the last reference, see `drop_interrupted_if`.
+            if let Some(index) = state
                 .running
                 .iter()
                 .position(|(_, verification)| Arc::ptr_eq(&verification.0, &self.verification.0))
             {
-                state.running.swap_remove(place);
+                state.running.swap_remove(index);
             }
         });
     }
@@ -231,14 +241,16 @@ mod tests {
     async fn the_log_is_kept_for_as_long_as_verifying_a_snapshot_can_take() {
         let store = Store::in_memory(Options::default()).unwrap();
         for (bytes, periods) in [(1 << 20, 1), (28_000_000_000, 3)] {
-            let transfers = Transfers::default();
+            let transfers = SnapshotTransfers::default();
             let transfer = transfers.begin(Arc::new(store.snapshot().unwrap()));
             assert!(!transfers.is_verifying());
+
             transfer.verification.begin(bytes);
-            let began = tokio::time::Instant::now();
-            transfers.all_over().await;
+            let started_at = tokio::time::Instant::now();
+            transfers.wait_until_purge_allowed().await;
+
             assert_eq!(
-                began.elapsed().as_secs(),
+                started_at.elapsed().as_secs(),
                 PURGE_WAIT_MAX.as_secs() * periods
             );
         }

@@ -33,42 +33,44 @@ impl Follower<'_> {
     }
 
     fn append(&mut self, index: usize) {
-        self.history.note_appended(&mut [kv_wal::Entry {
+        self.history.record_appended(&mut [kv_wal::Entry {
             position: self.position(index),
             payload: Bytes::from_static(&[0]),
         }]);
         self.last = index;
     }
 
-    fn install(&mut self, index: usize) {
+    fn install_snapshot(&mut self, index: usize) {
         let applied = Some(self.position(self.applied));
         self.history
-            .note_snapshot(applied, self.position(index))
+            .record_snapshot(applied, self.position(index))
             .unwrap();
         self.applied = index;
         self.last = self.last.max(index);
     }
 
+    /// Applies an event. `choice` selects the log index that it concerns.
     fn handle(&mut self, event: Event, choice: Index) {
-        let stored = self.applied + choice.index(self.last + 1 - self.applied);
-        let ahead = self.last + choice.index(self.entries.len() - self.last);
+        let stored_index = self.applied + choice.index(self.last + 1 - self.applied);
+        let future_index = self.last + choice.index(self.entries.len() - self.last);
+
         match event {
-            Event::Append => (self.last + 1..=ahead).for_each(|index| self.append(index)),
+            Event::Append => (self.last + 1..=future_index).for_each(|index| self.append(index)),
             Event::Restart => {
-                self.history.note_applied(self.position(stored));
-                self.applied = stored;
+                self.history.record_applied(self.position(stored_index));
+                self.applied = stored_index;
             }
             Event::Truncate => {
                 self.history
-                    .note_truncation(Some(self.position(stored)))
+                    .record_truncation(Some(self.position(stored_index)))
                     .unwrap();
-                self.last = stored;
+                self.last = stored_index;
             }
-            Event::Snapshot | Event::SlowSnapshot if ahead <= self.last + 1 => {}
-            Event::Snapshot => self.install(ahead),
+            Event::Snapshot | Event::SlowSnapshot if future_index <= self.last + 1 => {}
+            Event::Snapshot => self.install_snapshot(future_index),
             Event::SlowSnapshot => {
-                self.append(ahead);
-                self.install(ahead - 1);
+                self.append(future_index);
+                self.install_snapshot(future_index - 1);
             }
         }
     }
@@ -87,7 +89,7 @@ fn events() -> impl Strategy<Value = Vec<(Event, Index)>> {
 
 proptest! {
     #[test]
-    fn an_intact_member_is_never_called_forked(
+    fn intact_member_is_never_reported_as_forked(
         term_increases in prop::collection::vec(0..3u64, 1..400),
         events in events(),
         other_end: Index,
@@ -102,22 +104,22 @@ proptest! {
         let other = summary(&entries[..=other_end], other_end as u64);
 
         let mut follower = Follower { entries: &entries, history: TermHistory::default(), applied: 0, last: 0 };
-        follower.history.restore_from(Some(leader.clone()));
+        follower.history.set_snapshot_source(Some(leader.clone()));
         follower.append(0);
 
         for (event, choice) in events {
             follower.handle(event, choice);
-            let mut own = follower.history.0.state.lock().full_summary();
+            let mut local = follower.history.0.state.lock().full_summary();
             let (term, _) = entries[follower.last];
-            prop_assert_eq!(own.end(), Some((term, follower.last as u64)));
-            prop_assert!(!own.conflicts_with(&leader) && !leader.lacks_committed(&own));
+            prop_assert_eq!(local.end(), Some((term, follower.last as u64)));
+            prop_assert!(!local.conflicts_with(&leader) && !leader.lacks_committed(&local));
 
-            own.committed = Some(own.last);
-            prop_assert!(!own.conflicts_with(&other));
-            prop_assert_eq!(own.lacks_committed(&other), follower.last < other_end);
+            local.committed = Some(local.last);
+            prop_assert!(!local.conflicts_with(&other));
+            prop_assert_eq!(local.lacks_committed(&other), follower.last < other_end);
 
             let forked = [&entries[..follower.last], &[(term + 1, u64::MAX)]].concat();
-            prop_assert!(own.conflicts_with(&summary(&forked, own.last)));
+            prop_assert!(local.conflicts_with(&summary(&forked, local.last)));
         }
     }
 }

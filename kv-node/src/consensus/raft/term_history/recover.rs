@@ -3,7 +3,7 @@
 
 use kv_wal::{Position, Wal};
 
-use super::{State, TermHistory};
+use super::{HistoryState, TermHistory};
 use crate::format::{
     self, FormatError,
     entry::{self, TermStart},
@@ -26,25 +26,28 @@ impl TermHistory {
             committed: None,
             ..saved.unwrap_or_default()
         };
-        let state = State {
+        let state = HistoryState {
             node_id: Some(node_id),
-            log: summary_of(wal, &saved),
+            log: rebuild_summary(wal, &saved),
             vote: wal.vote().map(|vote| format::decode(&vote)).transpose()?,
             // A crash can leave a store that came from a snapshot ahead of the log.
-            source: Some(saved),
-            ..State::default()
+            source_log: Some(saved),
+            ..HistoryState::default()
         };
+
         *self.0.state.lock() = state;
         Ok(())
     }
 }
 
-fn summary_of(wal: &Wal, saved: &LogSummary) -> LogSummary {
+fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
     let mut log = LogSummary {
         lineage: saved.lineage,
         ..LogSummary::default()
     };
     let Some(last) = wal.last() else { return log };
+
+    // Only the saved summary has the terms whose entries are purged.
     let mut next = wal
         .purged()
         .or_else(|| wal.position(last.index + 1 - wal.stats().entries));
@@ -54,39 +57,46 @@ fn summary_of(wal: &Wal, saved: &LogSummary) -> LogSummary {
             .iter()
             .filter(|record| record.first <= start.index);
         log.terms = purged_terms.copied().collect();
-        next = next_term(wal, start, last);
+        next = find_next_term(wal, start, last);
     }
+
+    // Read the remaining terms from the log.
     while let Some(first) = next {
-        let start = term_start(wal, first.index);
+        let start = read_term_start(wal, first.index);
         log.lineage = start.map(|start| start.lineage).or(log.lineage);
         log.push(TermRecord {
             id: start.map(|start| start.id),
             ..TermRecord::at(first.term, first.index)
         });
-        next = next_term(wal, first, last);
+        next = find_next_term(wal, first, last);
     }
     log.last = last.index;
     log.complete_from(saved);
-    let marked = wal
+
+    let commit_mark = wal
         .committed()
         .and_then(|mark| entry::from_commit_mark(&mark));
-    let committed = marked.filter(|marked| log.has(marked.term, marked.index));
+    let committed = commit_mark.filter(|commit_mark| log.has(commit_mark.term, commit_mark.index));
     log.committed = committed.max(wal.purged()).map(|position| position.index);
     log
 }
 
 /// The IDs in the first entry of a term. An entry that cannot be read has none: whoever needs its
 /// contents reports the damage.
-fn term_start(wal: &Wal, index: u64) -> Option<TermStart> {
+fn read_term_start(wal: &Wal, index: u64) -> Option<TermStart> {
     let entries = wal.read(index..index + 1, 0).ok()?;
     entry::term_start(entries.first()?)
 }
 
 /// The first entry with a later term than `from`. Terms never decrease, so it is found by
 /// bisection.
-fn next_term(wal: &Wal, from: Position, last: Position) -> Option<Position> {
+fn find_next_term(wal: &Wal, from: Position, last: Position) -> Option<Position> {
+    if last.term <= from.term {
+        return None;
+    }
+
     let mut before = from;
-    let mut after = Some(last).filter(|last| last.term > from.term)?;
+    let mut after = last;
     while after.index - before.index > 1 {
         let middle = wal.position(before.index.midpoint(after.index))?;
         if middle.term > from.term {

@@ -21,44 +21,47 @@ use crate::format::types::TypeConfig;
 ///
 /// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends
 /// before all others.
-const HOLD_MAX: Duration = Duration::from_millis(50);
+const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Yields all responses in order. A duplicate acknowledgement is delayed until the next different
-/// response, or for at most [`HOLD_MAX`].
-pub(super) fn held_back<E: Send>(
+/// response, or for at most [`ACK_DELAY_MAX`].
+pub(super) fn delay_duplicates<E: Send>(
     responses: impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send,
 ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {
     let mut responses = Box::pin(responses.fuse());
-    let mut due = Box::pin(sleep(HOLD_MAX));
-    let mut waiting = VecDeque::new();
-    let mut last = None;
+    let mut delay_timer = Box::pin(sleep(ACK_DELAY_MAX));
+    let mut pending = VecDeque::new();
+    let mut last_acked = None;
     // Whether a packet is being filled, which ends when nothing more is ready.
     let mut is_sending = false;
+
     stream::poll_fn(move |context| {
         loop {
-            if is_sending && let Some(response) = waiting.pop_front() {
+            if is_sending && let Some(response) = pending.pop_front() {
                 return Poll::Ready(Some(response));
             }
+
             match responses.poll_next_unpin(context) {
                 Poll::Ready(Some(response)) => {
-                    let confirmed = response
-                        .as_ref()
-                        .ok()
-                        .and_then(|result| *result.as_ref().ok()?);
-                    is_sending |= confirmed.is_none() || confirmed != last;
-                    last = confirmed;
-                    if !is_sending && waiting.is_empty() {
-                        due.as_mut().reset(Instant::now() + HOLD_MAX);
+                    let acked = match &response {
+                        Ok(Ok(log_id)) => *log_id,
+                        Ok(Err(_)) | Err(_) => None,
+                    };
+                    is_sending |= acked.is_none() || acked != last_acked;
+                    last_acked = acked;
+
+                    if !is_sending && pending.is_empty() {
+                        delay_timer.as_mut().reset(Instant::now() + ACK_DELAY_MAX);
                     }
-                    waiting.push_back(response);
+                    pending.push_back(response);
                 }
-                Poll::Ready(None) => return Poll::Ready(waiting.pop_front()),
+                Poll::Ready(None) => return Poll::Ready(pending.pop_front()),
                 Poll::Pending => {
                     is_sending = false;
-                    if waiting.is_empty() {
+                    if pending.is_empty() {
                         return Poll::Pending;
                     }
-                    ready!(due.poll_unpin(context));
+                    ready!(delay_timer.poll_unpin(context));
                     is_sending = true;
                 }
             }
@@ -76,60 +79,64 @@ mod tests {
 
     type Response = Result<AppendResult<TypeConfig>, ()>;
 
-    fn confirmed(index: u64) -> Response {
+    fn ack(index: u64) -> Response {
         Ok(Ok(Some(LogId::new_term_index(1, index))))
     }
 
-    fn packet(responses: &mut (impl Stream<Item = Response> + Unpin)) -> Vec<Response> {
+    fn drain_ready(responses: &mut (impl Stream<Item = Response> + Unpin)) -> Vec<Response> {
         std::iter::from_fn(|| responses.next().now_or_never()?).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_repeated_response_waits_for_another_one() {
+    async fn duplicate_ack_waits_for_a_different_response() {
         let (sender, responses) = mpsc::unbounded();
-        let mut responses = held_back(responses);
+        let mut responses = delay_duplicates(responses);
         let conflict = Ok(Err(AppendError::Conflict {
             log_id: LogId::new_term_index(1, 9),
             hint: None,
         }));
         let steps = [
-            (vec![confirmed(1)], 1),
-            (vec![confirmed(1)], 0),
-            (vec![confirmed(1)], 0),
-            (vec![confirmed(2)], 3),
-            (vec![confirmed(3), confirmed(3)], 2),
-            (vec![confirmed(3)], 0),
+            (vec![ack(1)], 1),
+            (vec![ack(1)], 0),
+            (vec![ack(1)], 0),
+            (vec![ack(2)], 3),
+            (vec![ack(3), ack(3)], 2),
+            (vec![ack(3)], 0),
             (vec![conflict], 2),
             (vec![Err(())], 1),
         ];
-        let mut given = Vec::new();
+
+        let mut produced = Vec::new();
         let mut sent = Vec::new();
         for (ready, count) in steps {
             for response in ready {
-                given.push(response.clone());
+                produced.push(response.clone());
                 sender.unbounded_send(response).unwrap();
             }
-            let packet = packet(&mut responses);
-            assert_eq!(packet.len(), count, "after {given:?}");
+            let packet = drain_ready(&mut responses);
+            assert_eq!(packet.len(), count, "after {produced:?}");
             sent.extend(packet);
         }
-        assert_eq!(sent, given);
+
+        assert_eq!(sent, produced);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_repeated_response_is_sent_after_a_while_or_at_the_end() {
+    async fn duplicate_ack_is_sent_after_the_delay_or_when_the_stream_ends() {
         let (sender, responses) = mpsc::unbounded();
-        let mut responses = held_back(responses);
-        let began = Instant::now();
+        let mut responses = delay_duplicates(responses);
+
+        let started_at = Instant::now();
         for _ in 0..2 {
-            sender.unbounded_send(confirmed(1)).unwrap();
-            assert_eq!(responses.next().await, Some(confirmed(1)));
-            assert!(packet(&mut responses).is_empty());
+            sender.unbounded_send(ack(1)).unwrap();
+            assert_eq!(responses.next().await, Some(ack(1)));
+            assert!(drain_ready(&mut responses).is_empty());
         }
-        assert_eq!(began.elapsed(), HOLD_MAX);
-        sender.unbounded_send(confirmed(1)).unwrap();
+        assert_eq!(started_at.elapsed(), ACK_DELAY_MAX);
+
+        sender.unbounded_send(ack(1)).unwrap();
         drop(sender);
-        assert_eq!(packet(&mut responses), [confirmed(1)]);
+        assert_eq!(drain_ready(&mut responses), [ack(1)]);
         assert_eq!(responses.next().await, None);
     }
 }

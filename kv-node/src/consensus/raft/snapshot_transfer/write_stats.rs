@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Number of writes from which the baseline latency is computed.
-const USUAL_WRITES: usize = 8192;
+const BASELINE_WRITES: usize = 8192;
 /// A write is slow from this multiple of the usual 99th percentile.
 const SLOW_FACTOR: f32 = 1.8;
 /// After this long without a write, the node counts as idle and transfers are not throttled.
@@ -22,69 +22,74 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// Latency statistics of the writes that this node has handled as the leader. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Writes(Arc<Mutex<Measured>>);
+pub(crate) struct WriteStats(Arc<Mutex<StatsState>>);
 
 #[derive(Default)]
-struct Measured {
-    totals: Totals,
-    last: Option<Instant>,
+struct StatsState {
+    totals: WriteTotals,
+    last_write_at: Option<Instant>,
     /// The latencies of the last undisturbed writes, in seconds.
-    usual: VecDeque<f32>,
-    slow_above_s: f32,
-    disturbed_until: Option<Instant>,
+    baseline: VecDeque<f32>,
+    slow_threshold_s: f32,
+    baseline_paused_until: Option<Instant>,
 }
 
 /// Counts since the start of the node.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Totals {
+pub(super) struct WriteTotals {
     pub(super) writes: u64,
     pub(super) slow_writes: u64,
     pub(super) bytes: u64,
 }
 
-impl Writes {
+impl WriteStats {
     /// Records a write that has just ended.
-    pub(crate) fn note(&self, began: Instant, bytes: usize) {
+    pub(crate) fn record_write(&self, started_at: Instant, bytes: usize) {
         let now = Instant::now();
-        let latency_s = (now - began).as_secs_f32();
-        let mut measured = self.0.lock();
-        measured.totals.writes += 1;
-        measured.totals.slow_writes += u64::from(latency_s > measured.slow_above_s);
-        measured.totals.bytes += bytes as u64;
-        measured.last = Some(now);
-        if measured.disturbed_until.is_none_or(|until| until < now) {
-            if measured.usual.len() == USUAL_WRITES {
-                measured.usual.pop_front();
+        let latency_s = (now - started_at).as_secs_f32();
+
+        let mut state = self.0.lock();
+        state.totals.writes += 1;
+        if latency_s > state.slow_threshold_s {
+            state.totals.slow_writes += 1;
+        }
+        state.totals.bytes += bytes as u64;
+        state.last_write_at = Some(now);
+
+        if state.baseline_paused_until.is_none_or(|until| until < now) {
+            if state.baseline.len() == BASELINE_WRITES {
+                state.baseline.pop_front();
             }
-            measured.usual.push_back(latency_s);
+            state.baseline.push_back(latency_s);
         }
     }
 
-    pub(super) fn totals(&self) -> Totals {
+    pub(super) fn totals(&self) -> WriteTotals {
         self.0.lock().totals
     }
 
     pub(super) fn has_clients(&self) -> bool {
         self.0
             .lock()
-            .last
+            .last_write_at
             .is_some_and(|last| last.elapsed() < IDLE_AFTER)
     }
 
     /// Excludes the writes before `until` from the baseline.
-    pub(super) fn disturb_until(&self, until: Instant) {
-        let mut measured = self.0.lock();
-        measured.disturbed_until = measured.disturbed_until.max(Some(until));
+    pub(super) fn pause_baseline_until(&self, until: Instant) {
+        let mut state = self.0.lock();
+        state.baseline_paused_until = state.baseline_paused_until.max(Some(until));
     }
 
     /// Recomputes the threshold for slow writes. Without a baseline, all writes count as slow.
-    pub(super) fn calibrate(&self) {
-        let mut usual = Vec::from(self.0.lock().usual.clone());
-        if usual.is_empty() {
+    pub(super) fn update_slow_threshold(&self) {
+        let mut baseline = Vec::from(self.0.lock().baseline.clone());
+        if baseline.is_empty() {
             return;
         }
-        let rank = usual.len() * 99 / 100;
-        let (_, p99, _) = usual.select_nth_unstable_by(rank, f32::total_cmp);
-        self.0.lock().slow_above_s = *p99 * SLOW_FACTOR;
+
+        let rank = baseline.len() * 99 / 100;
+        let (_, p99, _) = baseline.select_nth_unstable_by(rank, f32::total_cmp);
+        self.0.lock().slow_threshold_s = *p99 * SLOW_FACTOR;
     }
 }
