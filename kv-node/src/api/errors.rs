@@ -21,7 +21,7 @@ use crate::{
 mod cluster;
 pub(crate) mod transport;
 
-pub(crate) use cluster::UpkeepError;
+pub(crate) use cluster::MaintenanceError;
 
 /// Why an API call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,10 +37,10 @@ pub enum ApiError {
     Read(#[from] ReadBarrierError),
     /// A membership change failed.
     #[error(transparent)]
-    Members(#[from] ChangeError),
+    Membership(#[from] ChangeError),
     /// A call of the Maintenance service failed.
     #[error(transparent)]
-    Upkeep(#[from] UpkeepError),
+    Maintenance(#[from] MaintenanceError),
     /// A write exceeds the size limit for requests.
     #[error("request too large")]
     RequestTooLarge,
@@ -55,7 +55,7 @@ pub enum ApiError {
     NoMemory,
     /// Compactions interrupted a long read, several times in a row.
     #[error("the read was interrupted by compactions")]
-    Overtaken,
+    InterruptedByCompaction,
     /// This node has a leader, but has not caught up since it was started.
     #[error("this node is catching up")]
     CatchingUp,
@@ -77,7 +77,7 @@ pub enum ApiError {
     NoPasswordUser,
     /// Like `Refused`, in the Lock or Election service.
     #[error(transparent)]
-    RefusedInService(kv_core::Error),
+    RefusedInLockService(kv_core::Error),
     /// A key in the queue for a lock or an election has disappeared, usually because its lease has
     /// expired.
     #[error("session expired")]
@@ -96,7 +96,7 @@ pub enum ApiError {
     NoLeaderElected,
     /// The response does not have the type that belongs to the command.
     #[error("unexpected type of response")]
-    WrongAnswer,
+    UnexpectedResponse,
     /// A call has failed after one of its earlier steps was executed.
     #[error(transparent)]
     AfterWrite(Box<ApiError>),
@@ -106,7 +106,7 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> ApiError {
         match error {
             ReadError::Refused(error) => ApiError::Refused(error),
-            ReadError::Overtaken { .. } => ApiError::Overtaken,
+            ReadError::Overtaken { .. } => ApiError::InterruptedByCompaction,
             ReadError::StoreFault(fault) => fault.into(),
         }
     }
@@ -134,7 +134,7 @@ impl From<StoreFault> for ApiError {
         tracing::error!(%fault, "a request failed in the store");
         match fault {
             StoreFault::NoSpace { .. } | StoreFault::Engine(EngineError::SpaceRanOut(_)) => {
-                UpkeepError::DiskFull.into()
+                MaintenanceError::DiskFull.into()
             }
             _ => ApiError::Store(fault.to_string()),
         }
@@ -160,7 +160,7 @@ impl Executed {
     }
 }
 
-/// An error as clients see it.
+/// A row of the error table: an error as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     /// gRPC status code.
@@ -175,6 +175,7 @@ pub struct Row {
     pub executed: Executed,
 }
 
+/// The row of an error after which the request was certainly not executed.
 const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static str) -> Row {
     Row {
         code,
@@ -185,6 +186,7 @@ const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static
     }
 }
 
+/// The row of an error after which the outcome of the request is unknown.
 const fn unknown(name: &'static str, message: &'static str) -> Row {
     let code = Code::Unavailable;
     let http = StatusCode::GATEWAY_TIMEOUT;
@@ -201,12 +203,13 @@ impl ApiError {
     /// The error's row of the table.
     pub fn row(&self) -> Row {
         use StatusCode as Http;
+
         match self {
-            ApiError::Refused(error) => refused(*error),
-            ApiError::Propose(error) => proposed(*error),
-            ApiError::Read(error) => read(*error),
-            ApiError::Members(error) => cluster::change(error),
-            ApiError::Upkeep(error) => cluster::upkeep(*error),
+            ApiError::Refused(error) => core_error_row(*error),
+            ApiError::Propose(error) => propose_error_row(*error),
+            ApiError::Read(error) => read_barrier_error_row(*error),
+            ApiError::Membership(error) => cluster::change_error_row(error),
+            ApiError::Maintenance(error) => cluster::maintenance_error_row(*error),
             ApiError::RequestTooLarge => REQUEST_TOO_LARGE,
             ApiError::UnknownCompare => row(
                 Code::InvalidArgument,
@@ -221,7 +224,7 @@ impl ApiError {
                 "quorate: the store of this node cannot be read, see its log",
             ),
             ApiError::NoMemory => TOO_MANY_REQUESTS,
-            ApiError::Overtaken => row(
+            ApiError::InterruptedByCompaction => row(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "overtaken",
@@ -274,9 +277,9 @@ impl ApiError {
             ),
             // In etcd, these services are clients of the KV service, and the client library drops
             // the gRPC code.
-            ApiError::RefusedInService(error) => Row {
+            ApiError::RefusedInLockService(error) => Row {
                 code: Code::Unknown,
-                ..refused(*error)
+                ..core_error_row(*error)
             },
             ApiError::SessionExpired => row(
                 Code::Unknown,
@@ -308,7 +311,7 @@ impl ApiError {
                 "no_leader_elected",
                 "election: no leader",
             ),
-            ApiError::WrongAnswer => WRONG_ANSWER,
+            ApiError::UnexpectedResponse => UNEXPECTED_RESPONSE,
             ApiError::AfterWrite(error) => Row {
                 executed: Executed::Unknown,
                 ..error.row()
@@ -323,10 +326,12 @@ impl ApiError {
     }
 }
 
-fn refused(error: kv_core::Error) -> Row {
+fn core_error_row(error: kv_core::Error) -> Row {
     use StatusCode as Http;
     use kv_core::Error;
+
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
+
     match error {
         Error::EmptyKey => invalid("empty_key", messages::EMPTY_KEY),
         Error::ValueProvided => invalid("value_provided", "etcdserver: value is provided"),
@@ -389,8 +394,8 @@ fn refused(error: kv_core::Error) -> Row {
             "future_revision",
             messages::FUTURE_REVISION,
         ),
-        Error::Auth(error) => auth(error),
-        Error::Standby(error) => standby(error),
+        Error::Auth(error) => auth_error_row(error),
+        Error::Standby(error) => standby_error_row(error),
     }
 }
 
@@ -401,9 +406,10 @@ impl ApiError {
     }
 }
 
-fn standby(error: StandbyError) -> Row {
+fn standby_error_row(error: StandbyError) -> Row {
     use StatusCode as Http;
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
+
     match error {
         StandbyError::NotPromoted => row(
             Code::FailedPrecondition,
@@ -434,11 +440,12 @@ fn standby(error: StandbyError) -> Row {
     }
 }
 
-fn auth(error: AuthError) -> Row {
+fn auth_error_row(error: AuthError) -> Row {
     use StatusCode as Http;
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     let unauthorized = |code, name, message| row(code, Http::UNAUTHORIZED, name, message);
+
     match error {
         AuthError::RootUserMissing => {
             conflict("root_user_not_exist", messages::ROOT_USER_NOT_EXIST)
@@ -494,7 +501,7 @@ fn auth(error: AuthError) -> Row {
     }
 }
 
-fn proposed(error: ProposeError) -> Row {
+fn propose_error_row(error: ProposeError) -> Row {
     match error {
         ProposeError::NoLeader => NO_LEADER,
         ProposeError::TooManyRequests => TOO_MANY_REQUESTS,
@@ -507,7 +514,7 @@ fn proposed(error: ProposeError) -> Row {
             "not_understood",
             "quorate: the leader runs an older release, which cannot read this request: upgrade all nodes",
         ),
-        ProposeError::WrongAnswer => WRONG_ANSWER,
+        ProposeError::WrongAnswer => UNEXPECTED_RESPONSE,
         ProposeError::TimedOut => unknown("timed_out", "etcdserver: request timed out"),
         ProposeError::LeaderLost => unknown(
             "leader_lost",
@@ -520,7 +527,7 @@ fn proposed(error: ProposeError) -> Row {
     }
 }
 
-fn read(error: ReadBarrierError) -> Row {
+fn read_barrier_error_row(error: ReadBarrierError) -> Row {
     match error {
         ReadBarrierError::NoLeader => NO_LEADER,
         ReadBarrierError::TooManyRequests => TOO_MANY_REQUESTS,
@@ -547,7 +554,7 @@ const NO_SPACE: Row = row(
     "no_space",
     messages::NO_SPACE,
 );
-const WRONG_ANSWER: Row = Row {
+const UNEXPECTED_RESPONSE: Row = Row {
     code: Code::Internal,
     http: StatusCode::INTERNAL_SERVER_ERROR,
     name: "wrong_answer",
@@ -606,7 +613,7 @@ mod tests {
 
     use super::*;
 
-    const REFUSALS: [Error; 15] = [
+    const CORE_ERRORS: [Error; 15] = [
         Error::NoSpace,
         Error::Corrupt,
         Error::TooManyAlarms,
@@ -624,10 +631,11 @@ mod tests {
         Error::LeaseTtlTooLarge,
     ];
 
-    fn all() -> Vec<ApiError> {
+    fn all_errors() -> Vec<ApiError> {
         use ProposeError as P;
         use ReadBarrierError as R;
-        let proposals = [
+
+        let propose_errors = [
             P::NoLeader,
             P::TooManyRequests,
             P::NoSpace,
@@ -639,41 +647,43 @@ mod tests {
             P::LeaderLost,
             P::ConnectionLost,
         ];
-        let reads = [R::NoLeader, R::TooManyRequests, R::TimedOut, R::Stopped];
-        let mut all = vec![
+        let read_errors = [R::NoLeader, R::TooManyRequests, R::TimedOut, R::Stopped];
+
+        let mut errors = vec![
             ApiError::RequestTooLarge,
             ApiError::UnknownCompare,
             ApiError::Store("disk".into()),
             ApiError::NoMemory,
-            ApiError::Overtaken,
+            ApiError::InterruptedByCompaction,
             ApiError::CatchingUp,
             ApiError::NoConnection,
-            ApiError::WrongAnswer,
+            ApiError::UnexpectedResponse,
             ApiError::NoPasswordUser,
             ApiError::Login(R::NoLeader),
-            ApiError::RefusedInService(Error::LeaseNotFound),
+            ApiError::RefusedInLockService(Error::LeaseNotFound),
             ApiError::SessionExpired,
             ApiError::NoLeaderKey,
             ApiError::SortedStream,
             ApiError::NotElected,
             ApiError::NoLeaderElected,
         ];
-        all.extend(REFUSALS.map(ApiError::from));
-        all.extend(cluster::all());
-        all.extend(proposals.map(ApiError::from));
-        all.extend(reads.map(ApiError::from));
-        all
+
+        errors.extend(CORE_ERRORS.map(ApiError::from));
+        errors.extend(cluster::all_errors());
+        errors.extend(propose_errors.map(ApiError::from));
+        errors.extend(read_errors.map(ApiError::from));
+        errors
     }
 
     #[test]
     fn texts_match_those_of_the_data_model() {
-        for error in REFUSALS {
-            assert_eq!(refused(error).message, error.to_string());
+        for error in CORE_ERRORS {
+            assert_eq!(core_error_row(error).message, error.to_string());
         }
     }
 
     #[test]
-    fn a_full_disk_is_not_called_unreadable() {
+    fn full_disk_is_reported_as_disk_full_not_store_failed() {
         let before_writing = StoreFault::NoSpace {
             free_bytes: 1,
             needed_bytes: 2,
@@ -682,6 +692,7 @@ mod tests {
         for fault in [before_writing, while_writing] {
             assert_eq!(ApiError::from(fault).row().name, "disk_full");
         }
+
         assert_eq!(
             ApiError::from(StoreFault::Damaged(String::new()))
                 .row()
@@ -691,12 +702,13 @@ mod tests {
     }
 
     #[test]
-    fn etcds_codes() {
-        let table: Vec<(Code, &str)> = all()
+    fn codes_and_messages_match_etcd() {
+        let table: Vec<(Code, &str)> = all_errors()
             .iter()
             .map(|error| error.row())
             .map(|row| (row.code, row.message))
             .collect();
+
         for expected in [
             (Code::InvalidArgument, "etcdserver: key is not provided"),
             (Code::InvalidArgument, "etcdserver: key not found"),
@@ -747,13 +759,13 @@ mod tests {
 
     #[test]
     fn unknown_outcomes_are_never_reported_as_failures() {
-        for error in all() {
+        for error in all_errors() {
             let row = error.row();
             let may_have_been_executed = matches!(
                 error,
-                ApiError::WrongAnswer
-                    | ApiError::Members(ChangeError::Unknown)
-                    | ApiError::Upkeep(UpkeepError::TransferTimedOut)
+                ApiError::UnexpectedResponse
+                    | ApiError::Membership(ChangeError::Unknown)
+                    | ApiError::Maintenance(MaintenanceError::TransferTimedOut)
                     | ApiError::Propose(
                         ProposeError::TimedOut
                             | ProposeError::LeaderLost
@@ -766,6 +778,7 @@ mod tests {
                 may_have_been_executed,
                 "{error:?}"
             );
+
             let retried_by_proxies = row.http == StatusCode::SERVICE_UNAVAILABLE;
             assert!(!(retried_by_proxies && may_have_been_executed), "{error:?}");
         }
@@ -773,7 +786,7 @@ mod tests {
 
     #[test]
     fn statuses_carry_the_name_and_the_outcome() {
-        for error in all() {
+        for error in all_errors() {
             let row = error.row();
             assert_eq!(
                 ErrorCode::from_name(row.name),

@@ -20,23 +20,23 @@ pub use crate::consensus::raft::fuzz::{frame, frame_seeds};
 
 /// The name of a message, and the function that tests its encoding. It returns `false` if the bytes
 /// cannot be decoded.
-type Request = (&'static str, fn(&[u8]) -> bool);
+type MessageCheck = (&'static str, fn(&[u8]) -> bool);
 
 macro_rules! requests {
-    ($($name:literal $message:ty, $take:expr;)*) => {
-        &[$(($name, |bytes| with::<$message>(bytes, $take))),*]
+    ($($name:literal $message:ty, $process:expr;)*) => {
+        &[$(($name, |bytes| check_round_trip::<$message>(bytes, $process))),*]
     };
 }
 
 /// The requests of all services, and the messages between nodes.
-const REQUESTS: &[Request] = requests! {
-    "etcdserverpb.RangeRequest" pb::RangeRequest, range;
-    "etcdserverpb.PutRequest" pb::PutRequest, |put| propose(&Command::Put(convert::put(put)));
+const REQUESTS: &[MessageCheck] = requests! {
+    "etcdserverpb.RangeRequest" pb::RangeRequest, check_range;
+    "etcdserverpb.PutRequest" pb::PutRequest, |put| propose(&Command::Put(convert::put_from_proto(put)));
     "etcdserverpb.DeleteRangeRequest" pb::DeleteRangeRequest,
-        |delete| propose(&Command::DeleteRange(convert::delete_range(delete)));
-    "etcdserverpb.TxnRequest" pb::TxnRequest, txn;
-    "etcdserverpb.CompactionRequest" pb::CompactionRequest, |request| propose(&convert::compact(request));
-    "etcdserverpb.WatchRequest" pb::WatchRequest, watch;
+        |delete| propose(&Command::DeleteRange(convert::delete_range_from_proto(delete)));
+    "etcdserverpb.TxnRequest" pb::TxnRequest, check_txn;
+    "etcdserverpb.CompactionRequest" pb::CompactionRequest, |request| propose(&convert::compact_from_proto(request));
+    "etcdserverpb.WatchRequest" pb::WatchRequest, check_watch;
     "etcdserverpb.LeaseGrantRequest" pb::LeaseGrantRequest, |request| {
         propose(&Command::LeaseGrant(LeaseGrant { id: request.id, ttl_s: request.ttl, now_ms: 9 }));
     };
@@ -73,7 +73,7 @@ const REQUESTS: &[Request] = requests! {
     "etcdserverpb.AuthRoleGetRequest" pb::AuthRoleGetRequest, drop;
     "etcdserverpb.AuthRoleListRequest" pb::AuthRoleListRequest, drop;
     "etcdserverpb.AuthRoleDeleteRequest" pb::AuthRoleDeleteRequest, drop;
-    "etcdserverpb.AuthRoleGrantPermissionRequest" pb::AuthRoleGrantPermissionRequest, grant;
+    "etcdserverpb.AuthRoleGrantPermissionRequest" pb::AuthRoleGrantPermissionRequest, check_grant;
     "etcdserverpb.AuthRoleRevokePermissionRequest" pb::AuthRoleRevokePermissionRequest, drop;
     "v3lockpb.LockRequest" lock::LockRequest, drop;
     "v3lockpb.UnlockRequest" lock::UnlockRequest, drop;
@@ -98,11 +98,11 @@ const REQUESTS: &[Request] = requests! {
 /// If a message changes when it is encoded and decoded again, or if it leads to a command that the
 /// log or the state cannot process.
 pub fn request(input: &[u8]) {
-    let Some((number, bytes)) = input.split_first() else {
+    let Some((index, bytes)) = input.split_first() else {
         return;
     };
-    let (_, take) = REQUESTS[usize::from(*number) % REQUESTS.len()];
-    take(bytes);
+    let (_, check) = REQUESTS[usize::from(*index) % REQUESTS.len()];
+    check(bytes);
 }
 
 /// Messages that contain keys, values or other messages.
@@ -122,6 +122,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
         max_mod_revision: 9,
         ..Default::default()
     };
+
     let op = |request| pb::RequestOp {
         request: Some(request),
     };
@@ -151,6 +152,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
         ],
         ..Default::default()
     };
+
     let watch = pb::WatchRequest {
         request_union: Some(pb::watch_request::RequestUnion::CreateRequest(
             pb::WatchCreateRequest {
@@ -162,6 +164,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
             },
         )),
     };
+
     let permission = authpb::Permission {
         perm_type: 2,
         key: "a".into(),
@@ -171,56 +174,63 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
         name: "r".into(),
         perm: Some(permission),
     };
+
     let proposals = samples::commands()
         .into_iter()
         .filter_map(|(_, command)| crate::format::encode(&command).ok());
     let forwarded = peer::ProposeRequest {
         commands: proposals.collect(),
     };
+
     vec![
-        seed("etcdserverpb.RangeRequest", &range),
-        seed("etcdserverpb.PutRequest", &put),
-        seed("etcdserverpb.TxnRequest", &outer),
-        seed("etcdserverpb.TxnRequest", &inner),
-        seed(
+        encode_seed("etcdserverpb.RangeRequest", &range),
+        encode_seed("etcdserverpb.PutRequest", &put),
+        encode_seed("etcdserverpb.TxnRequest", &outer),
+        encode_seed("etcdserverpb.TxnRequest", &inner),
+        encode_seed(
             "etcdserverpb.CompactionRequest",
             &pb::CompactionRequest {
                 revision: 2,
                 physical: true,
             },
         ),
-        seed("etcdserverpb.WatchRequest", &watch),
-        seed(
+        encode_seed("etcdserverpb.WatchRequest", &watch),
+        encode_seed(
             "etcdserverpb.LeaseGrantRequest",
             &pb::LeaseGrantRequest { ttl: 60, id: 8 },
         ),
-        seed(
+        encode_seed(
             "etcdserverpb.LeaseRevokeRequest",
             &pb::LeaseRevokeRequest { id: 7 },
         ),
-        seed("etcdserverpb.AuthRoleGrantPermissionRequest", &grant),
-        seed("quorate.peer.v1.ProposeRequest", &forwarded),
+        encode_seed("etcdserverpb.AuthRoleGrantPermissionRequest", &grant),
+        encode_seed("quorate.peer.v1.ProposeRequest", &forwarded),
     ]
 }
 
-fn seed(name: &str, message: &impl Message) -> Vec<u8> {
-    let number = REQUESTS.iter().position(|(known, _)| *known == name);
-    let number = number.and_then(|number| u8::try_from(number).ok());
+fn encode_seed(name: &str, message: &impl Message) -> Vec<u8> {
+    let index = REQUESTS
+        .iter()
+        .position(|(entry_name, _)| *entry_name == name);
+    let index = index.and_then(|index| u8::try_from(index).ok());
     [
-        &[number.expect("the message is in the table")],
+        &[index.expect("the message is in the table")],
         &message.encode_to_vec()[..],
     ]
     .concat()
 }
 
 /// Tests the encoding of a message that the JSON gateway created.
-pub(super) fn known(name: &str, bytes: &[u8]) {
-    let request = REQUESTS.iter().find(|(known, _)| *known == name);
-    let (_, take) = request.unwrap_or_else(|| panic!("{name} is not in the table"));
-    assert!(take(bytes), "{name} cannot be read");
+pub(super) fn check_named_message(name: &str, bytes: &[u8]) {
+    let request = REQUESTS.iter().find(|(entry_name, _)| *entry_name == name);
+    let (_, check) = request.unwrap_or_else(|| panic!("{name} is not in the table"));
+    assert!(check(bytes), "{name} cannot be read");
 }
 
-fn with<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8], take: fn(M)) -> bool {
+fn check_round_trip<M: Message + Default + PartialEq + std::fmt::Debug>(
+    bytes: &[u8],
+    process: fn(M),
+) -> bool {
     let message = match M::decode(bytes) {
         Ok(message) => message,
         Err(error) => {
@@ -228,55 +238,56 @@ fn with<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8], take: 
             return false;
         }
     };
+
     assert_eq!(
         M::decode(message.encode_to_vec().as_slice()).as_ref(),
         Ok(&message)
     );
-    take(message);
+    process(message);
     true
 }
 
 /// Every error must have a text.
-fn refused(error: ApiError) {
+fn assert_has_message(error: ApiError) {
     assert!(!Status::from(error).message().is_empty());
 }
 
-fn range(request: pb::RangeRequest) {
-    match convert::range(request) {
-        Ok(range) => super::fuzz::read(&range),
-        Err(error) => refused(error),
+fn check_range(request: pb::RangeRequest) {
+    match convert::range_from_proto(request) {
+        Ok(range) => super::fuzz::plan_read(&range),
+        Err(error) => assert_has_message(error),
     }
 }
 
 /// Plans a read in an empty store.
-pub(super) fn read(range: &kv_core::Range) {
+pub(super) fn plan_read(range: &kv_core::Range) {
     if range.validate().is_ok() {
         // Errors are fine, too: clients receive them.
         let _ = State::new().plan(range);
     }
 }
 
-fn txn(request: pb::TxnRequest) {
+fn check_txn(request: pb::TxnRequest) {
     convert::is_serializable(&request);
-    match convert::txn(request) {
+    match convert::txn_from_proto(request) {
         Ok(txn) => propose(&Command::Txn(txn)),
-        Err(error) => refused(error),
+        Err(error) => assert_has_message(error),
     }
 }
 
-fn watch(request: pb::WatchRequest) {
+fn check_watch(request: pb::WatchRequest) {
     if let Some(pb::watch_request::RequestUnion::CreateRequest(create)) = request.request_union {
         KeyRange::new(&create.key, &create.range_end).contains(b"a");
     }
 }
 
-fn grant(request: pb::AuthRoleGrantPermissionRequest) {
-    match request.perm.map(auth::granted).transpose() {
+fn check_grant(request: pb::AuthRoleGrantPermissionRequest) {
+    match request.perm.map(auth::permission_from_proto).transpose() {
         Ok(permission) => propose(&Command::Auth(kv_core::AuthCommand::RoleGrant {
             role: request.name,
             permission,
         })),
-        Err(error) => refused(error),
+        Err(error) => assert_has_message(error),
     }
 }
 
@@ -286,10 +297,10 @@ mod tests {
 
     /// Frames that a release has written must be readable, not just harmless.
     #[test]
-    fn valid_frames_are_valid() {
-        let kept = quorate_fuzzing::valid("frame");
-        assert!(!kept.is_empty());
-        for input in kept.into_iter().chain(super::frame_seeds()) {
+    fn stored_and_seed_frames_are_valid() {
+        let stored_frames = quorate_fuzzing::valid("frame");
+        assert!(!stored_frames.is_empty());
+        for input in stored_frames.into_iter().chain(super::frame_seeds()) {
             assert!(
                 crate::consensus::raft::fuzz::is_valid(&input),
                 "{input:02x?}"
@@ -297,6 +308,7 @@ mod tests {
         }
     }
 
+    // `scripts/fuzz` finds the following tests by the names of their fuzz targets.
     #[test]
     fn frame() {
         twin("frame", super::frame_seeds(), super::frame);

@@ -40,75 +40,91 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 const AHEAD_MS_MAX: u64 = 60_000;
 
 /// What to show.
-pub(super) struct Request {
+pub(super) struct HistoryRequest {
     pub(super) key: Bytes,
     pub(super) range_end: Bytes,
     /// Keys with this prefix are neither listed nor counted.
     pub(super) exclude: Option<Bytes>,
     pub(super) revisions: RangeInclusive<i64>,
-    /// Number of revisions, and of keys for each.
+    /// Maximum number of revisions.
     pub(super) limit: usize,
-    pub(super) keys: usize,
+    /// Maximum number of keys that are listed for each revision.
+    pub(super) keys_per_revision: usize,
     pub(super) with_values: bool,
     pub(super) with_addresses: bool,
 }
 
 /// The writes of one revision.
 #[derive(Default)]
-struct Writes {
+struct RevisionWrites {
     counts: history::Revision,
     listed: Vec<(Change, KeyWrite)>,
 }
 
 /// Reads a page. The caller must be allowed to read the keys.
-pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault> {
+pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History, StoreFault> {
     let store = node.store();
-    let settle = settled_times(node)?;
-    let mut later_ms = u64::MAX;
+    let display_time = monotonic_time_fn(node)?;
+    let mut next_revision_ms = u64::MAX;
+
     let mut page = History::default();
     page.revision = store.revision();
     page.compacted = store.compacted().max(0);
-    let limit = request.limit.min(LISTED_KEYS_MAX / request.keys.max(1));
-    let mut bytes = 0;
+
+    let limit = request
+        .limit
+        .min(LISTED_KEYS_MAX / request.keys_per_revision.max(1));
+    let mut page_bytes = 0;
     // Fetch one extra revision to find out whether there is another page.
-    for (revision, writes) in newest(store, request, page.revision, limit + 1)
+    for (revision, writes) in newest_revisions(store, request, page.revision, limit + 1)
         .into_iter()
         .rev()
     {
-        if page.revisions.len() == limit || bytes >= PAGE_BYTES_MAX {
+        if page.revisions.len() == limit || page_bytes >= PAGE_BYTES_MAX {
             page.next = Some(revision);
             break;
         }
-        let mut shown = writes.counts;
-        shown.revision = revision;
+
+        let mut entry = writes.counts;
+        entry.revision = revision;
         let authorship = store.authors(revision..=revision, 1)?.pop();
         // Concurrent requests can get their revisions in another order than their times.
-        shown.unix_ms = authorship.as_ref().map(|known| settle(known).min(later_ms));
-        later_ms = shown.unix_ms.unwrap_or(later_ms);
-        shown.time = shown.unix_ms.map(time::utc);
-        (shown.author, shown.rewrite) = author(authorship, request.with_addresses);
+        entry.unix_ms = authorship
+            .as_ref()
+            .map(|authorship| display_time(authorship).min(next_revision_ms));
+        next_revision_ms = entry.unix_ms.unwrap_or(next_revision_ms);
+        entry.time = entry.unix_ms.map(time::utc);
+        (entry.author, entry.rewrite) = describe_author(authorship, request.with_addresses);
+
         for (mut change, write) in writes.listed {
             if request.with_values {
-                add_values(store, write, &mut change, &mut bytes)?;
+                add_values(store, write, &mut change, &mut page_bytes)?;
             }
-            shown.changes.push(change);
+            entry.changes.push(change);
         }
-        page.revisions.push(shown);
+        page.revisions.push(entry);
     }
     Ok(page)
 }
 
 /// Returns a function that gives the displayed time of a revision. These times are monotonic even
 /// if a clock was set back.
-pub(super) fn settled_times(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
+pub(super) fn monotonic_time_fn(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
     let clock = node.inner.times.lock().clock_steps(node.store(), now_ms)?;
-    Ok(move |one: &Authorship| clock.monotonic_time_ms((one.revision, one.unix_ms), now_ms))
+    Ok(move |authorship: &Authorship| {
+        clock.monotonic_time_ms((authorship.revision, authorship.unix_ms), now_ms)
+    })
 }
 
 /// The newest revisions that have written any of the keys.
-fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTreeMap<i64, Writes> {
-    let mut found: BTreeMap<i64, Writes> = BTreeMap::new();
+fn newest_revisions(
+    store: &Store,
+    request: &HistoryRequest,
+    current_revision: i64,
+    limit: usize,
+) -> BTreeMap<i64, RevisionWrites> {
+    let mut found: BTreeMap<i64, RevisionWrites> = BTreeMap::new();
     let mut oldest = *request.revisions.start();
     let mut visit = |key: &[u8], write: KeyWrite| {
         let is_excluded = request
@@ -118,10 +134,11 @@ fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTree
         if is_excluded || write.at.main < oldest {
             return false;
         }
+
         found
             .entry(write.at.main)
             .or_default()
-            .add(key, write, request.keys);
+            .add(key, write, request.keys_per_revision);
         if found.len() > limit
             && let Some((dropped, _)) = found.pop_first()
         {
@@ -129,17 +146,19 @@ fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTree
         }
         true
     };
-    let through = current.min(*request.revisions.end());
-    let mut next = Some(request.key.clone());
-    while let Some(from) = next {
-        let keys = KeyRange::new(&from, &request.range_end);
-        next =
-            store.with_state(|state| state.visit_writes(keys, KEYS_PER_SLICE, through, &mut visit));
+
+    let last_revision = current_revision.min(*request.revisions.end());
+    let mut next_key = Some(request.key.clone());
+    while let Some(start_key) = next_key {
+        let keys = KeyRange::new(&start_key, &request.range_end);
+        next_key = store.with_state(|state| {
+            state.visit_writes(keys, KEYS_PER_SLICE, last_revision, &mut visit)
+        });
     }
     found
 }
 
-impl Writes {
+impl RevisionWrites {
     fn add(&mut self, key: &[u8], write: KeyWrite, keys_max: usize) {
         let (action, count) = match write.version {
             0 => ("delete", &mut self.counts.deleted),
@@ -147,6 +166,7 @@ impl Writes {
             _ => ("update", &mut self.counts.updated),
         };
         *count += 1;
+
         if self.listed.len() < keys_max {
             let mut change = Change::default();
             change.action = action.to_owned();
@@ -161,69 +181,76 @@ fn add_values(
     store: &Store,
     write: KeyWrite,
     change: &mut Change,
-    bytes: &mut usize,
+    page_bytes: &mut usize,
 ) -> Result<(), StoreFault> {
-    if *bytes >= PAGE_BYTES_MAX {
+    if *page_bytes >= PAGE_BYTES_MAX {
         change.cut = true;
         return Ok(());
     }
-    let own = Some(write.at).filter(|_| write.version > 0);
-    let read = |at: Option<kv_core::Revision>| {
-        at.map(|at| store.put_at(at))
-            .transpose()
-            .map(Option::flatten)
+
+    // Version 0 is a deletion, which has no value.
+    let put_revision = (write.version > 0).then_some(write.at);
+    let read_value = |revision: Option<kv_core::Revision>| match revision {
+        Some(revision) => store.put_at(revision),
+        None => Ok(None),
     };
-    let before = read(write.previous)?;
-    let after = read(own)?;
+    let before = read_value(write.previous)?;
+    let after = read_value(put_revision)?;
     describe(
         change,
         [&before, &after].map(|kv| kv.as_ref().map(|kv| &kv.value[..])),
         VALUE_BYTES_MAX,
         true,
     );
-    let excerpts = [&change.before, &change.after]
+
+    let excerpt_sizes = [&change.before, &change.after]
         .into_iter()
         .flatten()
         .map(|value| value.0.len());
-    *bytes += excerpts
+    *page_bytes += excerpt_sizes
         .chain(change.diff.as_ref().map(String::len))
         .sum::<usize>();
     Ok(())
 }
 
-fn author(
+/// The author of a revision, and the mark of the undo, revert or import that wrote it, if any.
+fn describe_author(
     authorship: Option<Authorship>,
     with_addresses: bool,
 ) -> (history::Author, Option<history::Mark>) {
-    let mut shown = history::Author::default();
+    let mut author = history::Author::default();
     let mut rewrite = None;
-    let kind = match authorship.map(|known| known.author) {
+    let kind = match authorship.map(|authorship| authorship.author) {
         Some(Author::Client { user, address }) => {
-            shown.user = Some(user.into_string()).filter(|user| !user.is_empty());
+            author.user = Some(user.into_string()).filter(|user| !user.is_empty());
             let (address, mark) = mark::split(&address);
             rewrite = mark;
             let mut addresses = address
                 .split_whitespace()
                 .filter(|_| with_addresses)
                 .map(str::to_owned);
-            shown.address = addresses.next();
-            shown.through = addresses.next();
+            author.address = addresses.next();
+            author.through = addresses.next();
             "client"
         }
         Some(Author::Expiry { lease }) => {
-            shown.lease = Some(format!("{lease:016x}"));
+            author.lease = Some(format!("{lease:016x}"));
             "lease"
         }
         Some(Author::Node) => "node",
         _ => "unknown",
     };
-    shown.kind = kind.to_owned();
-    (shown, rewrite)
+
+    author.kind = kind.to_owned();
+    (author, rewrite)
 }
 
 /// Finds the revisions just before and after a time.
-async fn around(session: &Session, when: When) -> Result<Around, Problem> {
-    session.allow_as("revision", kv_core::Request::User).await?;
+async fn revisions_around(session: &Session, when: When) -> Result<Around, Problem> {
+    session
+        .authorize_action("revision", kv_core::Request::User)
+        .await?;
+
     let now_ms = session.node().unix_ms();
     let unix_ms = when.unix_ms(now_ms).unwrap_or(now_ms);
     if unix_ms > now_ms + AHEAD_MS_MAX {
@@ -234,20 +261,23 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
         );
         return Err(Problem::bad_request("future_time", message));
     }
+
     // A node that is behind would take its last revision for the current one.
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
+
     let node = session.node();
-    let around = session
-        .scan(|| {
+    let neighbors = session
+        .run_scan(|| {
             node.inner
                 .times
                 .lock()
                 .resolve(node.store(), unix_ms, now_ms)
         })
         .await;
-    around.map_err(ApiError::from)?.map_err(|AmbiguousTime { step, revisions }| {
+
+    neighbors.map_err(ApiError::from)?.map_err(|AmbiguousTime { step, revisions }| {
         let message = format!(
             "{} is ambiguous, because the cluster's clock went back from {} to {}: it may mean any revision from {} to {}. Give a revision instead",
             time::utc(unix_ms),
@@ -263,11 +293,12 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
 /// The revision that was the current one at a time. A revision stands for itself.
 pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Problem> {
     if let When::Revision(revision) = when {
-        return unmistaken(session, revision).await;
+        return reject_timestamp_as_revision(session, revision).await;
     }
-    let around = around(session, when).await?;
-    around.current.ok_or_else(|| {
-        let known = match around.next {
+
+    let neighbors = revisions_around(session, when).await?;
+    neighbors.current.ok_or_else(|| {
+        let hint = match neighbors.next {
             Some(next) => format!(
                 "the oldest known time is {}, of revision {}",
                 time::utc(next.unix_ms),
@@ -276,32 +307,45 @@ pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Pr
             None => "no later revision has a known time".to_owned(),
         };
         let message =
-            format!("{TIME_UNKNOWN} compacted, or was written before times were recorded: {known}");
+            format!("{TIME_UNKNOWN} compacted, or was written before times were recorded: {hint}");
         Problem::new(StatusCode::GONE, "time_unknown", message)
     })
 }
 
 /// The first revision that is known to be later than a time, if there is one. A revision stands for
 /// itself.
-pub(super) async fn first_since(session: &Session, when: When) -> Result<Option<i64>, Problem> {
+pub(super) async fn first_revision_since(
+    session: &Session,
+    when: When,
+) -> Result<Option<i64>, Problem> {
     match when {
-        When::Revision(revision) => unmistaken(session, revision).await.map(Some),
-        _ => Ok(around(session, when).await?.next.map(|next| next.revision)),
+        When::Revision(revision) => reject_timestamp_as_revision(session, revision)
+            .await
+            .map(Some),
+        _ => Ok(revisions_around(session, when)
+            .await?
+            .next
+            .map(|next| next.revision)),
     }
 }
 
 /// Rejects a revision that looks like a Unix timestamp without its `@`. Used as a bound, it would
 /// silently include everything or nothing.
-async fn unmistaken(session: &Session, revision: i64) -> Result<i64, Problem> {
-    let is_future = || revision > session.node().store().revision();
-    let Some(why) = time::mistaken_for_revision(revision).filter(|_| is_future()) else {
+async fn reject_timestamp_as_revision(session: &Session, revision: i64) -> Result<i64, Problem> {
+    let Some(reason) = time::mistaken_for_revision(revision) else {
         return Ok(revision);
     };
-    session.allow_as("revision", kv_core::Request::User).await?;
-    session.barrier().await?;
+    if revision <= session.node().store().revision() {
+        return Ok(revision);
+    }
+
+    session
+        .authorize_action("revision", kv_core::Request::User)
+        .await?;
+    session.read_barrier().await?;
     // A watch may begin with the next revision.
     if revision > session.node().store().revision() + 1 {
-        Err(Problem::bad_request("bad_query", why))
+        Err(Problem::bad_request("bad_query", reason))
     } else {
         Ok(revision)
     }

@@ -43,7 +43,7 @@ pub(crate) mod server;
 mod web;
 
 pub(crate) use admin::version::{EtcdProfile, EtcdVersion, version_route};
-pub(crate) use admission::Admission;
+pub(crate) use admission::StartupAdmission;
 use server::switch::Front;
 pub use web::browsers::Browsers;
 pub(crate) use web::browsers::{OriginError, is_probe};
@@ -63,7 +63,8 @@ pub(crate) fn client_port(
 ) -> ClientPort {
     crate::telemetry::metrics::install();
     let api = request::calls::Api::new(node, profile);
-    let http = admin::probes::router()
+
+    let http_routes = admin::probes::router()
         .merge(rest::router())
         .merge(admin::autopilot::router())
         .merge(admin::standby::router())
@@ -73,21 +74,26 @@ pub(crate) fn client_port(
         .merge(openapi::router())
         .merge(admin::console::router(is_demo))
         .method_not_allowed_fallback(web::problem::wrong_method);
-    let others = etcd::router(&api);
+
+    let other_grpc_services = etcd::router(&api);
     let gateway = gateway::router(
         api.clone(),
-        others
+        other_grpc_services
             .clone()
-            .route_service(&format!("{}{{method}}", etcd::KV_PATH), etcd::kv(&api))
+            .route_service(
+                &format!("{}{{method}}", etcd::KV_PATH),
+                etcd::kv_service(&api),
+            )
             .fallback(admin::probes::not_found),
         api.message_bytes_max(),
     );
+
     Front {
         path: etcd::KV_PATH,
         grpc: etcd::kv_endpoint(&api),
-        rest: others
+        rest: other_grpc_services
             .merge(gateway)
-            .merge(http)
+            .merge(http_routes)
             .fallback(admin::probes::not_found),
     }
 }

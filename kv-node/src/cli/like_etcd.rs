@@ -69,7 +69,7 @@ pub fn version() -> String {
     let own = env!("CARGO_PKG_VERSION");
     format!(
         "etcd Version: {}\nQuorate Version: {own}\n",
-        crate::api::EtcdVersion::default().server()
+        crate::api::EtcdVersion::default().server_version()
     )
 }
 

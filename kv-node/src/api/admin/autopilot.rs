@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use http::{Request, StatusCode};
-use kv_core::Request as Asked;
+use kv_core::Request as AccessRequest;
 
 use crate::{
     api::{errors::ApiError, request::calls::Api, web::problem::Problem},
@@ -19,23 +19,25 @@ use crate::{
 
 /// The route.
 pub(in crate::api) fn router() -> Router<Api> {
-    Router::new().route("/v1/cluster/autopilot", get(serve))
+    Router::new().route("/v1/cluster/autopilot", get(get_report))
 }
 
-async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
-    let session = api.session_of(request.headers(), request.extensions());
-    let response = match session.allow(Asked::User).await {
-        Ok(()) => report(&api).await,
-        Err(refused) => Problem::from(refused).into_response(),
+async fn get_report(State(api): State<Api>, request: Request<Body>) -> Response {
+    let session = api.session_from_parts(request.headers(), request.extensions());
+    let response = match session.authorize(AccessRequest::User).await {
+        Ok(()) => report_response(&api).await,
+        Err(error) => Problem::from(error).into_response(),
     };
-    api.metrics().rest(response.status());
+
+    api.metrics().count_rest_response(response.status());
     response
 }
 
-async fn report(api: &Api) -> Response {
+async fn report_response(api: &Api) -> Response {
     // Without a leader, fail before the client times out.
     let deadline = api.deadline().min(api.node().elected_by());
     let report = api.node().membership().ask_for_report(deadline).await;
+
     match report {
         Ok(report) => Json(report.with_stalls()).into_response(),
         Err(NoReport::NoLeader) => {

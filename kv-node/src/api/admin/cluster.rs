@@ -3,7 +3,7 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `GET /v1/cluster` | the state as JSON, see [`kv_proto::cluster::Cluster`] |
+//! | `GET /v1/cluster` | the state as JSON, see [`kv_proto::cluster::HandlerState`] |
 //! | `GET /v1/cluster/events` | the same as server-sent events, once a second and whenever the leader or the members change |
 //! | `GET /v1/cluster/evidence` | what the members have seen of their links and machines, for a bug report |
 //! | `GET /v1/cluster/load` | the requests per second in the last hour |
@@ -28,7 +28,7 @@ use axum::{
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderValue, Request, StatusCode, header};
-use kv_core::{Command, DeleteRange, Put, Request as Asked};
+use kv_core::{Command, DeleteRange, Put, Request as AccessRequest};
 use tokio::{task::JoinHandle, time::Instant};
 use tonic::Code;
 
@@ -45,22 +45,22 @@ use crate::{
 };
 
 /// How long a client waits before it reconnects.
-const RETRY: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// Interval of comments between the reports, so that clients soon notice a node that hangs.
-const KEEP_ALIVE: Duration = Duration::from_millis(250);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for the first report.
-const REPORT_WITHIN: Duration = Duration::from_secs(4);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for the event of a traced write.
-const EVENT_WITHIN: Duration = Duration::from_secs(1);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The prefix of the keys of traced writes.
 const TRACE_PREFIX: &str = "quorate/trace/";
 /// The action in the audit log, as for gRPC.
-const MOVE_LEADER: &str = "MoveLeader";
-const SET_PRIORITY: &str = "SetLeaderPriority";
+const MOVE_LEADER_ACTION: &str = "MoveLeader";
+const SET_PRIORITY_ACTION: &str = "SetLeaderPriority";
 
 /// The state shared by the `/v1/cluster` handlers.
 #[derive(Clone)]
-struct Cluster {
+struct HandlerState {
     api: Api,
     overview: Overview,
 }
@@ -68,61 +68,65 @@ struct Cluster {
 /// The routes.
 pub(in crate::api) fn router(api: Api, overview: Overview) -> Router {
     Router::new()
-        .route("/v1/cluster", get(report))
-        .route("/v1/cluster/events", get(events))
-        .route("/v1/cluster/evidence", get(evidence))
-        .route("/v1/cluster/load", get(load))
-        .route("/v1/cluster/revisions", get(revisions))
-        .route("/v1/cluster/usage", get(usage))
-        .route("/v1/cluster/trace", post(trace))
-        .route("/v1/cluster/leader/{id}", post(lead))
+        .route("/v1/cluster", get(get_report))
+        .route("/v1/cluster/events", get(stream_reports))
+        .route("/v1/cluster/evidence", get(get_evidence))
+        .route("/v1/cluster/load", get(get_load))
+        .route("/v1/cluster/revisions", get(get_revision_ages))
+        .route("/v1/cluster/usage", get(get_usage))
+        .route("/v1/cluster/trace", post(trace_write))
+        .route("/v1/cluster/leader/{id}", post(transfer_leader))
         .route("/v1/cluster/priority/{id}/{priority}", post(set_priority))
-        .with_state(Cluster { api, overview })
+        .with_state(HandlerState { api, overview })
 }
 
 /// Callers that may list the members may also see the cluster.
-async fn allowed(session: Session) -> Result<Session, Response> {
-    match session.allow_diagnosis("request").await {
+async fn authorize_viewer(session: Session) -> Result<Session, Response> {
+    match session.authorize_diagnosis("request").await {
         Ok(()) => Ok(session),
-        Err(refused) => Err(Problem::from(refused).into_response()),
+        Err(rejection) => Err(Problem::from(rejection).into_response()),
     }
 }
 
-/// The part of a report that the caller may see: names of keys are for administrators.
-async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
+/// Returns a function that selects the part of a report that the caller may see. Names of keys are
+/// for administrators.
+async fn report_selector(session: &Session) -> fn(ReportJson) -> Bytes {
     if session.diagnosis_token().is_some() {
         return |report| report.public;
     }
 
     // A member that has just joined gets reports of the others before it knows that authentication
     // is enabled.
-    if session.node().is_current() && session.check(Asked::Admin).await.is_ok() {
+    if session.node().is_current() && session.check_permission(AccessRequest::Admin).await.is_ok() {
         |report| report.whole
     } else {
         |report| report.public
     }
 }
 
-async fn lead(
-    State(cluster): State<Cluster>,
+async fn transfer_leader(
+    State(state): State<HandlerState>,
     id: Result<Path<String>, PathRejection>,
     request: Request<Body>,
 ) -> Response {
-    let session = cluster
-        .api
-        .session_of(request.headers(), request.extensions());
-    if let Err(refused) = session.allow_admin(MOVE_LEADER).await {
-        return Problem::from(refused).into_response();
+    let session = state.session(&request);
+    if let Err(rejection) = session.authorize_admin(MOVE_LEADER_ACTION).await {
+        return Problem::from(rejection).into_response();
     }
-    let Some(member) = id.ok().and_then(|id| kv_process::numbers::id(&id)) else {
+
+    let Some(member_id) = id.ok().and_then(|id| kv_process::numbers::id(&id)) else {
         return Problem::bad_request("bad_id", "expected a member ID in hexadecimal")
             .into_response();
     };
-    session.account().log(MOVE_LEADER, None, |line| {
-        line.outcome = "allowed";
-        line.detail = Some(format!("member {member:x}"));
-    });
-    if cluster.overview.lead(member).await {
+
+    session
+        .audit_context()
+        .log(MOVE_LEADER_ACTION, None, |line| {
+            line.outcome = "allowed";
+            line.detail = Some(format!("member {member_id:x}"));
+        });
+
+    if state.overview.lead(member_id).await {
         StatusCode::NO_CONTENT.into_response()
     } else {
         Problem::new(
@@ -135,18 +139,17 @@ async fn lead(
 }
 
 async fn set_priority(
-    State(cluster): State<Cluster>,
+    State(state): State<HandlerState>,
     path: Result<Path<(String, String)>, PathRejection>,
     request: Request<Body>,
 ) -> Response {
-    let session = cluster
-        .api
-        .session_of(request.headers(), request.extensions());
-    if let Err(refused) = session.allow_admin(SET_PRIORITY).await {
-        return Problem::from(refused).into_response();
+    let session = state.session(&request);
+    if let Err(rejection) = session.authorize_admin(SET_PRIORITY_ACTION).await {
+        return Problem::from(rejection).into_response();
     }
+
     let (id, priority) = path.map(|Path(path)| path).unwrap_or_default();
-    let Some(member) = kv_process::numbers::id(&id) else {
+    let Some(member_id) = kv_process::numbers::id(&id) else {
         return Problem::bad_request("bad_id", "expected a member ID in hexadecimal")
             .into_response();
     };
@@ -154,17 +157,21 @@ async fn set_priority(
         return Problem::bad_request("bad_priority", "expected a priority from 0 to 255")
             .into_response();
     };
-    session.account().log(SET_PRIORITY, None, |line| {
-        line.outcome = "allowed";
-        line.detail = Some(format!("member {member:x}, priority {priority}"));
-    });
-    let changed = session
+
+    session
+        .audit_context()
+        .log(SET_PRIORITY_ACTION, None, |line| {
+            line.outcome = "allowed";
+            line.detail = Some(format!("member {member_id:x}, priority {priority}"));
+        });
+
+    let result = session
         .node()
         .inner
         .leader_transfer
-        .set_priority(member, priority)
+        .set_priority(member_id, priority)
         .await;
-    let problem = match changed.map_err(|status| status.code()) {
+    let problem = match result.map_err(|status| status.code()) {
         Ok(()) => return StatusCode::NO_CONTENT.into_response(),
         Err(Code::NotFound) => Problem::new(
             StatusCode::NOT_FOUND,
@@ -182,59 +189,49 @@ async fn set_priority(
     problem.into_response()
 }
 
-async fn report(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = match allowed(
-        cluster
-            .api
-            .session_of(request.headers(), request.extensions()),
-    )
-    .await
-    {
+async fn get_report(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    let session = match authorize_viewer(session).await {
         Ok(session) => session,
-        Err(refused) => return refused,
+        Err(rejection) => return rejection,
     };
-    latest(&cluster.overview, shown(&session).await).await
+
+    respond_with_latest_report(&state.overview, report_selector(&session).await).await
 }
 
-async fn evidence(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    match allowed(
-        cluster
-            .api
-            .session_of(request.headers(), request.extensions()),
-    )
-    .await
-    {
-        Ok(_) => latest(&cluster.overview, |report| report.evidence).await,
-        Err(refused) => refused,
+async fn get_evidence(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    match authorize_viewer(session).await {
+        Ok(_) => respond_with_latest_report(&state.overview, |report| report.evidence).await,
+        Err(rejection) => rejection,
     }
 }
 
-async fn load(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    match allowed(
-        cluster
-            .api
-            .session_of(request.headers(), request.extensions()),
-    )
-    .await
-    {
-        Ok(_) => Json(cluster.overview.load().await).into_response(),
-        Err(refused) => refused,
+async fn get_load(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    match authorize_viewer(session).await {
+        Ok(_) => Json(state.overview.load().await).into_response(),
+        Err(rejection) => rejection,
     }
 }
 
 /// Responds with a part of the latest report.
-async fn latest(overview: &Overview, shown: fn(ReportJson) -> Bytes) -> Response {
+async fn respond_with_latest_report(
+    overview: &Overview,
+    select_part: fn(ReportJson) -> Bytes,
+) -> Response {
     let mut reports = overview.watch();
-    let first = reports.wait_for(Option::is_some);
-    let report = match tokio::time::timeout(REPORT_WITHIN, first).await {
-        Ok(Ok(report)) => shown(report.clone().unwrap_or_default()),
-        _ => return no_report(),
+    let first_report = reports.wait_for(Option::is_some);
+    let report = match tokio::time::timeout(REPORT_TIMEOUT, first_report).await {
+        Ok(Ok(report)) => select_part(report.clone().unwrap_or_default()),
+        _ => return no_report_response(),
     };
+
     let json = HeaderValue::from_static("application/json");
     ([(header::CONTENT_TYPE, json)], report).into_response()
 }
 
-fn no_report() -> Response {
+fn no_report_response() -> Response {
     Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "no_report",
@@ -243,15 +240,14 @@ fn no_report() -> Response {
     .into_response()
 }
 
-async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = cluster
-        .api
-        .session_of(request.headers(), request.extensions());
-    if let Err(refused) = session.allow_admin("usage").await {
-        return Problem::from(refused).into_response();
+async fn get_usage(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    if let Err(rejection) = session.authorize_admin("usage").await {
+        return Problem::from(rejection).into_response();
     }
-    let mut reports = cluster.overview.watch();
-    let counted = async {
+
+    let mut reports = state.overview.watch();
+    let first_usage = async {
         loop {
             let latest = reports.borrow_and_update().clone();
             match latest.and_then(|report| report.usage) {
@@ -260,140 +256,146 @@ async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
             }
         }
     };
-    let counted = tokio::time::timeout(REPORT_WITHIN, counted);
-    let (Ok(Some(counted)), largest) = tokio::join!(counted, cluster.overview.largest()) else {
-        return no_report();
+    let first_usage = tokio::time::timeout(REPORT_TIMEOUT, first_usage);
+    let (Ok(Some(usage)), largest) = tokio::join!(first_usage, state.overview.largest()) else {
+        return no_report_response();
     };
-    let mut usage = (*counted).clone();
+
+    let mut usage = (*usage).clone();
     usage.largest = largest;
     Json(usage).into_response()
 }
 
-async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = match allowed(
-        cluster
-            .api
-            .session_of(request.headers(), request.extensions()),
-    )
-    .await
-    {
+async fn stream_reports(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    let session = match authorize_viewer(session).await {
         Ok(session) => session,
-        Err(refused) => return refused,
+        Err(rejection) => return rejection,
     };
-    let mut reports = cluster.overview.watch();
+
+    let mut reports = state.overview.watch();
     reports.mark_changed();
-    let stopping = cluster.api.node().stopping();
+    let stopping = state.api.node().stopping();
     let events = stream::unfold((session, reports), |(session, mut reports)| async move {
         loop {
             reports.changed().await.ok()?;
             let report = reports.borrow_and_update().clone();
             if let Some(report) = report {
                 // The user may have lost a role since the last event.
-                session.check_diagnosis().await.ok()?;
-                let text = String::from_utf8_lossy(&shown(&session).await(report)).into_owned();
-                let event = Event::default().retry(RETRY).data(text);
+                session.check_diagnosis_access().await.ok()?;
+
+                let select_part = report_selector(&session).await;
+                let text = String::from_utf8_lossy(&select_part(report)).into_owned();
+                let event = Event::default().retry(RECONNECT_DELAY).data(text);
                 return Some((Ok::<_, Infallible>(event), (session, reports)));
             }
         }
     });
+
     let events = Sse::new(events.take_until(stopping.cancelled_owned()))
-        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
+        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     (UNBUFFERED, events).into_response()
 }
 
-async fn revisions(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    match allowed(
-        cluster
-            .api
-            .session_of(request.headers(), request.extensions()),
-    )
-    .await
-    {
-        Ok(_) => Json(cluster.api.node().instruments().ages().at(Instant::now())).into_response(),
-        Err(refused) => refused,
+async fn get_revision_ages(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    match authorize_viewer(session).await {
+        Ok(_) => Json(state.api.node().instruments().ages().at(Instant::now())).into_response(),
+        Err(rejection) => rejection,
     }
 }
 
-async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = cluster
-        .api
-        .session_of(request.headers(), request.extensions());
-    if let Err(refused) = session.allow(Asked::User).await {
-        return Problem::from(refused).into_response();
+async fn trace_write(State(state): State<HandlerState>, request: Request<Body>) -> Response {
+    let session = state.session(&request);
+    if let Err(rejection) = session.authorize(AccessRequest::User).await {
+        return Problem::from(rejection).into_response();
     }
+
     let key = format!("{TRACE_PREFIX}{:016x}", rand::random::<u64>());
     // Write in a separate task, so that the key is deleted even if the client disconnects.
-    let writing = {
-        let cluster = cluster.clone();
+    let write_task = {
+        let state = state.clone();
         let key = key.clone();
-        tokio::spawn(async move { cluster.write(&session, &key).await })
+        tokio::spawn(async move { state.put_and_delete(&session, &key).await })
     };
-    let written = writing
+
+    let result = write_task
         .await
         .unwrap_or(Err(ApiError::Propose(ProposeError::TimedOut)));
-    match written {
-        Ok(write) => Json(cluster.overview.trace(key, write).await).into_response(),
+    match result {
+        Ok(write) => Json(state.overview.trace(key, write).await).into_response(),
         Err(error) => Problem::from(error).into_response(),
     }
 }
 
-impl Cluster {
+impl HandlerState {
+    fn session(&self, request: &Request<Body>) -> Session {
+        self.api
+            .session_from_parts(request.headers(), request.extensions())
+    }
+
     /// Writes a key that does not exist yet, and deletes it again.
-    async fn write(&self, session: &Session, key: &str) -> Result<Write, ApiError> {
+    async fn put_and_delete(&self, session: &Session, key: &str) -> Result<Write, ApiError> {
         // Wait for the first report, after which all members record timings. They stop a few
         // seconds after the last report.
         let mut reports = self.overview.watch();
-        let first = reports.wait_for(Option::is_some);
-        let _ = tokio::time::timeout(REPORT_WITHIN, first).await;
+        let first_report = reports.wait_for(Option::is_some);
+        let _ = tokio::time::timeout(REPORT_TIMEOUT, first_report).await;
+
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let watched = self.event_of(key.clone());
-        let received = Instant::now();
+        let event_task = self.spawn_event_watcher(key.clone());
+
+        let received_at = Instant::now();
         let put = Command::Put(Put {
             key: key.clone(),
             value: Bytes::from_static(b"Follow this write"),
             ..Put::default()
         });
         // In a box, because the future is large.
-        let (written, forwarded) = track_forwarding(Box::pin(session.propose(put))).await;
-        let written = match written {
+        let (put_result, forwarded) = track_forwarding(Box::pin(session.propose(put))).await;
+        let put_result = match put_result {
             Err(error) if error.row().executed == Executed::No => return Err(error),
             // After any other error, the key may exist all the same.
-            written => written,
+            put_result => put_result,
         };
-        let answered = Instant::now();
-        let watched = match &written {
-            Ok(_) => watched.await.ok().flatten(),
+        let responded_at = Instant::now();
+
+        let event_at = match &put_result {
+            Ok(_) => event_task.await.ok().flatten(),
             Err(_) => None,
         };
+
         let delete = Command::DeleteRange(DeleteRange {
             key,
             ..DeleteRange::default()
         });
-        let deleted = match session.propose(delete.clone()).await {
+        let delete_result = match session.propose(delete.clone()).await {
             Err(_) => session.propose(delete).await,
-            deleted => deleted,
+            delete_result => delete_result,
         };
-        let (revision, _) = written?;
-        deleted?;
+
+        let (revision, _) = put_result?;
+        delete_result?;
         Ok(Write {
-            received,
+            received: received_at,
             forwarded,
-            watched,
-            answered,
+            watched: event_at,
+            answered: responded_at,
             revision,
         })
     }
 
-    /// Watches a key, and returns when its first event arrives.
-    fn event_of(&self, key: Bytes) -> JoinHandle<Option<Instant>> {
+    /// Watches a key. The task returns the time at which its first event arrives.
+    fn spawn_event_watcher(&self, key: Bytes) -> JoinHandle<Option<Instant>> {
         let interest = Interest {
             key,
             range_end: Bytes::new(),
         };
         let watch = self.api.node().hub().subscribe(interest, 0);
+
         tokio::spawn(async move {
             let mut watch = watch.ok()?;
-            let event = tokio::time::timeout(EVENT_WITHIN, watch.next()).await;
+            let event = tokio::time::timeout(EVENT_TIMEOUT, watch.next()).await;
             event.ok()?.ok().map(|_| Instant::now())
         })
     }

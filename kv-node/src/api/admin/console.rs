@@ -27,10 +27,10 @@ macro_rules! files {
 }
 
 /// What the page may load: only files from this server.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
     form-action 'none'; frame-ancestors 'none'; connect-src 'self'";
 /// The control port of `quorate demo` is on this machine.
-const DEMO: &str = " http://127.0.0.1:*";
+const DEMO_CONNECT_SOURCE: &str = " http://127.0.0.1:*";
 
 const FILES: &[(&str, &str, &str)] = files![
     "index.html": "text/html; charset=utf-8",
@@ -72,40 +72,40 @@ const FILES: &[(&str, &str, &str)] = files![
 pub(in crate::api) fn router(is_demo: bool) -> Router {
     Router::new()
         // HAProxy's plain HTTP check, and others that only ask whether there is a server.
-        .route("/", get(root).options(|| async { StatusCode::OK }))
+        .route("/", get(serve_root).options(|| async { StatusCode::OK }))
         .route(
             "/console",
             get(|| async { Redirect::temporary("/console/") }),
         )
-        .route("/console/", get(index))
-        .route("/console/{name}", get(named))
+        .route("/console/", get(serve_index))
+        .route("/console/{name}", get(serve_file))
         .with_state(is_demo)
 }
 
-async fn index(State(is_demo): State<bool>, headers: HeaderMap) -> Response {
-    file("index.html", &headers, is_demo)
+async fn serve_index(State(is_demo): State<bool>, headers: HeaderMap) -> Response {
+    file_response("index.html", &headers, is_demo)
 }
 
-async fn named(
+async fn serve_file(
     State(is_demo): State<bool>,
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    file(&name, &headers, is_demo)
+    file_response(&name, &headers, is_demo)
 }
 
-async fn root(request: http::Request<axum::body::Body>) -> Response {
+async fn serve_root(request: http::Request<axum::body::Body>) -> Response {
     let accept = request.headers().get(header::ACCEPT);
-    let is_page = accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
-    if is_page {
+    let accepts_html = accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
+    if accepts_html {
         Redirect::temporary("/console/").into_response()
     } else {
         probes::not_found(request).await
     }
 }
 
-fn file(name: &str, asked: &HeaderMap, is_demo: bool) -> Response {
-    let Some((_, kind, text)) = FILES.iter().find(|(file, _, _)| *file == name) else {
+fn file_response(name: &str, request_headers: &HeaderMap, is_demo: bool) -> Response {
+    let Some((_, media_type, text)) = FILES.iter().find(|(file, _, _)| *file == name) else {
         return (StatusCode::NOT_FOUND, "the console has no such file\n").into_response();
     };
     let text = if is_demo && name == "index.html" {
@@ -114,11 +114,14 @@ fn file(name: &str, asked: &HeaderMap, is_demo: bool) -> Response {
         Cow::Borrowed(*text)
     };
 
-    let policy = format!("{POLICY}{}", if is_demo { DEMO } else { "" });
+    let policy = format!(
+        "{CONTENT_SECURITY_POLICY}{}",
+        if is_demo { DEMO_CONNECT_SOURCE } else { "" }
+    );
     let policy = HeaderValue::try_from(policy).expect("visible characters");
-    let tag = format!("\"{:08x}\"", crc32c::crc32c(text.as_bytes()));
+    let etag = format!("\"{:08x}\"", crc32c::crc32c(text.as_bytes()));
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
+        (header::CONTENT_TYPE, HeaderValue::from_static(media_type)),
         (header::CONTENT_SECURITY_POLICY, policy),
         (
             header::X_CONTENT_TYPE_OPTIONS,
@@ -136,12 +139,13 @@ fn file(name: &str, asked: &HeaderMap, is_demo: bool) -> Response {
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (
             header::ETAG,
-            HeaderValue::try_from(&tag).expect("digits in quotes"),
+            HeaderValue::try_from(&etag).expect("digits in quotes"),
         ),
     ];
-    if asked
+
+    if request_headers
         .get(header::IF_NONE_MATCH)
-        .is_some_and(|known| known.as_bytes() == tag.as_bytes())
+        .is_some_and(|cached_etag| cached_etag.as_bytes() == etag.as_bytes())
     {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }

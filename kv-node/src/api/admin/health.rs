@@ -16,7 +16,7 @@ use crate::api::errors::transport;
 use crate::api::request::calls::Api;
 
 /// How often a watched state is checked.
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The gRPC health service. Like `/livez`, it needs no authentication.
 pub(in crate::api) fn service(api: &Api) -> HealthServer<HealthService> {
@@ -26,11 +26,12 @@ pub(in crate::api) fn service(api: &Api) -> HealthServer<HealthService> {
 pub(in crate::api) struct HealthService(Api);
 
 /// etcd only knows the state of the whole server, which has no name.
-async fn state(api: &Api, service: &str) -> ServingStatus {
+async fn serving_status(api: &Api, service: &str) -> ServingStatus {
     if !service.is_empty() {
         return ServingStatus::ServiceUnknown;
     }
-    let checks = probes::live(api).await;
+
+    let checks = probes::liveness_checks(api).await;
     if checks.iter().all(|check| check.failure.is_none()) {
         ServingStatus::Serving
     } else {
@@ -38,9 +39,9 @@ async fn state(api: &Api, service: &str) -> ServingStatus {
     }
 }
 
-fn response(state: ServingStatus) -> HealthCheckResponse {
+fn health_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse {
-        status: state.into(),
+        status: status.into(),
     }
 }
 
@@ -50,9 +51,9 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        match state(&self.0, &request.get_ref().service).await {
+        match serving_status(&self.0, &request.get_ref().service).await {
             ServingStatus::ServiceUnknown => Err(transport::UNKNOWN_SERVICE.into()),
-            state => Ok(Response::new(response(state))),
+            status => Ok(Response::new(health_response(status))),
         }
     }
 
@@ -65,20 +66,22 @@ impl Health for HealthService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let service = request.into_inner().service;
         let stopping = self.0.node().stopping();
-        let states = stream::unfold(
+
+        let statuses = stream::unfold(
             (self.0.clone(), service, None),
-            |(api, service, last)| async move {
+            |(api, service, last_status)| async move {
                 loop {
-                    let now = state(&api, &service).await;
-                    if last != Some(now) {
-                        return Some((Ok(response(now)), (api, service, Some(now))));
+                    let status = serving_status(&api, &service).await;
+                    if last_status != Some(status) {
+                        return Some((Ok(health_response(status)), (api, service, Some(status))));
                     }
-                    tokio::time::sleep(INTERVAL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             },
         );
+
         Ok(Response::new(
-            states.take_until(stopping.cancelled_owned()).boxed(),
+            statuses.take_until(stopping.cancelled_owned()).boxed(),
         ))
     }
 }

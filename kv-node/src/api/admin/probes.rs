@@ -21,7 +21,7 @@ use axum::{
     routing::{MethodRouter, get},
 };
 use http::{HeaderValue, Method, StatusCode, Uri, header};
-use kv_core::{Alarm, AlarmKind, Caller};
+use kv_core::{AlarmKind, Caller};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The paths that the response to an unknown path lists.
-const PATHS: [&str; 19] = [
+const KNOWN_PATHS: [&str; 19] = [
     "/console",
     "/openapi.json",
     "/v1/kv/{key}",
@@ -58,32 +58,32 @@ const PATHS: [&str; 19] = [
 ];
 
 /// The name of etcd's check that a member is a voter.
-const NON_LEARNER: &str = "non_learner";
+const NON_LEARNER_CHECK: &str = "non_learner";
 
 /// The header of `/readyz` by which balancers tell a cluster from its copies. They rely on the ID
 /// being read after the linearizable read.
-const TERM_ID: &str = "quorate-term-id";
+const TERM_ID_HEADER: &str = "quorate-term-id";
 
 /// The operational endpoints.
 pub(in crate::api) fn router() -> Router<Api> {
     Router::new()
-        .route("/health", reading(get(health)))
-        .route("/livez", reading(get(livez)))
-        .route("/livez/{name}", reading(get(livez)))
-        .route("/readyz", reading(get(readyz)))
-        .route("/readyz/{name}", reading(get(readyz)))
-        .route("/version", reading(get(version)))
-        .route("/metrics", reading(get(metrics)))
+        .route("/health", get_only(get(health)))
+        .route("/livez", get_only(get(livez)))
+        .route("/livez/{name}", get_only(get(livez)))
+        .route("/readyz", get_only(get(readyz)))
+        .route("/readyz/{name}", get_only(get(readyz)))
+        .route("/version", get_only(get(version)))
+        .route("/metrics", get_only(get(metrics)))
 }
 
 /// Rejects methods other than GET and HEAD with a 405.
-fn reading(route: MethodRouter<Api>) -> MethodRouter<Api> {
+fn get_only(route: MethodRouter<Api>) -> MethodRouter<Api> {
     route
         .fallback(|method: Method| async move { Problem::method_not_allowed(&method, "GET, HEAD") })
 }
 
 /// Whether a request comes from a node that takes this port for the peer port.
-pub(in crate::api) fn is_for_peers(uri: &Uri) -> bool {
+pub(in crate::api) fn is_peer_request(uri: &Uri) -> bool {
     uri.path().starts_with("/quorate.peer.")
 }
 
@@ -93,17 +93,18 @@ pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) 
     let is_grpc = request
         .headers()
         .get(header::CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
-        let why = if is_for_peers(request.uri()) {
+        let reason = if is_peer_request(request.uri()) {
             CLIENT_PORT
         } else {
             ""
         };
-        return tonic::Status::unimplemented(why).into_http();
+        return tonic::Status::unimplemented(reason).into_http();
     }
+
     let path = request.uri().path();
-    let why = match path.split('/').nth(1) {
+    let reason = match path.split('/').nth(1) {
         Some("v2") => {
             ": Quorate does not have etcd's v2 API, even with --enable-v2. Let the client use v3, such as with ETCDCTL_API=3, or etcd3 in Patroni"
         }
@@ -111,15 +112,15 @@ pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) 
     };
     let body = json!({
         "error": "no_such_path",
-        "message": format!("there is nothing at {path}{why}"),
+        "message": format!("there is nothing at {path}{reason}"),
         "outcome": Executed::No.as_str(),
-        "paths": PATHS,
+        "paths": KNOWN_PATHS,
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()
 }
 
 /// Whether a flag is set in the query: `name`, `name=`, `name=1` or `name=true`.
-fn flag(uri: &Uri, name: &str) -> bool {
+fn has_query_flag(uri: &Uri, name: &str) -> bool {
     uri.query()
         .unwrap_or("")
         .split('&')
@@ -130,15 +131,16 @@ fn flag(uri: &Uri, name: &str) -> bool {
 }
 
 /// All values of a query parameter.
-fn values(uri: &Uri, name: &str) -> Vec<String> {
+fn query_values(uri: &Uri, name: &str) -> Vec<String> {
     let pairs = uri.query().unwrap_or("").split('&');
-    let given = pairs.filter_map(|pair| pair.split_once('=').filter(|(key, _)| *key == name));
-    given.map(|(_, value)| value.to_owned()).collect()
+    let matching = pairs.filter_map(|pair| pair.split_once('=').filter(|(key, _)| *key == name));
+    matching.map(|(_, value)| value.to_owned()).collect()
 }
 
 async fn health(State(api): State<Api>, uri: Uri) -> Response {
-    let excluded = values(&uri, "exclude");
-    let reason = unhealthy(&api, flag(&uri, "serializable"), &excluded).await;
+    let excluded = query_values(&uri, "exclude");
+    let reason = unhealthy_reason(&api, has_query_flag(&uri, "serializable"), &excluded).await;
+
     let (status, health) = match reason {
         None => {
             api.metrics().health_success.increment(1);
@@ -149,6 +151,7 @@ async fn health(State(api): State<Api>, uri: Uri) -> Response {
             (StatusCode::SERVICE_UNAVAILABLE, "false")
         }
     };
+
     (
         status,
         Json(json!({"health": health, "reason": reason.unwrap_or_default()})),
@@ -159,20 +162,21 @@ async fn health(State(api): State<Api>, uri: Uri) -> Response {
 /// Returns the reason if the node is unhealthy. As in etcd, a leader must be known, there must be
 /// no alarms except the excluded ones, and a read must succeed. With `serializable`, a local read
 /// is enough and no leader is needed.
-async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option<String> {
+async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) -> Option<String> {
     if !serializable && api.node().status().leader.is_none() {
         return Some("RAFT NO LEADER".into());
     }
-    let excluded = |kind: &str| excluded.iter().any(|name| name == kind);
+
     for alarm in api.node().alarms() {
         let kind = match alarm.kind {
             AlarmKind::NoSpace => "NOSPACE",
             AlarmKind::Corrupt => "CORRUPT",
         };
-        if !excluded(kind) {
+        if !excluded.iter().any(|name| name == kind) {
             return Some(format!("ALARM {kind}"));
         }
     }
+
     let read = async {
         // A serializable probe must pass on a node that was restarted without a quorum, or
         // Kubernetes would restart it again and again.
@@ -183,7 +187,7 @@ async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option
                 return Err(ApiError::CatchingUp);
             }
         }
-        api.range_by(&Caller::Node, &probe()).await
+        api.internal_range(&Caller::Node, &probe_range()).await
     };
     let error = read.await.err()?;
     Some(format!("RANGE ERROR:{}", error.row().message))
@@ -191,14 +195,14 @@ async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option
 
 /// Whether the process works.
 async fn livez(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) -> Response {
-    answer(live(&api).await, name, &uri)
+    respond_with_checks(liveness_checks(&api).await, name, &uri)
 }
 
 /// The checks whose failure a restart can fix.
-pub(in crate::api) async fn live(api: &Api) -> Vec<Check> {
+pub(in crate::api) async fn liveness_checks(api: &Api) -> Vec<Check> {
     let mut checks = api.node().checks();
     checks.retain(|check| check.name == "running");
-    checks.push(serializable_read(api).await);
+    checks.push(check_serializable_read(api).await);
     checks
 }
 
@@ -206,37 +210,38 @@ pub(in crate::api) async fn live(api: &Api) -> Vec<Check> {
 async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) -> Response {
     let checks = match name.as_deref().map(String::as_str) {
         // Unlike those of etcd, learners serve clients. So this check is only made on request.
-        Some(NON_LEARNER) => vec![Check {
-            name: NON_LEARNER,
+        Some(NON_LEARNER_CHECK) => vec![Check {
+            name: NON_LEARNER_CHECK,
             failure: api
                 .node()
                 .status()
                 .is_learner
                 .then(|| "it is a learner".to_owned()),
         }],
-        _ => ready(&api).await,
+        _ => readiness_checks(&api).await,
     };
 
     let term_id = api.node().inner.peer_logs.history().followed_term_id();
-    let header = (term_id != 0).then(|| [(TERM_ID, format!("{term_id:x}"))]);
-    (header, answer(checks, name, &uri)).into_response()
+    let header = (term_id != 0).then(|| [(TERM_ID_HEADER, format!("{term_id:x}"))]);
+    (header, respond_with_checks(checks, name, &uri)).into_response()
 }
 
 /// The readiness checks: the node's own checks and test reads.
-async fn ready(api: &Api) -> Vec<Check> {
+async fn readiness_checks(api: &Api) -> Vec<Check> {
     let node = api.node();
     let mut checks = node.checks();
-    let own = node.identity().member_id;
-    let is_corrupt = |alarm: &Alarm| alarm.kind == AlarmKind::Corrupt && alarm.member_id == own;
+
+    let local_id = node.identity().member_id;
+    let is_corrupt = node
+        .alarms()
+        .iter()
+        .any(|alarm| alarm.kind == AlarmKind::Corrupt && alarm.member_id == local_id);
     checks.push(Check {
         name: "data_corruption",
-        failure: node
-            .alarms()
-            .iter()
-            .any(is_corrupt)
-            .then(|| "its data differs from that of the other members".to_owned()),
+        failure: is_corrupt.then(|| "its data differs from that of the other members".to_owned()),
     });
-    checks.push(serializable_read(api).await);
+    checks.push(check_serializable_read(api).await);
+
     // Without a leader, fail immediately. Otherwise a probe with a short timeout would not learn
     // the reason.
     let timeout = node
@@ -255,6 +260,7 @@ async fn ready(api: &Api) -> Vec<Check> {
                 .to_owned(),
         ),
     };
+
     checks.push(Check {
         name: "linearizable_read",
         failure,
@@ -262,8 +268,8 @@ async fn ready(api: &Api) -> Vec<Check> {
     checks
 }
 
-async fn serializable_read(api: &Api) -> Check {
-    let read = api.range_by(&Caller::Node, &probe()).await;
+async fn check_serializable_read(api: &Api) -> Check {
+    let read = api.internal_range(&Caller::Node, &probe_range()).await;
     Check {
         name: "serializable_read",
         failure: read.err().map(|error| error.row().message.to_string()),
@@ -271,14 +277,15 @@ async fn serializable_read(api: &Api) -> Check {
 }
 
 /// The response about all checks but the excluded ones, or about the one in the path.
-fn answer(mut checks: Vec<Check>, name: Option<Path<String>>, uri: &Uri) -> Response {
+fn respond_with_checks(mut checks: Vec<Check>, name: Option<Path<String>>, uri: &Uri) -> Response {
     match name {
         Some(Path(name)) => checks.retain(|check| check.name == name),
         None => {
-            let excluded = values(uri, "exclude");
+            let excluded = query_values(uri, "exclude");
             checks.retain(|check| !excluded.iter().any(|name| name == check.name));
         }
     }
+
     if checks.is_empty() {
         return (
             StatusCode::NOT_FOUND,
@@ -286,11 +293,11 @@ fn answer(mut checks: Vec<Check>, name: Option<Path<String>>, uri: &Uri) -> Resp
         )
             .into_response();
     }
-    report(checks, flag(uri, "verbose"))
+    render_checks(checks, has_query_flag(uri, "verbose"))
 }
 
 /// A read that finds nothing.
-fn probe() -> kv_core::Range {
+fn probe_range() -> kv_core::Range {
     kv_core::Range {
         key: "health".into(),
         count_only: true,
@@ -298,20 +305,22 @@ fn probe() -> kv_core::Range {
     }
 }
 
-fn report(checks: Vec<Check>, verbose: bool) -> Response {
-    let failed = checks.iter().any(|check| check.failure.is_some());
+fn render_checks(checks: Vec<Check>, verbose: bool) -> Response {
+    let has_failure = checks.iter().any(|check| check.failure.is_some());
+
     let mut text = String::new();
-    if verbose || failed {
+    if verbose || has_failure {
         for check in &checks {
             // Writing to a string does not fail.
             let _ = match &check.failure {
                 None => writeln!(text, "[+]{} ok", check.name),
-                Some(why) => writeln!(text, "[-]{} failed: {why}", check.name),
+                Some(reason) => writeln!(text, "[-]{} failed: {reason}", check.name),
             };
         }
     }
-    text.push_str(if failed { "failed\n" } else { "ok\n" });
-    let status = if failed {
+    text.push_str(if has_failure { "failed\n" } else { "ok\n" });
+
+    let status = if has_failure {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
         StatusCode::OK
@@ -320,13 +329,13 @@ fn report(checks: Vec<Check>, verbose: bool) -> Response {
 }
 
 async fn version(State(api): State<Api>) -> Response {
-    api.version().page().into_response()
+    api.version().version_response().into_response()
 }
 
 async fn metrics(State(api): State<Api>) -> Response {
     let page = api.metrics().render(api.node());
-    let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    ([(header::CONTENT_TYPE, text)], page).into_response()
+    let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    ([(header::CONTENT_TYPE, content_type)], page).into_response()
 }
 
 #[cfg(test)]
@@ -335,7 +344,7 @@ mod tests {
 
     use super::*;
 
-    async fn shown(response: Response) -> (u16, String) {
+    async fn status_and_body(response: Response) -> (u16, String) {
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();
         (status, String::from_utf8(body.to_vec()).unwrap())
@@ -350,25 +359,46 @@ mod tests {
 
     #[tokio::test]
     async fn failing_checks_are_always_named() {
-        let good = || vec![check("leader", None), check("disk", None)];
-        assert_eq!(shown(report(good(), false)).await, (200, "ok\n".into()));
+        let passing = || vec![check("leader", None), check("disk", None)];
         assert_eq!(
-            shown(report(good(), true)).await,
+            status_and_body(render_checks(passing(), false)).await,
+            (200, "ok\n".into())
+        );
+        assert_eq!(
+            status_and_body(render_checks(passing(), true)).await,
             (200, "[+]leader ok\n[+]disk ok\nok\n".into())
         );
-        let bad = || vec![check("leader", Some("no quorum")), check("disk", None)];
+
+        let failing = || vec![check("leader", Some("no quorum")), check("disk", None)];
         let expected = (
             503,
             "[-]leader failed: no quorum\n[+]disk ok\nfailed\n".to_string(),
         );
-        assert_eq!(shown(report(bad(), false)).await, expected);
-        assert_eq!(shown(report(bad(), true)).await, expected);
+        assert_eq!(
+            status_and_body(render_checks(failing(), false)).await,
+            expected
+        );
+        assert_eq!(
+            status_and_body(render_checks(failing(), true)).await,
+            expected
+        );
     }
 
     #[test]
-    fn flags_of_a_query() {
-        let on = |query: &str| flag(&format!("/readyz{query}").parse().unwrap(), "verbose");
-        assert!(on("?verbose") && on("?verbose=") && on("?verbose=true") && on("?a=b&verbose=1"));
-        assert!(!on("") && !on("?verbose=false") && !on("?a=verbose") && !on("?verboses"));
+    fn query_flag_is_set_by_its_name_or_a_true_value() {
+        let is_verbose =
+            |query: &str| has_query_flag(&format!("/readyz{query}").parse().unwrap(), "verbose");
+        assert!(
+            is_verbose("?verbose")
+                && is_verbose("?verbose=")
+                && is_verbose("?verbose=true")
+                && is_verbose("?a=b&verbose=1")
+        );
+        assert!(
+            !is_verbose("")
+                && !is_verbose("?verbose=false")
+                && !is_verbose("?a=verbose")
+                && !is_verbose("?verboses")
+        );
     }
 }

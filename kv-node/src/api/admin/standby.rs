@@ -20,7 +20,7 @@ use axum::{
 };
 use http::{Request, StatusCode};
 use kv_core::{
-    Command, KeyRange, Position, Request as Asked, StandbyChange, StandbyError,
+    Command, KeyRange, Position, Request as AccessRequest, StandbyChange, StandbyError,
     internals::{Lineage, PrimaryTerm},
 };
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
@@ -38,74 +38,85 @@ use crate::{
 
 /// How long a request for changes waits for a new revision, and how often it polls. Changes of
 /// leases and users go with the next answer.
-const CHANGES_WAIT: Duration = Duration::from_millis(250);
-const CHANGES_PAUSE: Duration = Duration::from_millis(25);
+const CHANGES_WAIT_MAX: Duration = Duration::from_millis(250);
+const CHANGES_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The routes.
 pub(in crate::api) fn router() -> Router<Api> {
     Router::new()
-        .route("/v1/cluster/standby", get(serve).post(change))
-        .route("/v1/cluster/changes", get(changes))
+        .route("/v1/cluster/standby", get(get_status).post(post_change))
+        .route("/v1/cluster/changes", get(get_changes))
 }
 
-async fn changes(
+async fn get_changes(
     State(api): State<Api>,
     from: Result<Query<Position>, QueryRejection>,
     request: Request<Body>,
 ) -> Response {
-    let session = api.session_of(request.headers(), request.extensions());
+    let session = api.session_from_parts(request.headers(), request.extensions());
     let read = async {
         // This node may not know yet that authentication is enabled.
-        session.barrier().await?;
-        session.allow_as("changes", Asked::Admin).await?;
+        session.read_barrier().await?;
+        session
+            .authorize_action("changes", AccessRequest::Admin)
+            .await?;
         let Query(from) = from.map_err(|_| {
             Problem::bad_request(
                 "bad_query",
                 "the query needs the numbers revision and index",
             )
         })?;
+
+        // Long poll: wait briefly for a new revision.
         let node = session.node();
-        let deadline = Instant::now() + CHANGES_WAIT;
+        let deadline = Instant::now() + CHANGES_WAIT_MAX;
         while node.store().revision() == from.revision
             && from.index > 0
             && Instant::now() < deadline
         {
-            tokio::time::sleep(CHANGES_PAUSE).await;
+            tokio::time::sleep(CHANGES_POLL_INTERVAL).await;
         }
-        let no_changes = |why: String| Problem::new(StatusCode::CONFLICT, "no_changes", why);
+
+        let conflict = |reason: String| Problem::new(StatusCode::CONFLICT, "no_changes", reason);
         node.found_history()
             .await
-            .map_err(|error| no_changes(error.to_string()))?;
-        let changes = node.changes(from).await.map_err(no_changes)?;
+            .map_err(|error| conflict(error.to_string()))?;
+        let changes = node.changes(from).await.map_err(conflict)?;
         session
-            .account()
-            .read("changes", KeyRange::From(&[0]), None);
+            .audit_context()
+            .record_read("changes", KeyRange::From(&[0]), None);
+
         let encoded = session
-            .scan(|| changes.map(|changes| changes.to_bytes()))
+            .run_scan(|| changes.map(|changes| changes.to_bytes()))
             .await;
-        Ok::<_, Problem>(with_history(node, from.index, encoded.unwrap_or_default()))
+        Ok::<_, Problem>(with_history_header(
+            node,
+            from.index,
+            encoded.unwrap_or_default(),
+        ))
     };
     read.await.into_response()
 }
 
 /// The history is read last, so that it is at least as new as the answer.
-fn with_history(node: &Node, from_index: u64, answer: impl IntoResponse) -> Response {
+fn with_history_header(node: &Node, from_index: u64, response: impl IntoResponse) -> Response {
     let json =
         SourceHistory::of(node, from_index).map(|history| serde_json::json!(history).to_string());
-    (json.map(|json| [(HISTORY_HEADER, json)]), answer).into_response()
+    (json.map(|json| [(HISTORY_HEADER, json)]), response).into_response()
 }
 
-async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
-    let session = api.session_of(request.headers(), request.extensions());
-    match status(&session).await {
-        Ok(standby) => with_history(session.node(), 0, Json(standby)),
-        Err(refused) => Problem::from(refused).into_response(),
+async fn get_status(State(api): State<Api>, request: Request<Body>) -> Response {
+    let session = api.session_from_parts(request.headers(), request.extensions());
+    match standby_status(&session).await {
+        Ok(standby) => with_history_header(session.node(), 0, Json(standby)),
+        Err(error) => Problem::from(error).into_response(),
     }
 }
 
-async fn status(session: &Session) -> Result<Standby, ApiError> {
-    session.allow(Asked::Admin).await?;
-    session.barrier().await?;
+async fn standby_status(session: &Session) -> Result<Standby, ApiError> {
+    session.authorize(AccessRequest::Admin).await?;
+    session.read_barrier().await?;
+
     Ok(session.node().store().with_state(|state| {
         let source = state.source();
         Standby {
@@ -119,41 +130,47 @@ async fn status(session: &Session) -> Result<Standby, ApiError> {
     }))
 }
 
-async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
-    let session = api.session_of(request.headers(), request.extensions());
+async fn post_change(State(api): State<Api>, request: Request<Body>) -> Response {
+    let session = api.session_from_parts(request.headers(), request.extensions());
     let primary_term = Query::<PrimaryTerm>::try_from_uri(request.uri())
         .ok()
         .map(|Query(primary_term)| primary_term);
+
     // Authorize before reading the body, which can be large.
-    if let Err(refused) = session.allow(Asked::Admin).await {
-        return Problem::from(refused).into_response();
+    if let Err(error) = session.authorize(AccessRequest::Admin).await {
+        return Problem::from(error).into_response();
     }
+
     let bytes_max = StandbyChange::BYTES_MAX as usize;
     let body = match whole(request.into_body(), bytes_max, api.deadline()).await {
         Ok(body) => body,
         Err(error) => return Problem::from(error).into_response(),
     };
     let Some(change) = StandbyChange::from_bytes(&body) else {
-        let why =
+        let reason =
             "the body cannot be decoded: use `quorate migrate` of the same release as the node";
-        return Problem::bad_request("not_understood", why).into_response();
+        return Problem::bad_request("not_understood", reason).into_response();
     };
     if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
         return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
     }
-    let changed = match propose(&session, change, primary_term).await {
-        Ok(()) => status(&session).await,
-        Err(refused) => Err(refused),
+
+    let result = match propose_change(&session, change, primary_term).await {
+        Ok(()) => standby_status(&session).await,
+        Err(error) => Err(error),
     };
-    match changed {
+    match result {
         Ok(standby) => Json(standby).into_response(),
-        Err(refused) => Problem::from(refused).into_response(),
+        Err(error) => Problem::from(error).into_response(),
     }
 }
 
+/// Proposes a change. A fence, which redirects clients to another cluster, is rejected unless
+/// `primary_term` is absent or current.
+///
 /// A fence can arrive after the cluster has been promoted again, or be meant for another cluster
 /// that had these URLs.
-async fn propose(
+async fn propose_change(
     session: &Session,
     change: StandbyChange,
     primary_term: Option<PrimaryTerm>,
@@ -163,7 +180,8 @@ async fn propose(
     if !is_fence {
         return session.propose(command).await.map(drop);
     }
-    session.barrier().await?;
+
+    session.read_barrier().await?;
     let cluster_config = session.node().cluster_config();
     planted!("stale-fence-obeyed" => let primary_term = None);
     if primary_term.is_some_and(|primary_term| {
@@ -171,8 +189,9 @@ async fn propose(
     }) {
         return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
     }
+
     match cluster_config.serial {
         0 => session.propose(command).await.map(drop),
-        _ => session.fence(&cluster_config, command).await,
+        _ => session.propose_fence(&cluster_config, command).await,
     }
 }

@@ -19,32 +19,32 @@ pub enum EtcdVersion {
 impl EtcdVersion {
     /// The reported server version, whose parts must be plain numbers. Raise it only after matching
     /// what etcd's change log lists for clients.
-    pub(crate) fn server(self) -> &'static str {
+    pub(crate) fn server_version(self) -> &'static str {
         match self {
             EtcdVersion::Earlier => "3.5.33",
             EtcdVersion::Current => "3.7.1",
         }
     }
 
-    pub(in crate::api) fn minor(self) -> &'static str {
+    pub(in crate::api) fn major_minor(self) -> &'static str {
         let (minor, _patch) = self
-            .server()
+            .server_version()
             .rsplit_once('.')
             .expect("a version has three parts");
         minor
     }
 
     /// The version of the cluster and of its storage, which etcd gives without the patch level.
-    pub(in crate::api) fn cluster(self) -> String {
-        format!("{}.0", self.minor())
+    pub(in crate::api) fn cluster_version(self) -> String {
+        format!("{}.0", self.major_minor())
     }
 
     /// The response of `/version`.
-    pub(in crate::api) fn page(self) -> impl IntoResponse {
+    pub(in crate::api) fn version_response(self) -> impl IntoResponse {
         Json(json!({
-            "etcdserver": self.server(),
-            "etcdcluster": self.cluster(),
-            "storage": self.cluster(),
+            "etcdserver": self.server_version(),
+            "etcdcluster": self.cluster_version(),
+            "storage": self.cluster_version(),
             "quorate": env!("CARGO_PKG_VERSION"),
         }))
     }
@@ -55,12 +55,15 @@ impl EtcdVersion {
 pub(crate) struct EtcdProfile {
     pub(crate) version: EtcdVersion,
     /// etcd's feature `InitialCorruptCheck`.
-    pub(crate) checks_at_start: bool,
+    pub(crate) initial_corrupt_check: bool,
 }
 
 /// `/version` for the peer port, where etcd has it too.
 pub(crate) fn version_route(version: EtcdVersion) -> axum::Router {
-    axum::Router::new().route("/version", axum::routing::get(async move || version.page()))
+    axum::Router::new().route(
+        "/version",
+        axum::routing::get(async move || version.version_response()),
+    )
 }
 
 #[cfg(test)]
@@ -72,11 +75,17 @@ mod tests {
     #[test]
     fn versions_are_plain_numbers_that_kubeadm_accepts() {
         for version in EtcdVersion::value_variants() {
-            let parts = version.server().split('.');
+            let parts = version.server_version().split('.');
             let parts: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
             assert!(parts.len() == 3 && parts >= vec![3, 5, 24], "{parts:?}");
-            assert_eq!(EtcdVersion::from_str(version.minor(), false), Ok(*version));
-            assert_eq!(EtcdVersion::from_str(version.server(), false), Ok(*version));
+            assert_eq!(
+                EtcdVersion::from_str(version.major_minor(), false),
+                Ok(*version)
+            );
+            assert_eq!(
+                EtcdVersion::from_str(version.server_version(), false),
+                Ok(*version)
+            );
         }
     }
 }

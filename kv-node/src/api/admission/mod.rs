@@ -29,14 +29,14 @@ use crate::{
     cluster::quorum_check::QuorumCheck,
     node::{Node, archiver::empty_cluster},
 };
-use need::Need;
-use starting::Obstacle;
+use requirement::Requirement;
+use starting::NotReadyReason;
 
-mod need;
+mod requirement;
 mod starting;
 
 /// How long a call of our client waits for a node that is about to serve.
-const OWN_CLIENT_WAIT: Duration = Duration::from_millis(50);
+const QUORATE_CLIENT_WAIT: Duration = Duration::from_millis(50);
 /// How long a restart takes at most, unless the store is large. Calls wait this long if the node
 /// may be the only one that can answer them.
 const START_WAIT: Duration = Duration::from_secs(2);
@@ -45,22 +45,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Answers on the client port until the node serves clients. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct Admission {
-    starting: Router,
+pub(crate) struct StartupAdmission {
+    startup_router: Router,
     progress: watch::Receiver<String>,
-    startup: Arc<Startup>,
+    startup: Arc<StartupState>,
     opened: CancellationToken,
     stop: CancellationToken,
 }
 
 /// The parts of a node that become available while it starts.
 #[derive(Default)]
-struct Startup {
+struct StartupState {
     quorum_check: OnceLock<QuorumCheck>,
     running: SetOnce<(Node, ClientPort)>,
 }
 
-impl Startup {
+impl StartupState {
     fn node(&self) -> Option<&Node> {
         self.running.get().map(|(node, _)| node)
     }
@@ -74,15 +74,15 @@ impl Startup {
 }
 
 /// The node counts the connections that pass its gate, so the gate must not keep it alive.
-struct Gate(Weak<Startup>);
+struct StartupGatePolicy(Weak<StartupState>);
 
-impl GatePolicy for Gate {
+impl GatePolicy for StartupGatePolicy {
     fn action(&self, uri: &Uri, headers: &HeaderMap) -> GateAction {
         let startup = self.0.upgrade();
         gate_action(
             uri.path(),
             headers,
-            startup.as_deref().and_then(Startup::node),
+            startup.as_deref().and_then(StartupState::node),
         )
     }
 
@@ -97,9 +97,10 @@ impl GatePolicy for Gate {
 }
 
 fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateAction {
-    let need = Need::for_request(path, headers);
+    let requirement = Requirement::for_request(path, headers);
     let policy = HoldPolicy::new(method_at(path), headers);
-    let is_answerable = need == Need::Node || node.is_some_and(|node| need.is_met_by(node));
+    let is_answerable = requirement == Requirement::RunningNode
+        || node.is_some_and(|node| requirement.is_met_by(node));
 
     if is_answerable || !policy.is_grpc || !policy.is_held() {
         GateAction::Answer
@@ -110,16 +111,19 @@ fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateActi
         GateAction::SendAwayAfter(
             policy
                 .timeout
-                .map_or(START_WAIT, |left| START_WAIT.min(left / 4)),
+                .map_or(START_WAIT, |time_left| START_WAIT.min(time_left / 4)),
         )
     }
 }
 
-impl Admission {
+impl StartupAdmission {
     /// `progress` describes what the node is waiting for. `stop` ends the calls that are held.
-    pub(crate) fn new(progress: watch::Receiver<String>, stop: CancellationToken) -> Admission {
-        Admission {
-            starting: starting::router(progress.clone()),
+    pub(crate) fn new(
+        progress: watch::Receiver<String>,
+        stop: CancellationToken,
+    ) -> StartupAdmission {
+        StartupAdmission {
+            startup_router: starting::router(progress.clone()),
             progress,
             startup: Arc::default(),
             opened: CancellationToken::new(),
@@ -146,9 +150,12 @@ impl Admission {
         self.opened.cancel();
     }
 
-    /// The gate that holds back clients until [`Admission::open`].
+    /// The gate that holds back clients until [`StartupAdmission::open`].
     pub(crate) fn gate(&self) -> StartupGate {
-        StartupGate::new(self.opened.clone(), Gate(Arc::downgrade(&self.startup)))
+        StartupGate::new(
+            self.opened.clone(),
+            StartupGatePolicy(Arc::downgrade(&self.startup)),
+        )
     }
 
     /// The service of the client port until the node has caught up.
@@ -157,7 +164,7 @@ impl Admission {
         Router::new().fallback(async move |request: Request| {
             let is_event_source =
                 event_source::is_asking(&request) && request.uri().path().starts_with("/v1/");
-            let response = admission.clone().answer(request).await;
+            let response = admission.clone().handle_request(request).await;
             if is_event_source {
                 return event_source::prompt_reconnect(response);
             }
@@ -165,41 +172,45 @@ impl Admission {
         })
     }
 
-    async fn answer(self, request: Request) -> Response {
-        if probes::is_for_peers(request.uri()) {
+    async fn handle_request(self, request: Request) -> Response {
+        if probes::is_peer_request(request.uri()) {
             return probes::not_found(request).await;
         }
 
-        let need = Need::for_request(request.uri().path(), request.headers());
+        let requirement = Requirement::for_request(request.uri().path(), request.headers());
         let policy = HoldPolicy::new(method_at(request.uri().path()), request.headers());
         let port = if policy.is_held() {
-            self.hold(policy, need).await
+            self.hold_request(policy, requirement).await
         } else {
-            self.wait_briefly(policy, need).await
+            self.wait_briefly(policy, requirement).await
         };
 
         let Some(port) = port else {
-            return self.refuse(request, policy, need).await;
+            return self.reject(request, policy, requirement).await;
         };
         let Ok(response) = port.clone().oneshot(request).await;
         response
     }
 
     /// Holds a call of one of etcd's clients. Returns the service once it can answer.
-    async fn hold(&self, policy: HoldPolicy, need: Need) -> Option<&ClientPort> {
+    async fn hold_request(
+        &self,
+        policy: HoldPolicy,
+        requirement: Requirement,
+    ) -> Option<&ClientPort> {
         tokio::select! {
             biased;
-            port = self.until_answerable(need) => port,
+            port = self.wait_until_answerable(requirement) => port,
             () = self.stop.cancelled() => None,
             () = sleep(policy.hold()) => None,
-            () = self.until_served_elsewhere(policy.brief_hold()), if policy.is_repeated() => None,
+            () = self.wait_until_served_elsewhere(policy.brief_hold()), if policy.is_repeated() => None,
         }
     }
 
     /// Returns `None` if the node is outvoted, because only an operator can then make it serve.
-    async fn until_answerable(&self, need: Need) -> Option<&ClientPort> {
+    async fn wait_until_answerable(&self, requirement: Requirement) -> Option<&ClientPort> {
         let (node, port) = self.startup.running.wait().await;
-        while !self.opened.is_cancelled() && !need.is_met_by(node) {
+        while !self.opened.is_cancelled() && !requirement.is_met_by(node) {
             if node.inner.peer_logs.history().is_outvoted() {
                 return None;
             }
@@ -208,7 +219,7 @@ impl Admission {
         Some(port)
     }
 
-    async fn until_served_elsewhere(&self, delay: Duration) {
+    async fn wait_until_served_elsewhere(&self, delay: Duration) {
         sleep(delay).await;
         while !self.startup.is_served_elsewhere().await {
             sleep(POLL_INTERVAL).await;
@@ -216,52 +227,70 @@ impl Admission {
     }
 
     /// Lets a probe, a REST request or a call of our client wait for a start that makes progress.
-    async fn wait_briefly(&self, policy: HoldPolicy, need: Need) -> Option<&ClientPort> {
-        let can_go_elsewhere = policy.is_grpc && policy.is_repeated() && need != Need::Node;
-        let start_wait = match policy.is_grpc {
-            true if can_go_elsewhere => OWN_CLIENT_WAIT,
-            true => START_WAIT,
-            false => Duration::ZERO,
+    async fn wait_briefly(
+        &self,
+        policy: HoldPolicy,
+        requirement: Requirement,
+    ) -> Option<&ClientPort> {
+        let can_fail_over =
+            policy.is_grpc && policy.is_repeated() && requirement != Requirement::RunningNode;
+        let start_wait = if can_fail_over {
+            QUORATE_CLIENT_WAIT
+        } else if policy.is_grpc {
+            START_WAIT
+        } else {
+            Duration::ZERO
         };
         let (node, port) = timeout(start_wait, self.startup.running.wait())
             .await
             .ok()?;
 
-        let wait = if can_go_elsewhere {
-            OWN_CLIENT_WAIT
+        let wait = if can_fail_over {
+            QUORATE_CLIENT_WAIT
         } else {
             node.limits().request_timeout
         };
-        let is_admitted = need.is_met_by(node)
+        let is_admitted = requirement.is_met_by(node)
             || node.serves_by(Instant::now() + wait).await
-            || need.is_met_by(node);
+            || requirement.is_met_by(node);
         is_admitted.then_some(port)
     }
 
-    async fn refuse(&self, request: Request, policy: HoldPolicy, need: Need) -> Response {
+    async fn reject(
+        &self,
+        request: Request,
+        policy: HoldPolicy,
+        requirement: Requirement,
+    ) -> Response {
         let path = request.uri().path();
-        let is_own_call = policy.is_grpc && policy.client == Client::Quorate;
+        let is_quorate_client_call = policy.is_grpc && policy.client == Client::Quorate;
 
-        if need == Need::Node && !policy.is_grpc && !gateway::is_path(path) {
-            let Ok(response) = self.starting.clone().oneshot(request).await;
+        if requirement == Requirement::RunningNode
+            && !policy.is_grpc
+            && !gateway::is_gateway_path(path)
+        {
+            let Ok(response) = self.startup_router.clone().oneshot(request).await;
             return response;
         }
-        if need == Need::Users && is_own_call {
-            return starting::login_refusal(&self.progress.borrow());
+        if requirement == Requirement::StoredUsers && is_quorate_client_call {
+            return starting::reject_login(&self.progress.borrow());
         }
         let Some(node) = self.startup.node() else {
-            return starting::refusal(policy, path, Obstacle::Starting);
+            return starting::rejection_response(policy, path, NotReadyReason::Starting);
         };
 
-        if is_own_call
+        if is_quorate_client_call
             && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
         {
-            return starting::refusal_with_reason(starting::no_leader(path), &reason);
+            return starting::reject_with_reason(starting::no_leader_error(path), &reason);
         }
-        let obstacle = node
-            .leader_fault()
-            .map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
-        starting::refusal(policy, path, obstacle)
+
+        let not_ready_reason = if node.leader_fault().is_some() {
+            NotReadyReason::NoLeader
+        } else {
+            NotReadyReason::CatchingUp
+        };
+        starting::rejection_response(policy, path, not_ready_reason)
     }
 }
 
@@ -273,8 +302,8 @@ mod tests {
     use super::*;
 
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
-    const AGENT: (&str, &str) = ("user-agent", "grpc");
-    const GO: (&str, &str) = ("client-api-version", "3.7");
+    const USER_AGENT: (&str, &str) = ("user-agent", "grpc");
+    const ETCD_GO_CLIENT: (&str, &str) = ("client-api-version", "3.7");
 
     fn request(path: &str, headers: &[(&str, &str)]) -> Request {
         let mut request = Request::builder().uri(path);
@@ -285,26 +314,30 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_sent_back_if_their_client_would_not_repeat_them() {
+    fn gate_sends_away_calls_that_their_client_would_not_retry() {
         use GateAction::{Answer, Pass, SendAwayAfter};
 
-        let hurried = [GRPC, AGENT, ("grpc-timeout", "2S")];
+        let short_timeout = [GRPC, USER_AGENT, ("grpc-timeout", "2S")];
         for (method, headers, expected) in [
             (
                 Method::RangeStream,
-                &[GRPC, GO][..],
+                &[GRPC, ETCD_GO_CLIENT][..],
                 SendAwayAfter(START_WAIT),
             ),
-            (Method::Put, &[GRPC, GO], Pass),
+            (Method::Put, &[GRPC, ETCD_GO_CLIENT], Pass),
             (Method::Put, &[GRPC], Answer),
-            (Method::Put, &[GRPC, AGENT], SendAwayAfter(START_WAIT)),
-            (Method::Watch, &[GRPC, AGENT], SendAwayAfter(START_WAIT)),
+            (Method::Put, &[GRPC, USER_AGENT], SendAwayAfter(START_WAIT)),
+            (
+                Method::Watch,
+                &[GRPC, USER_AGENT],
+                SendAwayAfter(START_WAIT),
+            ),
             (
                 Method::MemberList,
-                &hurried,
+                &short_timeout,
                 SendAwayAfter(Duration::from_millis(500)),
             ),
-            (Method::Snapshot, &[GRPC, AGENT], Answer),
+            (Method::Snapshot, &[GRPC, USER_AGENT], Answer),
         ] {
             let request = request(method.path(), headers);
             let action = gate_action(method.path(), request.headers(), None);
@@ -314,20 +347,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn calls_wait_for_a_start_unless_their_client_tries_again() {
-        let admission = Admission::new(watch::channel(String::new()).1, CancellationToken::new());
+        let admission =
+            StartupAdmission::new(watch::channel(String::new()).1, CancellationToken::new());
         let deadline = ("grpc-timeout", "30S");
+
         for (path, headers, expected_ms) in [
-            ("/livez", &[AGENT][..], 0),
-            ("/v3/kv/put", &[AGENT], 60_000),
+            ("/livez", &[USER_AGENT][..], 0),
+            ("/v3/kv/put", &[USER_AGENT], 60_000),
             (Method::Put.path(), &[GRPC], 50),
-            (Method::Put.path(), &[GRPC, GO, deadline], 1_000),
-            (Method::RangeStream.path(), &[GRPC, GO, deadline], 29_900),
-            (Method::Put.path(), &[GRPC, AGENT, deadline], 29_900),
+            (Method::Put.path(), &[GRPC, ETCD_GO_CLIENT, deadline], 1_000),
+            (
+                Method::RangeStream.path(),
+                &[GRPC, ETCD_GO_CLIENT, deadline],
+                29_900,
+            ),
+            (Method::Put.path(), &[GRPC, USER_AGENT, deadline], 29_900),
         ] {
-            let began = Instant::now();
-            admission.clone().answer(request(path, headers)).await;
+            let started_at = Instant::now();
+            admission
+                .clone()
+                .handle_request(request(path, headers))
+                .await;
             assert_eq!(
-                began.elapsed().as_millis(),
+                started_at.elapsed().as_millis(),
                 expected_ms,
                 "{path} {headers:?}"
             );
@@ -337,15 +379,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn held_calls_are_refused_when_the_node_stops() {
         let stop = CancellationToken::new();
-        let admission = Admission::new(watch::channel(String::new()).1, stop.clone());
-        let began = Instant::now();
+        let admission = StartupAdmission::new(watch::channel(String::new()).1, stop.clone());
+        let started_at = Instant::now();
 
-        let (response, ()) = tokio::join!(admission.answer(request("/v3/kv/put", &[])), async {
-            sleep(START_WAIT).await;
-            stop.cancel();
-        });
+        let (response, ()) = tokio::join!(
+            admission.handle_request(request("/v3/kv/put", &[])),
+            async {
+                sleep(START_WAIT).await;
+                stop.cancel();
+            }
+        );
+
         assert_eq!(
-            (response.status().as_u16(), began.elapsed()),
+            (response.status().as_u16(), started_at.elapsed()),
             (503, START_WAIT)
         );
     }

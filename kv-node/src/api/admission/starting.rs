@@ -19,58 +19,70 @@ use crate::{
     consensus::read_index::ReadBarrierError,
 };
 
-const STARTING: &str = "the node is starting, see /readyz";
+const STARTING_MESSAGE: &str = "the node is starting, see /readyz";
 
 /// Why the node does not serve clients yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum NotReadyReason {
     /// Raft does not run yet.
     Starting,
     /// The node has found no leader.
     NoLeader,
     /// The node has a leader, but has not caught up.
-    Behind,
+    CatchingUp,
 }
 
 /// The routes until Raft runs. `progress` describes what the node is waiting for.
 pub(super) fn router(progress: watch::Receiver<String>) -> Router {
-    let waits_for = progress.clone();
+    let status_progress = progress.clone();
     // `quorate status` prints this message, which is its only information until the cluster has
     // formed.
-    let status =
-        move || std::future::ready(starting(format!("{STARTING}: {}", *waits_for.borrow())));
-    let readyz = move || {
-        let what = progress.borrow().clone();
+    let status_handler = move || {
+        std::future::ready(starting_problem(format!(
+            "{STARTING_MESSAGE}: {}",
+            *status_progress.borrow()
+        )))
+    };
+
+    let readyz_handler = move || {
+        let reason = progress.borrow().clone();
         async move {
             (
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("[-]starting failed: {what}\n"),
+                format!("[-]starting failed: {reason}\n"),
             )
         }
     };
+
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", get(readyz))
-        .route("/v1/cluster", get(status))
+        .route("/readyz", get(readyz_handler))
+        .route("/v1/cluster", get(status_handler))
         .merge(console::router(false))
-        .fallback(async || is_starting().into_response())
+        .fallback(async || default_starting_problem().into_response())
 }
 
 /// The response to a request for `path` that is turned away.
-pub(super) fn refusal(policy: HoldPolicy, path: &str, obstacle: Obstacle) -> Response {
-    let error = match obstacle {
-        Obstacle::Starting | Obstacle::NoLeader => no_leader(path),
-        Obstacle::Behind => ApiError::CatchingUp,
+pub(super) fn rejection_response(
+    policy: HoldPolicy,
+    path: &str,
+    reason: NotReadyReason,
+) -> Response {
+    let error = match reason {
+        NotReadyReason::Starting | NotReadyReason::NoLeader => no_leader_error(path),
+        NotReadyReason::CatchingUp => ApiError::CatchingUp,
     };
 
     match policy.client {
-        _ if gateway::is_path(path) => gateway::failure(&error.into()),
-        _ if !policy.is_grpc && obstacle == Obstacle::Starting => is_starting().into_response(),
+        _ if gateway::is_gateway_path(path) => gateway::error_response(&error.into()),
+        _ if !policy.is_grpc && reason == NotReadyReason::Starting => {
+            default_starting_problem().into_response()
+        }
         _ if !policy.is_grpc => Problem::from(error).into_response(),
         _ if policy.needs_no_connection_error() => Status::from(ApiError::NoConnection).into_http(),
         // Earlier releases would not know that a write with another error was not executed.
-        Client::Quorate if obstacle == Obstacle::Behind => {
-            refusal_with_reason(no_leader(path), error.row().message)
+        Client::Quorate if reason == NotReadyReason::CatchingUp => {
+            reject_with_reason(no_leader_error(path), error.row().message)
         }
         _ => Status::from(error).into_http(),
     }
@@ -78,15 +90,15 @@ pub(super) fn refusal(policy: HoldPolicy, path: &str, obstacle: Obstacle) -> Res
 
 /// Refuses the login of `quorate status --user` with the progress that `/v1/cluster` shows to
 /// everybody.
-pub(super) fn login_refusal(progress: &str) -> Response {
-    refusal_with_reason(
+pub(super) fn reject_login(progress: &str) -> Response {
+    reject_with_reason(
         ReadBarrierError::NoLeader.into(),
-        &format!("{STARTING}: {progress}"),
+        &format!("{STARTING_MESSAGE}: {progress}"),
     )
 }
 
 /// Refuses a call of our client with an error that every release retries, and adds the real reason.
-pub(super) fn refusal_with_reason(error: ApiError, reason: &str) -> Response {
+pub(super) fn reject_with_reason(error: ApiError, reason: &str) -> Response {
     let mut status = Status::from(error);
     // Clients ignore a header that is not printable ASCII.
     let reason = reason.replace(|c: char| !c.is_ascii_graphic(), " ");
@@ -99,7 +111,7 @@ pub(super) fn refusal_with_reason(error: ApiError, reason: &str) -> Response {
 /// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a
 /// watch for good, also if only the login before it fails, and tell their program that its leases
 /// are lost. But the other members may well have a leader.
-pub(super) fn no_leader(path: &str) -> ApiError {
+pub(super) fn no_leader_error(path: &str) -> ApiError {
     match Method::of_path(path) {
         Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),
         Some(Method::LeaseKeepAlive | Method::Watch) => ReadBarrierError::TimedOut.into(),
@@ -107,11 +119,11 @@ pub(super) fn no_leader(path: &str) -> ApiError {
     }
 }
 
-fn is_starting() -> Problem {
-    starting(STARTING.to_owned())
+fn default_starting_problem() -> Problem {
+    starting_problem(STARTING_MESSAGE.to_owned())
 }
 
-fn starting(message: String) -> Problem {
+fn starting_problem(message: String) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message)
         .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
@@ -124,19 +136,20 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::api::Admission;
+    use crate::api::StartupAdmission;
 
-    async fn asked(path: &str, content_type: &str) -> Response {
+    async fn send_request(path: &str, content_type: &str) -> Response {
         let progress = watch::Sender::new("waiting for peers".to_owned());
         let request = Request::builder()
             .uri(path)
             .header("content-type", content_type);
         let request = request.body(Body::empty()).unwrap();
-        let router = Admission::new(progress.subscribe(), Default::default()).router();
+
+        let router = StartupAdmission::new(progress.subscribe(), Default::default()).router();
         router.oneshot(request).await.unwrap()
     }
 
-    async fn body(response: Response) -> Value {
+    async fn json_error_body(response: Response) -> Value {
         assert_eq!(response.status(), 503);
         assert_eq!(response.headers()["content-type"], "application/json");
         let body = response.into_body().collect().await.unwrap().to_bytes();
@@ -145,33 +158,39 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_protocol_gets_an_error_in_its_own_form() {
-        let rest = body(asked("/v1/kv/a", "").await).await;
+        let rest = json_error_body(send_request("/v1/kv/a", "").await).await;
         assert_eq!(
             (&rest["error"], &rest["outcome"]),
             (&json!("starting"), &json!("not executed"))
         );
+
         for path in ["/v3/kv/range", "/v3beta/kv/range"] {
-            let gateway = body(asked(path, "application/json").await).await;
+            let gateway = json_error_body(send_request(path, "application/json").await).await;
             let expected = json!({"error": "etcdserver: no leader", "message": "etcdserver: no leader", "code": 14});
             assert_eq!(gateway, expected);
         }
-        let grpc = asked("/etcdserverpb.KV/Range", "application/grpc").await;
+
+        let grpc = send_request("/etcdserverpb.KV/Range", "application/grpc").await;
         assert_eq!(
             (grpc.status().as_u16(), &grpc.headers()["grpc-status"]),
             (200, &HeaderValue::from_static("14"))
         );
-        let watch = asked("/etcdserverpb.Watch/Watch", "application/grpc").await;
+
+        let watch = send_request("/etcdserverpb.Watch/Watch", "application/grpc").await;
         let status = Status::from_header_map(watch.headers()).unwrap();
         assert_eq!(status.message(), "etcdserver: request timed out");
-        let lease = asked("/etcdserverpb.Lease/LeaseKeepAlive", "application/grpc").await;
+
+        let lease = send_request("/etcdserverpb.Lease/LeaseKeepAlive", "application/grpc").await;
         let status = Status::from_header_map(lease.headers()).unwrap();
         assert_eq!(status.message(), "etcdserver: request timed out");
-        let login = asked("/etcdserverpb.Auth/Authenticate", "application/grpc").await;
+
+        let login = send_request("/etcdserverpb.Auth/Authenticate", "application/grpc").await;
         let status = Status::from_header_map(login.headers()).unwrap();
         assert!(status.message().starts_with("quorate: "), "{status:?}");
-        let ready = asked("/readyz", "").await;
+
+        let ready = send_request("/readyz", "").await;
         assert_eq!(ready.status(), 503);
-        let why = ready.into_body().collect().await.unwrap().to_bytes();
-        assert_eq!(why, "[-]starting failed: waiting for peers\n");
+        let reason = ready.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(reason, "[-]starting failed: waiting for peers\n");
     }
 }

@@ -9,7 +9,7 @@ use crate::cluster::membership::{changes::ChangeError, rules::Refusal};
 
 /// Why a call of the Maintenance service was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UpkeepError {
+pub enum MaintenanceError {
     /// Only the leader can transfer leadership.
     #[error("not leader")]
     NotLeader,
@@ -33,22 +33,23 @@ pub enum UpkeepError {
     UnknownAction,
     /// An open snapshot keeps compacted data on disk.
     #[error("a snapshot is being read")]
-    SnapshotRead,
+    SnapshotInProgress,
     /// The store needs more space on the disk of this node.
     #[error("the disk is full")]
     DiskFull,
 }
 
-pub(super) fn change(error: &ChangeError) -> Row {
+pub(super) fn change_error_row(error: &ChangeError) -> Row {
     match error {
-        ChangeError::Refused(refusal) => refused(*refusal),
+        ChangeError::Refused(refusal) => rejected_change_row(*refusal),
         ChangeError::NoLeader => NO_LEADER,
         ChangeError::Unknown => unknown("timed_out", "etcdserver: request timed out"),
     }
 }
 
-fn refused(refusal: Refusal) -> Row {
+fn rejected_change_row(refusal: Refusal) -> Row {
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
+
     match refusal {
         Refusal::PeerUrlsExist => {
             conflict("peer_urls_exist", "etcdserver: Peer URLs already exists")
@@ -98,38 +99,43 @@ fn refused(refusal: Refusal) -> Row {
     }
 }
 
-pub(super) fn upkeep(error: UpkeepError) -> Row {
-    let failed = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
+pub(super) fn maintenance_error_row(error: MaintenanceError) -> Row {
+    let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
+
     match error {
-        UpkeepError::NotLeader => failed("not_leader", messages::NOT_LEADER),
-        UpkeepError::BadTransferee => failed("bad_transferee", "etcdserver: bad leader transferee"),
-        UpkeepError::TransferTimedOut => unknown(
+        MaintenanceError::NotLeader => conflict("not_leader", messages::NOT_LEADER),
+        MaintenanceError::BadTransferee => {
+            conflict("bad_transferee", "etcdserver: bad leader transferee")
+        }
+        MaintenanceError::TransferTimedOut => unknown(
             "transfer_timed_out",
             "etcdserver: request timed out, leader transfer took too long",
         ),
-        UpkeepError::DowngradeFormat => invalid(
+        MaintenanceError::DowngradeFormat => invalid(
             "downgrade_format",
             "etcdserver: wrong downgrade target version format",
         ),
-        UpkeepError::DowngradeTarget => invalid(
+        MaintenanceError::DowngradeTarget => invalid(
             "downgrade_target",
             "etcdserver: invalid downgrade target version",
         ),
-        UpkeepError::NoDowngrade => failed("no_downgrade", "etcdserver: no inflight downgrade job"),
-        UpkeepError::UnknownAction => row(
+        MaintenanceError::NoDowngrade => {
+            conflict("no_downgrade", "etcdserver: no inflight downgrade job")
+        }
+        MaintenanceError::UnknownAction => row(
             Code::Unknown,
             Http::BAD_REQUEST,
             "unknown_action",
             "etcdserver: unknown method",
         ),
-        UpkeepError::SnapshotRead => row(
+        MaintenanceError::SnapshotInProgress => row(
             Code::ResourceExhausted,
             Http::CONFLICT,
             "snapshot_read",
             messages::SNAPSHOT_READ,
         ),
-        UpkeepError::DiskFull => row(
+        MaintenanceError::DiskFull => row(
             Code::ResourceExhausted,
             Http::INSUFFICIENT_STORAGE,
             "disk_full",
@@ -139,8 +145,9 @@ pub(super) fn upkeep(error: UpkeepError) -> Row {
 }
 
 #[cfg(test)]
-pub(super) fn all() -> Vec<super::ApiError> {
+pub(super) fn all_errors() -> Vec<super::ApiError> {
     use super::ApiError;
+
     let refusals = [
         Refusal::PeerUrlsExist,
         Refusal::BadUrls,
@@ -153,22 +160,23 @@ pub(super) fn all() -> Vec<super::ApiError> {
         Refusal::Unhealthy,
         Refusal::TooFewVoters,
     ];
-    let upkeep = [
-        UpkeepError::NotLeader,
-        UpkeepError::BadTransferee,
-        UpkeepError::TransferTimedOut,
-        UpkeepError::DowngradeFormat,
-        UpkeepError::DowngradeTarget,
-        UpkeepError::NoDowngrade,
-        UpkeepError::UnknownAction,
-        UpkeepError::SnapshotRead,
-        UpkeepError::DiskFull,
+    let maintenance_errors = [
+        MaintenanceError::NotLeader,
+        MaintenanceError::BadTransferee,
+        MaintenanceError::TransferTimedOut,
+        MaintenanceError::DowngradeFormat,
+        MaintenanceError::DowngradeTarget,
+        MaintenanceError::NoDowngrade,
+        MaintenanceError::UnknownAction,
+        MaintenanceError::SnapshotInProgress,
+        MaintenanceError::DiskFull,
     ];
-    let changes = [ChangeError::NoLeader, ChangeError::Unknown];
-    let mut all: Vec<ApiError> = changes.map(ApiError::from).into();
-    all.extend(refusals.map(|refusal| ApiError::from(ChangeError::from(refusal))));
-    all.extend(upkeep.map(ApiError::from));
-    all
+    let change_errors = [ChangeError::NoLeader, ChangeError::Unknown];
+
+    let mut errors: Vec<ApiError> = change_errors.map(ApiError::from).into();
+    errors.extend(refusals.map(|refusal| ApiError::from(ChangeError::from(refusal))));
+    errors.extend(maintenance_errors.map(ApiError::from));
+    errors
 }
 
 #[cfg(test)]
@@ -177,9 +185,9 @@ mod tests {
 
     #[test]
     fn texts_match_those_of_refusals() {
-        for error in all() {
-            if let ApiError::Members(ChangeError::Refused(refusal)) = error {
-                assert_eq!(refused(refusal).message, refusal.to_string());
+        for error in all_errors() {
+            if let ApiError::Membership(ChangeError::Refused(refusal)) = error {
+                assert_eq!(rejected_change_row(refusal).message, refusal.to_string());
             }
         }
     }

@@ -49,7 +49,7 @@ const UNIMPLEMENTED: Row = row(
     "unimplemented",
     "",
 );
-const OTHER: Row = Row {
+const TRANSPORT_FAILED: Row = Row {
     code: Code::Internal,
     http: Http::INTERNAL_SERVER_ERROR,
     name: "transport_failed",
@@ -63,10 +63,11 @@ pub(crate) fn add_missing_metadata(headers: &mut HeaderMap) {
     let Some(status) = headers.get(Status::GRPC_STATUS) else {
         return;
     };
+
     match Code::from_bytes(status.as_bytes()) {
         Code::Ok => {}
         _ if headers.contains_key(ERROR_HEADER) => {}
         Code::Unimplemented => UNIMPLEMENTED.add_metadata(headers),
-        _ => OTHER.add_metadata(headers),
+        _ => TRANSPORT_FAILED.add_metadata(headers),
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_core::{
     AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
-    Request as Asked, Secret,
+    Request as AccessRequest, Secret,
 };
 use kv_proto::{
     Method, authpb,
@@ -18,7 +18,7 @@ use crate::{
     api::{
         errors::{ApiError, Executed},
         request::{
-            accounting::Account,
+            accounting::AuditContext,
             calls::Api,
             session::{Session, is_for_diagnosis},
         },
@@ -34,24 +34,26 @@ pub(super) struct AuthService(pub(super) Api);
 
 impl AuthService {
     /// Makes a change and logs it. Returns the header of the response.
-    async fn change(
+    async fn propose_change(
         &self,
         session: &Session,
         command: AuthCommand,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
-        let what = command.to_string();
+        let description = command.to_string();
         // Resolve the user first, because the change may affect the caller itself.
-        let by = session.user().await;
-        let from = session.source();
-        let changed = session.propose(Command::Auth(command)).await;
-        match &changed {
-            Ok(_) => tracing::info!(%by, %from, "{what}"),
+        let user = session.user_for_log().await;
+        let source = session.source();
+
+        let result = session.propose(Command::Auth(command)).await;
+        match &result {
+            Ok(_) => tracing::info!(by = %user, from = %source, "{description}"),
             Err(error) if error.row().executed == Executed::Unknown => {
-                tracing::warn!(%by, %from, %error, "outcome unknown: {what}");
+                tracing::warn!(by = %user, from = %source, %error, "outcome unknown: {description}");
             }
             Err(_) => {}
         }
-        let (revision, _) = changed?;
+
+        let (revision, _) = result?;
         Ok(Some(self.0.header(revision)))
     }
 
@@ -60,32 +62,41 @@ impl AuthService {
     async fn authorize(
         &self,
         session: &Session,
-        asked: Asked<'_>,
+        access: AccessRequest<'_>,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
-        session.with_leader(|| self.0.barrier()).await?;
-        session.allow(asked).await?;
+        session
+            .retry_while_leaderless(|| self.0.read_barrier())
+            .await?;
+        session.authorize(access).await?;
         Ok(Some(self.0.header(self.0.node().store().revision())))
     }
 
-    async fn hash(
+    async fn hash_password(
         &self,
         session: &Session,
         password: String,
     ) -> Result<Option<PasswordHash>, ApiError> {
-        let hashed = self
+        let hashing = self
             .0
             .node()
             .authenticator()
             .hash(session.source(), password);
-        Ok(hashed.await?)
+        Ok(hashing.await?)
     }
 
     /// What a login can grant. Only a node that is up to date knows whether a password is still
     /// valid.
-    async fn scope(&self, session: &Session, is_for_diagnosis: bool) -> Result<Scope, ApiError> {
+    async fn login_scope(
+        &self,
+        session: &Session,
+        is_for_diagnosis: bool,
+    ) -> Result<Scope, ApiError> {
         if is_for_diagnosis {
             let is_current = self.0.node().leader_fault().is_none()
-                && matches!(timeout(DIAGNOSIS_WAIT, self.0.barrier()).await, Ok(Ok(())));
+                && matches!(
+                    timeout(DIAGNOSIS_WAIT, self.0.read_barrier()).await,
+                    Ok(Ok(()))
+                );
             return Ok(if is_current {
                 Scope::Full
             } else {
@@ -93,7 +104,10 @@ impl AuthService {
             });
         }
 
-        match session.with_leader(|| self.0.barrier()).await {
+        match session
+            .retry_while_leaderless(|| self.0.read_barrier())
+            .await
+        {
             Ok(()) => Ok(Scope::Full),
             Err(ApiError::Read(cause)) => Err(ApiError::Login(cause)),
             Err(error) => Err(error),
@@ -105,9 +119,9 @@ impl AuthService {
         session: &Session,
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
-        let from = session.source();
+        let source = session.source();
         let scope = self
-            .scope(session, is_for_diagnosis(request.metadata().as_ref()))
+            .login_scope(session, is_for_diagnosis(request.metadata().as_ref()))
             .await?;
 
         if scope == Scope::Full {
@@ -119,20 +133,28 @@ impl AuthService {
         let store = self.0.node().store();
         let authenticator = self.0.node().authenticator();
         let outdated = authenticator.outdated_hash(store, &name, &password);
-        let login = authenticator.login(store, from, name.clone(), password.clone(), scope, salt);
-        let token = login.await.map_err(ApiError::from).inspect_err(|refused| {
+        let login = authenticator.login(store, source, name.clone(), password.clone(), scope, salt);
+        let token = login.await.map_err(ApiError::from).inspect_err(|error| {
             // Log the name only if the user exists, because people sometimes type their password as
             // the name.
-            let user =
-                Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));
+            let user_exists = store.auth(|auth| auth.user(&name).is_some());
+            let user = user_exists.then_some(name.as_str());
             let node = self.0.node();
-            Account { node, user, from }.log("login", Some(refused), |_| {});
+            AuditContext { node, user, source }.log("login", Some(error), |_| {});
         })?;
-        if let Some(old) = outdated
+
+        if let Some(old_hash) = outdated
             && scope == Scope::Full
         {
-            kv_process::spawn(rehash(self.0.clone(), from, name, password, old));
+            kv_process::spawn(rehash_password(
+                self.0.clone(),
+                source,
+                name,
+                password,
+                old_hash,
+            ));
         }
+
         Ok(pb::AuthenticateResponse {
             header: Some(self.0.header(store.revision())),
             token,
@@ -145,10 +167,13 @@ impl AuthService {
         _request: pb::AuthStatusRequest,
     ) -> Result<pb::AuthStatusResponse, ApiError> {
         // As in etcd 3.7, anybody may ask, to find out whether they have to log in.
-        session.with_leader(|| self.0.barrier()).await?;
+        session
+            .retry_while_leaderless(|| self.0.read_barrier())
+            .await?;
         let header = Some(self.0.header(self.0.node().store().revision()));
-        let status = |auth: &kv_core::Auth| (auth.is_enabled(), auth.revision());
-        let (enabled, auth_revision) = self.0.node().store().auth(status);
+
+        let store = self.0.node().store();
+        let (enabled, auth_revision) = store.auth(|auth| (auth.is_enabled(), auth.revision()));
         Ok(pb::AuthStatusResponse {
             header,
             enabled,
@@ -162,7 +187,9 @@ impl AuthService {
         _request: pb::AuthEnableRequest,
     ) -> Result<pb::AuthEnableResponse, ApiError> {
         let secret = Secret(rand::random());
-        let header = self.change(session, AuthCommand::Enable { secret }).await?;
+        let header = self
+            .propose_change(session, AuthCommand::Enable { secret })
+            .await?;
         Ok(pb::AuthEnableResponse { header })
     }
 
@@ -171,7 +198,7 @@ impl AuthService {
         session: &Session,
         _request: pb::AuthDisableRequest,
     ) -> Result<pb::AuthDisableResponse, ApiError> {
-        let header = self.change(session, AuthCommand::Disable).await?;
+        let header = self.propose_change(session, AuthCommand::Disable).await?;
         Ok(pb::AuthDisableResponse { header })
     }
 
@@ -181,19 +208,21 @@ impl AuthService {
         session: &Session,
         request: pb::AuthUserAddRequest,
     ) -> Result<pb::AuthUserAddResponse, ApiError> {
-        self.authorize(session, Asked::Admin).await?;
+        self.authorize(session, AccessRequest::Admin).await?;
+
         let no_password = request.options.is_some_and(|options| options.no_password);
         let password = if no_password {
             None
         } else {
-            self.hash(session, request.password).await?
+            self.hash_password(session, request.password).await?
         };
+
         let command = AuthCommand::UserAdd {
             name: request.name,
             password,
             no_password,
         };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthUserAddResponse { header })
     }
 
@@ -203,13 +232,13 @@ impl AuthService {
         request: pb::AuthUserGetRequest,
     ) -> Result<pb::AuthUserGetResponse, ApiError> {
         let header = self
-            .authorize(session, Asked::UserGet(&request.name))
+            .authorize(session, AccessRequest::UserGet(&request.name))
             .await?;
-        let roles = |auth: &kv_core::Auth| {
+
+        let roles = self.0.node().store().auth(|auth| {
             let user = auth.user(&request.name)?;
             Some(user.roles.iter().cloned().collect())
-        };
-        let roles = self.0.node().store().auth(roles);
+        });
         Ok(pb::AuthUserGetResponse {
             header,
             roles: roles.ok_or(kv_core::AuthError::UserNotFound)?,
@@ -221,12 +250,10 @@ impl AuthService {
         session: &Session,
         _request: pb::AuthUserListRequest,
     ) -> Result<pb::AuthUserListResponse, ApiError> {
-        let header = self.authorize(session, Asked::Admin).await?;
-        let names = |auth: &kv_core::Auth| auth.user_names().map(str::to_owned).collect();
-        Ok(pb::AuthUserListResponse {
-            header,
-            users: self.0.node().store().auth(names),
-        })
+        let header = self.authorize(session, AccessRequest::Admin).await?;
+        let store = self.0.node().store();
+        let users = store.auth(|auth| auth.user_names().map(str::to_owned).collect());
+        Ok(pb::AuthUserListResponse { header, users })
     }
 
     async fn user_delete(
@@ -235,7 +262,7 @@ impl AuthService {
         request: pb::AuthUserDeleteRequest,
     ) -> Result<pb::AuthUserDeleteResponse, ApiError> {
         let command = AuthCommand::UserDelete { name: request.name };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthUserDeleteResponse { header })
     }
 
@@ -244,7 +271,7 @@ impl AuthService {
         session: &Session,
         request: pb::AuthUserChangePasswordRequest,
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
-        self.authorize(session, Asked::Admin).await?;
+        self.authorize(session, AccessRequest::Admin).await?;
 
         // etcd reports a success and sets no password. Programs written for it may rely on that.
         let store = self.0.node().store();
@@ -260,11 +287,12 @@ impl AuthService {
         let password = if request.password.is_empty() && !request.hashed_password.is_empty() {
             Some(given_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?)
         } else {
-            self.hash(session, request.password).await?
+            self.hash_password(session, request.password).await?
         };
+
         let name = request.name;
         let command = AuthCommand::UserChangePassword { name, password };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthUserChangePasswordResponse { header })
     }
 
@@ -277,7 +305,7 @@ impl AuthService {
             user: request.user,
             role: request.role,
         };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthUserGrantRoleResponse { header })
     }
 
@@ -290,7 +318,7 @@ impl AuthService {
             user: request.name,
             role: request.role,
         };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthUserRevokeRoleResponse { header })
     }
 
@@ -300,7 +328,7 @@ impl AuthService {
         request: pb::AuthRoleAddRequest,
     ) -> Result<pb::AuthRoleAddResponse, ApiError> {
         let command = AuthCommand::RoleAdd { name: request.name };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthRoleAddResponse { header })
     }
 
@@ -310,8 +338,9 @@ impl AuthService {
         request: pb::AuthRoleGetRequest,
     ) -> Result<pb::AuthRoleGetResponse, ApiError> {
         let header = self
-            .authorize(session, Asked::RoleGet(&request.role))
+            .authorize(session, AccessRequest::RoleGet(&request.role))
             .await?;
+
         let permissions = self
             .0
             .node()
@@ -319,7 +348,7 @@ impl AuthService {
             .auth(|auth| auth.permissions(&request.role));
         Ok(pb::AuthRoleGetResponse {
             header,
-            perm: permissions?.into_iter().map(to_proto).collect(),
+            perm: permissions?.into_iter().map(permission_to_proto).collect(),
         })
     }
 
@@ -328,12 +357,10 @@ impl AuthService {
         session: &Session,
         _request: pb::AuthRoleListRequest,
     ) -> Result<pb::AuthRoleListResponse, ApiError> {
-        let header = self.authorize(session, Asked::Admin).await?;
-        let names = |auth: &kv_core::Auth| auth.role_names().map(str::to_owned).collect();
-        Ok(pb::AuthRoleListResponse {
-            header,
-            roles: self.0.node().store().auth(names),
-        })
+        let header = self.authorize(session, AccessRequest::Admin).await?;
+        let store = self.0.node().store();
+        let roles = store.auth(|auth| auth.role_names().map(str::to_owned).collect());
+        Ok(pb::AuthRoleListResponse { header, roles })
     }
 
     async fn role_delete(
@@ -342,7 +369,7 @@ impl AuthService {
         request: pb::AuthRoleDeleteRequest,
     ) -> Result<pb::AuthRoleDeleteResponse, ApiError> {
         let command = AuthCommand::RoleDelete { name: request.role };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthRoleDeleteResponse { header })
     }
 
@@ -353,9 +380,9 @@ impl AuthService {
     ) -> Result<pb::AuthRoleGrantPermissionResponse, ApiError> {
         let command = AuthCommand::RoleGrant {
             role: request.name,
-            permission: request.perm.map(granted).transpose()?,
+            permission: request.perm.map(permission_from_proto).transpose()?,
         };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthRoleGrantPermissionResponse { header })
     }
 
@@ -371,7 +398,7 @@ impl AuthService {
                 range_end: request.range_end,
             },
         };
-        let header = self.change(session, command).await?;
+        let header = self.propose_change(session, command).await?;
         Ok(pb::AuthRoleRevokePermissionResponse { header })
     }
 }
@@ -379,9 +406,15 @@ impl AuthService {
 /// Replaces the hash of a user who has just logged in with this password, unless it has changed
 /// meanwhile. Many clients can log in at once, so this waits for a later login while there are
 /// others, and only one of them does it.
-async fn rehash(api: Api, from: Source, name: String, password: String, old: PasswordHash) {
+async fn rehash_password(
+    api: Api,
+    source: Source,
+    name: String,
+    password: String,
+    old_hash: PasswordHash,
+) {
     let authenticator = api.node().authenticator();
-    let Ok(_only) = authenticator.rehashing.try_lock() else {
+    let Ok(_rehash_guard) = authenticator.rehashing.try_lock() else {
         return;
     };
     if !authenticator.is_idle() {
@@ -390,14 +423,19 @@ async fn rehash(api: Api, from: Source, name: String, password: String, old: Pas
     if authenticator
         .outdated_hash(api.node().store(), &name, &password)
         .as_ref()
-        != Some(&old)
+        != Some(&old_hash)
     {
         return;
     }
-    let Ok(Some(new)) = authenticator.hash(from, password).await else {
+
+    let Ok(Some(new_hash)) = authenticator.hash(source, password).await else {
         return;
     };
-    let command = Command::Auth(AuthCommand::UserRehash { name, old, new });
+    let command = Command::Auth(AuthCommand::UserRehash {
+        name,
+        old: old_hash,
+        new: new_hash,
+    });
     if let Err(error) = api.node().propose(command, api.deadline()).await {
         tracing::debug!(%error, "cannot replace a password hash");
     }
@@ -405,14 +443,18 @@ async fn rehash(api: Api, from: Source, name: String, password: String, old: Pas
 
 /// Converts a permission from a request. etcd accepts unknown kinds of permissions, which allow
 /// nothing; here they are rejected.
-pub(in crate::api) fn granted(permission: authpb::Permission) -> Result<Permission, ApiError> {
+pub(in crate::api) fn permission_from_proto(
+    permission: authpb::Permission,
+) -> Result<Permission, ApiError> {
     use authpb::permission::Type;
+
     let kind = match Type::try_from(permission.perm_type) {
         Ok(Type::Read) => PermissionKind::Read,
         Ok(Type::Write) => PermissionKind::Write,
         Ok(Type::Readwrite) => PermissionKind::ReadWrite,
         Err(_) => return Err(kv_core::AuthError::InvalidManagement.into()),
     };
+
     Ok(Permission {
         kind,
         range: PermissionRange {
@@ -422,13 +464,15 @@ pub(in crate::api) fn granted(permission: authpb::Permission) -> Result<Permissi
     })
 }
 
-fn to_proto(permission: Permission) -> authpb::Permission {
+fn permission_to_proto(permission: Permission) -> authpb::Permission {
     use authpb::permission::Type;
+
     let kind = match permission.kind {
         PermissionKind::Read => Type::Read,
         PermissionKind::Write => Type::Write,
         PermissionKind::ReadWrite => Type::Readwrite,
     };
+
     authpb::Permission {
         perm_type: kind.into(),
         key: permission.range.key,
@@ -436,8 +480,8 @@ fn to_proto(permission: Permission) -> authpb::Permission {
     }
 }
 
-/// One method of the service: counted, and with the session of its request.
-macro_rules! methods {
+/// Implements the gRPC trait. Each method counts its call and creates the session of its request.
+macro_rules! impl_auth_service {
     ($($name:ident($request:ident) -> $response:ident, $method:ident;)*) => {
         #[tonic::async_trait]
         impl Auth for AuthService {
@@ -445,7 +489,7 @@ macro_rules! methods {
                 &self,
                 request: Request<pb::AuthenticateRequest>,
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-                let call = self.0.metrics().call(Method::Authenticate);
+                let call = self.0.metrics().start_call(Method::Authenticate);
                 let session = self.0.session(&request);
                 call.end(self.authenticate(&session, request).await)
             }
@@ -454,7 +498,7 @@ macro_rules! methods {
                 &self,
                 request: Request<pb::$request>,
             ) -> Result<Response<pb::$response>, Status> {
-                let call = self.0.metrics().call(Method::$method);
+                let call = self.0.metrics().start_call(Method::$method);
                 let session = self.0.session(&request);
                 call.end(AuthService::$name(self, &session, request.into_inner()).await)
             })*
@@ -462,7 +506,7 @@ macro_rules! methods {
     };
 }
 
-methods! {
+impl_auth_service! {
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, AuthEnable;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, AuthDisable;
     auth_status(AuthStatusRequest) -> AuthStatusResponse, AuthStatus;

@@ -21,7 +21,7 @@ use crate::{
 /// The service.
 pub(super) struct ClusterService(pub(super) Api);
 
-fn member(member: MemberInfo) -> pb::Member {
+fn member_to_proto(member: MemberInfo) -> pb::Member {
     pb::Member {
         id: member.id,
         name: member.name,
@@ -31,8 +31,8 @@ fn member(member: MemberInfo) -> pb::Member {
     }
 }
 
-fn all(members: Vec<MemberInfo>) -> Vec<pb::Member> {
-    members.into_iter().map(member).collect()
+fn members_to_proto(members: Vec<MemberInfo>) -> Vec<pb::Member> {
+    members.into_iter().map(member_to_proto).collect()
 }
 
 impl ClusterService {
@@ -48,16 +48,17 @@ impl ClusterService {
     ) -> Result<pb::MemberListResponse, ApiError> {
         if request.linearizable {
             session
-                .with_leader(|| self.0.node().members_barrier(self.0.deadline()))
+                .retry_while_leaderless(|| self.0.node().members_barrier(self.0.deadline()))
                 .await?;
         }
+
         Ok(pb::MemberListResponse {
             header: self.header(),
-            members: all(self.0.node().members()),
+            members: members_to_proto(self.0.node().members()),
         })
     }
 
-    async fn change(
+    async fn change_membership(
         &self,
         session: Session,
         method: Method,
@@ -70,21 +71,24 @@ impl ClusterService {
                 format!("member {id:x}")
             }
         };
+
         // Resolve the caller's name for the audit log. The guard has already authorized the call.
         let _ = session.caller().await;
-        let changed = session
-            .with_leader(|| {
+
+        let result = session
+            .retry_while_leaderless(|| {
                 self.0
                     .node()
                     .change_members(change.clone(), self.0.deadline())
             })
             .await;
+
         session
-            .account()
-            .log(method.name(), changed.as_ref().err(), |line| {
+            .audit_context()
+            .log(method.name(), result.as_ref().err(), |line| {
                 line.detail = Some(kv_tls::secrets::hide(&detail).to_string());
             });
-        changed
+        result
     }
 
     async fn member_add(
@@ -96,8 +100,11 @@ impl ClusterService {
             peer_urls: request.peer_ur_ls,
             is_learner: request.is_learner,
         };
-        let Changed { id, members } = self.change(session, Method::MemberAdd, add).await?;
-        let members = all(members);
+        let Changed { id, members } = self
+            .change_membership(session, Method::MemberAdd, add)
+            .await?;
+
+        let members = members_to_proto(members);
         Ok(pb::MemberAddResponse {
             header: self.header(),
             member: members.iter().find(|member| member.id == id).cloned(),
@@ -111,7 +118,7 @@ impl ClusterService {
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
         let Changed { members, .. } = self
-            .change(
+            .change_membership(
                 session,
                 Method::MemberRemove,
                 Change::Remove { id: request.id },
@@ -119,7 +126,7 @@ impl ClusterService {
             .await?;
         Ok(pb::MemberRemoveResponse {
             header: self.header(),
-            members: all(members),
+            members: members_to_proto(members),
         })
     }
 
@@ -132,10 +139,12 @@ impl ClusterService {
             id: request.id,
             peer_urls: request.peer_ur_ls,
         };
-        let Changed { members, .. } = self.change(session, Method::MemberUpdate, update).await?;
+        let Changed { members, .. } = self
+            .change_membership(session, Method::MemberUpdate, update)
+            .await?;
         Ok(pb::MemberUpdateResponse {
             header: self.header(),
-            members: all(members),
+            members: members_to_proto(members),
         })
     }
 
@@ -145,7 +154,7 @@ impl ClusterService {
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
         let Changed { members, .. } = self
-            .change(
+            .change_membership(
                 session,
                 Method::MemberPromote,
                 Change::Promote { id: request.id },
@@ -153,7 +162,7 @@ impl ClusterService {
             .await?;
         Ok(pb::MemberPromoteResponse {
             header: self.header(),
-            members: all(members),
+            members: members_to_proto(members),
         })
     }
 }
@@ -164,7 +173,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let call = self.0.metrics().call(Method::MemberList);
+        let call = self.0.metrics().start_call(Method::MemberList);
         call.end(
             self.member_list(self.0.session(&request), request.into_inner())
                 .await,
@@ -175,7 +184,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let call = self.0.metrics().call(Method::MemberAdd);
+        let call = self.0.metrics().start_call(Method::MemberAdd);
         call.end(
             self.member_add(self.0.session(&request), request.into_inner())
                 .await,
@@ -186,7 +195,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let call = self.0.metrics().call(Method::MemberRemove);
+        let call = self.0.metrics().start_call(Method::MemberRemove);
         call.end(
             self.member_remove(self.0.session(&request), request.into_inner())
                 .await,
@@ -197,7 +206,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let call = self.0.metrics().call(Method::MemberUpdate);
+        let call = self.0.metrics().start_call(Method::MemberUpdate);
         call.end(
             self.member_update(self.0.session(&request), request.into_inner())
                 .await,
@@ -208,7 +217,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let call = self.0.metrics().call(Method::MemberPromote);
+        let call = self.0.metrics().start_call(Method::MemberPromote);
         call.end(
             self.member_promote(self.0.session(&request), request.into_inner())
                 .await,

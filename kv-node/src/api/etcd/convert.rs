@@ -18,17 +18,18 @@ use crate::api::errors::ApiError;
 ///
 /// # Errors
 /// As in etcd, an empty key is reported before an unknown sort option.
-pub(in crate::api) fn range(request: pb::RangeRequest) -> Result<Range, ApiError> {
-    let invalid = |error: Error| {
+pub(in crate::api) fn range_from_proto(request: pb::RangeRequest) -> Result<Range, ApiError> {
+    let sort_error = |error: Error| {
         if request.key.is_empty() {
             Error::EmptyKey
         } else {
             error
         }
     };
+
     Ok(Range {
-        sort_order: request.sort_order.try_into().map_err(invalid)?,
-        sort_target: request.sort_target.try_into().map_err(invalid)?,
+        sort_order: request.sort_order.try_into().map_err(sort_error)?,
+        sort_target: request.sort_target.try_into().map_err(sort_error)?,
         key: request.key,
         range_end: request.range_end,
         limit: request.limit,
@@ -43,7 +44,7 @@ pub(in crate::api) fn range(request: pb::RangeRequest) -> Result<Range, ApiError
 }
 
 /// A write of one key.
-pub(in crate::api) fn put(request: pb::PutRequest) -> Put {
+pub(in crate::api) fn put_from_proto(request: pb::PutRequest) -> Put {
     Put {
         key: request.key,
         value: request.value,
@@ -55,7 +56,7 @@ pub(in crate::api) fn put(request: pb::PutRequest) -> Put {
 }
 
 /// A deletion.
-pub(in crate::api) fn delete_range(request: pb::DeleteRangeRequest) -> DeleteRange {
+pub(in crate::api) fn delete_range_from_proto(request: pb::DeleteRangeRequest) -> DeleteRange {
     DeleteRange {
         key: request.key,
         range_end: request.range_end,
@@ -64,7 +65,7 @@ pub(in crate::api) fn delete_range(request: pb::DeleteRangeRequest) -> DeleteRan
 }
 
 /// A compaction.
-pub(in crate::api) fn compact(request: pb::CompactionRequest) -> Command {
+pub(in crate::api) fn compact_from_proto(request: pb::CompactionRequest) -> Command {
     Command::Compact(Compact {
         revision: request.revision,
     })
@@ -73,45 +74,46 @@ pub(in crate::api) fn compact(request: pb::CompactionRequest) -> Command {
 /// A transaction. Its depth is limited by prost, which rejects messages that are nested deeper than
 /// 100 levels. prost's limit allows 50 transactions within the outermost one, fewer than
 /// [`kv_core::NESTING_MAX`].
-pub(in crate::api) fn txn(request: pb::TxnRequest) -> Result<Txn, ApiError> {
-    let ops = |ops: Vec<pb::RequestOp>| {
-        ops.into_iter()
-            .map(op)
-            .collect::<Result<Vec<Op>, ApiError>>()
-    };
+pub(in crate::api) fn txn_from_proto(request: pb::TxnRequest) -> Result<Txn, ApiError> {
     Ok(Txn {
         compare: request
             .compare
             .into_iter()
-            .map(compare)
+            .map(compare_from_proto)
             .collect::<Result<_, _>>()?,
-        success: ops(request.success)?,
-        failure: ops(request.failure)?,
+        success: ops_from_proto(request.success)?,
+        failure: ops_from_proto(request.failure)?,
     })
 }
 
-fn op(op: pb::RequestOp) -> Result<Op, ApiError> {
+fn ops_from_proto(ops: Vec<pb::RequestOp>) -> Result<Vec<Op>, ApiError> {
+    ops.into_iter().map(op_from_proto).collect()
+}
+
+fn op_from_proto(op: pb::RequestOp) -> Result<Op, ApiError> {
     // etcd's error for an empty operation.
     match op.request.ok_or(Error::KeyNotFound)? {
-        request_op::Request::RequestRange(request) => range(request).map(Op::Range),
-        request_op::Request::RequestPut(request) => Ok(Op::Put(put(request))),
+        request_op::Request::RequestRange(request) => range_from_proto(request).map(Op::Range),
+        request_op::Request::RequestPut(request) => Ok(Op::Put(put_from_proto(request))),
         request_op::Request::RequestDeleteRange(request) => {
-            Ok(Op::DeleteRange(delete_range(request)))
+            Ok(Op::DeleteRange(delete_range_from_proto(request)))
         }
-        request_op::Request::RequestTxn(request) => txn(request).map(Op::Txn),
+        request_op::Request::RequestTxn(request) => txn_from_proto(request).map(Op::Txn),
     }
 }
 
 /// As in etcd, `target` decides which operand is used. If that is missing or belongs to another
 /// target, it counts as zero.
-fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
+fn compare_from_proto(compare: pb::Compare) -> Result<Compare, ApiError> {
     use pb::compare::{CompareResult as PbResult, CompareTarget as PbTarget};
+
     let result = match PbResult::try_from(compare.result).map_err(|_| ApiError::UnknownCompare)? {
         PbResult::Equal => CompareResult::Equal,
         PbResult::Greater => CompareResult::Greater,
         PbResult::Less => CompareResult::Less,
         PbResult::NotEqual => CompareResult::NotEqual,
     };
+
     let operand = compare.target_union;
     let target = match PbTarget::try_from(compare.target).map_err(|_| ApiError::UnknownCompare)? {
         PbTarget::Version => CompareTarget::Version(match operand {
@@ -135,6 +137,7 @@ fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
             _ => 0,
         }),
     };
+
     Ok(Compare {
         key: compare.key,
         range_end: compare.range_end,
@@ -158,7 +161,7 @@ pub(in crate::api) fn is_serializable(request: &pb::TxnRequest) -> bool {
 }
 
 /// A key-value pair as a message.
-pub(in crate::api) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
+pub(in crate::api) fn key_value_to_proto(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision,
@@ -169,8 +172,8 @@ pub(in crate::api) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-fn key_values(kvs: Vec<KeyValue>) -> Vec<mvccpb::KeyValue> {
-    kvs.into_iter().map(key_value).collect()
+fn key_values_to_proto(kvs: Vec<KeyValue>) -> Vec<mvccpb::KeyValue> {
+    kvs.into_iter().map(key_value_to_proto).collect()
 }
 
 /// The response to a read.
@@ -180,7 +183,7 @@ pub(in crate::api) fn range_response(
 ) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
-        kvs: key_values(result.kvs),
+        kvs: key_values_to_proto(result.kvs),
         more: result.more,
         count: result.count,
     }
@@ -189,8 +192,8 @@ pub(in crate::api) fn range_response(
 /// The response to a put.
 ///
 /// # Errors
-/// [`ApiError::WrongAnswer`] if `response` is of another type. The same applies to the functions
-/// below.
+/// [`ApiError::UnexpectedResponse`] if `response` is of another type. The same applies to the
+/// functions below.
 pub(in crate::api) fn put_response(
     header: pb::ResponseHeader,
     response: Response,
@@ -198,9 +201,9 @@ pub(in crate::api) fn put_response(
     match response {
         Response::Put { prev_kv } => Ok(pb::PutResponse {
             header: Some(header),
-            prev_kv: prev_kv.map(key_value),
+            prev_kv: prev_kv.map(key_value_to_proto),
         }),
-        _ => Err(ApiError::WrongAnswer),
+        _ => Err(ApiError::UnexpectedResponse),
     }
 }
 
@@ -213,9 +216,9 @@ pub(in crate::api) fn delete_range_response(
         Response::DeleteRange { deleted, prev_kvs } => Ok(pb::DeleteRangeResponse {
             header: Some(header),
             deleted,
-            prev_kvs: key_values(prev_kvs),
+            prev_kvs: key_values_to_proto(prev_kvs),
         }),
-        _ => Err(ApiError::WrongAnswer),
+        _ => Err(ApiError::UnexpectedResponse),
     }
 }
 
@@ -233,19 +236,20 @@ pub(in crate::api) fn txn_response(
             succeeded,
             responses: responses
                 .into_iter()
-                .map(response_op)
+                .map(|(revision, response)| response_op(revision, response))
                 .collect::<Result<_, _>>()?,
         }),
-        _ => Err(ApiError::WrongAnswer),
+        _ => Err(ApiError::UnexpectedResponse),
     }
 }
 
 /// As in etcd, headers inside a transaction contain only the revision.
-fn response_op((revision, response): (i64, Response)) -> Result<pb::ResponseOp, ApiError> {
+fn response_op(revision: i64, response: Response) -> Result<pb::ResponseOp, ApiError> {
     let header = pb::ResponseHeader {
         revision,
         ..pb::ResponseHeader::default()
     };
+
     let response = match response {
         Response::Range(result) => {
             response_op::Response::ResponseRange(range_response(header, result))
@@ -262,8 +266,9 @@ fn response_op((revision, response): (i64, Response)) -> Result<pb::ResponseOp, 
         | Response::LeaseRenew { .. }
         | Response::LeaseExpire { .. }
         | Response::Alarm { .. }
-        | Response::Standby => return Err(ApiError::WrongAnswer),
+        | Response::Standby => return Err(ApiError::UnexpectedResponse),
     };
+
     Ok(pb::ResponseOp {
         response: Some(response),
     })
@@ -299,7 +304,7 @@ mod tests {
     }
 
     /// A transaction with this many others nested in it.
-    fn nested(levels: usize) -> pb::TxnRequest {
+    fn nested_txn(levels: usize) -> pb::TxnRequest {
         (0..levels).fold(pb::TxnRequest::default(), |txn, _| pb::TxnRequest {
             success: vec![pb::RequestOp {
                 request: Some(request_op::Request::RequestTxn(txn)),
@@ -309,22 +314,25 @@ mod tests {
     }
 
     #[test]
-    fn the_log_takes_the_deepest_transaction_that_can_be_decoded() {
-        let read = |levels| pb::TxnRequest::decode(nested(levels).encode_to_vec().as_slice());
-        let deepest = Command::Txn(txn(read(50).unwrap()).unwrap());
+    fn deepest_decodable_txn_round_trips_through_the_log() {
+        let decode_nested =
+            |levels| pb::TxnRequest::decode(nested_txn(levels).encode_to_vec().as_slice());
+        let deepest = Command::Txn(txn_from_proto(decode_nested(50).unwrap()).unwrap());
         assert_eq!(deepest.validate(&kv_core::Limits::default()), Ok(()));
-        let asked = deepest.by(kv_core::Caller::User {
+
+        let command = deepest.by(kv_core::Caller::User {
             name: "alice".into(),
             revision: 1,
         });
-        let frame = crate::format::encode(&asked).unwrap();
-        assert_eq!(crate::format::decode::<Command>(&frame).unwrap(), asked);
-        let error = read(51).unwrap_err().to_string();
+        let frame = crate::format::encode(&command).unwrap();
+        assert_eq!(crate::format::decode::<Command>(&frame).unwrap(), command);
+
+        let error = decode_nested(51).unwrap_err().to_string();
         assert!(error.contains("recursion limit reached"), "{error}");
     }
 
     #[test]
-    fn every_field_of_a_range_arrives() {
+    fn range_conversion_keeps_every_field() {
         let request = pb::RangeRequest {
             key: "a".into(),
             range_end: "b".into(),
@@ -354,14 +362,15 @@ mod tests {
             min_create_revision: 7,
             max_create_revision: 8,
         };
-        assert_eq!(range(request), Ok(expected));
+
+        assert_eq!(range_from_proto(request), Ok(expected));
     }
 
     #[test]
     fn unknown_enum_numbers_are_refused() {
         let invalid = Err(ApiError::Refused(Error::InvalidSortOption));
         assert_eq!(
-            range(pb::RangeRequest {
+            range_from_proto(pb::RangeRequest {
                 key: "k".into(),
                 sort_order: 3,
                 ..Default::default()
@@ -369,18 +378,23 @@ mod tests {
             invalid
         );
         assert_eq!(
-            range(pb::RangeRequest {
+            range_from_proto(pb::RangeRequest {
                 key: "k".into(),
                 sort_target: -1,
                 ..Default::default()
             }),
             invalid
         );
+
         let no_key = pb::RangeRequest {
             sort_order: 3,
             ..Default::default()
         };
-        assert_eq!(range(no_key), Err(ApiError::Refused(Error::EmptyKey)));
+        assert_eq!(
+            range_from_proto(no_key),
+            Err(ApiError::Refused(Error::EmptyKey))
+        );
+
         for (result, target) in [(4, 0), (0, 5), (-1, 0)] {
             let request = pb::TxnRequest {
                 compare: vec![pb::Compare {
@@ -390,7 +404,7 @@ mod tests {
                 }],
                 ..Default::default()
             };
-            assert_eq!(txn(request), Err(ApiError::UnknownCompare));
+            assert_eq!(txn_from_proto(request), Err(ApiError::UnknownCompare));
         }
     }
 
@@ -414,20 +428,24 @@ mod tests {
             ],
             ..Default::default()
         };
-        let refused = txn(request).unwrap().validate(&kv_core::Limits::default());
-        assert_eq!(refused, Err(Error::ValueProvided));
+
+        let result = txn_from_proto(request)
+            .unwrap()
+            .validate(&kv_core::Limits::default());
+        assert_eq!(result, Err(Error::ValueProvided));
     }
 
     #[test]
     fn values_are_shared_and_not_copied() {
         let value = Bytes::from(vec![7; 100]);
-        let moved = put(pb::PutRequest {
+        let moved = put_from_proto(pb::PutRequest {
             value: value.clone(),
             ..Default::default()
         })
         .value;
         assert_eq!(moved.as_ptr(), value.as_ptr());
-        let kv = key_value(KeyValue {
+
+        let kv = key_value_to_proto(KeyValue {
             value: value.clone(),
             ..Default::default()
         });
@@ -435,9 +453,9 @@ mod tests {
     }
 
     #[test]
-    fn the_target_decides_which_operand_counts() {
-        let of = |target: i32, target_union| {
-            compare(pb::Compare {
+    fn compare_target_selects_the_operand() {
+        let convert_target = |target: i32, target_union| {
+            compare_from_proto(pb::Compare {
                 key: "k".into(),
                 target,
                 target_union,
@@ -446,46 +464,54 @@ mod tests {
             .unwrap()
             .target
         };
+
         assert_eq!(
-            of(0, Some(TargetUnion::Version(5))),
+            convert_target(0, Some(TargetUnion::Version(5))),
             CompareTarget::Version(5)
         );
         assert_eq!(
-            of(1, Some(TargetUnion::CreateRevision(5))),
+            convert_target(1, Some(TargetUnion::CreateRevision(5))),
             CompareTarget::Create(5)
         );
         assert_eq!(
-            of(2, Some(TargetUnion::ModRevision(5))),
+            convert_target(2, Some(TargetUnion::ModRevision(5))),
             CompareTarget::Mod(5)
         );
         assert_eq!(
-            of(3, Some(TargetUnion::Value("v".into()))),
+            convert_target(3, Some(TargetUnion::Value("v".into()))),
             CompareTarget::Value("v".into())
         );
-        assert_eq!(of(4, Some(TargetUnion::Lease(5))), CompareTarget::Lease(5));
         assert_eq!(
-            of(0, Some(TargetUnion::ModRevision(5))),
+            convert_target(4, Some(TargetUnion::Lease(5))),
+            CompareTarget::Lease(5)
+        );
+        assert_eq!(
+            convert_target(0, Some(TargetUnion::ModRevision(5))),
             CompareTarget::Version(0)
         );
-        assert_eq!(of(3, None), CompareTarget::Value(Bytes::new()));
+        assert_eq!(convert_target(3, None), CompareTarget::Value(Bytes::new()));
     }
 
     #[test]
-    fn an_empty_operation() {
+    fn empty_operation_is_rejected_as_key_not_found() {
         let request = pb::TxnRequest {
             success: vec![pb::RequestOp { request: None }],
             ..Default::default()
         };
-        assert_eq!(txn(request), Err(ApiError::Refused(Error::KeyNotFound)));
+        assert_eq!(
+            txn_from_proto(request),
+            Err(ApiError::Refused(Error::KeyNotFound))
+        );
     }
 
     #[test]
-    fn which_transactions_skip_the_barrier() {
+    fn txn_is_serializable_only_with_serializable_ranges() {
         let txn = |success, failure| pb::TxnRequest {
             success,
             failure,
             ..Default::default()
         };
+
         assert!(is_serializable(&txn(vec![range_op(true)], vec![])));
         assert!(is_serializable(&txn(
             vec![range_op(true)],
@@ -503,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_answers_keep_their_own_header() {
+    fn nested_responses_keep_their_own_header() {
         let kv = KeyValue {
             key: "k".into(),
             mod_revision: 7,
@@ -528,26 +554,32 @@ mod tests {
             revision: 8,
             raft_term: 3,
         };
-        let answer = txn_response(header, outer).unwrap();
-        assert_eq!((answer.header, answer.succeeded), (Some(header), false));
-        let of = |revision| {
+
+        let response = txn_response(header, outer).unwrap();
+        assert_eq!((response.header, response.succeeded), (Some(header), false));
+
+        let header_at = |revision| {
             Some(pb::ResponseHeader {
                 revision,
                 ..Default::default()
             })
         };
-        match answer.responses[0].response.as_ref().unwrap() {
+        match response.responses[0].response.as_ref().unwrap() {
             response_op::Response::ResponseRange(range) => {
-                assert_eq!((range.header, range.more, range.count), (of(7), true, 9));
+                assert_eq!(
+                    (range.header, range.more, range.count),
+                    (header_at(7), true, 9)
+                );
                 assert_eq!(range.kvs[0].mod_revision, 7);
             }
             other => panic!("{other:?}"),
         }
-        match answer.responses[1].response.as_ref().unwrap() {
+
+        match response.responses[1].response.as_ref().unwrap() {
             response_op::Response::ResponseTxn(txn) => {
-                assert_eq!((txn.header, txn.succeeded), (of(0), true));
+                assert_eq!((txn.header, txn.succeeded), (header_at(0), true));
                 match txn.responses[0].response.as_ref().unwrap() {
-                    response_op::Response::ResponsePut(put) => assert_eq!(put.header, of(8)),
+                    response_op::Response::ResponsePut(put) => assert_eq!(put.header, header_at(8)),
                     other => panic!("{other:?}"),
                 }
             }
@@ -560,16 +592,20 @@ mod tests {
         let header = pb::ResponseHeader::default();
         assert_eq!(
             put_response(header, Response::Compact),
-            Err(ApiError::WrongAnswer)
+            Err(ApiError::UnexpectedResponse)
         );
         assert_eq!(
             delete_range_response(header, Response::Put { prev_kv: None }),
-            Err(ApiError::WrongAnswer)
+            Err(ApiError::UnexpectedResponse)
         );
+
         let compacted = Response::Txn {
             succeeded: true,
             responses: vec![(1, Response::Compact)],
         };
-        assert_eq!(txn_response(header, compacted), Err(ApiError::WrongAnswer));
+        assert_eq!(
+            txn_response(header, compacted),
+            Err(ApiError::UnexpectedResponse)
+        );
     }
 }

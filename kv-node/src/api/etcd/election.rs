@@ -13,12 +13,15 @@ use tonic::{Request, Response, Status};
 
 use super::{
     convert,
-    lock_queue::{LockQueue, QueueEntry, created, give_up, in_service, is_still_subscribed, run},
+    lock_queue::{
+        LockQueue, QueueEntry, TxnOutcome, compare_create_revision, is_still_subscribed,
+        map_service_error, propose_txn, remove_entry_txn,
+    },
 };
 use crate::{
     api::{
         errors::ApiError,
-        metrics::counted,
+        metrics::count_stream,
         request::{
             calls::{Api, Consistency},
             session::Session,
@@ -49,18 +52,24 @@ impl ElectionService {
             lease,
             ..
         } = joined.entry.clone();
-        if joined.held.is_some_and(|held| held != request.value) {
+
+        if joined
+            .previous_value
+            .is_some_and(|previous| previous != request.value)
+        {
             let put = Put {
                 key: key.clone(),
                 value: request.value,
                 lease,
                 ..Put::default()
             };
-            if !proclaim(session, put, revision).await?.1 {
+            let outcome = put_if_created_at(session, put, revision).await?;
+            if !outcome.succeeded {
                 return Err(ApiError::SessionExpired);
             }
         }
-        queue.wait(session, &joined.entry).await?;
+
+        queue.wait_until_first(session, &joined.entry).await?;
         Ok(pb::CampaignResponse {
             header: Some(self.0.header(joined.header_revision)),
             leader: Some(pb::LeaderKey {
@@ -84,12 +93,14 @@ impl ElectionService {
             lease: leader.lease,
             ..Put::default()
         };
-        match proclaim(session, put, leader.rev).await? {
-            (revision, true) => Ok(pb::ProclaimResponse {
-                header: Some(self.0.header(revision)),
-            }),
-            (_, false) => Err(ApiError::NotElected),
+
+        let outcome = put_if_created_at(session, put, leader.rev).await?;
+        if !outcome.succeeded {
+            return Err(ApiError::NotElected);
         }
+        Ok(pb::ProclaimResponse {
+            header: Some(self.0.header(outcome.revision)),
+        })
     }
 
     async fn leader(
@@ -98,12 +109,12 @@ impl ElectionService {
         request: pb::LeaderRequest,
     ) -> Result<pb::LeaderResponse, ApiError> {
         let (revision, leader) = LockQueue::new(&request.name)
-            .first(session, Consistency::Linearizable)
+            .oldest_entry(session, Consistency::Linearizable)
             .await?;
         let leader = leader.ok_or(ApiError::NoLeaderElected)?;
         Ok(pb::LeaderResponse {
             header: Some(self.0.header(revision)),
-            kv: Some(convert::key_value(leader)),
+            kv: Some(convert::key_value_to_proto(leader)),
         })
     }
 
@@ -114,56 +125,62 @@ impl ElectionService {
         request: pb::ResignRequest,
     ) -> Result<pb::ResignResponse, ApiError> {
         let leader = request.leader.ok_or(ApiError::NoLeaderKey)?;
-        let (revision, _, _) = run(session, give_up(&leader.key, leader.rev)).await?;
+        let outcome = propose_txn(session, remove_entry_txn(&leader.key, leader.rev)).await?;
         Ok(pb::ResignResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.0.header(outcome.revision)),
         })
     }
 }
 
-/// Changes the value of a key if it is still the one created at `revision`. Returns the revision of
-/// the store, and whether the value was changed.
-async fn proclaim(session: &Session, put: Put, revision: i64) -> Result<(i64, bool), ApiError> {
+/// Changes the value of a key if it is still the one created at `revision`.
+async fn put_if_created_at(
+    session: &Session,
+    put: Put,
+    revision: i64,
+) -> Result<TxnOutcome, ApiError> {
     let txn = Txn {
-        compare: vec![created(&put.key, revision)],
+        compare: vec![compare_create_revision(&put.key, revision)],
         success: vec![Op::Put(put)],
         failure: Vec::new(),
     };
-    let (revision, succeeded, _) = run(session, txn).await?;
-    Ok((revision, succeeded))
+    propose_txn(session, txn).await
 }
 
 /// Follows the leader and its value. A slow reader can miss intermediate values, but never the
 /// latest one.
-struct Observer {
+struct LeaderObserver {
     session: Session,
     queue: LockQueue,
     /// `None` at first, and after a compaction.
-    change: Option<Subscription>,
+    subscription: Option<Subscription>,
     /// The revision of the last leader or value that was sent.
-    reported: i64,
+    last_sent_revision: i64,
 }
 
-impl Observer {
+impl LeaderObserver {
     async fn next(&mut self) -> Result<pb::LeaderResponse, ApiError> {
         loop {
             // This node has already applied the changes that it is notified of. Only the first read
             // needs a quorum.
-            if let Some(change) = &mut self.change
-                && !is_still_subscribed(change.next().await)?
+            if let Some(subscription) = &mut self.subscription
+                && !is_still_subscribed(subscription.next().await)?
             {
-                self.change = None;
+                self.subscription = None;
             }
-            let consistency = Consistency::of(self.change.is_some());
-            let (revision, leader) = self.queue.first(&self.session, consistency).await?;
-            if self.change.is_none() {
-                self.change = Some(self.queue.follow(&self.session, revision)?);
+
+            let consistency = Consistency::from_serializable(self.subscription.is_some());
+            let (revision, leader) = self.queue.oldest_entry(&self.session, consistency).await?;
+            if self.subscription.is_none() {
+                self.subscription = Some(self.queue.subscribe(&self.session, revision)?);
             }
-            if let Some(leader) = leader.filter(|leader| leader.mod_revision != self.reported) {
-                self.reported = leader.mod_revision;
+
+            if let Some(leader) =
+                leader.filter(|leader| leader.mod_revision != self.last_sent_revision)
+            {
+                self.last_sent_revision = leader.mod_revision;
                 return Ok(pb::LeaderResponse {
                     header: Some(self.session.header(revision)),
-                    kv: Some(convert::key_value(leader)),
+                    kv: Some(convert::key_value_to_proto(leader)),
                 });
             }
         }
@@ -172,28 +189,29 @@ impl Observer {
 
 /// Streams each leader and value, until the first error, until the node stops, or until another
 /// cluster takes over.
-fn observe(
+fn observe_leaders(
     session: Session,
     queue: LockQueue,
 ) -> impl Stream<Item = Result<pb::LeaderResponse, Status>> {
     let node = session.node().clone();
-    let observer = Observer {
+    let observer = LeaderObserver {
         session,
         queue,
-        change: None,
-        reported: 0,
+        subscription: None,
+        last_sent_revision: 0,
     };
+
     stream::unfold(Some(observer), move |observer| {
         let node = node.clone();
         let stop = node.stopping();
         async move {
             let mut observer = observer?;
-            let seen = tokio::select! {
-                seen = observer.next() => in_service(seen),
+            let result = tokio::select! {
+                result = observer.next() => map_service_error(result),
                 () = stop.cancelled() => Err(ProposeError::Stopped.into()),
                 () = node.superseded() => Err(ApiError::not_promoted()),
             };
-            match seen {
+            match result {
                 Ok(leader) => Some((Ok(leader), Some(observer))),
                 Err(error) => Some((Err(error.into()), None)),
             }
@@ -201,19 +219,19 @@ fn observe(
     })
 }
 
-type Leaders = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
+type LeaderStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Election for ElectionService {
-    type ObserveStream = Leaders;
+    type ObserveStream = LeaderStream;
 
     async fn campaign(
         &self,
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
-        let call = self.0.metrics().call(Method::Campaign);
+        let call = self.0.metrics().start_call(Method::Campaign);
         let session = self.0.session(&request);
-        call.end(in_service(
+        call.end(map_service_error(
             self.campaign(&session, request.into_inner()).await,
         ))
     }
@@ -222,9 +240,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ProclaimRequest>,
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let call = self.0.metrics().call(Method::Proclaim);
+        let call = self.0.metrics().start_call(Method::Proclaim);
         let session = self.0.session(&request);
-        call.end(in_service(
+        call.end(map_service_error(
             self.proclaim(&session, request.into_inner()).await,
         ))
     }
@@ -233,9 +251,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
-        let call = self.0.metrics().call(Method::Leader);
+        let call = self.0.metrics().start_call(Method::Leader);
         let session = self.0.session(&request);
-        call.end(in_service(
+        call.end(map_service_error(
             self.leader(&session, request.into_inner()).await,
         ))
     }
@@ -243,10 +261,10 @@ impl Election for ElectionService {
     async fn observe(
         &self,
         request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<Leaders>, Status> {
+    ) -> Result<Response<LeaderStream>, Status> {
         let session = self.0.session(&request);
-        let leaders = observe(session, LockQueue::new(&request.get_ref().name));
-        Ok(Response::new(Box::pin(counted(
+        let leaders = observe_leaders(session, LockQueue::new(&request.get_ref().name));
+        Ok(Response::new(Box::pin(count_stream(
             &self.0,
             Method::Observe,
             leaders,
@@ -257,9 +275,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ResignRequest>,
     ) -> Result<Response<pb::ResignResponse>, Status> {
-        let call = self.0.metrics().call(Method::Resign);
+        let call = self.0.metrics().start_call(Method::Resign);
         let session = self.0.session(&request);
-        call.end(in_service(
+        call.end(map_service_error(
             self.resign(&session, request.into_inner()).await,
         ))
     }

@@ -15,9 +15,9 @@ use crate::{
         errors::ApiError,
         large_responses::{
             ResponseBytes,
-            admission::{Claim, Encoding},
+            admission::{MemoryClaim, ResponseEncoding},
         },
-        metrics::Call,
+        metrics::UnaryCall,
         request::{
             calls::{Api, Consistency},
             session::Session,
@@ -33,12 +33,12 @@ impl KvService {
     async fn range(
         &self,
         session: &Session,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, ApiError> {
-        let consistency = Consistency::of(request.serializable);
+        let consistency = Consistency::from_serializable(request.serializable);
         let (revision, result) = session
-            .range_for(claim, &convert::range(request)?, consistency)
+            .range_with_claim(claim, &convert::range_from_proto(request)?, consistency)
             .await?;
         Ok(convert::range_response(self.0.header(revision), result))
     }
@@ -47,12 +47,17 @@ impl KvService {
     async fn range_stream(
         &self,
         session: Session,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         request: pb::RangeRequest,
     ) -> Result<<KvService as Kv>::RangeStreamStream, ApiError> {
-        let consistency = Consistency::of(request.serializable);
-        let pieces =
-            range_stream::pieces(session, claim, convert::range(request)?, consistency).await?;
+        let consistency = Consistency::from_serializable(request.serializable);
+        let pieces = range_stream::stream_pieces(
+            session,
+            claim,
+            convert::range_from_proto(request)?,
+            consistency,
+        )
+        .await?;
         Ok(pieces.boxed())
     }
 
@@ -62,19 +67,21 @@ impl KvService {
         request: pb::PutRequest,
     ) -> Result<pb::PutResponse, ApiError> {
         session.check_size(request.encoded_len()).await?;
-        let (revision, response) = session.propose(Command::Put(convert::put(request))).await?;
+        let (revision, response) = session
+            .propose(Command::Put(convert::put_from_proto(request)))
+            .await?;
         convert::put_response(self.0.header(revision), response)
     }
 
     async fn delete_range(
         &self,
         session: &Session,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, ApiError> {
         session.check_size(request.encoded_len()).await?;
-        let command = Command::DeleteRange(convert::delete_range(request));
-        session.reserve(claim, &command).await?;
+        let command = Command::DeleteRange(convert::delete_range_from_proto(request));
+        session.reserve_memory(claim, &command).await?;
         let (revision, response) = session.propose(command).await?;
         convert::delete_range_response(self.0.header(revision), response)
     }
@@ -82,22 +89,23 @@ impl KvService {
     async fn txn(
         &self,
         session: &Session,
-        claim: &mut Claim,
-        call: &mut Call<'_>,
+        claim: &mut MemoryClaim,
+        call: &mut UnaryCall<'_>,
         request: pb::TxnRequest,
     ) -> Result<pb::TxnResponse, ApiError> {
-        let size = request.encoded_len();
-        let consistency = Consistency::of(convert::is_serializable(&request));
-        let txn = convert::txn(request)?;
+        let request_bytes = request.encoded_len();
+        let consistency = Consistency::from_serializable(convert::is_serializable(&request));
+        let txn = convert::txn_from_proto(request)?;
+
         // As in etcd, the size limit only applies to transactions that go through the log.
         let (revision, response) = if txn.is_read_only() {
-            call.only_reads();
+            call.mark_read_only();
             session.read_txn(claim, txn, consistency).await?
         } else {
-            session.check_size(size).await?;
-            planted!("txn-compares-early" => let txn = crate::api::request::planted::compared(session, txn).await?);
+            session.check_size(request_bytes).await?;
+            planted!("txn-compares-early" => let txn = crate::api::request::planted::evaluate_compares_early(session, txn).await?);
             let command = Command::Txn(txn);
-            session.reserve(claim, &command).await?;
+            session.reserve_memory(claim, &command).await?;
             session.propose(command).await?
         };
         convert::txn_response(self.0.header(revision), response)
@@ -110,13 +118,17 @@ impl KvService {
     ) -> Result<pb::CompactionResponse, ApiError> {
         // Checked here and not when the command is applied, because two releases must apply a
         // command with the same result.
-        session.allow_admin("compact").await?;
+        session.authorize_admin("compact").await?;
+
         let physical = request.physical;
-        let (revision, _) = session.propose(convert::compact(request)).await?;
-        if physical && let Err(error) = self.0.swept().await {
+        let (revision, _) = session
+            .propose(convert::compact_from_proto(request))
+            .await?;
+        if physical && let Err(error) = self.0.wait_for_physical_compaction().await {
             // The compaction itself has succeeded. The space is freed in the background.
             tracing::warn!(%error, "compacted, but not all space has been freed yet");
         }
+
         Ok(pb::CompactionResponse {
             header: Some(self.0.header(revision)),
         })
@@ -124,13 +136,13 @@ impl KvService {
 }
 
 /// The claim of a request to memory for its response.
-fn claim<T>(session: &Session, request: &Request<T>) -> Claim {
+fn memory_claim<T>(session: &Session, request: &Request<T>) -> MemoryClaim {
     // The JSON gateway adds the source of its client.
     let encoding = match request.extensions().get::<Source>() {
-        Some(_) => Encoding::Json,
-        None => Encoding::Binary,
+        Some(_) => ResponseEncoding::Json,
+        None => ResponseEncoding::Binary,
     };
-    Claim::new(
+    MemoryClaim::new(
         session.source(),
         request.metadata().as_ref(),
         request.extensions(),
@@ -139,12 +151,12 @@ fn claim<T>(session: &Session, request: &Request<T>) -> Claim {
 }
 
 /// Adds the memory that is reserved for the response, and its size for the JSON gateway.
-fn sized<T: Message>(mut response: Response<T>, claim: Claim) -> Response<T> {
-    if claim.encoding() == Encoding::Json {
+fn attach_reservation<T: Message>(mut response: Response<T>, claim: MemoryClaim) -> Response<T> {
+    if claim.encoding() == ResponseEncoding::Json {
         let bytes = ResponseBytes(response.get_ref().encoded_len());
         response.extensions_mut().insert(bytes);
     }
-    claim.pass_on(response.extensions_mut());
+    claim.attach_to_response(response.extensions_mut());
     response
 }
 
@@ -154,18 +166,18 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let call = self.0.metrics().call(Method::Range);
+        let call = self.0.metrics().start_call(Method::Range);
         let session = self.0.session(&request).with_method(Method::Range);
-        let mut claim = claim(&session, &request);
+        let mut claim = memory_claim(&session, &request);
         let response = call.end(self.range(&session, &mut claim, request.into_inner()).await)?;
-        Ok(sized(response, claim))
+        Ok(attach_reservation(response, claim))
     }
 
     async fn put(
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let call = self.0.metrics().call(Method::Put);
+        let call = self.0.metrics().start_call(Method::Put);
         let session = self.0.session(&request).with_method(Method::Put);
         call.end(self.put(&session, request.into_inner()).await)
     }
@@ -174,34 +186,34 @@ impl Kv for KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let call = self.0.metrics().call(Method::DeleteRange);
+        let call = self.0.metrics().start_call(Method::DeleteRange);
         let session = self.0.session(&request).with_method(Method::DeleteRange);
-        let mut claim = claim(&session, &request);
+        let mut claim = memory_claim(&session, &request);
         let response = call.end(
             self.delete_range(&session, &mut claim, request.into_inner())
                 .await,
         )?;
-        Ok(sized(response, claim))
+        Ok(attach_reservation(response, claim))
     }
 
     async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let mut call = self.0.metrics().call(Method::Txn);
+        let mut call = self.0.metrics().start_call(Method::Txn);
         let session = self.0.session(&request).with_method(Method::Txn);
-        let mut claim = claim(&session, &request);
+        let mut claim = memory_claim(&session, &request);
         let result = self
             .txn(&session, &mut claim, &mut call, request.into_inner())
             .await;
-        Ok(sized(call.end(result)?, claim))
+        Ok(attach_reservation(call.end(result)?, claim))
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let call = self.0.metrics().call(Method::Compact);
+        let call = self.0.metrics().start_call(Method::Compact);
         let session = self.0.session(&request).with_method(Method::Compact);
         call.end(self.compact(&session, request.into_inner()).await)
     }
@@ -212,14 +224,15 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let call = self.0.metrics().call(Method::RangeStream);
+        let call = self.0.metrics().start_call(Method::RangeStream);
         let session = self.0.session(&request).with_method(Method::RangeStream);
-        let mut claim = claim(&session, &request);
+        let mut claim = memory_claim(&session, &request);
+
         let mut response = call.end(
             self.range_stream(session, &mut claim, request.into_inner())
                 .await,
         )?;
-        claim.pass_on(response.extensions_mut());
+        claim.attach_to_response(response.extensions_mut());
         Ok(response)
     }
 }

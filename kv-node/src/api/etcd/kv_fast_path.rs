@@ -23,16 +23,16 @@ use prost::Message;
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
-use super::{KV_PATH, behind_tonic, kv::KvService};
+use super::{KV_PATH, kv::KvService, tonic_kv_server};
 use crate::{api::errors::transport, api::server::PREFIX_BYTES, runtime::blocking::block_in_place};
 
 /// Larger responses are encoded on a thread that serves no other request.
-const LARGE_BYTES: usize = 4 << 20;
+const LARGE_RESPONSE_BYTES: usize = 4 << 20;
 /// The header of requests that may be compressed.
-const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+const ENCODING_HEADER: HeaderName = HeaderName::from_static("grpc-encoding");
+const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 /// The status of a successful call.
-const OK: HeaderValue = HeaderValue::from_static("0");
+const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The KV service. Clones share it.
 #[derive(Clone)]
@@ -54,21 +54,25 @@ where
         let service = self.0.clone();
         // Inside the async block, the request would be kept as well.
         let (head, mut body) = request.into_parts();
+
         Box::pin(async move {
-            let first = body.frame().await;
-            let data = first
+            let first_frame = body.frame().await;
+            let data = first_frame
                 .as_ref()
                 .and_then(|frame| frame.as_ref().ok()?.data_ref());
-            let message = data
-                .filter(|_| !head.headers.contains_key(ENCODING))
-                .and_then(whole_message);
+            let message = match data {
+                Some(data) if !head.headers.contains_key(ENCODING_HEADER) => complete_message(data),
+                _ => None,
+            };
+
             let method = head.uri.path().strip_prefix(KV_PATH).unwrap_or_default();
             let (Some(message), "Range" | "Put" | "DeleteRange" | "Txn") = (message, method) else {
-                let body = StreamBody::new(stream::iter(first).chain(BodyStream::new(body)));
-                let mut general = behind_tonic(service);
-                let response = general.call(Request::from_parts(head, body)).await?;
-                return Ok(response.map(UnaryBody::General));
+                let body = StreamBody::new(stream::iter(first_frame).chain(BodyStream::new(body)));
+                let mut tonic_server = tonic_kv_server(service);
+                let response = tonic_server.call(Request::from_parts(head, body)).await?;
+                return Ok(response.map(UnaryBody::Tonic));
             };
+
             // If the client cancels before its request is complete, the request is not executed.
             while !body.is_end_stream() {
                 match body.frame().await {
@@ -77,47 +81,53 @@ where
                     None => break,
                 }
             }
+
             let metadata = MetadataMap::from_headers(head.headers);
             let request = tonic::Request::from_parts(metadata, head.extensions, message);
-            let answer = match method {
-                "Range" => answer(request, |request| service.range(request)).await,
-                "Put" => answer(request, |request| service.put(request)).await,
-                "DeleteRange" => answer(request, |request| service.delete_range(request)).await,
-                _ => answer(request, |request| service.txn(request)).await,
+            let response = match method {
+                "Range" => call_unary(request, |request| service.range(request)).await,
+                "Put" => call_unary(request, |request| service.put(request)).await,
+                "DeleteRange" => call_unary(request, |request| service.delete_range(request)).await,
+                _ => call_unary(request, |request| service.txn(request)).await,
             };
-            Ok(answer.unwrap_or_else(Status::into_http))
+            Ok(response.unwrap_or_else(Status::into_http))
         })
     }
 }
 
 /// The message, if a frame contains one that is complete and not compressed.
-fn whole_message(frame: &Bytes) -> Option<Bytes> {
+fn complete_message(frame: &Bytes) -> Option<Bytes> {
     let (&[is_compressed, a, b, c, d], message) = frame.split_first_chunk::<PREFIX_BYTES>()?;
-    let is_whole = is_compressed == 0 && u32::from_be_bytes([a, b, c, d]) as usize == message.len();
-    is_whole.then(|| frame.slice(PREFIX_BYTES..))
+    let is_complete =
+        is_compressed == 0 && u32::from_be_bytes([a, b, c, d]) as usize == message.len();
+    is_complete.then(|| frame.slice(PREFIX_BYTES..))
 }
 
 /// Decodes a request, passes it to a method of the service, and encodes the response.
-async fn answer<'a, In: Message + Default, Out: Message>(
+async fn call_unary<'a, In: Message + Default, Out: Message>(
     request: tonic::Request<Bytes>,
     method: impl FnOnce(tonic::Request<In>) -> BoxFuture<'a, Result<tonic::Response<Out>, Status>>,
 ) -> Result<Response<UnaryBody>, Status> {
     let (metadata, extensions, message) = request.into_parts();
     let request = tonic::Request::from_parts(metadata, extensions, decode(message)?);
     let (_, message, extensions) = method(request).await?.into_parts();
+
     let length = message.encoded_len();
-    let prefix = u32::try_from(length).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
+    let length_prefix = u32::try_from(length).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
     let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + length);
-    encoded.put_u8(0);
-    encoded.put_u32(prefix);
+    encoded.put_u8(0); // Not compressed.
+    encoded.put_u32(length_prefix);
     let mut encode = || message.encode_raw(&mut encoded);
-    if length > LARGE_BYTES {
+    if length > LARGE_RESPONSE_BYTES {
         block_in_place(encode)
     } else {
         encode()
     }
+
     let mut response = Response::new(UnaryBody::Message(encoded.freeze()));
-    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     *response.extensions_mut() = extensions;
     Ok(response)
 }
@@ -127,13 +137,13 @@ async fn answer<'a, In: Message + Default, Out: Message>(
 pub enum UnaryBody {
     /// Nothing more. The status is in the headers, or has been sent.
     #[default]
-    Nothing,
+    Empty,
     /// A message, then the status OK.
     Message(Bytes),
     /// The status OK.
-    Status,
+    Trailers,
     /// A response of tonic.
-    General(Body),
+    Tonic(Body),
 }
 
 impl http_body::Body for UnaryBody {
@@ -145,27 +155,28 @@ impl http_body::Body for UnaryBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        if let UnaryBody::General(body) = this {
+        if let UnaryBody::Tonic(body) = this {
             return Pin::new(body).poll_frame(context);
         }
+
         Poll::Ready(match std::mem::take(this) {
             UnaryBody::Message(message) => {
-                *this = UnaryBody::Status;
+                *this = UnaryBody::Trailers;
                 Some(Ok(Frame::data(message)))
             }
-            UnaryBody::Status => {
-                let status = (Status::GRPC_STATUS, OK);
+            UnaryBody::Trailers => {
+                let status = (Status::GRPC_STATUS, STATUS_OK);
                 Some(Ok(Frame::trailers(HeaderMap::from_iter([status]))))
             }
-            UnaryBody::Nothing | UnaryBody::General(_) => None,
+            UnaryBody::Empty | UnaryBody::Tonic(_) => None,
         })
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            UnaryBody::Nothing => true,
-            UnaryBody::Message(_) | UnaryBody::Status => false,
-            UnaryBody::General(body) => body.is_end_stream(),
+            UnaryBody::Empty => true,
+            UnaryBody::Message(_) | UnaryBody::Trailers => false,
+            UnaryBody::Tonic(body) => body.is_end_stream(),
         }
     }
 }

@@ -4,7 +4,9 @@
 use std::{pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
-use kv_core::{Command, Error, LeaseGrant, LeaseRevoke, Request as Asked, Response as Answer};
+use kv_core::{
+    Command, Error, LeaseGrant, LeaseRevoke, Request as AccessRequest, Response as CoreResponse,
+};
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, lease_server::Lease},
@@ -15,14 +17,14 @@ use super::watch::needs_leader;
 use crate::{
     api::{
         errors::ApiError,
-        metrics::counted,
+        metrics::count_stream,
         request::{calls::Api, session::Session},
     },
     format::types::ProposeError,
 };
 
 /// How many more random IDs are tried if one is already in use.
-const ID_TRIES: usize = 10;
+const ID_RETRIES_MAX: usize = 10;
 /// Concurrent renewals per stream. Further requests are not read before earlier ones have been
 /// answered.
 const RENEWALS_MAX: usize = 256;
@@ -32,27 +34,32 @@ pub(super) struct LeaseService(pub(super) Api);
 
 /// Grants a lease, with a random ID if `id` is 0. Returns the revision, the ID and the TTL in
 /// seconds.
-pub(in crate::api) async fn grant(
+pub(in crate::api) async fn grant_lease(
     session: &Session,
     id: i64,
     ttl_s: i64,
 ) -> Result<(i64, i64, i64), ApiError> {
-    let mut tries = 0..ID_TRIES;
+    let mut retries = 0;
     loop {
-        let chosen = if id == 0 {
+        let lease_id = if id == 0 {
             rand::random_range(1..=i64::MAX)
         } else {
             id
         };
         let grant = LeaseGrant {
-            id: chosen,
+            id: lease_id,
             ttl_s: ttl_s.max(session.node().lease_ttl_s_min()),
             now_ms: 0,
         };
+
         match session.propose(Command::LeaseGrant(grant)).await {
-            Ok((revision, Answer::LeaseGrant { id, ttl_s })) => return Ok((revision, id, ttl_s)),
-            Ok(_) => return Err(ApiError::WrongAnswer),
-            Err(ApiError::Refused(Error::LeaseExists)) if id == 0 && tries.next().is_some() => {}
+            Ok((revision, CoreResponse::LeaseGrant { id, ttl_s })) => {
+                return Ok((revision, id, ttl_s));
+            }
+            Ok(_) => return Err(ApiError::UnexpectedResponse),
+            Err(ApiError::Refused(Error::LeaseExists)) if id == 0 && retries < ID_RETRIES_MAX => {
+                retries += 1;
+            }
             Err(error) => return Err(error),
         }
     }
@@ -64,7 +71,7 @@ impl LeaseService {
         session: &Session,
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ApiError> {
-        let (revision, id, ttl) = grant(session, request.id, request.ttl).await?;
+        let (revision, id, ttl) = grant_lease(session, request.id, request.ttl).await?;
         Ok(pb::LeaseGrantResponse {
             header: Some(self.0.header(revision)),
             id,
@@ -91,35 +98,38 @@ impl LeaseService {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         let ids = [request.id];
-        let left_ms = session
-            .with_leader(|| self.0.node().leases_left_ms(&ids))
+        let remaining_ms = session
+            .retry_while_leaderless(|| self.0.node().leases_left_ms(&ids))
             .await?[0];
         self.0.require_primary()?;
         if request.keys {
-            session.allow(Asked::LeaseKeys(request.id)).await?;
+            session
+                .authorize(AccessRequest::LeaseKeys(request.id))
+                .await?;
         }
+
         let (revision, found) = self.0.node().store().with_state(|state| {
-            let keys = |id| {
-                let keys = state.lease_keys(id).filter(|_| request.keys);
-                keys.map(|key| key.to_vec().into()).collect()
-            };
-            let lease = state.lease(request.id).map(|term| (term, keys(request.id)));
+            let lease = state.lease(request.id).map(|lease_term| {
+                let keys = state.lease_keys(request.id).filter(|_| request.keys);
+                (lease_term, keys.map(|key| key.to_vec().into()).collect())
+            });
             (state.revision(), lease)
         });
-        let answer = pb::LeaseTimeToLiveResponse {
+
+        let not_found_response = pb::LeaseTimeToLiveResponse {
             header: Some(self.0.header(revision)),
             id: request.id,
             ttl: -1,
             ..pb::LeaseTimeToLiveResponse::default()
         };
-        let (Some((term, keys)), Some(left_ms)) = (found, left_ms) else {
-            return Ok(answer);
+        let (Some((lease_term, keys)), Some(remaining_ms)) = (found, remaining_ms) else {
+            return Ok(not_found_response);
         };
         Ok(pb::LeaseTimeToLiveResponse {
-            ttl: (left_ms / 1000).cast_signed().min(term.ttl_s),
-            granted_ttl: term.ttl_s,
+            ttl: (remaining_ms / 1000).cast_signed().min(lease_term.ttl_s),
+            granted_ttl: lease_term.ttl_s,
             keys,
-            ..answer
+            ..not_found_response
         })
     }
 
@@ -138,10 +148,11 @@ async fn keep_alive(
     request: Result<pb::LeaseKeepAliveRequest, Status>,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let id = request?.id;
-    session.allow(Asked::LeaseRenew(id)).await?;
+    session.authorize(AccessRequest::LeaseRenew(id)).await?;
     let ttl = session
-        .with_leader(|| session.node().renew_lease(id))
+        .retry_while_leaderless(|| session.node().renew_lease(id))
         .await?;
+
     // Only the primary decides when the lease ends. Checked afterwards, because the cluster may
     // have been fenced meanwhile.
     session.require_primary()?;
@@ -154,11 +165,11 @@ async fn keep_alive(
 
 /// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut
 /// off.
-async fn end(api: Api, needs_leader: bool) -> ApiError {
+async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
     let stopping = api.node().stopping();
     tokio::select! {
         () = stopping.cancelled() => ProposeError::Stopped.into(),
-        why = api.cut_off(Duration::ZERO), if needs_leader => why,
+        error = api.wait_until_cut_off(Duration::ZERO), if needs_leader => error,
     }
 }
 
@@ -171,7 +182,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let call = self.0.metrics().call(Method::LeaseGrant);
+        let call = self.0.metrics().start_call(Method::LeaseGrant);
         let session = self.0.session(&request);
         call.end(self.grant(&session, request.into_inner()).await)
     }
@@ -180,7 +191,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let call = self.0.metrics().call(Method::LeaseRevoke);
+        let call = self.0.metrics().start_call(Method::LeaseRevoke);
         let session = self.0.session(&request);
         call.end(self.revoke(&session, request.into_inner()).await)
     }
@@ -196,28 +207,31 @@ impl Lease for LeaseService {
         if needs_leader {
             self.0.require_leader().await?;
         }
-        let answers = request
+
+        let responses = request
             .into_inner()
             .map(move |request| keep_alive(session.clone(), request))
             .buffered(RENEWALS_MAX);
-        let end = end(self.0.clone(), needs_leader);
-        let under_way = Some((Box::pin(answers), Box::pin(end)));
-        let answers = stream::unfold(under_way, async |under_way| {
-            let (mut answers, mut end) = under_way?;
+
+        let stream_end = wait_for_stream_end(self.0.clone(), needs_leader);
+        let state = Some((Box::pin(responses), Box::pin(stream_end)));
+        let responses = stream::unfold(state, async |state| {
+            let (mut responses, mut stream_end) = state?;
             tokio::select! {
-                answer = answers.next() => Some((answer?, Some((answers, end)))),
-                why = &mut end => Some((Err(why.into()), None)),
+                response = responses.next() => Some((response?, Some((responses, stream_end)))),
+                error = &mut stream_end => Some((Err(error.into()), None)),
             }
         });
-        let answers = counted(&self.0, Method::LeaseKeepAlive, answers);
-        Ok(Response::new(Box::pin(answers)))
+
+        let responses = count_stream(&self.0, Method::LeaseKeepAlive, responses);
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let call = self.0.metrics().call(Method::LeaseTimeToLive);
+        let call = self.0.metrics().start_call(Method::LeaseTimeToLive);
         let session = self.0.session(&request);
         call.end(self.time_to_live(&session, request.into_inner()).await)
     }
@@ -226,7 +240,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let call = self.0.metrics().call(Method::LeaseLeases);
+        let call = self.0.metrics().start_call(Method::LeaseLeases);
         call.end(self.leases(&self.0.session(&request)).await)
     }
 }

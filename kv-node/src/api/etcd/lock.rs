@@ -9,7 +9,7 @@ use kv_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::lock_queue::{LockQueue, in_service};
+use super::lock_queue::{LockQueue, map_service_error};
 use crate::api::{
     errors::ApiError,
     request::{calls::Api, session::Session},
@@ -27,12 +27,12 @@ impl LockService {
     ) -> Result<pb::LockResponse, ApiError> {
         let queue = LockQueue::new(&request.name);
         let joined = queue.join(session, request.lease, Bytes::new()).await?;
-        planted!("lock-not-waited-for" => return Ok(self.held(joined.entry.key)));
-        queue.wait(session, &joined.entry).await?;
-        Ok(self.held(joined.entry.key))
+        planted!("lock-not-waited-for" => return Ok(self.lock_response(joined.entry.key)));
+        queue.wait_until_first(session, &joined.entry).await?;
+        Ok(self.lock_response(joined.entry.key))
     }
 
-    fn held(&self, key: Bytes) -> pb::LockResponse {
+    fn lock_response(&self, key: Bytes) -> pb::LockResponse {
         pb::LockResponse {
             header: Some(self.0.header(self.0.node().store().revision())),
             key,
@@ -61,18 +61,20 @@ impl Lock for LockService {
         &self,
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
-        let call = self.0.metrics().call(Method::Lock);
+        let call = self.0.metrics().start_call(Method::Lock);
         let session = self.0.session(&request);
-        call.end(in_service(self.lock(&session, request.into_inner()).await))
+        call.end(map_service_error(
+            self.lock(&session, request.into_inner()).await,
+        ))
     }
 
     async fn unlock(
         &self,
         request: Request<pb::UnlockRequest>,
     ) -> Result<Response<pb::UnlockResponse>, Status> {
-        let call = self.0.metrics().call(Method::Unlock);
+        let call = self.0.metrics().start_call(Method::Unlock);
         let session = self.0.session(&request);
-        call.end(in_service(
+        call.end(map_service_error(
             self.unlock(&session, request.into_inner()).await,
         ))
     }

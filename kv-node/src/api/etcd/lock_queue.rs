@@ -27,12 +27,12 @@ use crate::{
 };
 
 /// TTL of the lease that is created if the request has none. Same value as in etcd.
-const OWN_LEASE_TTL_S: i64 = 60;
+const IMPLICIT_LEASE_TTL_S: i64 = 60;
 
 /// The keys of a queue.
 pub(super) struct LockQueue {
-    first: Bytes,
-    end: Bytes,
+    prefix: Bytes,
+    range_end: Bytes,
 }
 
 /// An entry in a queue.
@@ -45,38 +45,38 @@ pub(super) struct QueueEntry {
     /// The lease that the key is attached to.
     pub(super) lease: i64,
     /// Whether the lease was created for this entry, so that its client cannot return to it.
-    pub(super) is_own_lease: bool,
+    pub(super) has_implicit_lease: bool,
 }
 
 /// The result of joining a queue.
-pub(super) struct Joined {
+pub(super) struct JoinOutcome {
     pub(super) entry: QueueEntry,
     /// The revision for the header of the response.
     pub(super) header_revision: i64,
     /// The previous value of the key, if the caller had already joined the queue.
-    pub(super) held: Option<Bytes>,
+    pub(super) previous_value: Option<Bytes>,
 }
 
 impl LockQueue {
     pub(super) fn new(name: &[u8]) -> LockQueue {
-        let key = |last: u8| [name, &[last]].concat().into();
+        let with_suffix = |suffix: u8| [name, &[suffix]].concat().into();
         LockQueue {
-            first: key(b'/'),
-            end: key(b'/' + 1),
+            prefix: with_suffix(b'/'),
+            range_end: with_suffix(b'/' + 1),
         }
     }
 
     /// The key for a lease: its ID in hexadecimal, with a minus sign if it is negative.
-    fn key(&self, lease: i64) -> Bytes {
+    fn key_for_lease(&self, lease: i64) -> Bytes {
         let sign = if lease < 0 { "-" } else { "" };
         let id = format!("{sign}{:x}", lease.unsigned_abs());
-        [&self.first, id.as_bytes()].concat().into()
+        [&self.prefix, id.as_bytes()].concat().into()
     }
 
-    fn range(&self) -> Range {
+    fn range_by_create_revision(&self) -> Range {
         Range {
-            key: self.first.clone(),
-            range_end: self.end.clone(),
+            key: self.prefix.clone(),
+            range_end: self.range_end.clone(),
             limit: 1,
             sort_target: SortTarget::Create,
             ..Range::default()
@@ -84,14 +84,14 @@ impl LockQueue {
     }
 
     /// The oldest entry, which holds the lock, and the revision of the store.
-    pub(super) async fn first(
+    pub(super) async fn oldest_entry(
         &self,
         session: &Session,
         consistency: Consistency,
     ) -> Result<(i64, Option<KeyValue>), ApiError> {
         let range = Range {
             sort_order: SortOrder::Ascend,
-            ..self.range()
+            ..self.range_by_create_revision()
         };
         let (revision, mut result) = session.range(&range, consistency).await?;
         Ok((revision, result.kvs.pop()))
@@ -103,17 +103,17 @@ impl LockQueue {
         session: &Session,
         lease: i64,
         value: Bytes,
-    ) -> Result<Joined, ApiError> {
+    ) -> Result<JoinOutcome, ApiError> {
         if lease != 0 {
             return self.add_entry(session, lease, value).await;
         }
 
-        let (_, lease, _) = lease::grant(session, 0, OWN_LEASE_TTL_S).await?;
+        let (_, lease, _) = lease::grant_lease(session, 0, IMPLICIT_LEASE_TTL_S).await?;
         let mut joined = self
             .add_entry(session, lease, value)
             .await
             .map_err(ApiError::after_write)?;
-        joined.entry.is_own_lease = true;
+        joined.entry.has_implicit_lease = true;
         Ok(joined)
     }
 
@@ -122,10 +122,10 @@ impl LockQueue {
         session: &Session,
         lease: i64,
         value: Bytes,
-    ) -> Result<Joined, ApiError> {
-        let key = self.key(lease);
+    ) -> Result<JoinOutcome, ApiError> {
+        let key = self.key_for_lease(lease);
         let txn = Txn {
-            compare: vec![created(&key, 0)],
+            compare: vec![compare_create_revision(&key, 0)],
             success: vec![Op::Put(Put {
                 key: key.clone(),
                 value,
@@ -137,26 +137,32 @@ impl LockQueue {
                 ..Range::default()
             })],
         };
-        let (header_revision, succeeded, answers) = run(session, txn).await?;
-        let found = match answers.into_iter().next() {
+        let TxnOutcome {
+            revision: header_revision,
+            succeeded,
+            responses,
+        } = propose_txn(session, txn).await?;
+
+        let existing = match responses.into_iter().next() {
             Some((_, Response::Range(RangeResult { kvs, .. }))) => kvs.into_iter().next(),
             _ => None,
         };
-        let (revision, held) = match found {
+        let (revision, previous_value) = match existing {
             Some(kv) => (kv.create_revision, Some(kv.value)),
             None if succeeded => (header_revision, None),
-            None => return Err(ApiError::WrongAnswer),
+            None => return Err(ApiError::UnexpectedResponse),
         };
+
         let entry = QueueEntry {
             key,
             revision,
             lease,
-            is_own_lease: false,
+            has_implicit_lease: false,
         };
-        Ok(Joined {
+        Ok(JoinOutcome {
             entry,
             header_revision,
-            held,
+            previous_value,
         })
     }
 
@@ -166,56 +172,71 @@ impl LockQueue {
     /// # Errors
     /// [`ApiError::SessionExpired`] if the entry itself disappears. The entry has been written, so
     /// every error is wrapped in [`ApiError::AfterWrite`].
-    pub(super) async fn wait(&self, session: &Session, entry: &QueueEntry) -> Result<(), ApiError> {
-        let mut leave = Leave {
+    pub(super) async fn wait_until_first(
+        &self,
+        session: &Session,
+        entry: &QueueEntry,
+    ) -> Result<(), ApiError> {
+        let mut cleanup = RemoveEntryOnDrop {
             session: session.clone(),
             entry: Some(entry.clone()),
         };
+
         let stop = session.node().stopping();
-        let waited = tokio::select! {
-            waited = self.turn(session, entry) => waited,
+        let result = tokio::select! {
+            result = self.wait_for_predecessors(session, entry) => result,
             // The participant will return through another node.
             () = stop.cancelled() => Err(ProposeError::Stopped.into()),
             () = session.node().superseded() => Err(ApiError::not_promoted()),
         };
-        let keeps = match &waited {
+
+        let should_keep_entry = match &result {
             Ok(()) | Err(ApiError::SessionExpired) => true,
             // Nobody else can remove the entry of a client that has given up, and it would soon
             // hold the lock.
-            Err(error) => error.row().code == Code::Unavailable && !entry.is_own_lease,
+            Err(error) => error.row().code == Code::Unavailable && !entry.has_implicit_lease,
         };
-        if keeps {
-            leave.entry = None;
+        if should_keep_entry {
+            cleanup.entry = None;
         }
-        waited.map_err(ApiError::after_write)
+        result.map_err(ApiError::after_write)
     }
 
-    async fn turn(&self, session: &Session, entry: &QueueEntry) -> Result<(), ApiError> {
+    async fn wait_for_predecessors(
+        &self,
+        session: &Session,
+        entry: &QueueEntry,
+    ) -> Result<(), ApiError> {
         // This node has just applied the write that joined the queue, so it knows all earlier
         // entries. After a wait, only a quorum can tell that the entry has not expired meanwhile.
         let mut consistency = Consistency::Serializable;
         loop {
-            let before = Range {
+            let predecessor_range = Range {
                 sort_order: SortOrder::Descend,
                 max_create_revision: entry.revision - 1,
-                ..self.range()
+                ..self.range_by_create_revision()
             };
-            let (revision, mut result) = session.range(&before, consistency).await?;
+            let (revision, mut result) = session.range(&predecessor_range, consistency).await?;
             consistency = Consistency::Linearizable;
-            if !stands(session, &entry.key, entry.revision) {
+
+            if !entry_exists(session, &entry.key, entry.revision) {
                 return Err(ApiError::SessionExpired);
             }
-            let Some(last) = result.kvs.pop() else {
+            let Some(predecessor) = result.kvs.pop() else {
                 return Ok(());
             };
-            let mut theirs = follow(session, last.key.clone(), Bytes::new(), revision)?;
-            let mut own = follow(session, entry.key.clone(), Bytes::new(), revision)?;
-            while stands(session, &last.key, last.create_revision)
-                && stands(session, &entry.key, entry.revision)
+
+            // Wait until the predecessor or the entry itself is deleted.
+            let mut predecessor_changes =
+                subscribe_after(session, predecessor.key.clone(), Bytes::new(), revision)?;
+            let mut entry_changes =
+                subscribe_after(session, entry.key.clone(), Bytes::new(), revision)?;
+            while entry_exists(session, &predecessor.key, predecessor.create_revision)
+                && entry_exists(session, &entry.key, entry.revision)
             {
                 let change = tokio::select! {
-                    change = theirs.next() => change,
-                    change = own.next() => change,
+                    change = predecessor_changes.next() => change,
+                    change = entry_changes.next() => change,
                 };
                 if !is_still_subscribed(change)? {
                     break;
@@ -225,32 +246,37 @@ impl LockQueue {
     }
 
     /// Follows the changes of all entries after a revision.
-    pub(super) fn follow(
+    pub(super) fn subscribe(
         &self,
         session: &Session,
         revision: i64,
     ) -> Result<Subscription, ApiError> {
-        follow(session, self.first.clone(), self.end.clone(), revision)
+        subscribe_after(
+            session,
+            self.prefix.clone(),
+            self.range_end.clone(),
+            revision,
+        )
     }
 }
 
 /// Whether the key that was created at this revision still exists on this node.
-fn stands(session: &Session, key: &[u8], revision: i64) -> bool {
+fn entry_exists(session: &Session, key: &[u8], revision: i64) -> bool {
     let store = session.node().store();
     store.with_state(|state| state.created(key) == Some(revision))
 }
 
-fn follow(
+fn subscribe_after(
     session: &Session,
     key: Bytes,
     range_end: Bytes,
     revision: i64,
 ) -> Result<Subscription, ApiError> {
-    let followed = session
+    let subscription = session
         .node()
         .hub()
         .subscribe(Interest { key, range_end }, revision + 1);
-    followed.map_err(|AddError::TooMany| ProposeError::TooManyRequests.into())
+    subscription.map_err(|AddError::TooMany| ProposeError::TooManyRequests.into())
 }
 
 /// Whether the subscription continues. It ends when changes have been compacted. That is not an
@@ -267,13 +293,13 @@ pub(super) fn is_still_subscribed<T>(
 
 /// Converts errors to those that etcd returns from these services: there, they are clients of the
 /// KV service, and the client library drops the gRPC code.
-pub(super) fn in_service<T>(result: Result<T, ApiError>) -> Result<T, ApiError> {
+pub(super) fn map_service_error<T>(result: Result<T, ApiError>) -> Result<T, ApiError> {
     result.map_err(service_error)
 }
 
 fn service_error(error: ApiError) -> ApiError {
     match error {
-        ApiError::Refused(error) => ApiError::RefusedInService(error),
+        ApiError::Refused(error) => ApiError::RefusedInLockService(error),
         ApiError::AfterWrite(error) => service_error(*error).after_write(),
         error => error,
     }
@@ -281,7 +307,7 @@ fn service_error(error: ApiError) -> ApiError {
 
 /// A compare that succeeds if the key was created at this revision; 0 means that the key does not
 /// exist.
-pub(super) fn created(key: &Bytes, revision: i64) -> Compare {
+pub(super) fn compare_create_revision(key: &Bytes, revision: i64) -> Compare {
     Compare {
         key: key.clone(),
         range_end: Bytes::new(),
@@ -290,11 +316,18 @@ pub(super) fn created(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Runs a transaction. Returns the revision, whether the compares succeeded, and the responses.
-pub(super) async fn run(
-    session: &Session,
-    txn: Txn,
-) -> Result<(i64, bool, Vec<(i64, Response)>), ApiError> {
+/// The result of a transaction that was applied.
+pub(super) struct TxnOutcome {
+    /// The revision of the store after the transaction.
+    pub(super) revision: i64,
+    /// Whether the compares succeeded.
+    pub(super) succeeded: bool,
+    /// The response to each operation, with the revision for its header.
+    responses: Vec<(i64, Response)>,
+}
+
+/// Proposes a transaction, and waits until it is applied.
+pub(super) async fn propose_txn(session: &Session, txn: Txn) -> Result<TxnOutcome, ApiError> {
     match session.propose(Command::Txn(txn)).await? {
         (
             revision,
@@ -302,15 +335,19 @@ pub(super) async fn run(
                 succeeded,
                 responses,
             },
-        ) => Ok((revision, succeeded, responses)),
-        _ => Err(ApiError::WrongAnswer),
+        ) => Ok(TxnOutcome {
+            revision,
+            succeeded,
+            responses,
+        }),
+        _ => Err(ApiError::UnexpectedResponse),
     }
 }
 
 /// Removes an entry if it is still the one created at this revision.
-pub(super) fn give_up(key: &Bytes, revision: i64) -> Txn {
+pub(super) fn remove_entry_txn(key: &Bytes, revision: i64) -> Txn {
     Txn {
-        compare: vec![created(key, revision)],
+        compare: vec![compare_create_revision(key, revision)],
         success: vec![Op::DeleteRange(DeleteRange {
             key: key.clone(),
             ..DeleteRange::default()
@@ -321,23 +358,24 @@ pub(super) fn give_up(key: &Bytes, revision: i64) -> Txn {
 
 /// Removes the entry of a client that has gone away. In that case, its call is dropped, and this
 /// value with it.
-struct Leave {
+struct RemoveEntryOnDrop {
     session: Session,
     /// `None` if the entry must not be removed any more.
     entry: Option<QueueEntry>,
 }
 
-impl Drop for Leave {
+impl Drop for RemoveEntryOnDrop {
     fn drop(&mut self) {
         // Without a runtime, the process is exiting. The entry is removed when its lease expires.
         let (Some(entry), Ok(runtime)) = (self.entry.take(), Handle::try_current()) else {
             return;
         };
+
         let session = self.session.clone();
         runtime.spawn(async move {
             // Proposed by the node itself, because the caller's permission was checked when it
             // created the entry.
-            let command = Command::Txn(give_up(&entry.key, entry.revision));
+            let command = Command::Txn(remove_entry_txn(&entry.key, entry.revision));
             let deadline = session.deadline();
             if let Err(error) = session.node().propose(command, deadline).await {
                 tracing::debug!(%error, "cannot remove an entry from a lock queue: it stays until its lease expires");

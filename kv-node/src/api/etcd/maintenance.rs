@@ -12,7 +12,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use kv_core::{Alarm, AlarmChange, AlarmKind, Command, Request as Asked};
+use kv_core::{Alarm, AlarmChange, AlarmKind, Command, Request as AccessRequest};
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
-        errors::{ApiError, UpkeepError, transport},
+        errors::{ApiError, MaintenanceError, transport},
         request::{calls::Api, session::Session},
     },
     format::types::ProposeError,
@@ -35,8 +35,8 @@ use crate::{
 };
 
 /// A defragmentation waits three seconds for open snapshots.
-const ERASE_TRIES: u32 = 30;
-const ERASE_PAUSE: Duration = Duration::from_millis(100);
+const ERASE_ATTEMPTS_MAX: u32 = 30;
+const ERASE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a defragmentation waits for committed entries to be applied on this node.
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -46,14 +46,15 @@ pub(super) struct MaintenanceService(pub(super) Api);
 impl MaintenanceService {
     fn status(&self) -> pb::StatusResponse {
         let status = self.0.node().status();
-        let db_size = signed(status.etcd_db_size_bytes().max(1));
+        let db_size = saturating_i64(status.etcd_db_size_bytes().max(1));
         let mut errors = status.errors;
         if status.leader.is_none() && errors.is_empty() {
             errors.push("etcdserver: no leader".into());
         }
+
         pb::StatusResponse {
             header: Some(self.0.header(status.revision)),
-            version: self.0.version().server().into(),
+            version: self.0.version().server_version().into(),
             // etcdctl 3.6 divides by this.
             db_size,
             leader: status.leader.unwrap_or(0),
@@ -61,10 +62,10 @@ impl MaintenanceService {
             raft_term: status.term,
             raft_applied_index: status.applied_index,
             errors,
-            db_size_in_use: signed(status.db_used_bytes),
+            db_size_in_use: saturating_i64(status.db_used_bytes),
             is_learner: status.is_learner,
-            storage_version: self.0.version().cluster(),
-            db_size_quota: signed(status.quota_bytes),
+            storage_version: self.0.version().cluster_version(),
+            db_size_quota: saturating_i64(status.quota_bytes),
         }
     }
 
@@ -74,19 +75,23 @@ impl MaintenanceService {
         request: &pb::AlarmRequest,
     ) -> Result<pb::AlarmResponse, ApiError> {
         use pb::alarm_request::AlarmAction;
+
         let kind = match pb::AlarmType::try_from(request.alarm) {
             Ok(pb::AlarmType::Nospace) => Some(AlarmKind::NoSpace),
             Ok(pb::AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
             Ok(pb::AlarmType::None) | Err(_) => None,
         };
         let action =
-            AlarmAction::try_from(request.action).map_err(|_| UpkeepError::UnknownAction)?;
+            AlarmAction::try_from(request.action).map_err(|_| MaintenanceError::UnknownAction)?;
         if action != AlarmAction::Get {
-            session.allow(kv_core::Request::Admin).await?;
+            session.authorize(kv_core::Request::Admin).await?;
         }
+
         let alarms = match (action, kind) {
             (AlarmAction::Get, kind) => {
-                session.with_leader(|| self.0.barrier()).await?;
+                session
+                    .retry_while_leaderless(|| self.0.read_barrier())
+                    .await?;
                 let mut alarms = self.0.node().alarms();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 alarms
@@ -103,10 +108,11 @@ impl MaintenanceService {
                 let change = Command::Alarm(AlarmChange { alarm, raise });
                 match session.propose(change).await? {
                     (_, kv_core::Response::Alarm { alarm }) => alarm.into_iter().collect(),
-                    _ => return Err(ApiError::WrongAnswer),
+                    _ => return Err(ApiError::UnexpectedResponse),
                 }
             }
         };
+
         Ok(pb::AlarmResponse {
             header: Some(self.0.header(self.0.node().store().revision())),
             alarms: alarms.into_iter().map(alarm_member).collect(),
@@ -117,14 +123,15 @@ impl MaintenanceService {
     async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
         self.0.node().inner.space.make_room().await;
         let store = self.0.node().store().clone();
-        let hashed = spawn_blocking(move || store.hash_kv(request.revision.max(0)))
+        let kv_hash = spawn_blocking(move || store.hash_kv(request.revision.max(0)))
             .await
             .map_err(|error| ApiError::Store(error.to_string()))??;
+
         Ok(pb::HashKvResponse {
             header: Some(self.0.header(self.0.node().store().revision())),
-            hash: hashed.hash,
-            compact_revision: hashed.compacted,
-            hash_revision: hashed.revision,
+            hash: kv_hash.hash,
+            compact_revision: kv_hash.compacted,
+            hash_revision: kv_hash.revision,
         })
     }
 }
@@ -133,42 +140,50 @@ impl MaintenanceService {
     /// Erases compacted values from all files, and returns their space to the disk. Requests are
     /// served in the meantime.
     async fn defragment(&self, client: Client) -> Result<pb::DefragmentResponse, ApiError> {
-        let _in_flight = self.0.metrics().defragmentation();
+        let _in_flight = self.0.metrics().start_defragmentation();
         self.0.node().inner.space.make_room().await;
+
         // A follower may not have applied the compaction that its caller has just made. Without a
         // quorum, it erases what it knows of.
         if self.0.node().status().leader.is_some() {
-            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.barrier()).await;
+            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.read_barrier()).await;
         }
         crate::node::archiver::unarchived::wait_for_upload(self.0.node().store()).await;
-        let erased = self.erase().await;
+
+        let erase_result = self.erase_compacted().await;
         // Scripts disarm the alarm NOSPACE next, and then write at once.
         self.0.node().inner.space.measure_store();
-        erased?;
+        erase_result?;
+
         Ok(pb::DefragmentResponse {
-            header: self.own_header(client, self.0.node().store().revision()),
+            header: self.header_for_quorate_client(client, self.0.node().store().revision()),
         })
     }
 
     /// A header for a response that has none in etcd. Only our client library gets it, because its
     /// programs can read it.
-    fn own_header(&self, client: Client, revision: i64) -> Option<pb::ResponseHeader> {
+    fn header_for_quorate_client(
+        &self,
+        client: Client,
+        revision: i64,
+    ) -> Option<pb::ResponseHeader> {
         (client == Client::Quorate).then(|| self.0.header(revision))
     }
 
     /// Erases compacted values. Frees as much space as possible even on failure.
-    async fn erase(&self) -> Result<(), ApiError> {
-        for _ in 0..ERASE_TRIES {
-            if self.on_store(internals::erase).await? {
+    async fn erase_compacted(&self) -> Result<(), ApiError> {
+        for _ in 0..ERASE_ATTEMPTS_MAX {
+            if self.run_blocking_on_store(internals::erase).await? {
                 return Ok(());
             }
-            tokio::time::sleep(ERASE_PAUSE).await;
+            tokio::time::sleep(ERASE_RETRY_INTERVAL).await;
         }
-        self.on_store(internals::free_space).await?;
-        Err(UpkeepError::SnapshotRead.into())
+
+        self.run_blocking_on_store(internals::free_space).await?;
+        Err(MaintenanceError::SnapshotInProgress.into())
     }
 
-    async fn on_store<T: Send + 'static>(
+    async fn run_blocking_on_store<T: Send + 'static>(
         &self,
         work: fn(&Store) -> Result<T, StoreFault>,
     ) -> Result<T, ApiError> {
@@ -178,10 +193,10 @@ impl MaintenanceService {
     }
 
     async fn hash(&self) -> Result<pb::HashResponse, ApiError> {
-        let hashed = self.hash_kv(pb::HashKvRequest::default()).await?;
+        let kv_hash = self.hash_kv(pb::HashKvRequest::default()).await?;
         Ok(pb::HashResponse {
-            header: hashed.header,
-            hash: hashed.hash,
+            header: kv_hash.header,
+            hash: kv_hash.hash,
         })
     }
 
@@ -191,22 +206,24 @@ impl MaintenanceService {
         request: pb::MoveLeaderRequest,
     ) -> Result<pb::MoveLeaderResponse, ApiError> {
         let node = self.0.node();
-        let own = node.identity().member_id;
-        if node.status().leader != Some(own) {
-            return Err(UpkeepError::NotLeader.into());
+        let local_id = node.identity().member_id;
+        if node.status().leader != Some(local_id) {
+            return Err(MaintenanceError::NotLeader.into());
         }
         if !node.is_voter(request.target_id) {
-            return Err(UpkeepError::BadTransferee.into());
+            return Err(MaintenanceError::BadTransferee.into());
         }
-        if request.target_id != own
+
+        if request.target_id != local_id
             && !node
                 .transfer_leader(request.target_id, self.0.deadline())
                 .await
         {
-            return Err(UpkeepError::TransferTimedOut.into());
+            return Err(MaintenanceError::TransferTimedOut.into());
         }
+
         Ok(pb::MoveLeaderResponse {
-            header: self.own_header(client, 0),
+            header: self.header_for_quorate_client(client, 0),
         })
     }
 
@@ -214,16 +231,20 @@ impl MaintenanceService {
     /// downgrade to.
     fn downgrade(&self, request: &pb::DowngradeRequest) -> Result<pb::DowngradeResponse, ApiError> {
         use pb::downgrade_request::DowngradeAction;
-        let action =
-            DowngradeAction::try_from(request.action).map_err(|_| UpkeepError::UnknownAction)?;
-        let refusal = match action {
-            DowngradeAction::Cancel => UpkeepError::NoDowngrade,
+
+        let action = DowngradeAction::try_from(request.action)
+            .map_err(|_| MaintenanceError::UnknownAction)?;
+
+        let error = match action {
+            DowngradeAction::Cancel => MaintenanceError::NoDowngrade,
             DowngradeAction::Validate | DowngradeAction::Enable if is_version(&request.version) => {
-                UpkeepError::DowngradeTarget
+                MaintenanceError::DowngradeTarget
             }
-            DowngradeAction::Validate | DowngradeAction::Enable => UpkeepError::DowngradeFormat,
+            DowngradeAction::Validate | DowngradeAction::Enable => {
+                MaintenanceError::DowngradeFormat
+            }
         };
-        Err(refusal.into())
+        Err(error.into())
     }
 }
 
@@ -240,7 +261,7 @@ fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
 
 /// Limits how many snapshots are sent at the same time. Each keeps on disk what has been compacted
 /// since it began.
-static SNAPSHOTS: Semaphore = Semaphore::const_new(SNAPSHOTS_MAX);
+static SNAPSHOT_PERMITS: Semaphore = Semaphore::const_new(SNAPSHOTS_MAX);
 const SNAPSHOTS_MAX: usize = 8;
 
 impl MaintenanceService {
@@ -250,45 +271,55 @@ impl MaintenanceService {
         &self,
         session: &Session,
     ) -> Result<BoxStream<'static, Result<pb::SnapshotResponse, Status>>, ApiError> {
-        let one = SNAPSHOTS
+        let permit = SNAPSHOT_PERMITS
             .try_acquire()
             .map_err(|_| ApiError::Propose(ProposeError::TooManyRequests))?;
         self.0.node().inner.space.make_room().await;
+
         let header = self.0.header(self.0.node().store().revision());
         let node = self.0.node().clone();
         let version = self.0.version();
         let was_seeding = node.is_seeding();
-        let whole = Arc::new(AtomicBool::new(false));
-        let is_whole = whole.clone();
+        let complete_flag = Arc::new(AtomicBool::new(false));
+        let is_complete = complete_flag.clone();
+
         let (_, pieces) = backup::stream_of(self.0.node()).await;
         let pieces = pieces.map(move |piece| {
-            let _one = &one;
+            // Moves the permit into the stream, which holds it until it is dropped.
+            let _permit = &permit;
             let backup::Piece {
                 bytes,
                 remaining_bytes,
             } = piece.map_err(ApiError::from)?;
             if remaining_bytes == 0 {
-                whole.store(true, Ordering::Relaxed);
+                complete_flag.store(true, Ordering::Relaxed);
                 let text = format!("A backup of revision {} was taken", header.revision);
                 node.instruments().timeline().note(Kind::Backup, text);
             }
+
             Ok(pb::SnapshotResponse {
                 header: Some(header),
                 remaining_bytes,
                 blob: bytes,
-                version: version.cluster(),
+                version: version.cluster_version(),
             })
         });
+
         // The stream is cut off if the client stops reading for too long. End it with an error,
         // because not all clients detect a truncated backup.
-        let end = stream::once(async move {
-            (!is_whole.load(Ordering::Relaxed))
-                .then(|| Err(Status::from(transport::BACKUP_INCOMPLETE)))
+        let truncation_error = stream::once(async move {
+            if is_complete.load(Ordering::Relaxed) {
+                return None;
+            }
+            Some(Err(Status::from(transport::BACKUP_INCOMPLETE)))
         });
-        let pieces = pieces.chain(end.filter_map(std::future::ready)).boxed();
+        let pieces = pieces
+            .chain(truncation_error.filter_map(std::future::ready))
+            .boxed();
+
         // A member that is joining may have learned only after the first check that authentication
         // is enabled, and the backup contains all users.
-        session.allow(Asked::Admin).await?;
+        session.authorize(AccessRequest::Admin).await?;
         // A backup of a standby that is still being seeded would appear complete, but lack keys.
         if was_seeding || self.0.node().is_seeding() {
             return Err(ApiError::not_promoted());
@@ -304,7 +335,7 @@ fn is_version(text: &str) -> bool {
 }
 
 /// etcd's sizes are signed.
-fn signed(bytes: u64) -> i64 {
+fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
@@ -314,7 +345,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let call = self.0.metrics().call(Method::Status);
+        let call = self.0.metrics().start_call(Method::Status);
         let mut response = call.end(Ok(self.status()))?;
         response.extensions_mut().insert(NO_DOWNGRADE);
         Ok(response)
@@ -324,7 +355,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let call = self.0.metrics().call(Method::Alarm);
+        let call = self.0.metrics().start_call(Method::Alarm);
         let session = self.0.session(&request);
         call.end(self.alarm(&session, &request.into_inner()).await)
     }
@@ -333,7 +364,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let call = self.0.metrics().call(Method::HashKV);
+        let call = self.0.metrics().start_call(Method::HashKV);
         call.end(self.hash_kv(request.into_inner()).await)
     }
 
@@ -343,7 +374,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let call = self.0.metrics().call(Method::Snapshot);
+        let call = self.0.metrics().start_call(Method::Snapshot);
         let session = self.0.session(&request);
         call.end(MaintenanceService::snapshot(self, &session).await)
     }
@@ -352,7 +383,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let call = self.0.metrics().call(Method::Defragment);
+        let call = self.0.metrics().start_call(Method::Defragment);
         let client = self.0.session(&request).client();
         call.end(self.defragment(client).await)
     }
@@ -361,7 +392,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        let call = self.0.metrics().call(Method::Hash);
+        let call = self.0.metrics().start_call(Method::Hash);
         call.end(self.hash().await)
     }
 
@@ -369,7 +400,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let call = self.0.metrics().call(Method::MoveLeader);
+        let call = self.0.metrics().start_call(Method::MoveLeader);
         let client = self.0.session(&request).client();
         call.end(self.move_leader(client, request.into_inner()).await)
     }
@@ -378,7 +409,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let call = self.0.metrics().call(Method::Downgrade);
+        let call = self.0.metrics().start_call(Method::Downgrade);
         call.end(self.downgrade(request.get_ref()))
     }
 }

@@ -39,7 +39,7 @@ use tower::Service;
 use super::{
     admin::health,
     errors::transport,
-    request::{calls::Api, guard::guard},
+    request::{calls::Api, guard::authorize_call},
 };
 use auth::AuthService;
 use cluster::ClusterService;
@@ -55,14 +55,14 @@ use watch::WatchEndpoint;
 pub(super) const KV_PATH: &str = kv_proto::Service::Kv.prefix();
 
 /// The KV service.
-pub(super) fn kv(api: &Api) -> TooLarge<KvServer<KvService>> {
-    behind_tonic(Arc::new(KvService(api.clone())))
+pub(super) fn kv_service(api: &Api) -> SizeErrorMapper<KvServer<KvService>> {
+    tonic_kv_server(Arc::new(KvService(api.clone())))
 }
 
-fn behind_tonic(service: Arc<KvService>) -> TooLarge<KvServer<KvService>> {
+fn tonic_kv_server(service: Arc<KvService>) -> SizeErrorMapper<KvServer<KvService>> {
     let limit = service.0.message_bytes_max();
     let kv = KvServer::from_arc(service).max_decoding_message_size(limit);
-    TooLarge(
+    SizeErrorMapper(
         kv.accept_compressed(Gzip)
             .max_encoding_message_size(usize::MAX),
     )
@@ -85,29 +85,30 @@ pub(super) fn router(api: &Api) -> axum::Router {
     let lock = LockServer::new(LockService(api.clone())).max_decoding_message_size(limit);
     let election =
         ElectionServer::new(ElectionService(api.clone())).max_decoding_message_size(limit);
-    Routes::new(TooLarge(cluster.accept_compressed(Gzip)))
-        .add_service(TooLarge(auth.accept_compressed(Gzip)))
-        .add_service(TooLarge(WatchEndpoint::new(api)))
-        .add_service(TooLarge(maintenance.accept_compressed(Gzip)))
-        .add_service(TooLarge(lease.accept_compressed(Gzip)))
-        .add_service(TooLarge(lock.accept_compressed(Gzip)))
-        .add_service(TooLarge(election.accept_compressed(Gzip)))
+
+    Routes::new(SizeErrorMapper(cluster.accept_compressed(Gzip)))
+        .add_service(SizeErrorMapper(auth.accept_compressed(Gzip)))
+        .add_service(SizeErrorMapper(WatchEndpoint::new(api)))
+        .add_service(SizeErrorMapper(maintenance.accept_compressed(Gzip)))
+        .add_service(SizeErrorMapper(lease.accept_compressed(Gzip)))
+        .add_service(SizeErrorMapper(lock.accept_compressed(Gzip)))
+        .add_service(SizeErrorMapper(election.accept_compressed(Gzip)))
         .add_service(health::service(api))
         .into_axum_router()
-        .route_layer(middleware::from_fn_with_state(api.clone(), guard))
+        .route_layer(middleware::from_fn_with_state(api.clone(), authorize_call))
 }
 
 /// Rejects messages that exceed the transport's limit with RESOURCE_EXHAUSTED, as gRPC's own
 /// implementations do. tonic returns OUT_OF_RANGE, which means a compacted or future revision to
 /// etcd's clients.
 #[derive(Clone)]
-pub(crate) struct TooLarge<S>(S);
+pub(crate) struct SizeErrorMapper<S>(S);
 
-impl<S: NamedService> NamedService for TooLarge<S> {
+impl<S: NamedService> NamedService for SizeErrorMapper<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S, B> Service<Request<B>> for TooLarge<S>
+impl<S, B> Service<Request<B>> for SizeErrorMapper<S>
 where
     S: Service<Request<B>, Response = Response<Body>, Error = Infallible>,
 {
@@ -123,13 +124,15 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        self.0.call(request).map(|response| response.map(correct))
+        self.0
+            .call(request)
+            .map(|response| response.map(map_size_error))
     }
 }
 
 /// Replaces tonic's error. It is in the headers of a response without a body, so all other
 /// responses cost only one lookup.
-fn correct(response: Response<Body>) -> Response<Body> {
+fn map_size_error(response: Response<Body>) -> Response<Body> {
     let headers = response.headers();
     let out_of_range = HeaderValue::from(Code::OutOfRange as i32);
     if headers.get(Status::GRPC_STATUS) == Some(&out_of_range)

@@ -14,7 +14,7 @@ use tonic::Status;
 use super::convert;
 use crate::api::{
     errors::ApiError,
-    large_responses::admission::Claim,
+    large_responses::admission::MemoryClaim,
     request::{
         calls::{Api, Consistency},
         session::Session,
@@ -25,9 +25,9 @@ use crate::api::{
 const PIECE_BYTES: usize = 512 << 10;
 
 /// The pieces of a range.
-pub(super) async fn pieces(
+pub(super) async fn stream_pieces(
     session: Session,
-    claim: &mut Claim,
+    claim: &mut MemoryClaim,
     range: Range,
     consistency: Consistency,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send + use<>, ApiError> {
@@ -37,48 +37,53 @@ pub(super) async fn pieces(
     if range.sort_target != SortTarget::Key || range.sort_order == SortOrder::Descend {
         return Err(ApiError::SortedStream);
     }
+
     let range = Range {
         sort_order: SortOrder::None,
         ..range
     };
+
     // A piece ends with the value that fills it.
-    claim.hold_at_most(PIECE_BYTES + session.node().limits().max_request_bytes);
-    let decided = session.range_pieces(claim, &range, consistency).await?;
+    claim.limit_held_bytes(PIECE_BYTES + session.node().limits().max_request_bytes);
+    let pieces = session.range_pieces(claim, &range, consistency).await?;
+
     let api = Api::clone(&session);
-    Ok(futures::stream::unfold(Some(decided), move |left| {
+    Ok(futures::stream::unfold(Some(pieces), move |remaining| {
         let api = api.clone();
         async move {
-            let (piece, left) = next(&api, left?).await;
-            Some((piece.map_err(Status::from), left))
+            let (piece, remaining) = read_next_piece(&api, remaining?).await;
+            Some((piece.map_err(Status::from), remaining))
         }
     }))
 }
 
 /// Reads the next piece. Also returns the rest of the range, if there is one.
-async fn next(
+async fn read_next_piece(
     api: &Api,
-    mut left: RangePieces,
+    mut remaining: RangePieces,
 ) -> (
     Result<pb::RangeStreamResponse, ApiError>,
     Option<RangePieces>,
 ) {
-    let read = api.scan(|| left.next_piece(PIECE_BYTES)).await;
-    let kvs = match read {
+    let result = api.run_scan(|| remaining.next_piece(PIECE_BYTES)).await;
+    let kvs = match result {
         Ok(kvs) => kvs,
         Err(error) => return (Err(error.into()), None),
     };
+
     let mut response = pb::RangeResponse {
-        kvs: kvs.into_iter().map(convert::key_value).collect(),
+        kvs: kvs.into_iter().map(convert::key_value_to_proto).collect(),
         ..pb::RangeResponse::default()
     };
-    let is_last = left.is_fetched();
+    let is_last = remaining.is_fetched();
     if is_last {
-        response.header = Some(api.header(left.header_revision()));
-        response.more = left.more();
-        response.count = left.count();
+        response.header = Some(api.header(remaining.header_revision()));
+        response.more = remaining.more();
+        response.count = remaining.count();
     }
+
     let piece = pb::RangeStreamResponse {
         range_response: Some(response),
     };
-    (Ok(piece), (!is_last).then_some(left))
+    (Ok(piece), (!is_last).then_some(remaining))
 }

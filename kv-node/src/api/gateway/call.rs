@@ -19,8 +19,8 @@ use tonic::{
 use tonic_prost::ProstEncoder;
 
 use super::{
-    json::translate,
-    requests::{BodyFailure, Requests},
+    json::run_conversion,
+    requests::{BodyFailure, RequestStream},
 };
 use crate::{
     api::{large_responses::ResponseBytes, server::memory::Reservation},
@@ -29,7 +29,7 @@ use crate::{
 
 /// What identifies the sender of a request.
 #[derive(Clone)]
-pub(super) struct Caller {
+pub(super) struct CallerInfo {
     pub(super) metadata: MetadataMap,
     pub(super) certificate: Option<PeerCertificate>,
     pub(super) source: Source,
@@ -37,11 +37,11 @@ pub(super) struct Caller {
 }
 
 /// The gRPC services, called without a network.
-pub(super) struct Services(Grpc<Router>);
+pub(super) struct LocalServices(Grpc<Router>);
 
-impl Services {
-    pub(super) fn new(router: Router) -> Services {
-        Services(Grpc::new(router).max_decoding_message_size(usize::MAX))
+impl LocalServices {
+    pub(super) fn new(router: Router) -> LocalServices {
+        LocalServices(Grpc::new(router).max_decoding_message_size(usize::MAX))
     }
 
     /// Calls a method of any kind. A single message is sent as a stream of one.
@@ -51,13 +51,14 @@ impl Services {
     pub(super) async fn call(
         &self,
         method: &MethodDescriptor,
-        caller: Caller,
-        requests: Requests,
+        caller: CallerInfo,
+        requests: RequestStream,
         body_failure: BodyFailure,
-    ) -> Result<Answers, Status> {
+    ) -> Result<CallResponses, Status> {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let path =
             PathAndQuery::try_from(path).map_err(|error| Status::internal(error.to_string()))?;
+
         let mut extensions = Extensions::new();
         extensions.insert(caller.source);
         extensions.insert(caller.policy);
@@ -65,17 +66,18 @@ impl Services {
             extensions.insert(certificate);
         }
         let request = Request::from_parts(caller.metadata, extensions, requests);
+
         let mut grpc = self.0.clone();
-        let call = std::pin::pin!(grpc.streaming(request, path, Dynamic(method.output())));
+        let call = std::pin::pin!(grpc.streaming(request, path, DynamicCodec(method.output())));
         match future::select(call, body_failure).await {
-            Either::Left((answers, body_failure)) => {
-                let mut answers = answers?;
-                let reservation = answers.extensions_mut().remove().map(Extension);
-                let bytes = answers.extensions().get();
-                Ok(Answers {
-                    bytes: bytes.map_or(0, |ResponseBytes(bytes)| *bytes),
+            Either::Left((response, body_failure)) => {
+                let mut response = response?;
+                let reservation = response.extensions_mut().remove().map(Extension);
+                let bytes = response.extensions().get();
+                Ok(CallResponses {
+                    size_bytes: bytes.map_or(0, |ResponseBytes(bytes)| *bytes),
                     reservation,
-                    messages: answers.into_inner(),
+                    messages: response.into_inner(),
                     body_failure,
                 })
             }
@@ -85,8 +87,8 @@ impl Services {
 }
 
 /// The responses to a call.
-pub(super) struct Answers {
-    bytes: usize,
+pub(super) struct CallResponses {
+    size_bytes: usize,
     /// The memory that the service has reserved for a single response. It must be passed on to the
     /// port.
     pub(super) reservation: Option<Extension<Arc<Reservation>>>,
@@ -94,16 +96,16 @@ pub(super) struct Answers {
     body_failure: BodyFailure,
 }
 
-impl Answers {
+impl CallResponses {
     /// Size of the response, if the method returns a single one that can be large; otherwise 0.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn size_bytes(&self) -> usize {
+        self.size_bytes
     }
 
     /// The next response; `None` at the end.
     ///
     /// # Errors
-    /// See [`Services::call`].
+    /// See [`LocalServices::call`].
     pub(super) async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
         let message = std::pin::pin!(self.messages.message());
         match future::select(message, &mut self.body_failure).await {
@@ -114,9 +116,9 @@ impl Answers {
 }
 
 /// A codec for messages with this descriptor.
-struct Dynamic(MessageDescriptor);
+struct DynamicCodec(MessageDescriptor);
 
-impl Codec for Dynamic {
+impl Codec for DynamicCodec {
     type Encode = DynamicMessage;
     type Decode = DynamicMessage;
     type Encoder = ProstEncoder<DynamicMessage>;
@@ -139,7 +141,7 @@ impl Decoder for DynamicDecoder {
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
         let mut message = DynamicMessage::new(self.0.clone());
-        translate(bytes.remaining(), || message.merge(bytes))
+        run_conversion(bytes.remaining(), || message.merge(bytes))
             .map_err(|error| Status::internal(error.to_string()))?;
         Ok(Some(message))
     }

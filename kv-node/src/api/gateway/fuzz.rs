@@ -6,10 +6,10 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 
 use super::{
-    json::{self, Splitter},
+    json::{self, ObjectSplitter},
     routes::ROUTES,
 };
-use crate::api::fuzz::known;
+use crate::api::fuzz::check_named_message;
 
 static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| ROUTES.all().cloned().collect());
 
@@ -19,18 +19,19 @@ static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| ROUTES.all().
 /// If the service cannot decode a message, or a message changes when it is converted to JSON and
 /// back.
 pub fn json(input: &[u8]) {
-    let Some((number, body)) = input.split_first() else {
+    let Some((index, body)) = input.split_first() else {
         return;
     };
-    let method = &METHODS[usize::from(*number) % METHODS.len()];
+
+    let method = &METHODS[usize::from(*index) % METHODS.len()];
     if method.is_client_streaming() {
-        stream(method, body);
+        check_stream(method, body);
     } else {
-        one(method, body);
+        check_message(method, body);
     }
 }
 
-fn one(method: &MethodDescriptor, text: &[u8]) {
+fn check_message(method: &MethodDescriptor, text: &[u8]) {
     let message = match json::read(method.input(), text) {
         Ok(message) => message,
         Err(status) => {
@@ -38,29 +39,32 @@ fn one(method: &MethodDescriptor, text: &[u8]) {
             return;
         }
     };
-    known(method.input().full_name(), &message.encode_to_vec());
+    check_named_message(method.input().full_name(), &message.encode_to_vec());
+
     let mut text = Vec::new();
     json::write(&message, &mut text).expect("every message can be converted to JSON");
-    let again: DynamicMessage = json::read(method.input(), &text).expect("it was written here");
-    assert_eq!(again.encode_to_vec(), message.encode_to_vec());
+    let reparsed: DynamicMessage = json::read(method.input(), &text).expect("it was written here");
+    assert_eq!(reparsed.encode_to_vec(), message.encode_to_vec());
 }
 
 /// The messages must not depend on how the body is split when it arrives.
-fn stream(method: &MethodDescriptor, body: &[u8]) {
-    let split = |at_once: usize| {
-        let mut splitter = Splitter::default();
+fn check_stream(method: &MethodDescriptor, body: &[u8]) {
+    let split = |chunk_bytes: usize| {
+        let mut splitter = ObjectSplitter::default();
         let mut texts = Vec::new();
-        for bytes in body.chunks(at_once) {
+        for bytes in body.chunks(chunk_bytes) {
             splitter.push(bytes);
             texts.extend(std::iter::from_fn(|| splitter.next()));
         }
-        texts.extend(splitter.rest());
+        texts.extend(splitter.into_remainder());
         texts
     };
+
     let texts = split(body.len().max(1));
     assert_eq!(split(3), texts);
+
     for text in texts {
-        one(method, &text);
+        check_message(method, &text);
     }
 }
 
@@ -96,9 +100,9 @@ pub fn json_seeds() -> Vec<Vec<u8>> {
     ]
     .into_iter()
     .map(|(name, body)| {
-        let number = METHODS.iter().position(|method| method.name() == name);
-        let number = number.and_then(|number| u8::try_from(number).ok());
-        [&[number.expect("the method is in the table")], body.as_bytes()].concat()
+        let index = METHODS.iter().position(|method| method.name() == name);
+        let index = index.and_then(|index| u8::try_from(index).ok());
+        [&[index.expect("the method is in the table")], body.as_bytes()].concat()
     })
     .collect()
 }

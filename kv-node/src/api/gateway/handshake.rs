@@ -9,7 +9,7 @@ use tonic::Status;
 const BEARER: &str = "Bearer";
 
 /// Whether the client asks for a WebSocket.
-pub(super) fn is_asked(headers: &HeaderMap) -> bool {
+pub(super) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
     let protocol = headers.get(header::UPGRADE);
     protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
@@ -22,17 +22,17 @@ pub(super) fn accept(request: &Request<Body>) -> Result<Response, Status> {
     let mut response = create_response_with_body(request, Body::empty)
         .map_err(|error| Status::invalid_argument(format!("quorate: {error}")))?;
     if subprotocols(request.headers()).next() == Some(BEARER) {
-        let chosen = HeaderValue::from_static(BEARER);
+        let subprotocol = HeaderValue::from_static(BEARER);
         response
             .headers_mut()
-            .insert(header::SEC_WEBSOCKET_PROTOCOL, chosen);
+            .insert(header::SEC_WEBSOCKET_PROTOCOL, subprotocol);
     }
     Ok(response)
 }
 
 /// The token in the cookie `token` or, as in etcd only without that, in the subprotocols.
 pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
-    let mut cookies = items(headers, header::COOKIE, ';');
+    let mut cookies = split_header_values(headers, header::COOKIE, ';');
     let cookie = cookies.find_map(|cookie| cookie.strip_prefix("token="));
     let token = cookie.map(|token| token.trim_matches('"'));
     let token = token.or_else(|| {
@@ -44,10 +44,10 @@ pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    items(headers, header::SEC_WEBSOCKET_PROTOCOL, ',')
+    split_header_values(headers, header::SEC_WEBSOCKET_PROTOCOL, ',')
 }
 
-fn items(
+fn split_header_values(
     headers: &HeaderMap,
     name: header::HeaderName,
     separator: char,

@@ -15,14 +15,14 @@ use tonic::Status;
 use crate::{api::web::limiting, runtime::blocking::block_in_place};
 
 /// Larger messages are converted on a thread that serves no other request.
-const LARGE_BYTES: usize = 256 << 10;
+const LARGE_MESSAGE_BYTES: usize = 256 << 10;
 /// The fields of requests that contain the ID of a lease or a member.
-const IDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
+const ID_FIELDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 
 /// Runs a conversion of this many bytes; if there are many, on a thread that serves no other
 /// request.
-pub(super) fn translate<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    if bytes > LARGE_BYTES {
+pub(super) fn run_conversion<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > LARGE_MESSAGE_BYTES {
         block_in_place(work)
     } else {
         work()
@@ -33,45 +33,50 @@ pub(super) fn translate<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 ///
 /// # Errors
 /// INVALID_ARGUMENT if it is not a valid message.
-pub(super) fn read(desc: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status> {
-    translate(text.len(), || parse(desc, text))
+pub(super) fn read(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status> {
+    run_conversion(text.len(), || parse(descriptor, text))
 }
 
-fn parse(desc: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status> {
+fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status> {
     if text.trim_ascii().is_empty() {
-        return Ok(DynamicMessage::new(desc));
+        return Ok(DynamicMessage::new(descriptor));
     }
+
     let invalid =
         |error: serde_json::Error| Status::invalid_argument(format!("invalid JSON: {error}"));
     let mut json = serde_json::Deserializer::from_slice(text);
     let mut value = Value::deserialize(&mut json).map_err(invalid)?;
     if value.is_null() {
-        return Ok(DynamicMessage::new(desc));
+        return Ok(DynamicMessage::new(descriptor));
     }
-    let asks_for_dry_run =
-        |(name, value): (&String, &Value)| limiting::is_dry_run(name) && *value != false;
-    if value
-        .as_object()
-        .is_some_and(|fields| fields.iter().any(asks_for_dry_run))
-    {
+
+    let requests_dry_run = value.as_object().is_some_and(|fields| {
+        fields
+            .iter()
+            .any(|(name, value)| limiting::is_dry_run(name) && *value != false)
+    });
+    if requests_dry_run {
         return Err(Status::invalid_argument(limiting::unsupported("a dry run")));
     }
-    drop_unknown(&desc, &mut value);
-    let strictly = DeserializeOptions::new().deny_unknown_fields(true);
-    DynamicMessage::deserialize_with_options(desc, value, &strictly).map_err(invalid)
+
+    normalize_fields(&descriptor, &mut value);
+    let options = DeserializeOptions::new().deny_unknown_fields(true);
+    DynamicMessage::deserialize_with_options(descriptor, value, &options).map_err(invalid)
 }
 
 /// Removes unknown fields, and converts hexadecimal IDs. serde_json has already limited the depth.
-fn drop_unknown(desc: &MessageDescriptor, value: &mut Value) {
+fn normalize_fields(descriptor: &MessageDescriptor, value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| drop_unknown(desc, item)),
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| normalize_fields(descriptor, item)),
         Value::Object(fields) => fields.retain(|name, value| {
-            let field = desc
+            let field = descriptor
                 .get_field_by_json_name(name)
-                .or_else(|| desc.get_field_by_name(name));
+                .or_else(|| descriptor.get_field_by_name(name));
             match field.as_ref().map(|field| field.kind()) {
-                Some(Kind::Message(desc)) => drop_unknown(&desc, value),
-                Some(kind) if IDS.contains(&name.as_str()) => to_decimal(&kind, value),
+                Some(Kind::Message(descriptor)) => normalize_fields(&descriptor, value),
+                Some(kind) if ID_FIELDS.contains(&name.as_str()) => convert_hex_id(&kind, value),
                 _ => {}
             }
             field.is_some()
@@ -82,7 +87,7 @@ fn drop_unknown(desc: &MessageDescriptor, value: &mut Value) {
 
 /// Converts a hexadecimal ID, as the CLI prints it, to decimal. An ID with only digits is taken as
 /// decimal.
-fn to_decimal(kind: &Kind, value: &mut Value) {
+fn convert_hex_id(kind: &Kind, value: &mut Value) {
     let hexadecimal = value
         .as_str()
         .filter(|text| text.contains(char::is_alphabetic));
@@ -101,7 +106,7 @@ fn to_decimal(kind: &Kind, value: &mut Value) {
 pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), Status> {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut json = serde_json::Serializer::new(text);
-    translate(message.encoded_len(), || {
+    run_conversion(message.encoded_len(), || {
         message.serialize_with_options(&mut json, &options)
     })
     .map_err(|error| Status::internal(format!("cannot convert the response to JSON: {error}")))
@@ -109,18 +114,18 @@ pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), 
 
 /// Splits a stream into JSON objects. Looks at each byte only once.
 #[derive(Default)]
-pub(super) struct Splitter {
+pub(super) struct ObjectSplitter {
     pending: Vec<u8>,
     /// Number of bytes of `pending` that have been returned. Removing each object at once would
     /// take quadratic time if a large part has many.
-    returned: usize,
-    looked_at: usize,
+    returned_bytes: usize,
+    scanned_bytes: usize,
     depth: usize,
     in_string: bool,
     escaped: bool,
 }
 
-impl Splitter {
+impl ObjectSplitter {
     /// Adds the next part of the stream.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.pending.extend_from_slice(bytes);
@@ -128,32 +133,39 @@ impl Splitter {
 
     /// Number of bytes that have not been returned yet.
     pub(super) fn pending_bytes(&self) -> usize {
-        self.pending.len() - self.returned
+        self.pending.len() - self.returned_bytes
     }
 
     /// The next object, or text that cannot be the beginning of one, for which [`read`] returns an
     /// error.
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
-        while let Some(&byte) = self.pending.get(self.looked_at) {
-            self.looked_at += 1;
-            if self.ends(byte) {
-                let start = std::mem::replace(&mut self.returned, self.looked_at);
-                return Some(self.pending[start..self.looked_at].to_vec());
+        while let Some(&byte) = self.pending.get(self.scanned_bytes) {
+            self.scanned_bytes += 1;
+            if self.scan_byte(byte) {
+                let start = std::mem::replace(&mut self.returned_bytes, self.scanned_bytes);
+                return Some(self.pending[start..self.scanned_bytes].to_vec());
             }
         }
-        if self.returned > 0 {
-            self.pending = self.pending[self.returned..].to_vec();
-            self.looked_at -= std::mem::take(&mut self.returned);
+
+        if self.returned_bytes > 0 {
+            self.pending = self.pending[self.returned_bytes..].to_vec();
+            self.scanned_bytes -= std::mem::take(&mut self.returned_bytes);
         }
         None
     }
 
     /// The rest at the end of the stream; `None` if it is empty or white space.
-    pub(super) fn rest(mut self) -> Option<Vec<u8>> {
-        Some(self.pending.split_off(self.returned)).filter(|rest| !rest.trim_ascii().is_empty())
+    pub(super) fn into_remainder(mut self) -> Option<Vec<u8>> {
+        let remainder = self.pending.split_off(self.returned_bytes);
+        if remainder.trim_ascii().is_empty() {
+            None
+        } else {
+            Some(remainder)
+        }
     }
 
-    fn ends(&mut self, byte: u8) -> bool {
+    /// Advances the scanner by one byte. Returns whether the byte ends an object.
+    fn scan_byte(&mut self, byte: u8) -> bool {
         if self.in_string {
             match byte {
                 _ if self.escaped => self.escaped = false,
@@ -163,6 +175,7 @@ impl Splitter {
             }
             return false;
         }
+
         match byte {
             b'{' => self.depth += 1,
             // Only objects are messages. Anything else is returned at once, for `read` to reject.
@@ -188,13 +201,13 @@ mod tests {
     static POOL: LazyLock<DescriptorPool> =
         LazyLock::new(|| DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap());
 
-    fn desc(name: &str) -> MessageDescriptor {
+    fn message_descriptor(name: &str) -> MessageDescriptor {
         POOL.get_message_by_name(&format!("etcdserverpb.{name}"))
             .unwrap()
     }
 
-    fn parsed<M: Message + Default>(name: &str, text: &str) -> Result<M, String> {
-        let message = read(desc(name), text.as_bytes());
+    fn from_json<M: Message + Default>(name: &str, text: &str) -> Result<M, String> {
+        let message = read(message_descriptor(name), text.as_bytes());
         message
             .map(|message| message.transcode_to().unwrap())
             .map_err(|status| {
@@ -203,16 +216,17 @@ mod tests {
             })
     }
 
-    fn show(name: &str, message: &impl Message) -> String {
+    fn to_json(name: &str, message: &impl Message) -> String {
         let message =
-            DynamicMessage::decode(desc(name), message.encode_to_vec().as_slice()).unwrap();
+            DynamicMessage::decode(message_descriptor(name), message.encode_to_vec().as_slice())
+                .unwrap();
         let mut text = Vec::new();
         write(&message, &mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 
     #[test]
-    fn spellings_of_a_request() {
+    fn equivalent_json_spellings_parse_to_the_same_request() {
         let expected = pb::RangeRequest {
             key: "foo".into(),
             range_end: vec![0xff, 0xfb].into(),
@@ -232,23 +246,26 @@ mod tests {
                 "sort_order":"DESCEND","sort_target":"MOD","serializable":true} {"key":"eA=="} whatever"#,
         ] {
             assert_eq!(
-                parsed("RangeRequest", text).as_ref(),
+                from_json("RangeRequest", text).as_ref(),
                 Ok(&expected),
                 "{text}"
             );
         }
-        for nothing in ["", " \n", "{}", "null", r#"{"keyy":"eA=="}"#] {
+
+        for empty in ["", " \n", "{}", "null", r#"{"keyy":"eA=="}"#] {
             assert_eq!(
-                parsed("RangeRequest", nothing),
+                from_json("RangeRequest", empty),
                 Ok(pb::RangeRequest::default())
             );
         }
-        let lease = parsed(
+
+        let lease = from_json(
             "LeaseGrantRequest",
             r#"{"TTL":"60","ID":77,"ttl":5,"id":6}"#,
         );
         assert_eq!(lease, Ok(pb::LeaseGrantRequest { ttl: 60, id: 77 }));
-        let member = parsed(
+
+        let member = from_json(
             "MemberAddRequest",
             r#"{"peerURLs":["a","b"],"isLearner":true}"#,
         );
@@ -276,22 +293,24 @@ mod tests {
             (r#"{"sort_order":"UP"}"#, "UP"),
             (r#"{"serializable":"true"}"#, "boolean"),
         ] {
-            let error = parsed::<pb::RangeRequest>("RangeRequest", text).unwrap_err();
+            let error = from_json::<pb::RangeRequest>("RangeRequest", text).unwrap_err();
             assert!(
                 error.starts_with("invalid JSON: ") && error.contains(reason),
                 "{text}: {error}"
             );
         }
+
         let both = r#"{"success":[{"request_put":{},"request_range":{}}]}"#;
-        let error = parsed::<pb::TxnRequest>("TxnRequest", both).unwrap_err();
+        let error = from_json::<pb::TxnRequest>("TxnRequest", both).unwrap_err();
         assert!(error.contains("oneof"), "{error}");
+
         let deep = r#"{"success":[{"request_txn":"#.repeat(200);
-        assert!(parsed::<pb::TxnRequest>("TxnRequest", &deep).is_err());
+        assert!(from_json::<pb::TxnRequest>("TxnRequest", &deep).is_err());
     }
 
     #[test]
     fn zeros_are_omitted_in_responses() {
-        let answer = pb::LeaseTimeToLiveResponse {
+        let response = pb::LeaseTimeToLiveResponse {
             header: Some(pb::ResponseHeader {
                 cluster_id: u64::MAX,
                 revision: 5,
@@ -303,9 +322,10 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            show("LeaseTimeToLiveResponse", &answer),
+            to_json("LeaseTimeToLiveResponse", &response),
             r#"{"header":{"cluster_id":"18446744073709551615","revision":"5"},"ID":"7","TTL":"-1","keys":["YQ==",""]}"#
         );
+
         let watch = pb::WatchResponse {
             events: vec![
                 kv_proto::mvccpb::Event::default(),
@@ -318,16 +338,20 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            show("WatchResponse", &watch),
+            to_json("WatchResponse", &watch),
             r#"{"events":[{},{"type":"DELETE","kv":{}}]}"#
         );
+
         let alarm = pb::AlarmMember {
             member_id: 1,
             alarm: 9,
         };
-        assert_eq!(show("AlarmMember", &alarm), r#"{"memberID":"1","alarm":9}"#);
         assert_eq!(
-            show(
+            to_json("AlarmMember", &alarm),
+            r#"{"memberID":"1","alarm":9}"#
+        );
+        assert_eq!(
+            to_json(
                 "HashKVResponse",
                 &pb::HashKvResponse {
                     hash: 3,
@@ -340,8 +364,8 @@ mod tests {
 
     #[test]
     fn a_stream_is_split_into_objects() {
-        let mut splitter = Splitter::default();
-        let mut pieces = |text: &str| {
+        let mut splitter = ObjectSplitter::default();
+        let mut push_and_split = |text: &str| {
             splitter.push(text.as_bytes());
             let mut found = Vec::new();
             while let Some(piece) = splitter.next() {
@@ -349,47 +373,48 @@ mod tests {
             }
             found
         };
+
         assert_eq!(
-            pieces(r#"{"a":{}}{"b":"}\"{"}"#),
+            push_and_split(r#"{"a":{}}{"b":"}\"{"}"#),
             [r#"{"a":{}}"#, r#"{"b":"}\"{"}"#]
         );
-        assert_eq!(pieces("\n{\"a\":[{\"x\""), [""; 0]);
-        assert_eq!(pieces(":1}]} x"), ["\n{\"a\":[{\"x\":1}]}", " x"]);
-        assert_eq!(pieces("}[\"{"), ["}", "[", "\""]);
-        assert_eq!(pieces(" "), [""; 0]);
-        assert_eq!(splitter.rest().unwrap(), b"{ ");
+        assert_eq!(push_and_split("\n{\"a\":[{\"x\""), [""; 0]);
+        assert_eq!(push_and_split(":1}]} x"), ["\n{\"a\":[{\"x\":1}]}", " x"]);
+        assert_eq!(push_and_split("}[\"{"), ["}", "[", "\""]);
+        assert_eq!(push_and_split(" "), [""; 0]);
+        assert_eq!(splitter.into_remainder().unwrap(), b"{ ");
     }
 
-    /// Splits a stream that arrives `at_once` bytes at a time. Returns the pieces and the rest.
-    fn split(stream: &str, at_once: usize) -> (Vec<Vec<u8>>, Option<Vec<u8>>) {
-        let mut splitter = Splitter::default();
+    /// Splits a stream that arrives `chunk_bytes` bytes at a time. Returns the pieces and the rest.
+    fn split(stream: &str, chunk_bytes: usize) -> (Vec<Vec<u8>>, Option<Vec<u8>>) {
+        let mut splitter = ObjectSplitter::default();
         let mut pieces = Vec::new();
-        for bytes in stream.as_bytes().chunks(at_once) {
+        for bytes in stream.as_bytes().chunks(chunk_bytes) {
             splitter.push(bytes);
             while let Some(piece) = splitter.next() {
                 pieces.push(piece);
             }
         }
-        (pieces, splitter.rest())
+        (pieces, splitter.into_remainder())
     }
 
     proptest! {
         #[test]
         fn splitting_does_not_depend_on_how_the_stream_arrives(
             stream in r#"([ \n]?\{("a":("[{}a\\]*"|\[\{\}\])?)?\}){1,5}"#,
-            at_once in 1usize..7,
+            chunk_bytes in 1usize..7,
         ) {
-            prop_assert_eq!(split(&stream, at_once), split(&stream, stream.len()));
+            prop_assert_eq!(split(&stream, chunk_bytes), split(&stream, stream.len()));
         }
 
         #[test]
-        fn every_request_survives_json(request in request()) {
-            let text = show("RangeRequest", &request);
-            prop_assert_eq!(parsed("RangeRequest", &text), Ok(request));
+        fn range_request_round_trips_through_json(request in arbitrary_range_request()) {
+            let text = to_json("RangeRequest", &request);
+            prop_assert_eq!(from_json("RangeRequest", &text), Ok(request));
         }
     }
 
-    fn request() -> impl Strategy<Value = pb::RangeRequest> {
+    fn arbitrary_range_request() -> impl Strategy<Value = pb::RangeRequest> {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..20);
         let strategy = (bytes(), bytes(), any::<(i64, i64, i32, i32, bool, bool)>());
         strategy.prop_map(

@@ -8,20 +8,20 @@
 //! | --- | --- |
 //! | request | a JSON object with any content type; an empty body means `{}`. Field names are those of the .proto files or in camel case; unknown fields are ignored, except `dry_run`. Bytes are base64, 64-bit integers are strings or numbers, enums are names or numbers |
 //! | response | a JSON object with the field names of the .proto files; 64-bit integers are strings, enums are names, and zeros are omitted |
-//! | error | `{"error": text, "code": gRPC code, "message": text}` with the HTTP status of [`answer::http_status`] |
+//! | error | `{"error": text, "code": gRPC code, "message": text}` with the HTTP status of [`responses::http_status`] |
 //! | stream of requests | objects one after the other; the end of the body ends the stream of requests, but not the responses |
 //! | stream of responses | a line `{"result": …}` for each; an error after the first one is a last line `{"error": {"grpc_code", "http_code", "message", "http_status"}}` |
 //! | `Authorization` | becomes the metadata `token`; `Grpc-Metadata-NAME` becomes `NAME` |
 //! | client certificate | authenticates the client as it does with gRPC |
 //! | WebSocket | at the same paths: the client's messages are the requests, and each response or error is a message |
 
-mod answer;
 mod call;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
 mod handshake;
 mod json;
 mod requests;
+mod responses;
 mod routes;
 
 use std::sync::Arc;
@@ -34,8 +34,8 @@ use prost_reflect::MethodDescriptor;
 use tonic::{Status, metadata::MetadataMap};
 
 use self::{
-    call::{Caller, Services},
-    requests::{BodyFailure, Limits, Requests},
+    call::{CallerInfo, LocalServices},
+    requests::{BodyFailure, BodyLimits, RequestStream},
     routes::ROUTES,
 };
 use super::{
@@ -58,16 +58,16 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 /// What the gateway needs to serve requests.
 struct Gateway {
     api: Api,
-    services: Services,
+    services: LocalServices,
     /// Size limit for a JSON object. Base64 turns three bytes into four, so anything larger would
     /// also be too large for a message.
     json_bytes_max: usize,
 }
 
-pub(super) use self::answer::failure;
+pub(super) use self::responses::error_response;
 
 /// Whether a path belongs to the gateway.
-pub(super) fn is_path(path: &str) -> bool {
+pub(super) fn is_gateway_path(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
@@ -75,9 +75,10 @@ pub(super) fn is_path(path: &str) -> bool {
 pub(super) fn router(api: Api, services: Router, message_bytes_max: usize) -> Router {
     let gateway = Arc::new(Gateway {
         api,
-        services: Services::new(services),
+        services: LocalServices::new(services),
         json_bytes_max: message_bytes_max * 2,
     });
+
     let mut router = Router::new();
     for prefix in PREFIXES {
         router = router.route(&format!("{prefix}{{*path}}"), any(serve));
@@ -92,23 +93,24 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request<Body>) -> R
         .find_map(|prefix| path.strip_prefix(prefix))
         .and_then(|path| ROUTES.get(path));
     let Some(method) = method else {
-        return answer::no_such_path(path);
+        return responses::no_such_path(path);
     };
-    let response = if let Some(why) = limiting::refusal(&request) {
-        Err(Status::invalid_argument(why))
-    } else if handshake::is_asked(request.headers()) {
-        gateway.open_socket(method, &request)
+
+    let response = if let Some(reason) = limiting::refusal(&request) {
+        Err(Status::invalid_argument(reason))
+    } else if handshake::is_websocket_upgrade(request.headers()) {
+        gateway.accept_websocket(method, &request)
     } else if request.method() == Method::POST {
-        gateway.answer_post(method, request).await
+        gateway.handle_post(method, request).await
     } else {
-        return answer::method_not_allowed(request.method());
+        return responses::method_not_allowed(request.method());
     };
-    response.unwrap_or_else(|status| answer::failure(&status))
+    response.unwrap_or_else(|status| responses::error_response(&status))
 }
 
-fn caller(request: &Request<Body>) -> Caller {
-    Caller {
-        metadata: metadata(request.headers()),
+fn caller_from_request(request: &Request<Body>) -> CallerInfo {
+    CallerInfo {
+        metadata: metadata_from_headers(request.headers()),
         certificate: request.extensions().get().cloned(),
         source: Source::of(request.headers(), request.extensions()),
         policy: HoldPolicy::new(method_at(request.uri().path()), request.headers()),
@@ -116,99 +118,113 @@ fn caller(request: &Request<Body>) -> Caller {
 }
 
 impl Gateway {
-    async fn answer_post(
+    async fn handle_post(
         &self,
         method: &MethodDescriptor,
         request: Request<Body>,
     ) -> Result<Response, Status> {
-        let caller = caller(&request);
+        let caller = caller_from_request(&request);
         let body = request.into_body();
-        let requests = if method.is_client_streaming() {
-            let limits = Limits {
+        let (requests, body_failure) = if method.is_client_streaming() {
+            let limits = BodyLimits {
                 json_bytes: self.json_bytes_max,
                 incomplete_bytes: self.json_bytes_max,
             };
-            requests::stream(body, method.input(), limits)
+            requests::parse_stream(body, method.input(), limits)
         } else {
             let body = body::whole(body, self.json_bytes_max, self.api.deadline()).await;
-            requests::one(json::read(method.input(), &body.map_err(unread)?)?)
+            requests::from_message(json::read(
+                method.input(),
+                &body.map_err(body_error_status)?,
+            )?)
         };
-        self.answer(method, caller, requests).await
+
+        self.call_service(method, caller, requests, body_failure)
+            .await
     }
 
     /// Accepts a WebSocket. As in etcd, the call is the same as with POST, whatever `?method=`
     /// says.
-    fn open_socket(
+    fn accept_websocket(
         self: Arc<Self>,
         method: &'static MethodDescriptor,
         request: &Request<Body>,
     ) -> Result<Response, Status> {
         let mut response = handshake::accept(request)?;
-        let mut caller = caller(request);
+        let mut caller = caller_from_request(request);
         if let Some(token) = handshake::token(request.headers()) {
             caller.metadata.as_mut().insert(TOKEN, token);
         }
+
         response.extensions_mut().insert(SocketCall {
             message_bytes_max: self.json_bytes_max,
             answer: Arc::new(move |body| {
-                let response = self.clone().answer_socket(method, caller.clone(), body);
+                let response = self.clone().handle_websocket(method, caller.clone(), body);
                 response
-                    .map(|response| response.unwrap_or_else(|status| answer::failure(&status)))
+                    .map(|response| {
+                        response.unwrap_or_else(|status| responses::error_response(&status))
+                    })
                     .boxed()
             }),
         });
         Ok(response)
     }
 
-    async fn answer_socket(
+    async fn handle_websocket(
         self: Arc<Self>,
         method: &'static MethodDescriptor,
-        caller: Caller,
+        caller: CallerInfo,
         body: Body,
     ) -> Result<Response, Status> {
-        let limits = Limits {
+        let limits = BodyLimits {
             json_bytes: self.json_bytes_max,
             // The memory limit for clients counts only the message that is arriving.
             incomplete_bytes: SMALL_BYTES,
         };
-        let requests = if method.is_client_streaming() {
-            requests::stream(body, method.input(), limits)
+        let (requests, body_failure) = if method.is_client_streaming() {
+            requests::parse_stream(body, method.input(), limits)
         } else {
-            requests::one(requests::first(body, method.input(), limits).await?)
+            requests::from_message(
+                requests::read_first_message(body, method.input(), limits).await?,
+            )
         };
-        self.answer(method, caller, requests).await
+
+        self.call_service(method, caller, requests, body_failure)
+            .await
     }
 
-    async fn answer(
+    async fn call_service(
         &self,
         method: &MethodDescriptor,
-        caller: Caller,
-        (requests, body_failure): (Requests, BodyFailure),
+        caller: CallerInfo,
+        requests: RequestStream,
+        body_failure: BodyFailure,
     ) -> Result<Response, Status> {
         let source = caller.source;
-        let answers = self
+        let call_responses = self
             .services
             .call(method, caller, requests, body_failure)
             .await?;
+
         if method.is_server_streaming() {
-            answer::stream(answers).await
+            responses::streaming_response(call_responses).await
         } else {
-            answer::one(answers, &self.api, source).await
+            responses::unary_response(call_responses, &self.api, source).await
         }
     }
 }
 
 /// The error if the body of a request could not be read.
-pub(super) fn unread(error: BodyError) -> Status {
+pub(super) fn body_error_status(error: BodyError) -> Status {
     match error {
-        BodyError::TooLarge => answer::too_large(),
+        BodyError::TooLarge => responses::message_too_large(),
         BodyError::BrokeOff => Status::cancelled("the request body is incomplete"),
         BodyError::TimedOut => Status::cancelled("the body did not arrive in time"),
     }
 }
 
 /// The gRPC metadata for a request with these headers.
-pub(super) fn metadata(headers: &HeaderMap) -> MetadataMap {
+pub(super) fn metadata_from_headers(headers: &HeaderMap) -> MetadataMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
         let name = name.as_str().strip_prefix(METADATA_PREFIX);
@@ -216,6 +232,7 @@ pub(super) fn metadata(headers: &HeaderMap) -> MetadataMap {
             metadata.append(name, value.clone());
         }
     }
+
     if let Some(token) = headers.get(header::AUTHORIZATION) {
         metadata.insert(TOKEN, HeaderValue::clone(token));
     }

@@ -11,18 +11,18 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::{
-    answer::too_large,
-    json::{self, Splitter},
+    json::{self, ObjectSplitter},
+    responses::message_too_large,
 };
 
 /// The messages. They end with the body, or at the first error in it.
-pub(super) type Requests = BoxStream<'static, DynamicMessage>;
+pub(super) type RequestStream = BoxStream<'static, DynamicMessage>;
 
 /// Resolves to an error if the body is invalid; otherwise it never resolves.
 pub(super) type BodyFailure = BoxFuture<'static, Status>;
 
 /// Wraps a single message as a request stream.
-pub(super) fn one(message: DynamicMessage) -> (Requests, BodyFailure) {
+pub(super) fn from_message(message: DynamicMessage) -> (RequestStream, BodyFailure) {
     (
         stream::once(std::future::ready(message)).boxed(),
         std::future::pending().boxed(),
@@ -31,7 +31,7 @@ pub(super) fn one(message: DynamicMessage) -> (Requests, BodyFailure) {
 
 /// Size limits for a body that is parsed while it arrives.
 #[derive(Clone, Copy)]
-pub(super) struct Limits {
+pub(super) struct BodyLimits {
     /// Maximum size of a JSON message.
     pub(super) json_bytes: usize,
     /// Maximum size of an incomplete message that is buffered until more of the body arrives.
@@ -39,57 +39,64 @@ pub(super) struct Limits {
 }
 
 /// The first message of a body that need not end after it.
-pub(super) async fn first(
+pub(super) async fn read_first_message(
     body: Body,
-    desc: MessageDescriptor,
-    limits: Limits,
+    descriptor: MessageDescriptor,
+    limits: BodyLimits,
 ) -> Result<DynamicMessage, Status> {
-    let message = BodyReader::new(body, desc, limits).next().await?;
+    let message = BodyReader::new(body, descriptor, limits).next().await?;
     message.ok_or_else(|| Status::cancelled("the request body is incomplete"))
 }
 
 /// Parses a body into messages as it arrives.
-pub(super) fn stream(
+pub(super) fn parse_stream(
     body: Body,
-    desc: MessageDescriptor,
-    limits: Limits,
-) -> (Requests, BodyFailure) {
-    let (report, reported) = oneshot::channel();
+    descriptor: MessageDescriptor,
+    limits: BodyLimits,
+) -> (RequestStream, BodyFailure) {
+    let (error_sender, error_receiver) = oneshot::channel();
     let body_failure = async move {
-        match reported.await {
+        match error_receiver.await {
             Ok(status) => status,
             Err(_) => std::future::pending().await,
         }
     };
-    let source = BodyReader::new(body, desc, limits);
-    (source.messages(report).boxed(), body_failure.boxed())
+
+    let reader = BodyReader::new(body, descriptor, limits);
+    (
+        reader.into_messages(error_sender).boxed(),
+        body_failure.boxed(),
+    )
 }
 
 struct BodyReader {
     body: BodyDataStream,
-    splitter: Splitter,
-    desc: MessageDescriptor,
-    limits: Limits,
+    splitter: ObjectSplitter,
+    descriptor: MessageDescriptor,
+    limits: BodyLimits,
 }
 
 impl BodyReader {
-    fn new(body: Body, desc: MessageDescriptor, limits: Limits) -> BodyReader {
+    fn new(body: Body, descriptor: MessageDescriptor, limits: BodyLimits) -> BodyReader {
         BodyReader {
             body: body.into_data_stream(),
-            splitter: Splitter::default(),
-            desc,
+            splitter: ObjectSplitter::default(),
+            descriptor,
             limits,
         }
     }
 
-    fn messages(self, report: oneshot::Sender<Status>) -> impl Stream<Item = DynamicMessage> {
-        stream::unfold(Some((self, report)), |state| async {
-            let (mut source, report) = state?;
-            match source.next().await {
-                Ok(message) => message.map(|message| (message, Some((source, report)))),
+    fn into_messages(
+        self,
+        error_sender: oneshot::Sender<Status>,
+    ) -> impl Stream<Item = DynamicMessage> {
+        stream::unfold(Some((self, error_sender)), |state| async {
+            let (mut reader, error_sender) = state?;
+            match reader.next().await {
+                Ok(message) => message.map(|message| (message, Some((reader, error_sender)))),
                 Err(status) => {
                     // The receiver is gone if the call has ended.
-                    let _ = report.send(status);
+                    let _ = error_sender.send(status);
                     None
                 }
             }
@@ -99,23 +106,24 @@ impl BodyReader {
     async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
         loop {
             if let Some(text) = self.splitter.next() {
-                return json::read(self.desc.clone(), &text).map(Some);
+                return json::read(self.descriptor.clone(), &text).map(Some);
             }
             if self.splitter.pending_bytes() > self.limits.incomplete_bytes {
-                return Err(too_large());
+                return Err(message_too_large());
             }
+
             match self.body.next().await {
                 Some(Ok(bytes)) => self.splitter.push(&bytes),
                 Some(Err(_)) => return Err(Status::cancelled("the request body is incomplete")),
                 None => {
-                    let rest = std::mem::take(&mut self.splitter).rest();
+                    let rest = std::mem::take(&mut self.splitter).into_remainder();
                     return rest
-                        .map(|text| json::read(self.desc.clone(), &text))
+                        .map(|text| json::read(self.descriptor.clone(), &text))
                         .transpose();
                 }
             }
             if self.splitter.pending_bytes() > self.limits.json_bytes {
-                return Err(too_large());
+                return Err(message_too_large());
             }
         }
     }

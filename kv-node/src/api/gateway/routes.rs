@@ -15,17 +15,19 @@ impl Routes {
     fn new() -> Routes {
         let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET)
             .expect("the generated descriptors are valid");
+
         let mut routes = BTreeMap::new();
         for method in Method::ALL {
             let service = pool.get_service_by_name(method.service());
             let service = service.expect("every method belongs to a service");
             let descriptor = service
                 .methods()
-                .find(|found| found.name() == method.name());
+                .find(|candidate| candidate.name() == method.name());
             let descriptor = descriptor.unwrap_or_else(|| panic!("{service:?} has no {method:?}"));
+
             for path in method.gateway_paths() {
-                let before = routes.insert(*path, descriptor.clone());
-                assert!(before.is_none(), "{path} belongs to two methods");
+                let previous = routes.insert(*path, descriptor.clone());
+                assert!(previous.is_none(), "{path} belongs to two methods");
             }
         }
         Routes(routes)
@@ -51,14 +53,15 @@ mod tests {
     fn every_method_has_a_path() {
         let routes = &*ROUTES;
         let pool = routes.0["kv/range"].parent_pool().clone();
-        let without: Vec<String> = pool
+        let unrouted: Vec<String> = pool
             .services()
             .filter(|service| service.package_name() != "quorate.peer.v1")
             .flat_map(|service| service.methods().collect::<Vec<_>>())
             .filter(|method| !routes.0.values().any(|routed| routed == method))
             .map(|method| method.full_name().to_owned())
             .collect();
+
         // etcd has no path for it either.
-        assert_eq!(without, ["etcdserverpb.KV.RangeStream"]);
+        assert_eq!(unrouted, ["etcdserverpb.KV.RangeStream"]);
     }
 }

@@ -29,7 +29,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Queues, Turns, wait};
+use super::{FairSemaphore, KeyedQueues, acquire_permit};
 use crate::{
     api::{errors::ApiError, server::memory::Reservation},
     security::auth::{ConnectionInfo, Source},
@@ -37,9 +37,9 @@ use crate::{
 
 /// Reads up to this size are in the first lane. It is more than the largest value with the default
 /// limit for requests.
-const MEDIUM_BYTES: usize = 2 << 20;
+const MEDIUM_READ_BYTES_MAX: usize = 2 << 20;
 /// The lane for medium reads gets the total memory divided by this number.
-const MEDIUM_PART: usize = 4;
+const MEDIUM_LANE_DIVISOR: usize = 4;
 /// How long a request waits at most: Kubernetes' timeout for a list.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A response that has not moved for this long can be aborted. A client may have to wait for this
@@ -51,127 +51,131 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum Encoding {
+pub(in crate::api) enum ResponseEncoding {
     Binary,
     Json,
 }
 
-impl Encoding {
+impl ResponseEncoding {
     /// How many times the keys and values are in memory while the response is built.
     fn copies(self) -> usize {
         match self {
             // One copy as read from the store, and one encoded.
-            Encoding::Binary => 2,
+            ResponseEncoding::Binary => 2,
             // The gateway decodes them again, and base64 is larger.
-            Encoding::Json => 4,
+            ResponseEncoding::Json => 4,
         }
     }
 }
 
 /// The memory that a request needs for its response, and what it has reserved.
-pub(in crate::api) struct Claim {
+pub(in crate::api) struct MemoryClaim {
     source: Source,
     connection: Option<SocketAddr>,
     wait_max: Duration,
-    encoding: Encoding,
+    encoding: ResponseEncoding,
     /// The size of the read, when it was last planned.
     bytes: usize,
     /// How many bytes of the read are in memory at a time.
-    held_max: usize,
+    held_bytes_max: usize,
     reservation: Option<Reservation>,
 }
 
-impl Claim {
+impl MemoryClaim {
     /// The claim of a request with these headers and extensions.
     pub(in crate::api) fn new(
         source: Source,
         headers: &HeaderMap,
         extensions: &Extensions,
-        encoding: Encoding,
-    ) -> Claim {
-        Claim {
+        encoding: ResponseEncoding,
+    ) -> MemoryClaim {
+        MemoryClaim {
             source,
             connection: extensions
                 .get::<ConnectionInfo>()
                 .map(|connection| connection.from),
-            wait_max: time_left(headers).map_or(WAIT_MAX, |given| given.min(WAIT_MAX)),
+            wait_max: time_left(headers).map_or(WAIT_MAX, |remaining| remaining.min(WAIT_MAX)),
             encoding,
-            held_max: usize::MAX,
-            ..Claim::exempt()
+            held_bytes_max: usize::MAX,
+            ..MemoryClaim::exempt()
         }
     }
 
     /// For a read whose result is not sent to a client. It never waits.
-    pub(in crate::api) fn exempt() -> Claim {
-        Claim {
+    pub(in crate::api) fn exempt() -> MemoryClaim {
+        MemoryClaim {
             source: Source::default(),
             connection: None,
             wait_max: Duration::ZERO,
-            encoding: Encoding::Binary,
+            encoding: ResponseEncoding::Binary,
             bytes: 0,
-            held_max: 0,
+            held_bytes_max: 0,
             reservation: None,
         }
     }
 
-    pub(in crate::api) fn encoding(&self) -> Encoding {
+    pub(in crate::api) fn encoding(&self) -> ResponseEncoding {
         self.encoding
     }
 
     /// Declares that no more than this much of the read is in memory at a time.
-    pub(in crate::api) fn hold_at_most(&mut self, bytes: usize) {
-        self.held_max = bytes;
+    pub(in crate::api) fn limit_held_bytes(&mut self, bytes: usize) {
+        self.held_bytes_max = bytes;
     }
 
     /// Adds the reserved memory to the extensions of the response.
-    pub(in crate::api) fn pass_on(self, extensions: &mut Extensions) {
+    pub(in crate::api) fn attach_to_response(self, extensions: &mut Extensions) {
         if let Some(reservation) = self.reservation {
             extensions.insert(Arc::new(reservation));
         }
     }
 
     fn held_bytes(&self) -> usize {
-        self.bytes.min(self.held_max)
+        self.bytes.min(self.held_bytes_max)
     }
 
-    fn cost(&self) -> usize {
+    fn cost_bytes(&self) -> usize {
         self.held_bytes().saturating_mul(self.encoding.copies())
     }
 }
 
 /// The memory for responses with keys, and the requests that wait for it.
-pub(in crate::api) struct Admission {
-    medium: Lane,
-    large: Lane,
+pub(in crate::api) struct MemoryAdmission {
+    medium: MemoryLane,
+    large: MemoryLane,
 }
 
-impl Admission {
+impl MemoryAdmission {
     /// Creates admission control with a budget of `bytes`. The gauge counts waiting requests.
-    pub(in crate::api) fn new(bytes: usize, waiting: Gauge) -> Admission {
-        let medium = bytes / MEDIUM_PART;
-        Admission {
-            medium: Lane::new(medium, waiting.clone()),
-            large: Lane::new(bytes - medium, waiting),
+    pub(in crate::api) fn new(bytes: usize, waiting: Gauge) -> MemoryAdmission {
+        let medium_bytes = bytes / MEDIUM_LANE_DIVISOR;
+        MemoryAdmission {
+            medium: MemoryLane::new(medium_bytes, waiting.clone()),
+            large: MemoryLane::new(bytes - medium_bytes, waiting),
         }
     }
 
-    fn lane(&self, claim: &Claim) -> &Lane {
-        if claim.bytes <= MEDIUM_BYTES {
+    fn lane(&self, claim: &MemoryClaim) -> &MemoryLane {
+        if claim.bytes <= MEDIUM_READ_BYTES_MAX {
             &self.medium
         } else {
             &self.large
         }
     }
 
-    /// Reserves memory for a read of this size. Always succeeds after [`Admission::wait`], even if
-    /// the read has grown since.
+    /// Reserves memory for a read of this size. Always succeeds after
+    /// [`MemoryAdmission::wait_for_memory`], even if the read has grown since.
     ///
     /// # Errors
     /// [`ApiError::NoMemory`] if the request has to wait.
-    pub(in crate::api) fn admit(&self, claim: &mut Claim, bytes: usize) -> Result<(), ApiError> {
+    pub(in crate::api) fn admit(
+        &self,
+        claim: &mut MemoryClaim,
+        bytes: usize,
+    ) -> Result<(), ApiError> {
         claim.bytes = bytes;
         if let Some(reservation) = &claim.reservation {
-            reservation.resize(claim.cost());
+            reservation.resize(claim.cost_bytes());
         } else if Reservation::is_needed(claim.held_bytes()) {
             claim.reservation = Some(
                 self.lane(claim)
@@ -182,11 +186,14 @@ impl Admission {
         Ok(())
     }
 
-    /// Waits for the memory that [`Admission::admit`] has refused.
+    /// Waits for the memory that [`MemoryAdmission::admit`] has refused.
     ///
     /// # Errors
     /// [`ApiError::NoMemory`] at the deadline of the call, or after [`WAIT_MAX`].
-    pub(in crate::api) async fn wait(&self, claim: &mut Claim) -> Result<(), ApiError> {
+    pub(in crate::api) async fn wait_for_memory(
+        &self,
+        claim: &mut MemoryClaim,
+    ) -> Result<(), ApiError> {
         let reserved = timeout(claim.wait_max, self.lane(claim).reserve(claim)).await;
         claim.reservation = Some(reserved.map_err(|_| ApiError::NoMemory)?);
         Ok(())
@@ -194,70 +201,75 @@ impl Admission {
 }
 
 /// Memory, and the queue for it.
-struct Lane {
-    bytes: usize,
+struct MemoryLane {
+    capacity_bytes: usize,
     pool: Room,
     freed: Arc<Notify>,
     /// The pool counts a response as half of its size at most, so that a slow client leaves memory
     /// for others. Responses that are larger than that are built one at a time.
     oversized: Arc<Semaphore>,
     /// Connections from a balancer carry many clients.
-    by_connection: Queues<(Option<SocketAddr>, Source)>,
-    front: Turns,
+    by_connection: KeyedQueues<(Option<SocketAddr>, Source)>,
+    queue_front: FairSemaphore,
     waiting: AtomicUsize,
-    gauge: Gauge,
+    waiting_gauge: Gauge,
 }
 
-impl Lane {
-    fn new(bytes: usize, gauge: Gauge) -> Lane {
-        Lane {
-            bytes,
-            pool: Room::new(bytes, STALL_TIMEOUT),
+impl MemoryLane {
+    fn new(capacity_bytes: usize, waiting_gauge: Gauge) -> MemoryLane {
+        MemoryLane {
+            capacity_bytes,
+            pool: Room::new(capacity_bytes, STALL_TIMEOUT),
             freed: Arc::default(),
             oversized: Arc::new(Semaphore::new(1)),
-            by_connection: Queues::default(),
-            front: Turns::at_a_time(1),
+            by_connection: KeyedQueues::default(),
+            queue_front: FairSemaphore::with_permits(1),
             waiting: AtomicUsize::new(0),
-            gauge,
+            waiting_gauge,
         }
     }
 
-    fn is_oversized(&self, claim: &Claim) -> bool {
-        claim.cost() > self.bytes / 2
+    fn is_oversized(&self, claim: &MemoryClaim) -> bool {
+        claim.cost_bytes() > self.capacity_bytes / 2
     }
 
-    fn place(&self, claim: &Claim) -> Option<Place> {
+    fn try_allocate(&self, claim: &MemoryClaim) -> Option<Place> {
         let peer = claim.source.host().peer;
         self.pool.place(
             peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-            claim.cost(),
+            claim.cost_bytes(),
         )
     }
 
     /// Reserves memory without waiting, unless other requests are queued or the claim is oversized.
-    fn try_reserve(&self, claim: &Claim) -> Option<Reservation> {
+    fn try_reserve(&self, claim: &MemoryClaim) -> Option<Reservation> {
         if self.waiting.load(Relaxed) > 0 || self.is_oversized(claim) {
             return None;
         }
         Some(Reservation::new(
-            self.place(claim)?,
+            self.try_allocate(claim)?,
             None,
             self.freed.clone(),
         ))
     }
 
-    async fn reserve(&self, claim: &Claim) -> Reservation {
-        let _waiting = Waiting::new(self);
-        let _of_connection = wait(self.by_connection.of((claim.connection, claim.source))).await;
-        let _front = self.front.take(claim.source).await;
+    async fn reserve(&self, claim: &MemoryClaim) -> Reservation {
+        let _waiting = WaitingGuard::new(self);
+        let _connection_permit = acquire_permit(
+            self.by_connection
+                .get_or_create((claim.connection, claim.source)),
+        )
+        .await;
+        let _front_permit = self.queue_front.acquire(claim.source).await;
         let exclusive = if self.is_oversized(claim) {
-            Some(wait(self.oversized.clone()).await)
+            Some(acquire_permit(self.oversized.clone()).await)
         } else {
             None
         };
+
         loop {
-            if let Some(place) = self.place(claim) {
-                return Reservation::new(place, exclusive, self.freed.clone());
+            if let Some(allocation) = self.try_allocate(claim) {
+                return Reservation::new(allocation, exclusive, self.freed.clone());
             }
             // Poll, because no event signals that a response has stalled.
             let _ = timeout(STALL_CHECK_INTERVAL, self.freed.notified()).await;
@@ -266,20 +278,20 @@ impl Lane {
 }
 
 /// Counts a request as waiting until it is dropped.
-struct Waiting<'a>(&'a Lane);
+struct WaitingGuard<'a>(&'a MemoryLane);
 
-impl Waiting<'_> {
-    fn new(lane: &Lane) -> Waiting<'_> {
+impl WaitingGuard<'_> {
+    fn new(lane: &MemoryLane) -> WaitingGuard<'_> {
         lane.waiting.fetch_add(1, Relaxed);
-        lane.gauge.increment(1);
-        Waiting(lane)
+        lane.waiting_gauge.increment(1);
+        WaitingGuard(lane)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Relaxed);
-        self.0.gauge.decrement(1);
+        self.0.waiting_gauge.decrement(1);
     }
 }
 
@@ -293,43 +305,44 @@ mod tests {
 
     const MB: usize = 1 << 20;
     /// Two of these fill the second lane.
-    const LIST: usize = 12 * MB;
+    const LIST_BYTES: usize = 12 * MB;
 
-    fn admission() -> Admission {
-        Admission::new(64 * MB, Gauge::noop())
+    fn admission() -> MemoryAdmission {
+        MemoryAdmission::new(64 * MB, Gauge::noop())
     }
 
-    fn claim(host: u8, port: u16) -> Claim {
+    fn claim(host: u8, port: u16) -> MemoryClaim {
         let address = IpAddr::from([10, 0, 0, host]);
         let source = Source {
             peer: Some(address),
             client: None,
         };
-        Claim {
+        MemoryClaim {
             connection: Some((address, port).into()),
-            ..Claim::new(
+            ..MemoryClaim::new(
                 source,
                 &HeaderMap::new(),
                 &Extensions::new(),
-                Encoding::Binary,
+                ResponseEncoding::Binary,
             )
         }
     }
 
-    fn admitted(admission: &Admission, bytes: usize) -> Claim {
+    fn admitted_claim(admission: &MemoryAdmission, bytes: usize) -> MemoryClaim {
         let mut claim = claim(1, 1);
         admission.admit(&mut claim, bytes).unwrap();
         claim
     }
 
     /// A request that was refused, and has begun to wait.
-    fn waiting(
-        admission: &Admission,
-        mut claim: Claim,
+    fn start_waiting(
+        admission: &MemoryAdmission,
+        mut claim: MemoryClaim,
         bytes: usize,
-    ) -> BoxFuture<'_, Result<Claim, ApiError>> {
+    ) -> BoxFuture<'_, Result<MemoryClaim, ApiError>> {
         assert_eq!(admission.admit(&mut claim, bytes), Err(ApiError::NoMemory));
-        let mut waiting = async move { admission.wait(&mut claim).await.map(|()| claim) }.boxed();
+        let mut waiting =
+            async move { admission.wait_for_memory(&mut claim).await.map(|()| claim) }.boxed();
         assert!((&mut waiting).now_or_never().is_none());
         waiting
     }
@@ -337,27 +350,36 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn smaller_reads_do_not_wait_behind_lists() {
         let admission = admission();
-        let _lists = [admitted(&admission, LIST), admitted(&admission, LIST)];
-        let _next = waiting(&admission, claim(1, 1), LIST);
-        let _values: Vec<Claim> = (0..8).map(|_| admitted(&admission, MB)).collect();
-        let _next = waiting(&admission, claim(1, 1), MB);
-        assert!(admitted(&admission, 32 << 10).reservation.is_none());
-        assert_eq!(admission.admit(&mut Claim::exempt(), LIST), Ok(()));
+        let _lists = [
+            admitted_claim(&admission, LIST_BYTES),
+            admitted_claim(&admission, LIST_BYTES),
+        ];
+        let _next = start_waiting(&admission, claim(1, 1), LIST_BYTES);
+
+        let _values: Vec<MemoryClaim> = (0..8).map(|_| admitted_claim(&admission, MB)).collect();
+        let _next = start_waiting(&admission, claim(1, 1), MB);
+
+        assert!(admitted_claim(&admission, 32 << 10).reservation.is_none());
+        assert_eq!(
+            admission.admit(&mut MemoryClaim::exempt(), LIST_BYTES),
+            Ok(())
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_overtakes_a_request_that_waits() {
+    async fn new_request_does_not_overtake_a_waiting_one() {
         let admission = admission();
-        let first = admitted(&admission, LIST);
-        let _second = admitted(&admission, LIST / 2);
-        let large = waiting(&admission, claim(1, 1), LIST);
+        let first = admitted_claim(&admission, LIST_BYTES);
+        let _second = admitted_claim(&admission, LIST_BYTES / 2);
+        let large = start_waiting(&admission, claim(1, 1), LIST_BYTES);
         // This one would fit.
-        let smaller = waiting(&admission, claim(2, 1), LIST / 2);
+        let smaller = start_waiting(&admission, claim(2, 1), LIST_BYTES / 2);
+
         drop(first);
         let mut large = large.now_or_never().unwrap().unwrap();
         let _smaller = smaller.now_or_never().unwrap().unwrap();
         assert_eq!(
-            admission.admit(&mut large, 2 * LIST),
+            admission.admit(&mut large, 2 * LIST_BYTES),
             Ok(()),
             "it may have grown"
         );
@@ -367,11 +389,15 @@ mod tests {
     async fn a_connection_with_many_requests_delays_others_by_one() {
         for other in [claim(1, 2), claim(2, 1)] {
             let admission = admission();
-            let held = [admitted(&admission, LIST), admitted(&admission, LIST)];
+            let held = [
+                admitted_claim(&admission, LIST_BYTES),
+                admitted_claim(&admission, LIST_BYTES),
+            ];
             let mut greedy: Vec<_> = (0..20)
-                .map(|_| waiting(&admission, claim(1, 1), LIST))
+                .map(|_| start_waiting(&admission, claim(1, 1), LIST_BYTES))
                 .collect();
-            let other = waiting(&admission, other, LIST);
+            let other = start_waiting(&admission, other, LIST_BYTES);
+
             drop(held);
             let served: Vec<_> = greedy
                 .iter_mut()
@@ -387,9 +413,11 @@ mod tests {
         let admission = admission();
         let mut first = claim(1, 1);
         assert!(admission.admit(&mut first, 1000 * MB).is_err());
-        admission.wait(&mut first).await.unwrap();
-        let mut second = waiting(&admission, claim(2, 1), 1000 * MB);
+        admission.wait_for_memory(&mut first).await.unwrap();
+
+        let mut second = start_waiting(&admission, claim(2, 1), 1000 * MB);
         assert!(timeout(Duration::from_secs(10), &mut second).await.is_err());
+
         drop(first);
         assert!(second.await.is_ok());
     }
@@ -397,8 +425,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_ends_with_the_deadline_or_the_limit() {
         let admission = admission();
-        let held = [admitted(&admission, LIST), admitted(&admission, LIST)];
-        for (given, ms) in [
+        let held = [
+            admitted_claim(&admission, LIST_BYTES),
+            admitted_claim(&admission, LIST_BYTES),
+        ];
+
+        for (timeout_header, expected_ms) in [
             ("1500m", 1500),
             ("3S", 3000),
             ("2000000u", 2000),
@@ -408,23 +440,29 @@ mod tests {
         ] {
             let headers = HeaderMap::from_iter([(
                 kv_proto::internals::hold::TIMEOUT_HEADER,
-                HeaderValue::from_static(given),
+                HeaderValue::from_static(timeout_header),
             )]);
-            let claim = Claim::new(
+            let claim = MemoryClaim::new(
                 Source::default(),
                 &headers,
                 &Extensions::new(),
-                Encoding::Binary,
+                ResponseEncoding::Binary,
             );
-            let began = Instant::now();
+
+            let started_at = Instant::now();
             assert_eq!(
-                waiting(&admission, claim, LIST).await.err(),
+                start_waiting(&admission, claim, LIST_BYTES).await.err(),
                 Some(ApiError::NoMemory)
             );
-            assert_eq!(began.elapsed().as_millis(), ms, "{given}");
+            assert_eq!(
+                started_at.elapsed().as_millis(),
+                expected_ms,
+                "{timeout_header}"
+            );
         }
-        drop((waiting(&admission, claim(1, 1), LIST), held));
+
+        drop((start_waiting(&admission, claim(1, 1), LIST_BYTES), held));
         // Requests that have left the queue do not block others.
-        admitted(&admission, LIST);
+        admitted_claim(&admission, LIST_BYTES);
     }
 }

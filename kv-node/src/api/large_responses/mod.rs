@@ -1,11 +1,11 @@
 //! Fairness between clients that request large responses.
 //!
-//! Encoding megabytes of JSON occupies a core for tens of milliseconds. Each client gets one turn
+//! Encoding megabytes of JSON occupies a core for tens of milliseconds. Each client gets one permit
 //! at a time, so a client that requests many large responses only delays itself. Clients also take
-//! turns when they wait for memory: see [`admission`], and [`returned`] for writes.
+//! turns when they wait for memory: see [`admission`], and [`returned_keys`] for writes.
 
 pub(super) mod admission;
-pub(super) mod returned;
+pub(super) mod returned_keys;
 
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 
@@ -15,69 +15,78 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{runtime::blocking::worker_threads, security::auth::Source};
 
 /// Responses beyond this are large.
-const LARGE_BYTES: usize = 256 << 10;
+const LARGE_RESPONSE_BYTES: usize = 256 << 10;
 /// Beyond this number of clients, idle ones are forgotten.
 const CLIENTS_MAX: usize = 1024;
 
-/// Limits who can occupy a core. All clients behind one proxy share a single turn, because their
+/// Limits who can occupy a core. All clients behind one proxy share a single permit, because their
 /// addresses are only claimed.
-pub(super) struct Turns {
-    all: Arc<Semaphore>,
-    by_peer: Queues<Source>,
-    by_client: Queues<Source>,
+pub(super) struct FairSemaphore {
+    global: Arc<Semaphore>,
+    by_peer: KeyedQueues<Source>,
+    by_client: KeyedQueues<Source>,
 }
 
 /// A response extension with the size of a message that the JSON gateway has yet to convert.
 #[derive(Clone, Copy)]
 pub(super) struct ResponseBytes(pub(super) usize);
 
-/// A turn ends when it is dropped.
-pub(super) struct Turn {
+/// A permit of a [`FairSemaphore`], which is released on drop.
+pub(super) struct FairPermit {
     _permits: [OwnedSemaphorePermit; 3],
 }
 
-impl Turns {
-    /// Allows one turn at a time per worker thread, which by default leaves half of the cores to
+impl FairSemaphore {
+    /// Allows one permit at a time per worker thread, which by default leaves half of the cores to
     /// everything else.
-    pub(super) fn new() -> Turns {
-        Turns::at_a_time(worker_threads())
+    pub(super) fn new() -> FairSemaphore {
+        FairSemaphore::with_permits(worker_threads())
     }
 
-    fn at_a_time(turns: usize) -> Turns {
-        Turns {
-            all: Arc::new(Semaphore::new(turns)),
-            by_peer: Queues::default(),
-            by_client: Queues::default(),
+    fn with_permits(permits: usize) -> FairSemaphore {
+        FairSemaphore {
+            global: Arc::new(Semaphore::new(permits)),
+            by_peer: KeyedQueues::default(),
+            by_client: KeyedQueues::default(),
         }
     }
 
-    /// Waits for a turn if a response is large: for earlier requests of the same client, and then
+    /// Waits for a permit if a response is large: for earlier requests of the same client, and then
     /// for at most one of each other client.
-    pub(super) async fn take_for(&self, source: Source, bytes: usize) -> Option<Turn> {
-        if bytes > LARGE_BYTES {
-            Some(self.take(source).await)
+    pub(super) async fn acquire_if_large(
+        &self,
+        source: Source,
+        bytes: usize,
+    ) -> Option<FairPermit> {
+        if bytes > LARGE_RESPONSE_BYTES {
+            Some(self.acquire(source).await)
         } else {
             None
         }
     }
 
-    async fn take(&self, source: Source) -> Turn {
+    async fn acquire(&self, source: Source) -> FairPermit {
         let client = source.host();
         let peer = Source {
             client: None,
             ..client
         };
+
         // Always in this order, to avoid deadlocks. The semaphore that all clients share comes
         // last, so that nobody holds it while waiting.
-        let of_client = wait(self.by_client.of(client)).await;
-        let of_peer = wait(self.by_peer.of(peer)).await;
-        Turn {
-            _permits: [of_client, of_peer, wait(self.all.clone()).await],
+        let client_permit = acquire_permit(self.by_client.get_or_create(client)).await;
+        let peer_permit = acquire_permit(self.by_peer.get_or_create(peer)).await;
+        FairPermit {
+            _permits: [
+                client_permit,
+                peer_permit,
+                acquire_permit(self.global.clone()).await,
+            ],
         }
     }
 }
 
-async fn wait(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
+async fn acquire_permit(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
     queue
         .acquire_owned()
         .await
@@ -85,20 +94,21 @@ async fn wait(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
 }
 
 /// A first-come, first-served queue for each key.
-struct Queues<K>(Mutex<HashMap<K, Arc<Semaphore>>>);
+struct KeyedQueues<K>(Mutex<HashMap<K, Arc<Semaphore>>>);
 
-impl<K> Default for Queues<K> {
-    fn default() -> Queues<K> {
-        Queues(Mutex::default())
+impl<K> Default for KeyedQueues<K> {
+    fn default() -> KeyedQueues<K> {
+        KeyedQueues(Mutex::default())
     }
 }
 
-impl<K: Eq + Hash> Queues<K> {
-    fn of(&self, key: K) -> Arc<Semaphore> {
+impl<K: Eq + Hash> KeyedQueues<K> {
+    fn get_or_create(&self, key: K) -> Arc<Semaphore> {
         let mut queues = self.0.lock();
         if queues.len() >= CLIENTS_MAX {
             queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         }
+
         queues
             .entry(key)
             .or_insert_with(|| Arc::new(Semaphore::new(1)))
@@ -126,31 +136,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_waits_for_itself_and_once_for_others() {
-        let turns = Turns::at_a_time(1);
-        let first = turns.take(source(1, None)).await;
+    async fn greedy_client_delays_others_by_at_most_one_permit() {
+        let semaphore = FairSemaphore::with_permits(1);
+        let first = semaphore.acquire(source(1, None)).await;
         let mut greedy: Vec<_> = (0..100)
-            .map(|_| Box::pin(turns.take(source(1, None))))
+            .map(|_| Box::pin(semaphore.acquire(source(1, None))))
             .collect();
         // Claiming to be many clients gains nothing.
-        greedy.extend((0..100).map(|client| Box::pin(turns.take(source(1, Some(client))))));
+        greedy.extend((0..100).map(|client| Box::pin(semaphore.acquire(source(1, Some(client))))));
         for waiting in &mut greedy {
             assert!(waiting.now_or_never().is_none());
         }
-        let mut next = Box::pin(turns.take(source(2, None)));
+
+        let mut next = Box::pin(semaphore.acquire(source(2, None)));
         assert!((&mut next).now_or_never().is_none());
         drop(first);
         drop(
             next.now_or_never()
                 .expect("the other client has waited for one turn"),
         );
-        let (turn, ..) =
+
+        let (permit, ..) =
             tokio::time::timeout(Duration::from_secs(5), futures::future::select_all(greedy))
                 .await
                 .unwrap();
-        let mut next = Box::pin(turns.take(source(3, None)));
+        let mut next = Box::pin(semaphore.acquire(source(3, None)));
         assert!((&mut next).now_or_never().is_none());
-        drop(turn);
+        drop(permit);
         assert!(next.now_or_never().is_some());
     }
 }

@@ -10,30 +10,32 @@ const ALARMS: &str = "etcd_debugging_server_alarms";
 
 /// The members and alarms that have been shown. Their series stay, with 0 once the alarm has ended.
 #[derive(Default)]
-pub(super) struct Alarms(Mutex<BTreeSet<(u64, &'static str)>>);
+pub(super) struct AlarmGauges(Mutex<BTreeSet<(u64, &'static str)>>);
 
 /// etcd's name of an alarm.
-pub(super) fn name(kind: AlarmKind) -> &'static str {
+pub(super) fn alarm_name(kind: AlarmKind) -> &'static str {
     match kind {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
     }
 }
 
-impl Alarms {
+impl AlarmGauges {
     /// Updates the series in the current recorder.
-    pub(super) fn set(&self, raised: &[Alarm]) {
+    pub(super) fn update(&self, raised: &[Alarm]) {
         describe_gauge!(
             ALARMS,
             "1 while this alarm is raised for this member, else 0."
         );
+
         let raised: BTreeSet<_> = raised
             .iter()
-            .map(|alarm| (alarm.member_id, name(alarm.kind)))
+            .map(|alarm| (alarm.member_id, alarm_name(alarm.kind)))
             .collect();
-        let mut shown = self.0.lock();
-        shown.extend(&raised);
-        for alarm @ (member, kind) in shown.iter() {
+
+        let mut exported = self.0.lock();
+        exported.extend(&raised);
+        for alarm @ (member, kind) in exported.iter() {
             let series =
                 gauge!(ALARMS, "server_id" => format!("{member:x}"), "alarm_type" => *kind);
             series.set(u8::from(raised.contains(alarm)));

@@ -7,109 +7,115 @@ use super::{alarms, process, watch};
 use crate::node::Node;
 
 /// Handles for these metrics.
-pub(super) struct Gauges {
+pub(super) struct NodeGauges {
     has_leader: Gauge,
     is_leader: Gauge,
     is_learner: Gauge,
-    committed: Gauge,
-    applied: Gauge,
-    pending: Gauge,
+    committed_index: Gauge,
+    applied_index: Gauge,
+    pending_proposals: Gauge,
     term: Gauge,
     last_index: Gauge,
     log_segments: Gauge,
     log_bytes: Gauge,
-    log_queued: Gauge,
-    log_written: Gauge,
+    log_queued_bytes: Gauge,
+    log_written_bytes: Gauge,
     store_bytes: Gauge,
-    db_total: Gauge,
-    db_in_use: Gauge,
-    damaged: Gauge,
-    quota: Gauge,
+    db_total_bytes: Gauge,
+    db_in_use_bytes: Gauge,
+    store_damaged: Gauge,
+    quota_bytes: Gauge,
     revision: Gauge,
-    compacted: Gauge,
+    compact_revision: Gauge,
     keys: Gauge,
     autopilot_healthy: Gauge,
     failure_tolerance: Gauge,
     alarms: [(AlarmKind, Gauge); 2],
     process: process::ProcessGauges,
-    watch: watch::Gauges,
+    watch: watch::WatchGauges,
 }
 
-impl Gauges {
-    pub(super) fn new() -> Gauges {
-        Gauges {
+impl NodeGauges {
+    pub(super) fn new() -> NodeGauges {
+        NodeGauges {
             has_leader: gauge!("etcd_server_has_leader"),
             is_leader: gauge!("etcd_server_is_leader"),
             is_learner: gauge!("etcd_server_is_learner"),
-            committed: gauge!("etcd_server_proposals_committed_total"),
-            pending: gauge!("etcd_server_proposals_pending"),
-            applied: gauge!("etcd_server_proposals_applied_total"),
+            committed_index: gauge!("etcd_server_proposals_committed_total"),
+            pending_proposals: gauge!("etcd_server_proposals_pending"),
+            applied_index: gauge!("etcd_server_proposals_applied_total"),
             term: gauge!("quorate_raft_term"),
             last_index: gauge!("quorate_raft_last_index"),
             log_segments: gauge!("quorate_wal_segments"),
             log_bytes: gauge!("quorate_wal_disk_bytes"),
-            log_queued: gauge!("quorate_wal_queued_bytes"),
-            log_written: gauge!("etcd_disk_wal_write_bytes_total"),
+            log_queued_bytes: gauge!("quorate_wal_queued_bytes"),
+            log_written_bytes: gauge!("etcd_disk_wal_write_bytes_total"),
             store_bytes: gauge!("quorate_store_disk_bytes"),
-            db_total: gauge!("etcd_mvcc_db_total_size_in_bytes"),
-            db_in_use: gauge!("etcd_mvcc_db_total_size_in_use_in_bytes"),
-            damaged: gauge!("quorate_store_damaged"),
-            quota: gauge!("etcd_server_quota_backend_bytes"),
+            db_total_bytes: gauge!("etcd_mvcc_db_total_size_in_bytes"),
+            db_in_use_bytes: gauge!("etcd_mvcc_db_total_size_in_use_in_bytes"),
+            store_damaged: gauge!("quorate_store_damaged"),
+            quota_bytes: gauge!("etcd_server_quota_backend_bytes"),
             revision: gauge!("etcd_debugging_mvcc_current_revision"),
-            compacted: gauge!("etcd_debugging_mvcc_compact_revision"),
+            compact_revision: gauge!("etcd_debugging_mvcc_compact_revision"),
             keys: gauge!("etcd_debugging_mvcc_keys_total"),
             autopilot_healthy: gauge!("quorate_autopilot_healthy"),
             failure_tolerance: gauge!("quorate_autopilot_failure_tolerance"),
             alarms: [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| {
                 (
                     kind,
-                    gauge!("quorate_alarms", "alarm" => alarms::name(kind)),
+                    gauge!("quorate_alarms", "alarm" => alarms::alarm_name(kind)),
                 )
             }),
             process: process::ProcessGauges::new(),
-            watch: watch::Gauges::new(),
+            watch: watch::WatchGauges::new(),
         }
     }
 
-    pub(super) fn set(&self, node: &Node) {
+    pub(super) fn update(&self, node: &Node) {
         let status = node.status();
-        let flag = |gauge: &Gauge, on: bool| gauge.set(if on { 1.0 } else { 0.0 });
-        flag(&self.has_leader, status.leader.is_some());
-        flag(
+        let set_flag = |gauge: &Gauge, is_set: bool| gauge.set(if is_set { 1.0 } else { 0.0 });
+        set_flag(&self.has_leader, status.leader.is_some());
+        set_flag(
             &self.is_leader,
             status.leader == Some(node.identity().member_id),
         );
-        flag(&self.is_learner, status.is_learner);
-        self.committed.set(status.committed_index as f64);
-        self.pending.set(node.pending_proposals() as f64);
-        self.applied.set(status.applied_index as f64);
+        set_flag(&self.is_learner, status.is_learner);
+
+        self.committed_index.set(status.committed_index as f64);
+        self.pending_proposals.set(node.pending_proposals() as f64);
+        self.applied_index.set(status.applied_index as f64);
         self.term.set(status.term as f64);
         self.last_index.set(status.last_log_index as f64);
+
         let log = node.wal().stats();
         self.log_segments.set(log.segments as f64);
         self.log_bytes.set(log.disk_bytes as f64);
-        self.log_queued.set(log.queued_bytes as f64);
-        self.log_written.set(log.written_bytes as f64);
+        self.log_queued_bytes.set(log.queued_bytes as f64);
+        self.log_written_bytes.set(log.written_bytes as f64);
+
         self.store_bytes.set(status.db_size_bytes as f64);
-        self.db_total.set(status.etcd_db_size_bytes() as f64);
-        self.db_in_use.set(status.db_used_bytes as f64);
-        flag(&self.damaged, node.store().damage().is_some());
-        self.quota.set(status.quota_bytes as f64);
+        self.db_total_bytes.set(status.etcd_db_size_bytes() as f64);
+        self.db_in_use_bytes.set(status.db_used_bytes as f64);
+        set_flag(&self.store_damaged, node.store().damage().is_some());
+        self.quota_bytes.set(status.quota_bytes as f64);
         self.revision.set(status.revision as f64);
-        self.compacted.set(node.store().compacted() as f64);
+        self.compact_revision.set(node.store().compacted() as f64);
         self.keys.set(node.store().keys() as f64);
+
         let health = node.membership().health_here();
-        let known = |value: Option<f64>| value.unwrap_or(f64::NAN);
+        let or_nan = |value: Option<f64>| value.unwrap_or(f64::NAN);
         self.autopilot_healthy
-            .set(known(health.map(|(healthy, _)| f64::from(healthy))));
+            .set(or_nan(health.map(|(healthy, _)| f64::from(healthy))));
         self.failure_tolerance
-            .set(known(health.map(|(_, tolerance)| tolerance as f64)));
+            .set(or_nan(health.map(|(_, tolerance)| tolerance as f64)));
+
         let raised = node.alarms();
         for (kind, gauge) in &self.alarms {
             gauge.set(raised.iter().filter(|alarm| alarm.kind == *kind).count() as f64);
         }
-        self.process.set();
-        self.watch.set(&node.hub().stats());
+
+        self.process.update();
+        self.watch.update(&node.hub().stats());
     }
 }
 
@@ -127,6 +133,7 @@ pub(super) fn describe() {
         "etcd_server_is_learner",
         "1 while this member is a learner, else 0."
     );
+
     describe_gauge!(
         "etcd_server_id",
         "Always 1; the label is the ID of this member in hexadecimal."
@@ -148,6 +155,7 @@ pub(super) fn describe() {
         "Defragmentations in progress. They do not block requests."
     );
     describe_gauge!("quorate_version", "Version of Quorate.");
+
     describe_counter!(
         "etcd_server_proposals_failed_total",
         "Writes that failed or whose outcome is unknown."
@@ -168,6 +176,7 @@ pub(super) fn describe() {
         "quorate_store_damaged",
         "1 while the store is known to be damaged, else 0."
     );
+
     describe_gauge!("quorate_raft_term", "Current Raft term.");
     describe_gauge!("quorate_raft_last_index", "Index of the last log entry.");
     describe_gauge!("quorate_wal_segments", "Number of log segment files.");
@@ -183,6 +192,7 @@ pub(super) fn describe() {
         "etcd_disk_wal_write_bytes_total",
         "Bytes written to the log."
     );
+
     describe_gauge!("quorate_store_disk_bytes", "Size of the store on disk.");
     describe_gauge!(
         "etcd_mvcc_db_total_size_in_bytes",
@@ -202,6 +212,7 @@ pub(super) fn describe() {
         "Compacted revision; -1 before the first compaction."
     );
     describe_gauge!("etcd_debugging_mvcc_keys_total", "Number of keys.");
+
     describe_gauge!(
         "quorate_autopilot_healthy",
         "On the leader, 1 if all members respond and have caught up, else 0; NaN on other nodes."
@@ -214,6 +225,7 @@ pub(super) fn describe() {
         "quorate_alarms",
         "Members for which an alarm is raised, by alarm. All members report the same."
     );
+
     describe_counter!("grpc_server_started_total", "gRPC calls started.");
     describe_counter!("grpc_server_handled_total", "gRPC calls ended, by code.");
     describe_counter!(

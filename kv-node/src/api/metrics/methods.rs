@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The names of the gRPC codes in the Go implementation, ordered by number.
-const CODES: [&str; 17] = [
+const CODE_NAMES: [&str; 17] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -35,21 +35,21 @@ const CODES: [&str; 17] = [
 
 /// The name of a code in gRPC's Go implementation.
 pub(in crate::api) fn code_name(code: Code) -> &'static str {
-    CODES[code as usize]
+    CODE_NAMES[code as usize]
 }
 
 /// The counters of all methods.
-pub(super) struct Methods {
+pub(super) struct GrpcMetrics {
     counters: Vec<MethodCounters>,
     read_only_txns: Requests,
 }
 
-impl Methods {
+impl GrpcMetrics {
     /// Registers the counters with the value zero. `durations` returns the histogram for a method,
     /// if its calls are measured.
-    pub(super) fn new(durations: impl Fn(Method) -> Option<Histogram>) -> Methods {
+    pub(super) fn new(durations: impl Fn(Method) -> Option<Histogram>) -> GrpcMetrics {
         let methods = Method::ALL.iter().copied();
-        Methods {
+        GrpcMetrics {
             counters: methods
                 .map(|method| MethodCounters::new(method, durations(method)))
                 .collect(),
@@ -57,53 +57,55 @@ impl Methods {
         }
     }
 
-    /// Counts a call as started. Its code is `Canceled` unless [`Call::end`] is called: when a
+    /// Counts a call as started. Its code is `Canceled` unless [`UnaryCall::end`] is called: when a
     /// client goes away, the future of its request is dropped.
-    pub(super) fn start(&self, method: Method) -> Call<'_> {
-        let method = self.of(method);
-        Call {
+    pub(super) fn start(&self, method: Method) -> UnaryCall<'_> {
+        let method = self.counters_for(method);
+        UnaryCall {
             methods: self,
             method,
-            requests: method.requests.as_ref(),
+            request_durations: method.request_durations.as_ref(),
             code: Code::Cancelled,
-            started: method.start(),
+            started_at: method.start(),
         }
     }
 
-    fn of(&self, method: Method) -> &MethodCounters {
+    fn counters_for(&self, method: Method) -> &MethodCounters {
         &self.counters[method as usize]
     }
 }
 
 struct MethodCounters {
     started: Counter,
-    handled: [Counter; CODES.len()],
+    handled: [Counter; CODE_NAMES.len()],
     durations: Option<Histogram>,
-    requests: Option<Requests>,
+    request_durations: Option<Requests>,
 }
 
 impl MethodCounters {
     fn new(method: Method, durations: Option<Histogram>) -> MethodCounters {
-        let requests = Requests::of(method);
+        let request_durations = Requests::of(method);
         let service = method.service();
         let kind = method.kind().name();
         let method = method.name();
+
         let started = counter!(
             "grpc_server_started_total",
             "grpc_method" => method, "grpc_service" => service, "grpc_type" => kind
         );
-        let handled = CODES.map(|code| {
+        let handled = CODE_NAMES.map(|code| {
             counter!(
                 "grpc_server_handled_total",
                 "grpc_code" => code,
                 "grpc_method" => method, "grpc_service" => service, "grpc_type" => kind
             )
         });
+
         MethodCounters {
             started,
             handled,
             durations,
-            requests,
+            request_durations,
         }
     }
 
@@ -113,27 +115,27 @@ impl MethodCounters {
         Instant::now()
     }
 
-    fn end(&self, code: Code, started: Instant) {
+    fn end(&self, code: Code, started_at: Instant) {
         self.handled[code as usize].increment(1);
         if let Some(durations) = &self.durations {
-            durations.record(started.elapsed());
+            durations.record(started_at.elapsed());
         }
     }
 }
 
 /// A gRPC call in progress.
-pub(in crate::api) struct Call<'a> {
-    methods: &'a Methods,
+pub(in crate::api) struct UnaryCall<'a> {
+    methods: &'a GrpcMetrics,
     method: &'a MethodCounters,
-    requests: Option<&'a Requests>,
+    request_durations: Option<&'a Requests>,
     code: Code,
-    started: Instant,
+    started_at: Instant,
 }
 
-impl Call<'_> {
+impl UnaryCall<'_> {
     /// Measures the call as a transaction that only reads.
-    pub(in crate::api) fn only_reads(&mut self) {
-        self.requests = Some(&self.methods.read_only_txns);
+    pub(in crate::api) fn mark_read_only(&mut self) {
+        self.request_durations = Some(&self.methods.read_only_txns);
     }
 
     /// Converts the result to a response and records its code.
@@ -141,17 +143,17 @@ impl Call<'_> {
         mut self,
         result: Result<T, ApiError>,
     ) -> Result<tonic::Response<T>, Status> {
-        let answer = result.map(tonic::Response::new).map_err(Status::from);
-        self.code = answer.as_ref().err().map_or(Code::Ok, Status::code);
-        answer
+        let response = result.map(tonic::Response::new).map_err(Status::from);
+        self.code = response.as_ref().err().map_or(Code::Ok, Status::code);
+        response
     }
 }
 
-impl Drop for Call<'_> {
+impl Drop for UnaryCall<'_> {
     fn drop(&mut self) {
-        self.method.end(self.code, self.started);
-        if let Some(requests) = self.requests {
-            requests.record(self.started, self.code == Code::Ok);
+        self.method.end(self.code, self.started_at);
+        if let Some(requests) = self.request_durations {
+            requests.record(self.started_at, self.code == Code::Ok);
         }
     }
 }
@@ -160,7 +162,7 @@ impl Drop for Call<'_> {
 pub(in crate::api) struct StreamCall {
     api: Api,
     method: Method,
-    started: Instant,
+    started_at: Instant,
 }
 
 impl StreamCall {
@@ -169,39 +171,47 @@ impl StreamCall {
         StreamCall {
             api: api.clone(),
             method,
-            started: api.metrics().methods.of(method).start(),
+            started_at: api.metrics().methods.counters_for(method).start(),
         }
     }
 
     /// Counts the stream as ended. Must be called once.
     pub(in crate::api) fn end(&self, code: Code) {
-        let method = self.api.metrics().methods.of(self.method);
-        method.end(code, self.started);
+        let method = self.api.metrics().methods.counters_for(self.method);
+        method.end(code, self.started_at);
     }
 }
 
 /// Counts a stream. Its code is that of its last response.
-pub(in crate::api) fn counted<T, S: Stream<Item = Result<T, Status>>>(
+pub(in crate::api) fn count_stream<T, S: Stream<Item = Result<T, Status>>>(
     api: &Api,
     method: Method,
-    answers: S,
+    responses: S,
 ) -> impl Stream<Item = Result<T, Status>> + use<T, S> {
-    let mut ending = Ending(StreamCall::new(api, method), Code::Ok);
-    answers.inspect(move |answer| ending.last(answer.as_ref().err().map_or(Code::Ok, Status::code)))
+    let mut guard = StreamEndGuard {
+        call: StreamCall::new(api, method),
+        last_code: Code::Ok,
+    };
+    responses.inspect(move |response| {
+        guard.set_last_code(response.as_ref().err().map_or(Code::Ok, Status::code))
+    })
 }
 
 /// Counts a stream as ended when it is dropped.
-struct Ending(StreamCall, Code);
+struct StreamEndGuard {
+    call: StreamCall,
+    last_code: Code,
+}
 
-impl Ending {
-    fn last(&mut self, code: Code) {
-        self.1 = code;
+impl StreamEndGuard {
+    fn set_last_code(&mut self, code: Code) {
+        self.last_code = code;
     }
 }
 
-impl Drop for Ending {
+impl Drop for StreamEndGuard {
     fn drop(&mut self) {
-        self.0.end(self.1);
+        self.call.end(self.last_code);
     }
 }
 
@@ -211,9 +221,9 @@ mod tests {
 
     #[test]
     fn codes_are_ordered_by_number() {
-        assert_eq!(CODES[Code::Cancelled as usize], "Canceled");
-        assert_eq!(CODES[Code::OutOfRange as usize], "OutOfRange");
-        assert_eq!(CODES[Code::Unavailable as usize], "Unavailable");
-        assert_eq!(Code::Unauthenticated as usize, CODES.len() - 1);
+        assert_eq!(CODE_NAMES[Code::Cancelled as usize], "Canceled");
+        assert_eq!(CODE_NAMES[Code::OutOfRange as usize], "OutOfRange");
+        assert_eq!(CODE_NAMES[Code::Unavailable as usize], "Unavailable");
+        assert_eq!(Code::Unauthenticated as usize, CODE_NAMES.len() - 1);
     }
 }

@@ -23,21 +23,22 @@ mod watch;
 
 use super::admin::version::EtcdProfile;
 use crate::{node::Node, telemetry::metrics as process_metrics};
-use alarms::Alarms;
-use gauges::Gauges;
-use methods::Methods;
-pub(super) use methods::{Call, StreamCall, code_name, counted};
+use alarms::AlarmGauges;
+use gauges::NodeGauges;
+use methods::GrpcMetrics;
+pub(super) use methods::{StreamCall, UnaryCall, code_name, count_stream};
 
 const WAITING_FOR_MEMORY: &str = "quorate_requests_waiting_for_memory";
 
 /// One node's metrics.
 pub(super) struct Metrics {
     recorder: Arc<PrometheusRecorder>,
-    alarms: Alarms,
+    alarms: AlarmGauges,
     defragmentations: Gauge,
-    methods: Methods,
-    rest: [Counter; 4],
-    gauges: Gauges,
+    methods: GrpcMetrics,
+    /// Responses of the REST API by status class, from 2xx to 5xx.
+    rest_responses: [Counter; 4],
+    gauges: NodeGauges,
     /// Proposals that failed or whose outcome is unknown.
     pub(super) proposals_failed: Counter,
     /// Requests that wait until there is memory for their responses.
@@ -57,6 +58,7 @@ impl Metrics {
             .copied()
             .map(process_metrics::calls)
             .collect();
+
         let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
         metrics::with_local_recorder(&*recorder, || {
             gauges::describe();
@@ -64,22 +66,24 @@ impl Metrics {
                 WAITING_FOR_MEMORY,
                 "Requests that wait until there is memory for their responses."
             );
+
             let id = format!("{:x}", node.identity().member_id);
             gauge!("etcd_server_id", "server_id" => id).set(1.0);
-            show(profile);
+            register_etcd_profile(profile);
             gauge!("quorate_version", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
             let start = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
             gauge!("process_start_time_seconds").set(start.as_secs_f64());
+
             Metrics {
                 recorder: recorder.clone(),
-                alarms: Alarms::default(),
+                alarms: AlarmGauges::default(),
                 defragmentations: gauge!("etcd_disk_defrag_inflight"),
-                methods: Methods::new(|method| durations[method as usize].clone()),
-                rest: ["2xx", "3xx", "4xx", "5xx"]
+                methods: GrpcMetrics::new(|method| durations[method as usize].clone()),
+                rest_responses: ["2xx", "3xx", "4xx", "5xx"]
                     .map(|class| counter!("quorate_rest_requests_total", "code" => class)),
-                gauges: Gauges::new(),
+                gauges: NodeGauges::new(),
                 proposals_failed: counter!("etcd_server_proposals_failed_total"),
                 waiting_for_memory: gauge!(WAITING_FOR_MEMORY),
                 health_success: counter!("etcd_server_health_success"),
@@ -88,27 +92,27 @@ impl Metrics {
         })
     }
 
-    /// Counts a call as started; see [`Methods::start`].
-    pub(super) fn call(&self, method: Method) -> Call<'_> {
+    /// Counts a call as started; see [`GrpcMetrics::start`].
+    pub(super) fn start_call(&self, method: Method) -> UnaryCall<'_> {
         self.methods.start(method)
     }
 
     /// Counts a response of the REST API.
-    pub(super) fn rest(&self, status: http::StatusCode) {
+    pub(super) fn count_rest_response(&self, status: http::StatusCode) {
         let class = usize::from(status.as_u16() / 100);
-        self.rest[class.clamp(2, 5) - 2].increment(1);
+        self.rest_responses[class.clamp(2, 5) - 2].increment(1);
     }
 
     /// Counts a defragmentation until the result is dropped.
-    pub(super) fn defragmentation(&self) -> InFlight<'_> {
+    pub(super) fn start_defragmentation(&self) -> InFlightGuard<'_> {
         self.defragmentations.increment(1);
-        InFlight(&self.defragmentations)
+        InFlightGuard(&self.defragmentations)
     }
 
     /// Renders the page.
     pub(super) fn render(&self, node: &Node) -> String {
-        self.gauges.set(node);
-        metrics::with_local_recorder(&*self.recorder, || self.alarms.set(&node.alarms()));
+        self.gauges.update(node);
+        metrics::with_local_recorder(&*self.recorder, || self.alarms.update(&node.alarms()));
         let mut page = self.recorder.handle().render();
         page.push_str(&process_metrics::render());
         page
@@ -116,22 +120,27 @@ impl Metrics {
 }
 
 /// Work that a gauge counts.
-pub(super) struct InFlight<'a>(&'a Gauge);
+pub(super) struct InFlightGuard<'a>(&'a Gauge);
 
-impl Drop for InFlight<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.decrement(1);
     }
 }
 
 /// Registers etcd's version and feature gates.
-fn show(profile: EtcdProfile) {
-    gauge!("etcd_server_version", "server_version" => profile.version.server()).set(1.0);
-    gauge!("etcd_cluster_version", "cluster_version" => profile.version.minor()).set(1.0);
-    for (name, stage, is_on) in [
+fn register_etcd_profile(profile: EtcdProfile) {
+    gauge!("etcd_server_version", "server_version" => profile.version.server_version()).set(1.0);
+    gauge!("etcd_cluster_version", "cluster_version" => profile.version.major_minor()).set(1.0);
+
+    for (name, stage, is_enabled) in [
         ("CompactHashCheck", "ALPHA", false),
         ("FastLeaseKeepAlive", "BETA", true),
-        ("InitialCorruptCheck", "ALPHA", profile.checks_at_start),
+        (
+            "InitialCorruptCheck",
+            "ALPHA",
+            profile.initial_corrupt_check,
+        ),
         ("LeaseCheckpoint", "ALPHA", false),
         ("LeaseCheckpointPersist", "ALPHA", false),
         ("PriorityRequest", "ALPHA", false),
@@ -140,6 +149,6 @@ fn show(profile: EtcdProfile) {
         ("TxnModeWriteWithSharedBuffer", "BETA", false),
     ] {
         gauge!("etcd_server_feature_enabled", "name" => name, "stage" => stage)
-            .set(u8::from(is_on));
+            .set(u8::from(is_enabled));
     }
 }

@@ -13,7 +13,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Handles of the process's metrics.
 pub(super) struct ProcessGauges {
-    resident: Gauge,
+    resident_memory: Gauge,
     virtual_memory: Gauge,
     /// With the names of Prometheus and of etcd.
     open_fds: [Gauge; 2],
@@ -24,7 +24,7 @@ pub(super) struct ProcessGauges {
 impl ProcessGauges {
     pub(super) fn new() -> ProcessGauges {
         ProcessGauges {
-            resident: gauge!("process_resident_memory_bytes"),
+            resident_memory: gauge!("process_resident_memory_bytes"),
             virtual_memory: gauge!("process_virtual_memory_bytes"),
             open_fds: [gauge!("process_open_fds"), gauge!("os_fd_used")],
             max_fds: [gauge!("process_max_fds"), gauge!("os_fd_limit")],
@@ -33,22 +33,33 @@ impl ProcessGauges {
     }
 
     /// Updates the metrics.
-    pub(super) fn set(&self) {
+    pub(super) fn update(&self) {
         if let Ok(status) = fs::read_to_string("/proc/self/status") {
-            set(&self.resident, kib_field(&status, "VmRSS:"));
-            set(&self.virtual_memory, kib_field(&status, "VmSize:"));
+            set_if_known(
+                &self.resident_memory,
+                parse_kib_field_as_bytes(&status, "VmRSS:"),
+            );
+            set_if_known(
+                &self.virtual_memory,
+                parse_kib_field_as_bytes(&status, "VmSize:"),
+            );
         }
         if let Ok(limits) = fs::read_to_string("/proc/self/limits") {
             let max = soft_limit(&limits, "Max open files");
-            self.max_fds.iter().for_each(|gauge| set(gauge, max));
+            self.max_fds
+                .iter()
+                .for_each(|gauge| set_if_known(gauge, max));
         }
         if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
-            set(&self.cpu, cpu_seconds(&stat));
+            set_if_known(&self.cpu, cpu_seconds(&stat));
         }
+
         // Reading the directory opens one itself.
         let open = fs::read_dir("/proc/self/fd").ok();
         let open = open.map(|fds| fds.count().saturating_sub(1) as f64);
-        self.open_fds.iter().for_each(|gauge| set(gauge, open));
+        self.open_fds
+            .iter()
+            .for_each(|gauge| set_if_known(gauge, open));
     }
 }
 
@@ -74,13 +85,13 @@ pub(super) fn describe() {
     );
 }
 
-fn set(gauge: &Gauge, value: Option<f64>) {
+fn set_if_known(gauge: &Gauge, value: Option<f64>) {
     if let Some(value) = value {
         gauge.set(value);
     }
 }
 
-fn kib_field(status: &str, name: &str) -> Option<f64> {
+fn parse_kib_field_as_bytes(status: &str, name: &str) -> Option<f64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: f64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1024.0)
@@ -99,9 +110,10 @@ fn soft_limit(limits: &str, name: &str) -> Option<f64> {
 /// User and system time. The command name in parentheses can contain anything, so the fields are
 /// counted from the last closing parenthesis.
 fn cpu_seconds(stat: &str) -> Option<f64> {
+    // `utime` and `stime` are the 12th and 13th fields after the command name.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut ticks = || fields.next()?.parse::<f64>().ok();
-    Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
+    let mut next_ticks = || fields.next()?.parse::<f64>().ok();
+    Some((next_ticks()? + next_ticks()?) / TICKS_PER_SECOND)
 }
 
 #[cfg(test)]
@@ -109,18 +121,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_proc() {
+    fn proc_fields_are_parsed() {
         assert_eq!(
-            kib_field("VmSize:\t  20 kB\nVmRSS:\t   3 kB\n", "VmRSS:"),
+            parse_kib_field_as_bytes("VmSize:\t  20 kB\nVmRSS:\t   3 kB\n", "VmRSS:"),
             Some(3072.0)
         );
-        assert_eq!(kib_field("VmSize:\t  20 kB\n", "VmRSS:"), None);
+        assert_eq!(
+            parse_kib_field_as_bytes("VmSize:\t  20 kB\n", "VmRSS:"),
+            None
+        );
+
         let limits = "Max processes  5  6  processes\nMax open files            1024                 4096                 files\n";
         assert_eq!(soft_limit(limits, "Max open files"), Some(1024.0));
         assert_eq!(
             soft_limit("Max open files  unlimited unlimited", "Max open files"),
             None
         );
+
         let stat = "7 (a) b) S 1 7 7 0 -1 4194304 1 2 3 4 150 50 0 0 20 0 1 0 9";
         assert_eq!(cpu_seconds(stat), Some(2.0));
         assert_eq!(cpu_seconds("nonsense"), None);
@@ -130,7 +147,7 @@ mod tests {
     #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn this_process_has_memory_and_descriptors() {
         let status = fs::read_to_string("/proc/self/status").unwrap();
-        assert!(kib_field(&status, "VmRSS:").unwrap() > 100_000.0);
+        assert!(parse_kib_field_as_bytes(&status, "VmRSS:").unwrap() > 100_000.0);
         assert!(
             soft_limit(
                 &fs::read_to_string("/proc/self/limits").unwrap(),

@@ -5,17 +5,17 @@ use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use crate::watch::HubStats;
 
 /// Handles for these metrics.
-pub(in crate::api) struct Gauges {
+pub(in crate::api) struct WatchGauges {
     streams: Gauge,
     watches: Gauge,
-    behind: Gauge,
-    waiting: Gauge,
+    slow_watches: Gauge,
+    waiting_bytes: Gauge,
     events: Counter,
     fell_behind: Counter,
 }
 
-impl Gauges {
-    pub(in crate::api) fn new() -> Gauges {
+impl WatchGauges {
+    pub(in crate::api) fn new() -> WatchGauges {
         describe_gauge!(
             "etcd_debugging_mvcc_watch_stream_total",
             "Number of watch streams, including internal ones."
@@ -40,21 +40,22 @@ impl Gauges {
             "quorate_watch_fell_behind_total",
             "Number of times a watch stream fell behind and continued from the history."
         );
-        Gauges {
+
+        WatchGauges {
             streams: gauge!("etcd_debugging_mvcc_watch_stream_total"),
             watches: gauge!("etcd_debugging_mvcc_watcher_total"),
-            behind: gauge!("etcd_debugging_mvcc_slow_watcher_total"),
-            waiting: gauge!("quorate_watch_waiting_bytes"),
+            slow_watches: gauge!("etcd_debugging_mvcc_slow_watcher_total"),
+            waiting_bytes: gauge!("quorate_watch_waiting_bytes"),
             events: counter!("etcd_debugging_mvcc_events_total"),
             fell_behind: counter!("quorate_watch_fell_behind_total"),
         }
     }
 
-    pub(in crate::api) fn set(&self, stats: &HubStats) {
+    pub(in crate::api) fn update(&self, stats: &HubStats) {
         self.streams.set(stats.feeds as f64);
         self.watches.set(stats.watches as f64);
-        self.behind.set(stats.behind as f64);
-        self.waiting.set(stats.waiting_bytes as f64);
+        self.slow_watches.set(stats.behind as f64);
+        self.waiting_bytes.set(stats.waiting_bytes as f64);
         self.events.absolute(stats.events);
         self.fell_behind.absolute(stats.fell_behind);
     }

@@ -9,26 +9,29 @@ use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, Me
 use serde_json::{Value, json};
 
 /// Adds all methods that have a path. `notes` is `gateway.yaml`: what the descriptors do not say.
-pub(super) fn add(document: &mut Value, notes: &Value) {
+pub(super) fn add_paths(document: &mut Value, notes: &Value) {
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET);
     let pool = pool.expect("the generated descriptors are valid");
+
     for method in Method::ALL {
         let service = pool.get_service_by_name(method.service());
-        let found = service.and_then(|service| {
+        let descriptor = service.and_then(|service| {
             service
                 .methods()
-                .find(|found| found.name() == method.name())
+                .find(|candidate| candidate.name() == method.name())
         });
-        let descriptor = found.expect("every method has a descriptor");
+        let descriptor = descriptor.expect("every method has a descriptor");
+
         for (index, path) in method.gateway_paths().iter().enumerate() {
-            let mut operation = operation(&descriptor, &notes["methods"][method.name()]);
+            let mut operation = build_operation(&descriptor, &notes["methods"][method.name()]);
             if index > 0 {
-                let usual = method.gateway_paths()[0];
+                let primary_path = method.gateway_paths()[0];
                 operation["operationId"] = format!("{}{}", method.name(), index + 1).into();
-                operation["summary"] = format!("Older path of `/v3/{usual}`").into();
+                operation["summary"] = format!("Older path of `/v3/{primary_path}`").into();
                 operation["deprecated"] = true.into();
             }
             document["paths"][format!("/v3/{path}")]["post"] = operation;
+
             for message in [descriptor.input(), descriptor.output()] {
                 add_schema(
                     &mut document["components"]["schemas"],
@@ -40,30 +43,32 @@ pub(super) fn add(document: &mut Value, notes: &Value) {
     }
 }
 
-fn operation(method: &MethodDescriptor, note: &Value) -> Value {
+fn build_operation(method: &MethodDescriptor, note: &Value) -> Value {
     let (description, schema) = if method.is_server_streaming() {
         (
             "A stream with one such object in each line. An error ends it.",
             json!({"type": "object", "properties": {
-                "result": reference(&method.output()),
+                "result": schema_ref(&method.output()),
                 "error": {"$ref": "#/components/schemas/StreamError"},
             }}),
         )
     } else {
-        ("The response.", reference(&method.output()))
+        ("The response.", schema_ref(&method.output()))
     };
+
     let example = note.get("example").cloned().unwrap_or_else(|| json!({}));
     let mut operation = json!({
         "operationId": method.name(),
         "tags": [format!("etcd {}", method.parent_service().name())],
         "x-stream": method.is_server_streaming(),
-        "requestBody": {"content": {"application/json": {"schema": reference(&method.input()), "example": example}}},
+        "requestBody": {"content": {"application/json": {"schema": schema_ref(&method.input()), "example": example}}},
         "responses": {
             "200": {"description": description, "content": {"application/json": {"schema": schema}}},
             "4XX": {"$ref": "#/components/responses/GatewayRefusal"},
             "5XX": {"$ref": "#/components/responses/GatewayFailure"},
         },
     });
+
     for field in ["summary", "description", "x-access", "security"] {
         if let Some(value) = note.get(field) {
             operation[field] = value.clone();
@@ -72,7 +77,7 @@ fn operation(method: &MethodDescriptor, note: &Value) -> Value {
     operation
 }
 
-fn reference(message: &MessageDescriptor) -> Value {
+fn schema_ref(message: &MessageDescriptor) -> Value {
     json!({"$ref": format!("#/components/schemas/{}", message.full_name())})
 }
 
@@ -83,22 +88,25 @@ fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
     if schemas.get(name).is_some() {
         return;
     }
+
     schemas[name] = json!({"type": "object", "properties": {}});
-    if let Some(choice) = message.oneofs().next() {
-        let fields: Vec<_> = choice
+    if let Some(oneof) = message.oneofs().next() {
+        let fields: Vec<_> = oneof
             .fields()
             .map(|field| format!("`{}`", field.name()))
             .collect();
         schemas[name]["description"] =
             format!("At most one of {} is set.", fields.join(", ")).into();
     }
+
     for field in message.fields() {
         let mut schema = field_schema(&field);
-        let own_note = notes.get(format!("{}.{}", message.name(), field.name()));
-        if let Some(note) = own_note.or_else(|| notes.get(field.name())) {
+        let specific_note = notes.get(format!("{}.{}", message.name(), field.name()));
+        if let Some(note) = specific_note.or_else(|| notes.get(field.name())) {
             schema["description"] = note.clone();
         }
         schemas[name]["properties"][field.name()] = schema;
+
         if let Kind::Message(inner) = field.kind() {
             add_schema(schemas, &inner, notes);
         }
@@ -106,8 +114,8 @@ fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
 }
 
 fn field_schema(field: &FieldDescriptor) -> Value {
-    let single = match field.kind() {
-        Kind::Message(message) => reference(&message),
+    let item_schema = match field.kind() {
+        Kind::Message(message) => schema_ref(&message),
         Kind::Enum(kind) => {
             let names: Vec<_> = kind.values().map(|value| value.name().to_owned()).collect();
             json!({"type": "string", "enum": names})
@@ -129,9 +137,10 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         }
         Kind::Float | Kind::Double => json!({"type": "number"}),
     };
+
     if field.is_list() {
-        json!({"type": "array", "items": single})
+        json!({"type": "array", "items": item_schema})
     } else {
-        single
+        item_schema
     }
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::runtime::blocking::block_in_place;
 
 /// Made when it is first requested, which most nodes never are.
-static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| build_document().to_string());
 
 /// The route. It needs no token, because the document is the same on every node of a release.
 pub(super) fn router() -> Router {
@@ -27,13 +27,13 @@ async fn serve() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], text)
 }
 
-fn document() -> Value {
-    let mut document = parse(include_str!("node.yaml"));
+fn build_document() -> Value {
+    let mut document = parse_yaml(include_str!("node.yaml"));
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
-    gateway::add(&mut document, &parse(include_str!("gateway.yaml")));
+    gateway::add_paths(&mut document, &parse_yaml(include_str!("gateway.yaml")));
     document
 }
 
-fn parse(yaml: &str) -> Value {
+fn parse_yaml(yaml: &str) -> Value {
     serde_saphyr::from_str(yaml).expect("the built-in files are valid YAML")
 }

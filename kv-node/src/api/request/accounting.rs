@@ -14,39 +14,36 @@ use crate::{
 const OPERATIONS_MAX: usize = 128;
 
 /// Who has sent a request to a node.
-pub(in crate::api) struct Account<'a> {
+pub(in crate::api) struct AuditContext<'a> {
     pub(in crate::api) node: &'a Node,
     /// The name of the user, if its credentials have been verified.
     pub(in crate::api) user: Option<&'a str>,
-    pub(in crate::api) from: Source,
+    pub(in crate::api) source: Source,
 }
 
 /// The operation for which the node generated a transaction on behalf of a client.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct Purpose<'a> {
+pub(in crate::api) struct TxnPurpose<'a> {
     pub(in crate::api) action: &'static str,
     pub(in crate::api) detail: &'a str,
     /// The suffix that is appended to the author's address in the history.
-    pub(in crate::api) mark: &'a str,
+    pub(in crate::api) address_suffix: &'a str,
 }
 
 /// The name of a caller.
-pub(in crate::api) fn user_of(caller: &Caller) -> Option<&str> {
+pub(in crate::api) fn user_name(caller: &Caller) -> Option<&str> {
     match caller {
         Caller::User { name, .. } => Some(name),
         Caller::Node | Caller::Anonymous => None,
     }
 }
 
-impl<'a> Account<'a> {
-    fn count(&self, key: Option<&[u8]>, is_write: bool) {
+impl<'a> AuditContext<'a> {
+    fn count_request(&self, key: Option<&[u8]>, is_write: bool) {
         let instruments = self.node.instruments();
         if instruments.are_on() {
-            let address = self
-                .from
-                .client_and_proxy()
-                .0
-                .map(|client| client.to_string());
+            let (client, _proxy) = self.source.client_and_proxy();
+            let address = client.map(|client| client.to_string());
             let user = self.user.unwrap_or_default();
             let address = address.unwrap_or_default();
             instruments.clients().count(user, &address, key, is_write);
@@ -63,12 +60,13 @@ impl<'a> Account<'a> {
         let Some(audit) = self.node.audit() else {
             return;
         };
-        let (address, through) = self.from.client_and_proxy();
+
+        let (address, proxy) = self.source.client_and_proxy();
         let row = error.map(ApiError::row);
         let mut line = Line {
             user: self.user,
             address,
-            through,
+            through: proxy,
             action,
             outcome: match row.as_ref().map(|row| row.executed) {
                 None => "ok",
@@ -78,43 +76,50 @@ impl<'a> Account<'a> {
             error: row.map(|row| row.name),
             ..Line::default()
         };
+
         describe(&mut line);
         audit.log(self.node.unix_ms(), line);
     }
 
     /// Records a read request. The audit log gets it if it is denied or if reads are audited.
-    pub(in crate::api) fn read(&self, action: &str, keys: KeyRange<'_>, error: Option<&ApiError>) {
+    pub(in crate::api) fn record_read(
+        &self,
+        action: &str,
+        keys: KeyRange<'_>,
+        error: Option<&ApiError>,
+    ) {
         let (key, range_end) = match keys {
             KeyRange::One(key) => (key, &[][..]),
             KeyRange::From(key) => (key, &[0][..]),
             KeyRange::Span(key, end) => (key, end),
             KeyRange::Nothing => (&[][..], &[][..]),
         };
-        self.count(Some(key).filter(|key| !key.is_empty()), false);
-        if self.logs_read(error) {
+
+        self.count_request(Some(key).filter(|key| !key.is_empty()), false);
+        if self.should_log_read(error) {
             self.log(action, error, |line| {
                 line.keys = (!key.is_empty()).then(|| Keys::new(key, range_end))
             });
         }
     }
 
-    /// Like [`Account::read`], for a read-only transaction.
-    pub(in crate::api) fn read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
-        self.count(first_key(txn), false);
-        if self.logs_read(error) {
-            self.log("txn", error, |line| list(txn, None, line));
+    /// Like [`AuditContext::record_read`], for a read-only transaction.
+    pub(in crate::api) fn record_read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
+        self.count_request(first_key(txn), false);
+        if self.should_log_read(error) {
+            self.log("txn", error, |line| list_operations(txn, None, line));
         }
     }
 
     /// Notes the keys whose values a report shows.
-    pub(in crate::api) fn shown<'k>(
+    pub(in crate::api) fn record_shown_keys<'k>(
         &self,
         action: &str,
         detail: &str,
         keys: impl Iterator<Item = &'k [u8]>,
     ) {
-        self.count(None, false);
-        if self.logs_read(None) {
+        self.count_request(None, false);
+        if self.should_log_read(None) {
             self.log(action, None, |line| {
                 line.detail = Some(detail.to_owned());
                 line.operations.extend(keys.map(|key| Operation {
@@ -125,17 +130,17 @@ impl<'a> Account<'a> {
         }
     }
 
-    fn logs_read(&self, error: Option<&ApiError>) -> bool {
-        let is_denial = |error: &ApiError| matches!(error, ApiError::Refused(Error::Auth(_)));
+    fn should_log_read(&self, error: Option<&ApiError>) -> bool {
+        let is_denied = matches!(error, Some(ApiError::Refused(Error::Auth(_))));
         self.node
             .audit()
-            .is_some_and(|audit| audit.has_reads() || error.is_some_and(is_denial))
+            .is_some_and(|audit| audit.has_reads() || is_denied)
     }
 
     /// Notes a write that is about to be proposed.
-    pub(in crate::api) fn write(
+    pub(in crate::api) fn begin_write(
         self,
-        purpose: Option<Purpose<'a>>,
+        purpose: Option<TxnPurpose<'a>>,
         command: &'a Command,
     ) -> PendingWrite<'a> {
         let key = match command.bare() {
@@ -144,21 +149,31 @@ impl<'a> Account<'a> {
             Command::Txn(txn) => first_key(txn),
             _ => None,
         };
-        self.count(key, true);
-        PendingWrite(self.node.audit().map(|_| (self, purpose, command)))
+        self.count_request(key, true);
+
+        PendingWrite(self.node.audit().map(|_| UnloggedWrite {
+            context: self,
+            purpose,
+            command,
+        }))
     }
 }
 
 /// A write that is not in the audit log yet. It is logged on drop, because it may be executed even
 /// if its client disconnects.
-pub(in crate::api) struct PendingWrite<'a>(Option<(Account<'a>, Option<Purpose<'a>>, &'a Command)>);
+pub(in crate::api) struct PendingWrite<'a>(Option<UnloggedWrite<'a>>);
+
+/// The contents of a [`PendingWrite`]; absent without an audit log, and once the write is logged.
+struct UnloggedWrite<'a> {
+    context: AuditContext<'a>,
+    purpose: Option<TxnPurpose<'a>>,
+    command: &'a Command,
+}
 
 impl PendingWrite<'_> {
     pub(in crate::api) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
-        let has_purpose = self
-            .0
-            .as_ref()
-            .is_some_and(|(_, purpose, _)| purpose.is_some());
+        let has_purpose = self.0.as_ref().is_some_and(|write| write.purpose.is_some());
+
         match result {
             // The node generated the comparisons of this transaction, so the client sees their
             // failure as an error.
@@ -182,16 +197,22 @@ impl PendingWrite<'_> {
         &mut self,
         error: Option<&ApiError>,
         response: Option<&Response>,
-        conclude: impl FnOnce(&mut Line<'_>),
+        set_outcome: impl FnOnce(&mut Line<'_>),
     ) {
-        let Some((account, purpose, command)) = self.0.take() else {
+        let Some(UnloggedWrite {
+            context,
+            purpose,
+            command,
+        }) = self.0.take()
+        else {
             return;
         };
-        let action = purpose.map_or(action_of(command), |purpose| purpose.action);
-        account.log(action, error, |line| {
+
+        let action = purpose.map_or(action_name(command), |purpose| purpose.action);
+        context.log(action, error, |line| {
             line.detail = purpose.map(|purpose| purpose.detail.to_owned());
-            describe(command, response, line);
-            conclude(line);
+            describe_command(command, response, line);
+            set_outcome(line);
         });
     }
 }
@@ -206,8 +227,8 @@ impl Drop for PendingWrite<'_> {
 }
 
 fn first_key(txn: &Txn) -> Option<&[u8]> {
-    let compared = txn.compare.first().map(|compare| &compare.key[..]);
-    compared.or_else(|| {
+    let compare_key = txn.compare.first().map(|compare| &compare.key[..]);
+    compare_key.or_else(|| {
         txn.success
             .iter()
             .chain(&txn.failure)
@@ -220,9 +241,9 @@ fn first_key(txn: &Txn) -> Option<&[u8]> {
     })
 }
 
-fn action_of(command: &Command) -> &'static str {
+fn action_name(command: &Command) -> &'static str {
     match command {
-        Command::As { command, .. } => action_of(command),
+        Command::As { command, .. } => action_name(command),
         Command::Put(_) => "put",
         Command::DeleteRange(_) => "delete",
         Command::Txn(_) => "txn",
@@ -236,11 +257,11 @@ fn action_of(command: &Command) -> &'static str {
     }
 }
 
-fn describe(command: &Command, response: Option<&Response>, line: &mut Line<'_>) {
+fn describe_command(command: &Command, response: Option<&Response>, line: &mut Line<'_>) {
     match command.bare() {
         Command::Put(put) => line.keys = Some(Keys::new(&put.key, &[])),
         Command::DeleteRange(delete) => line.keys = Some(Keys::new(&delete.key, &delete.range_end)),
-        Command::Txn(txn) => list(txn, response, line),
+        Command::Txn(txn) => list_operations(txn, response, line),
         Command::Compact(compact) => line.detail = Some(format!("revision {}", compact.revision)),
         Command::Auth(change) => line.detail = Some(change.to_string()),
         Command::LeaseGrant(grant) => {
@@ -260,40 +281,44 @@ fn describe(command: &Command, response: Option<&Response>, line: &mut Line<'_>)
         | Command::LeaseExpire(_)
         | Command::Standby(_) => {}
     }
+
     if let Some(Response::DeleteRange { deleted, .. }) = response {
         line.deleted = Some(*deleted);
     }
 }
 
 /// Lists the operations that a transaction has run; without a response, those of both branches.
-fn list(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) {
+fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) {
     let (branches, responses) = match response {
         Some(Response::Txn {
             succeeded,
             responses,
-        }) => (
-            [
-                if *succeeded {
-                    &txn.success[..]
-                } else {
-                    &txn.failure
-                },
-                &[],
-            ],
-            &responses[..],
-        ),
+        }) => {
+            let executed = if *succeeded {
+                &txn.success
+            } else {
+                &txn.failure
+            };
+            ([&executed[..], &[]], &responses[..])
+        }
         _ => ([&txn.success[..], &txn.failure], &[][..]),
     };
-    for (at, op) in branches.into_iter().flatten().enumerate() {
+
+    for (index, op) in branches.into_iter().flatten().enumerate() {
         let (action, key, range_end) = match op {
             Op::Range(range) => ("get", &range.key, &range.range_end[..]),
             Op::Put(put) => ("put", &put.key, &[][..]),
             Op::DeleteRange(delete) => ("delete", &delete.key, &delete.range_end[..]),
             Op::Txn(inner) => {
-                list(inner, responses.get(at).map(|(_, response)| response), line);
+                list_operations(
+                    inner,
+                    responses.get(index).map(|(_, response)| response),
+                    line,
+                );
                 continue;
             }
         };
+
         if line.operations.len() < OPERATIONS_MAX {
             let keys = Keys::new(key, range_end);
             line.operations.push(Operation { action, keys });

@@ -21,11 +21,11 @@ use tokio::{
 use crate::{
     api::{
         admin::version::{EtcdProfile, EtcdVersion},
-        errors::{ApiError, UpkeepError},
+        errors::{ApiError, MaintenanceError},
         large_responses::{
-            Turns,
-            admission::{Admission, Claim},
-            returned,
+            FairSemaphore,
+            admission::{MemoryAdmission, MemoryClaim},
+            returned_keys,
         },
         metrics::Metrics,
         server::memory,
@@ -50,16 +50,16 @@ struct ApiInner {
     cluster_id: u64,
     member_id: u64,
     core_limits: kv_core::Limits,
-    scans: Semaphore,
-    rewrites: Semaphore,
-    uploads: Semaphore,
-    turns: Turns,
+    scan_permits: Semaphore,
+    rewrite_permits: Semaphore,
+    upload_permits: Semaphore,
+    encoding_permits: FairSemaphore,
     version: EtcdVersion,
-    admission: Admission,
+    admission: MemoryAdmission,
 }
 
 /// Decides whether a read may proceed, once it knows how many bytes it will take.
-type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
+type AdmitFn<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
 /// Ranges of keys that are read at the same time. Each can block a thread, and the number of
 /// threads is limited.
@@ -70,9 +70,9 @@ const REWRITES_MAX: usize = 2;
 
 /// How long a sweep waits for open snapshots: less than the 5 s after which clients usually time
 /// out.
-const READER_WAIT_MAX: Duration = Duration::from_secs(3);
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How often a sweep checks for open snapshots.
-const READER_PAUSE: Duration = Duration::from_millis(50);
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How much larger than the limit for requests a message can be and still be read, so that a
 /// request slightly over the limit gets etcd's own error and not the transport's. Same value as in
@@ -91,7 +91,7 @@ pub(in crate::api) enum Consistency {
 
 impl Consistency {
     /// Converts etcd's flag `serializable`.
-    pub(in crate::api) fn of(serializable: bool) -> Consistency {
+    pub(in crate::api) fn from_serializable(serializable: bool) -> Consistency {
         if serializable {
             Consistency::Serializable
         } else {
@@ -105,17 +105,20 @@ impl Api {
         let identity = node.identity();
         let metrics = Metrics::new(&node, profile);
         Api(Shared::new(ApiInner {
-            admission: Admission::new(memory::for_reads(), metrics.waiting_for_memory.clone()),
+            admission: MemoryAdmission::new(
+                memory::for_reads(),
+                metrics.waiting_for_memory.clone(),
+            ),
             metrics,
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             core_limits: kv_core::Limits {
                 max_txn_ops: node.limits().max_txn_ops,
             },
-            scans: Semaphore::new(SCANS_MAX),
-            rewrites: Semaphore::new(REWRITES_MAX),
-            uploads: Semaphore::new(REWRITES_MAX),
-            turns: Turns::new(),
+            scan_permits: Semaphore::new(SCANS_MAX),
+            rewrite_permits: Semaphore::new(REWRITES_MAX),
+            upload_permits: Semaphore::new(REWRITES_MAX),
+            encoding_permits: FairSemaphore::new(),
             version: profile.version,
             node,
         }))
@@ -150,7 +153,7 @@ impl Api {
     }
 
     /// Waits until this node has applied everything acknowledged before the call.
-    pub(in crate::api) async fn barrier(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn read_barrier(&self) -> Result<(), ApiError> {
         Ok(self.0.node.read_barrier(self.deadline()).await?)
     }
 
@@ -161,7 +164,7 @@ impl Api {
     ) -> Result<(), ApiError> {
         match consistency {
             Consistency::Linearizable => {
-                self.barrier().await?;
+                self.read_barrier().await?;
                 self.require_primary()
             }
             Consistency::Serializable => Ok(self.0.node.since_start(self.deadline()).await?),
@@ -179,7 +182,7 @@ impl Api {
     }
 
     /// For a stream that must not miss writes: waits for an election in progress, and fails if the
-    /// stream would end at once, see [`Api::cut_off`].
+    /// stream would end at once, see [`Api::wait_until_cut_off`].
     pub(in crate::api) async fn require_leader(&self) -> Result<(), ApiError> {
         if !self.0.node.is_led().await {
             return Err(ReadBarrierError::NoLeader.into());
@@ -193,35 +196,44 @@ impl Api {
 
     /// Resolves, with the reason, once writes may proceed without this node: another cluster has
     /// taken over, or the node has lost its leader, and has not found one within `grace`.
-    pub(in crate::api) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
+    pub(in crate::api) fn wait_until_cut_off(
+        &self,
+        grace: Duration,
+    ) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
             tokio::select! {
                 biased;
                 () = node.superseded() => ApiError::not_promoted(),
-                () = stays_set(node.leaderless(), grace) => ReadBarrierError::NoLeader.into(),
+                () = wait_until_set_for(node.leaderless(), grace) => ReadBarrierError::NoLeader.into(),
             }
         })
     }
 
-    /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It
-    /// can still renew leases then.
-    pub(in crate::api) fn misses_changes(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
-        let cut_off = self.cut_off(grace);
-        let left_behind = self.left_behind(Duration::ZERO);
+    /// Like [`Api::wait_until_cut_off`], and also once this node no longer stores what its leader
+    /// commits. It can still renew leases then.
+    pub(in crate::api) fn wait_until_missing_changes(
+        &self,
+        grace: Duration,
+    ) -> BoxFuture<'static, ApiError> {
+        let cut_off = self.wait_until_cut_off(grace);
+        let lagging = self.wait_until_lagging(Duration::ZERO);
         Box::pin(async move {
             tokio::select! {
                 biased;
-                why = cut_off => why,
-                _ = left_behind => ReadBarrierError::NoLeader.into(),
+                error = cut_off => error,
+                _ = lagging => ReadBarrierError::NoLeader.into(),
             }
         })
     }
 
     /// Resolves once the cluster has committed entries for `grace` that this node does not store or
     /// apply. After the error, etcd's Go client resumes its watches on another member.
-    pub(in crate::api) fn left_behind(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
-        let left_behind = self
+    pub(in crate::api) fn wait_until_lagging(
+        &self,
+        grace: Duration,
+    ) -> BoxFuture<'static, ApiError> {
+        let lagging = self
             .0
             .node
             .inner
@@ -229,10 +241,11 @@ impl Api {
             .serving()
             .left_behind
             .subscribe();
+
         // The sender lives as long as the node.
         let node = self.0.node.clone();
         Box::pin(async move {
-            stays_set(left_behind, grace).await;
+            wait_until_set_for(lagging, grace).await;
             drop(node);
             ApiError::CatchingUp
         })
@@ -250,7 +263,7 @@ impl Api {
 
     /// Resolves once [`Api::require_not_retired`] fails. That ends even the watches that accept
     /// stale data.
-    pub(in crate::api) fn retired(&self) -> BoxFuture<'static, ApiError> {
+    pub(in crate::api) fn wait_until_retired(&self) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
             node.retired().await;
@@ -268,179 +281,192 @@ impl Api {
         self.0.version
     }
 
-    /// The turns of clients that request large responses.
-    pub(in crate::api) fn turns(&self) -> &Turns {
-        &self.0.turns
+    /// The permits that clients need to have large responses encoded.
+    pub(in crate::api) fn encoding_permits(&self) -> &FairSemaphore {
+        &self.0.encoding_permits
     }
 
     /// Runs a read that may return many keys, without blocking other tasks of this thread.
-    pub(in crate::api) async fn scan<T>(&self, read: impl FnOnce() -> T) -> T {
+    pub(in crate::api) async fn run_scan<T>(&self, read: impl FnOnce() -> T) -> T {
         // The semaphore is never closed.
-        let _permit = self.0.scans.acquire().await;
+        let _permit = self.0.scan_permits.acquire().await;
         block_in_place(read)
     }
 
     /// Waits until another undo, revert or import may run.
-    pub(in crate::api) async fn turn_to_rewrite(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        self.turn(&self.0.rewrites).await
+    pub(in crate::api) async fn acquire_rewrite_permit(
+        &self,
+    ) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.acquire_permit(&self.0.rewrite_permits).await
     }
 
     /// Waits until another import may be read. A slow client must not hold a rewrite permit
     /// meanwhile.
-    pub(in crate::api) async fn turn_to_upload(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        self.turn(&self.0.uploads).await
+    pub(in crate::api) async fn acquire_upload_permit(
+        &self,
+    ) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.acquire_permit(&self.0.upload_permits).await
     }
 
-    async fn turn<'a>(&self, turns: &'a Semaphore) -> Result<SemaphorePermit<'a>, ApiError> {
-        match tokio::time::timeout_at(self.deadline(), turns.acquire()).await {
-            Ok(Ok(turn)) => Ok(turn),
+    async fn acquire_permit<'a>(
+        &self,
+        semaphore: &'a Semaphore,
+    ) -> Result<SemaphorePermit<'a>, ApiError> {
+        match tokio::time::timeout_at(self.deadline(), semaphore.acquire()).await {
+            Ok(Ok(permit)) => Ok(permit),
             _ => Err(ProposeError::TooManyRequests.into()),
         }
     }
 
     /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile,
     /// and is planned again, so compactions cannot overtake it.
-    async fn admitted<T>(
+    async fn read_when_admitted<T>(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         is_scan: bool,
-        read: impl Fn(Admit<'_>) -> Result<T, ApiError>,
+        read: impl Fn(AdmitFn<'_>) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
         let admission = &self.0.admission;
         loop {
             let mut attempt = || read(&mut |bytes| admission.admit(claim, bytes));
             let result = if is_scan {
-                self.scan(attempt).await
+                self.run_scan(attempt).await
             } else {
                 attempt()
             };
             if !matches!(result, Err(ApiError::NoMemory)) {
                 return result;
             }
+
             // Boxed, so that reads that do not wait have small futures.
-            Box::pin(admission.wait(claim)).await?;
+            Box::pin(admission.wait_for_memory(claim)).await?;
         }
     }
 
-    /// Like [`Api::range_for`], for a result that no client receives.
-    pub(in crate::api) async fn range_by(
+    /// Like [`Api::range_as_caller`], for a result that no client receives.
+    pub(in crate::api) async fn internal_range(
         &self,
         caller: &Caller,
         range: &Range,
     ) -> Result<(i64, RangeResult), ApiError> {
-        self.range_for(&mut Claim::exempt(), caller, range).await
+        self.range_as_caller(&mut MemoryClaim::exempt(), caller, range)
+            .await
     }
 
     /// Reads a validated range, with the caller's permissions. Returns the current revision and the
     /// result.
-    pub(in crate::api) async fn range_for(
+    pub(in crate::api) async fn range_as_caller(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         caller: &Caller,
         range: &Range,
     ) -> Result<(i64, RangeResult), ApiError> {
         let store = self.0.node.store();
         Operations::get().ranged();
+
         // Even with a limit, a filter or sort order can require scanning all keys.
         let is_scan = !range.range_end.is_empty();
-        let timed = |admit: Admit<'_>| {
-            let began = std::time::Instant::now();
-            let read = store.range_if(caller, range, admit);
-            // A read that lacks memory is retried, and only the retry is measured.
-            if !matches!(read, Err(ApiError::NoMemory)) {
-                durations::range(began, read.is_ok());
-            }
-            read
-        };
-        let read = self.admitted(claim, is_scan, timed).await?;
+        let read = self
+            .read_when_admitted(claim, is_scan, |admit: AdmitFn<'_>| {
+                let started_at = std::time::Instant::now();
+                let read = store.range_if(caller, range, admit);
+                // A read that lacks memory is retried, and only the retry is measured.
+                if !matches!(read, Err(ApiError::NoMemory)) {
+                    durations::range(started_at, read.is_ok());
+                }
+                read
+            })
+            .await?;
         Ok((read.header_revision, read.result))
     }
 
     /// Plans a validated range that is fetched in pieces, with the caller's permissions.
-    pub(in crate::api) async fn range_pieces_for(
+    pub(in crate::api) async fn range_pieces_as_caller(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         caller: &Caller,
         range: &Range,
     ) -> Result<RangePieces, ApiError> {
-        let plan = |admit: Admit<'_>| {
+        self.read_when_admitted(claim, true, |admit: AdmitFn<'_>| {
             let pieces = self.0.node.store().range_pieces_by(caller, range)?;
             admit(pieces.memory_bytes())?;
             Ok(pieces)
-        };
-        self.admitted(claim, true, plan).await
+        })
+        .await
     }
 
     /// Runs a validated read-only transaction, with the caller's permissions.
-    pub(in crate::api) async fn read_txn_for(
+    pub(in crate::api) async fn read_txn_as_caller(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         caller: &Caller,
         txn: &Txn,
     ) -> Result<(i64, Response), ApiError> {
         let store = self.0.node.store();
         let outcome = self
-            .admitted(claim, true, |admit| store.read_txn_if(caller, txn, admit))
+            .read_when_admitted(claim, true, |admit| store.read_txn_if(caller, txn, admit))
             .await?;
         Ok((outcome.revision, outcome.result?))
     }
 
     /// Waits until there is memory for the keys that a validated command would return now.
-    pub(in crate::api) async fn reserve_for(
+    pub(in crate::api) async fn reserve_memory_as_caller(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         caller: &Caller,
         command: &Command,
     ) -> Result<(), ApiError> {
         let store = self.0.node.store();
-        self.admitted(claim, true, |admit| {
-            admit(returned::memory_bytes(store, caller, command))
+        self.read_when_admitted(claim, true, |admit| {
+            admit(returned_keys::memory_bytes(store, caller, command))
         })
         .await
     }
 
     /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after
     /// it, and the response.
-    pub(in crate::api) async fn propose_sent(
+    pub(in crate::api) async fn propose_with_origin(
         &self,
         command: &Command,
     ) -> Result<(i64, Response), ApiError> {
         self.0.node.hub().priority().yield_to_watches().await;
         self.0.node.check_values(command)?;
-        let proposed = self.0.node.propose_sent(command, self.deadline()).await;
-        let outcome = proposed.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
+
+        let result = self.0.node.propose_sent(command, self.deadline()).await;
+        let outcome = result.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         Ok((outcome.revision, outcome.result?))
     }
 
     /// Waits until this node has removed everything that was compacted before the call.
-    pub(in crate::api) async fn swept(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn wait_for_physical_compaction(&self) -> Result<(), ApiError> {
         // The compaction may not have been applied on this node yet.
-        self.barrier().await?;
+        self.read_barrier().await?;
         crate::node::archiver::unarchived::wait_for_upload(self.0.node.store()).await;
-        self.sweep().await
+        self.sweep_compacted().await
     }
 
     /// Removes compacted revisions from disk. Waits a few seconds for open snapshots.
-    pub(in crate::api) async fn sweep(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn sweep_compacted(&self) -> Result<(), ApiError> {
         self.0.node.inner.space.make_room().await;
-        let reader_deadline = Instant::now() + READER_WAIT_MAX;
+
+        let snapshot_deadline = Instant::now() + SNAPSHOT_WAIT_MAX;
         loop {
             let store = self.0.node.store().clone();
             let step = spawn_blocking(move || store.sweep_step()).await;
             match step.map_err(|error| ApiError::Store(error.to_string()))?? {
                 SweepStep::Removed => tokio::task::yield_now().await,
                 SweepStep::Clean => return Ok(()),
-                SweepStep::Pinned if Instant::now() < reader_deadline => {
-                    tokio::time::sleep(READER_PAUSE).await
+                SweepStep::Pinned if Instant::now() < snapshot_deadline => {
+                    tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await
                 }
-                SweepStep::Pinned => return Err(UpkeepError::SnapshotRead.into()),
+                SweepStep::Pinned => return Err(MaintenanceError::SnapshotInProgress.into()),
             }
         }
     }
 }
 
 /// Resolves once a flag has been set for `grace`. Its sender must outlive the wait.
-async fn stays_set(mut flag: watch::Receiver<bool>, grace: Duration) {
+async fn wait_until_set_for(mut flag: watch::Receiver<bool>, grace: Duration) {
     loop {
         let _ = flag.wait_for(|is_set| *is_set).await;
         let cleared = flag.wait_for(|is_set| !is_set);
@@ -460,7 +486,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_hold_of_a_watch_ends_after_a_minute_of_uninterrupted_lag() {
         let is_lagging = watch::Sender::new(true);
-        let mut end = Box::pin(stays_set(is_lagging.subscribe(), DEFAULT_HOLD));
+        let mut end = Box::pin(wait_until_set_for(is_lagging.subscribe(), DEFAULT_HOLD));
         assert!(timeout(Duration::from_secs(59), &mut end).await.is_err());
 
         is_lagging.send_replace(false);

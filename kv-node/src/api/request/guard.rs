@@ -11,21 +11,21 @@ use axum::{
     response::Response,
 };
 use futures::TryFutureExt;
-use kv_core::Request as Asked;
+use kv_core::Request as AccessRequest;
 use kv_proto::{Method, Service, internals::hold::HoldPolicy};
 use tonic::Status;
 
 use super::{calls::Api, session::Session};
 use crate::{
-    api::{errors::ApiError, gateway::unread, web::body::whole},
+    api::{errors::ApiError, gateway::body_error_status, web::body::whole},
     consensus::read_index::ReadBarrierError,
 };
 
 /// The prefix of gRPC's health service, which is not one of etcd's.
-const HEALTH: &str = "/grpc.health.v1.Health/";
+const HEALTH_PREFIX: &str = "/grpc.health.v1.Health/";
 
 /// Rejects the request if the caller may not call the method.
-pub(in crate::api) async fn guard(
+pub(in crate::api) async fn authorize_call(
     State(api): State<Api>,
     mut request: Request,
     next: Next,
@@ -34,40 +34,49 @@ pub(in crate::api) async fn guard(
     let policy = HoldPolicy::new(method, request.headers());
     request.extensions_mut().get_or_insert(policy);
 
-    let Some(asked) = asked(request.uri().path()) else {
+    let Some(access) = required_access(request.uri().path()) else {
         return next.run(request).await;
     };
-    let session = api.session_of(request.headers(), request.extensions());
+
+    let session = api.session_from_parts(request.headers(), request.extensions());
     let action = method.map_or("request", Method::name);
-    let (allowed, request) = if matches!(asked, Asked::Admin) {
+    let (authorization, request) = if matches!(access, AccessRequest::Admin) {
         // Read the whole message before authorizing. Otherwise a client could begin a call, and
         // complete it after it has lost the role or, on a member that is still joining, after the
         // member has learned that authentication is enabled.
         let (head, body) = request.into_parts();
         let message = match whole(body, api.message_bytes_max(), api.deadline()).await {
             Ok(message) => message,
-            Err(error) => return unread(error).into_http(),
+            Err(error) => return body_error_status(error).into_http(),
         };
-        let allowed = if Service::of_path(head.uri.path()) == Some(Service::Cluster) {
-            allow_membership_change(&session, action).await
+
+        let authorization = if Service::of_path(head.uri.path()) == Some(Service::Cluster) {
+            authorize_membership_change(&session, action).await
         } else {
             // Calls such as a backup are audited here. The Cluster service audits its own calls,
             // with their outcome.
-            session.allow_as(action, asked).await.inspect(|()| {
-                session
-                    .account()
-                    .log(action, None, |line| line.outcome = "allowed")
-            })
+            session
+                .authorize_action(action, access)
+                .await
+                .inspect(|()| {
+                    session
+                        .audit_context()
+                        .log(action, None, |line| line.outcome = "allowed")
+                })
         };
-        (allowed, Request::from_parts(head, Body::from(message)))
+        (
+            authorization,
+            Request::from_parts(head, Body::from(message)),
+        )
     } else if matches!(method, Some(Method::MemberList | Method::Status)) {
-        (session.allow_diagnosis(action).await, request)
+        (session.authorize_diagnosis(action).await, request)
     } else {
-        (session.allow_as(action, asked).await, request)
+        (session.authorize_action(action, access).await, request)
     };
-    match allowed {
+
+    match authorization {
         Ok(()) => next.run(request).await,
-        Err(refused) => Status::from(refused).into_http(),
+        Err(error) => Status::from(error).into_http(),
     }
 }
 
@@ -75,30 +84,34 @@ pub(in crate::api) async fn guard(
 ///
 /// The leader trusts the member that forwards the change. That member may be far behind, for
 /// example because its disk is full, and not know yet that authentication is enabled.
-async fn allow_membership_change(session: &Session, action: &str) -> Result<(), ApiError> {
-    if session.lacks_leader() {
+async fn authorize_membership_change(session: &Session, action: &str) -> Result<(), ApiError> {
+    if session.lacks_required_leader() {
         return Err(ReadBarrierError::NoLeader.into());
     }
 
     // Unlike a timeout, "no leader" says that nothing was changed.
     session
-        .with_leader(|| session.barrier().map_err(|_| ReadBarrierError::NoLeader))
+        .retry_while_leaderless(|| {
+            session
+                .read_barrier()
+                .map_err(|_| ReadBarrierError::NoLeader)
+        })
         .await?;
-    session.allow_as(action, Asked::Admin).await
+    session.authorize_action(action, AccessRequest::Admin).await
 }
 
 /// The permission required to call a method; `None` if the method checks it itself, or if every
 /// caller may call it.
 ///
 /// All methods that are not listed require the role root.
-fn asked(path: &str) -> Option<Asked<'static>> {
+fn required_access(path: &str) -> Option<AccessRequest<'static>> {
     match Service::of_path(path) {
         Some(Service::Kv | Service::Auth | Service::Watch) => None,
-        Some(Service::Lease | Service::Lock | Service::Election) => Some(Asked::User),
-        None if path.starts_with(HEALTH) => None,
+        Some(Service::Lease | Service::Lock | Service::Election) => Some(AccessRequest::User),
+        None if path.starts_with(HEALTH_PREFIX) => None,
         _ => match Method::of_path(path) {
-            Some(Method::MemberList | Method::Alarm | Method::Status) => Some(Asked::User),
-            _ => Some(Asked::Admin),
+            Some(Method::MemberList | Method::Alarm | Method::Status) => Some(AccessRequest::User),
+            _ => Some(AccessRequest::Admin),
         },
     }
 }

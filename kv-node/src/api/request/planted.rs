@@ -8,39 +8,49 @@ use super::{
     calls::{Api, Consistency},
     session::Session,
 };
-use crate::api::{errors::ApiError, large_responses::admission::Claim};
+use crate::api::{errors::ApiError, large_responses::admission::MemoryClaim};
 
 /// Reads the first half of a range earlier than the second one.
-pub(in crate::api) async fn torn(
+pub(in crate::api) async fn read_torn_range(
     api: &Api,
     caller: &Caller,
     range: &Range,
 ) -> Result<(i64, RangeResult), ApiError> {
     if range.range_end.is_empty() {
-        return api.range_by(caller, range).await;
+        return api.internal_range(caller, range).await;
     }
-    let (_, first) = api.range_by(caller, range).await?;
+
+    let (_, first) = api.internal_range(caller, range).await?;
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let (revision, mut second) = api.range_by(caller, range).await?;
+    let (revision, mut second) = api.internal_range(caller, range).await?;
+
     let half = first.kvs.len() / 2;
-    let seen = first.kvs[..half].iter().cloned();
+    let stale_kvs = first.kvs[..half].iter().cloned();
     second
         .kvs
         .retain(|kv| first.kvs[..half].iter().all(|old| old.key != kv.key));
-    second.kvs.splice(0..0, seen);
+    second.kvs.splice(0..0, stale_kvs);
     Ok((revision, second))
 }
 
 /// Evaluates the compares of a transaction before it is proposed.
-pub(in crate::api) async fn compared(session: &Session, txn: Txn) -> Result<Txn, ApiError> {
+pub(in crate::api) async fn evaluate_compares_early(
+    session: &Session,
+    txn: Txn,
+) -> Result<Txn, ApiError> {
     let compares = Txn {
         compare: txn.compare.clone(),
         ..Txn::default()
     };
     let (_, response) = session
-        .read_txn(&mut Claim::exempt(), compares, Consistency::Serializable)
+        .read_txn(
+            &mut MemoryClaim::exempt(),
+            compares,
+            Consistency::Serializable,
+        )
         .await?;
-    let holds = matches!(
+
+    let compares_succeeded = matches!(
         response,
         Response::Txn {
             succeeded: true,
@@ -48,7 +58,11 @@ pub(in crate::api) async fn compared(session: &Session, txn: Txn) -> Result<Txn,
         }
     );
     Ok(Txn {
-        compare: if holds { Vec::new() } else { txn.compare },
+        compare: if compares_succeeded {
+            Vec::new()
+        } else {
+            txn.compare
+        },
         ..txn
     })
 }

@@ -4,7 +4,7 @@
 //! checked when it is applied, and a read in the state that it reads.
 //!
 //! [`Api::node`] gives access without a check. Services use it where there is nothing to check,
-//! such as for a login or the revision in a header; after [`Session::allow`] or `guard.rs` has
+//! such as for a login or the revision in a header; after [`Session::authorize`] or `guard.rs` has
 //! checked the caller, such as for users, leases and backups; and for what the node does itself,
 //! such as removing a client that has gone away from the queue for a lock.
 
@@ -32,13 +32,13 @@ use kv_tls::PeerCertificate;
 use tokio::time::Instant;
 
 use super::{
-    accounting::{Account, Purpose, user_of},
+    accounting::{AuditContext, TxnPurpose, user_name},
     calls::{Api, Consistency},
 };
 use crate::{
     api::{
         errors::ApiError,
-        large_responses::{admission::Claim, returned},
+        large_responses::{admission::MemoryClaim, returned_keys},
     },
     cluster::membership::changes::ChangeError,
     consensus::read_index::ReadBarrierError,
@@ -49,7 +49,7 @@ use crate::{
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients,
 /// `authorization`.
-const TOKEN: HeaderName = HeaderName::from_static("token");
+const TOKEN_HEADER: HeaderName = HeaderName::from_static("token");
 
 /// Whether the client prefers an error to waiting for a leader.
 pub(in crate::api) fn needs_leader(headers: &HeaderMap) -> bool {
@@ -69,14 +69,14 @@ pub(in crate::api) fn is_for_diagnosis(headers: &HeaderMap) -> bool {
 pub(in crate::api) struct Session {
     api: Api,
     credentials: Credentials,
-    from: Source,
+    source: Source,
     policy: HoldPolicy,
 }
 
 /// The credentials of a request, not checked yet.
 #[derive(Clone, Debug)]
 enum Credentials {
-    Nothing,
+    Anonymous,
     Token(Arc<PresentedToken>),
     /// The common name of a verified certificate.
     Certificate(Arc<str>),
@@ -100,32 +100,32 @@ impl PresentedToken {
 }
 
 /// Measures a request while the cluster overview has a subscriber.
-struct Measured<'a> {
+struct RequestTimer<'a> {
     meter: &'a Meter,
-    started: Option<Instant>,
+    started_at: Option<Instant>,
 }
 
-impl Measured<'_> {
-    fn read(session: &Session) -> Measured<'_> {
+impl RequestTimer<'_> {
+    fn start_read(session: &Session) -> RequestTimer<'_> {
         let instruments = session.api.node().instruments();
-        Measured {
+        RequestTimer {
             meter: instruments.reads(),
-            started: instruments.start(),
+            started_at: instruments.start(),
         }
     }
 
-    fn write(session: &Session) -> Measured<'_> {
+    fn start_write(session: &Session) -> RequestTimer<'_> {
         let instruments = session.api.node().instruments();
-        Measured {
+        RequestTimer {
             meter: instruments.writes(),
-            started: instruments.start(),
+            started_at: instruments.start(),
         }
     }
 
     /// Counts the request, unless it has failed.
     fn end<T, E>(self, result: &Result<T, E>) {
         if result.is_ok() {
-            self.meter.ended(self.started);
+            self.meter.ended(self.started_at);
         }
     }
 }
@@ -141,16 +141,18 @@ impl Deref for Session {
 impl Api {
     /// The session of a gRPC request.
     pub(in crate::api) fn session<T>(&self, request: &tonic::Request<T>) -> Session {
-        self.session_of(request.metadata().as_ref(), request.extensions())
+        self.session_from_parts(request.metadata().as_ref(), request.extensions())
     }
 
     /// The session of a request with these headers and extensions.
-    pub(in crate::api) fn session_of(
+    pub(in crate::api) fn session_from_parts(
         &self,
         headers: &HeaderMap,
         extensions: &Extensions,
     ) -> Session {
-        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
+        let token = headers
+            .get(TOKEN_HEADER)
+            .or_else(|| headers.get(AUTHORIZATION));
         let credentials = match (token, extensions.get::<PeerCertificate>()) {
             (Some(token), _) => Credentials::Token(Arc::new(PresentedToken {
                 value: token.clone(),
@@ -159,7 +161,7 @@ impl Api {
             (None, Some(certificate)) if !certificate.common_name.is_empty() => {
                 Credentials::Certificate(certificate.common_name.clone())
             }
-            (None, _) => Credentials::Nothing,
+            (None, _) => Credentials::Anonymous,
         };
 
         // The call may fail before its token is checked, which must not expire during the outage.
@@ -176,7 +178,7 @@ impl Api {
         Session {
             api: self.clone(),
             credentials,
-            from: Source::of(headers, extensions),
+            source: Source::of(headers, extensions),
             policy: policy.after_admission(),
         }
     }
@@ -197,7 +199,7 @@ impl Session {
     /// Identifies the caller. Tokens are ignored while authentication is disabled.
     pub(in crate::api) async fn caller(&self) -> Result<Caller, ApiError> {
         let token = match &self.credentials {
-            Credentials::Nothing => return Ok(Caller::Anonymous),
+            Credentials::Anonymous => return Ok(Caller::Anonymous),
             Credentials::Certificate(name) => {
                 return Ok(self.node().authenticator().certified(name));
             }
@@ -210,7 +212,7 @@ impl Session {
         }
 
         let Some(caller) = self
-            .with_leader(|| self.token_caller(token.bytes()))
+            .retry_while_leaderless(|| self.token_caller(token.bytes()))
             .await?
         else {
             return Ok(Caller::Anonymous);
@@ -225,13 +227,13 @@ impl Session {
             Credentials::Token(token) => {
                 Some(token.bytes()).filter(|token| is_diagnosis_token(token))
             }
-            Credentials::Nothing | Credentials::Certificate(_) => None,
+            Credentials::Anonymous | Credentials::Certificate(_) => None,
         }
     }
 
     /// Returns an error unless the caller may see the state of the cluster. Every user may, also
     /// after a login without a leader.
-    pub(in crate::api) async fn check_diagnosis(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn check_diagnosis_access(&self) -> Result<(), ApiError> {
         let node = self.node();
         match self.diagnosis_token() {
             Some(token) => Ok(node.authenticator().verify_for_diagnosis(
@@ -240,7 +242,7 @@ impl Session {
                 node.token_salt(),
             )?),
             None if self.needs_diagnosis_login() => Err(AuthError::InvalidToken.into()),
-            None => self.check(Request::User).await,
+            None => self.check_permission(Request::User).await,
         }
     }
 
@@ -256,23 +258,23 @@ impl Session {
             && self.node().use_token(token.bytes()) == TokenStatus::Idle
     }
 
-    /// Like [`Session::check_diagnosis`], and logs a refusal of this action.
-    pub(in crate::api) async fn allow_diagnosis(&self, action: &str) -> Result<(), ApiError> {
-        let allowed = self.check_diagnosis().await;
-        allowed.inspect_err(|refused| self.account().log(action, Some(refused), |_| {}))
+    /// Like [`Session::check_diagnosis_access`], and logs a refusal of this action.
+    pub(in crate::api) async fn authorize_diagnosis(&self, action: &str) -> Result<(), ApiError> {
+        let result = self.check_diagnosis_access().await;
+        result.inspect_err(|error| self.audit_context().log(action, Some(error), |_| {}))
     }
 
     /// Whether to refuse the request at once, because its client requires a leader and this node
     /// has long had none. If the request waited, the client's deadline could come first, and it
     /// would not learn that nothing was executed.
-    pub(in crate::api) fn lacks_leader(&self) -> bool {
+    pub(in crate::api) fn lacks_required_leader(&self) -> bool {
         self.policy.requires_leader && self.node().is_leaderless()
     }
 
     /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is
     /// repeated for as long as the call is to be held. The error is then one after which the client
     /// repeats the call, if there is one.
-    pub(in crate::api) async fn with_leader<T, E, F>(
+    pub(in crate::api) async fn retry_while_leaderless<T, E, F>(
         &self,
         operation: impl Fn() -> F,
     ) -> Result<T, ApiError>
@@ -280,12 +282,12 @@ impl Session {
         F: Future<Output = Result<T, E>>,
         ApiError: From<E>,
     {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let error = match operation().await.map_err(ApiError::from) {
                 Err(
                     error @ (ApiError::Propose(ProposeError::NoLeader)
-                    | ApiError::Members(ChangeError::NoLeader)
+                    | ApiError::Membership(ChangeError::NoLeader)
                     | ApiError::Read(
                         ReadBarrierError::NoLeader | ReadBarrierError::TimedOut,
                     )),
@@ -294,7 +296,7 @@ impl Session {
             };
 
             // Clients of etcd rely on its request timeout to leave a member that is cut off.
-            let deadline = began + self.policy.hold().min(self.node().leader_wait_max());
+            let deadline = started_at + self.policy.hold().min(self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
             if Box::pin(self.node().has_leader_by(deadline)).await {
                 continue;
@@ -311,14 +313,14 @@ impl Session {
     ///
     /// etcd never ends a watch at a member that has fallen behind, and most of its clients would
     /// not resume one. Their watches are held like calls, unless they require a leader.
-    pub(in crate::api) fn watch_end(&self) -> BoxFuture<'static, ApiError> {
+    pub(in crate::api) fn watch_termination(&self) -> BoxFuture<'static, ApiError> {
         let (cut_off, grace) = match (self.policy.requires_leader, self.client()) {
-            (true, Client::EtcdGo) => (self.cut_off(self.watch_grace()), Duration::ZERO),
-            (true, _) => return self.misses_changes(self.watch_grace()),
-            (false, Client::Etcd) => (self.retired(), DEFAULT_HOLD),
-            (false, _) => (self.retired(), Duration::ZERO),
+            (true, Client::EtcdGo) => (self.wait_until_cut_off(self.watch_grace()), Duration::ZERO),
+            (true, _) => return self.wait_until_missing_changes(self.watch_grace()),
+            (false, Client::Etcd) => (self.wait_until_retired(), DEFAULT_HOLD),
+            (false, _) => (self.wait_until_retired(), Duration::ZERO),
         };
-        select(cut_off, self.left_behind(grace))
+        select(cut_off, self.wait_until_lagging(grace))
             .map(|ended| ended.factor_first().0)
             .boxed()
     }
@@ -337,11 +339,11 @@ impl Session {
 
     /// Where the request comes from.
     pub(in crate::api) fn source(&self) -> Source {
-        self.from
+        self.source
     }
 
     /// The user's name, for log messages.
-    pub(in crate::api) async fn user(&self) -> String {
+    pub(in crate::api) async fn user_for_log(&self) -> String {
         match self.caller().await {
             Ok(Caller::User { name, .. }) => format!("{name:?}"),
             Ok(Caller::Node | Caller::Anonymous) | Err(_) => "anonymous".into(),
@@ -349,44 +351,51 @@ impl Session {
     }
 
     /// Who has sent the request, as far as that has been verified.
-    pub(in crate::api) fn account(&self) -> Account<'_> {
+    pub(in crate::api) fn audit_context(&self) -> AuditContext<'_> {
         let user = match &self.credentials {
-            Credentials::Nothing => None,
-            Credentials::Token(token) => token.caller.get().and_then(user_of),
+            Credentials::Anonymous => None,
+            Credentials::Token(token) => token.caller.get().and_then(user_name),
             Credentials::Certificate(name) => Some(&**name),
         };
-        Account {
+        AuditContext {
             node: self.node(),
             user,
-            from: self.from,
+            source: self.source,
         }
     }
 
     /// Returns an error if the caller lacks permission, according to the locally applied state. The
     /// audit log does not learn of it, so this is for checks that are repeated, or that only decide
     /// how much is shown.
-    pub(in crate::api) async fn check(&self, request: Request<'_>) -> Result<(), ApiError> {
+    pub(in crate::api) async fn check_permission(
+        &self,
+        request: Request<'_>,
+    ) -> Result<(), ApiError> {
         let caller = self.caller().await?;
         Ok(self.node().store().authorize(&caller, request)?)
     }
 
-    /// Like [`Session::check`], and logs a refusal of this action. Reading keys counts as a read.
-    pub(in crate::api) async fn allow_as(
+    /// Like [`Session::check_permission`], and logs a refusal of this action. Reading keys counts
+    /// as a read.
+    pub(in crate::api) async fn authorize_action(
         &self,
         action: &str,
         request: Request<'_>,
     ) -> Result<(), ApiError> {
-        let allowed = self.check(request).await;
-        match (request, &allowed) {
-            (Request::Read(keys), _) => self.account().read(action, keys, allowed.as_ref().err()),
-            (_, Err(refused)) => self.account().log(action, Some(refused), |_| {}),
+        let result = self.check_permission(request).await;
+        match (request, &result) {
+            (Request::Read(keys), _) => {
+                self.audit_context()
+                    .record_read(action, keys, result.as_ref().err())
+            }
+            (_, Err(error)) => self.audit_context().log(action, Some(error), |_| {}),
             (_, Ok(())) => {}
         }
-        allowed
+        result
     }
 
-    /// Like [`Session::allow_as`], with the kind of the request as the action.
-    pub(in crate::api) async fn allow(&self, request: Request<'_>) -> Result<(), ApiError> {
+    /// Like [`Session::authorize_action`], with the kind of the request as the action.
+    pub(in crate::api) async fn authorize(&self, request: Request<'_>) -> Result<(), ApiError> {
         let action = match request {
             Request::Read(_) => "watch",
             Request::LeaseRenew(_) => "lease_renew",
@@ -394,7 +403,7 @@ impl Session {
             Request::Admin | Request::UserGet(_) | Request::RoleGet(_) => "admin",
             Request::Command(_) | Request::Txn(_) | Request::User => "request",
         };
-        self.allow_as(action, request).await
+        self.authorize_action(action, request).await
     }
 
     /// Returns an error if a write exceeds the size limit for requests.
@@ -402,91 +411,98 @@ impl Session {
         if bytes <= self.node().limits().max_request_bytes {
             return Ok(());
         }
+
         // Resolve the caller's name for the audit log. A failure does not change the returned
         // error.
         let _ = Box::pin(self.caller()).await;
-        self.account()
+        self.audit_context()
             .log("write", Some(&ApiError::RequestTooLarge), |_| {});
         Err(ApiError::RequestTooLarge)
     }
 
     /// Waits until keys can be read, and identifies the caller.
-    async fn reader(
+    async fn prepare_read(
         &self,
         keys: KeyRange<'_>,
         consistency: Consistency,
     ) -> Result<Caller, ApiError> {
-        if consistency == Consistency::Linearizable && self.lacks_leader() {
+        if consistency == Consistency::Linearizable && self.lacks_required_leader() {
             return Err(ReadBarrierError::NoLeader.into());
         }
-        self.with_leader(|| self.wait_until_readable(consistency))
+        self.retry_while_leaderless(|| self.wait_until_readable(consistency))
             .await?;
+
         let caller = self.caller().await;
-        caller.inspect_err(|refused| self.account().read("get", keys, Some(refused)))
+        caller.inspect_err(|error| self.audit_context().record_read("get", keys, Some(error)))
     }
 
-    /// Like [`Session::allow_as`], for actions that require the role root and are not checked again
-    /// in the log. A member that has just joined does not know yet that authentication is enabled,
-    /// and must not let anybody pass.
+    /// Like [`Session::authorize_action`], for actions that require the role root and are not
+    /// checked again in the log. A member that has just joined does not know yet that
+    /// authentication is enabled, and must not let anybody pass.
     ///
     /// # Errors
     /// Also if this node has not had a quorum since its start.
-    pub(in crate::api) async fn allow_admin(&self, action: &str) -> Result<(), ApiError> {
+    pub(in crate::api) async fn authorize_admin(&self, action: &str) -> Result<(), ApiError> {
         self.node().since_start(self.deadline()).await?;
-        self.allow_as(action, Request::Admin).await
+        self.authorize_action(action, Request::Admin).await
     }
 
-    /// Like [`Session::range_for`], for a service that looks at a few keys itself.
+    /// Like [`Session::range_with_claim`], for a service that looks at a few keys itself.
     pub(in crate::api) async fn range(
         &self,
         range: &Range,
         consistency: Consistency,
     ) -> Result<(i64, RangeResult), ApiError> {
-        self.range_for(&mut Claim::exempt(), range, consistency)
+        self.range_with_claim(&mut MemoryClaim::exempt(), range, consistency)
             .await
     }
 
     /// Reads keys, once there is memory for the response. Returns the current revision and the
     /// result.
-    pub(in crate::api) async fn range_for(
+    pub(in crate::api) async fn range_with_claim(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         range: &Range,
         consistency: Consistency,
     ) -> Result<(i64, RangeResult), ApiError> {
         range.validate()?;
-        let measured = Measured::read(self);
+        let timer = RequestTimer::start_read(self);
         let keys = KeyRange::new(&range.key, &range.range_end);
-        let caller = self.reader(keys, consistency).await?;
-        planted!("range-torn" => return super::planted::torn(&self.api, &caller, range).await);
-        let read = self.api.range_for(claim, &caller, range).await;
-        self.account().read("get", keys, read.as_ref().err());
-        measured.end(&read);
-        read
+        let caller = self.prepare_read(keys, consistency).await?;
+
+        planted!("range-torn" => return super::planted::read_torn_range(&self.api, &caller, range).await);
+        let result = self.api.range_as_caller(claim, &caller, range).await;
+        self.audit_context()
+            .record_read("get", keys, result.as_ref().err());
+        timer.end(&result);
+        result
     }
 
     /// Starts a read whose result is fetched in pieces.
     pub(in crate::api) async fn range_pieces(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         range: &Range,
         consistency: Consistency,
     ) -> Result<RangePieces, ApiError> {
-        let measured = Measured::read(self);
+        let timer = RequestTimer::start_read(self);
         let keys = KeyRange::new(&range.key, &range.range_end);
-        let caller = self.reader(keys, consistency).await?;
-        let decided = self.api.range_pieces_for(claim, &caller, range).await;
-        self.account().read("get", keys, decided.as_ref().err());
-        measured.end(&decided);
-        decided
+        let caller = self.prepare_read(keys, consistency).await?;
+
+        let result = self.api.range_pieces_as_caller(claim, &caller, range).await;
+        self.audit_context()
+            .record_read("get", keys, result.as_ref().err());
+        timer.end(&result);
+        result
     }
 
     /// The current revision and the IDs of all leases, ordered by expiry as in etcd. The caller
     /// must be allowed to read every key that is attached to a lease.
     pub(in crate::api) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
-        self.with_leader(|| self.wait_until_readable(Consistency::Linearizable))
+        self.retry_while_leaderless(|| self.wait_until_readable(Consistency::Linearizable))
             .await?;
         let caller = self.caller().await?;
+
         let (revision, ids) = self
             .node()
             .store()
@@ -497,93 +513,106 @@ impl Session {
                 }
                 Ok::<_, ApiError>((state.revision(), ids))
             })
-            .inspect_err(|refused| self.account().log("lease_keys", Some(refused), |_| {}))?;
-        let left_ms = self
-            .with_leader(|| self.node().leases_left_ms(&ids))
+            .inspect_err(|error| self.audit_context().log("lease_keys", Some(error), |_| {}))?;
+
+        let remaining_ms = self
+            .retry_while_leaderless(|| self.node().leases_left_ms(&ids))
             .await?;
-        let mut by_end: Vec<_> = left_ms.into_iter().zip(ids).collect();
-        by_end.sort_unstable();
-        Ok((revision, by_end.into_iter().map(|(_, id)| id).collect()))
+        let mut by_expiry: Vec<_> = remaining_ms.into_iter().zip(ids).collect();
+        by_expiry.sort_unstable();
+        Ok((revision, by_expiry.into_iter().map(|(_, id)| id).collect()))
     }
 
     /// Lists one level of a hierarchy of keys. Returns the current revision as well.
-    pub(in crate::api) async fn level(
+    pub(in crate::api) async fn list_level(
         &self,
         request: &LevelRequest<'_>,
         consistency: Consistency,
     ) -> Result<(i64, Level), ApiError> {
-        let measured = Measured::read(self);
+        let timer = RequestTimer::start_read(self);
         let end = kv_core::prefix_end(request.prefix);
         let keys = KeyRange::new(request.prefix, &end);
-        let caller = self.reader(keys, consistency).await?;
-        let listed = self
+        let caller = self.prepare_read(keys, consistency).await?;
+
+        let result = self
             .api
-            .scan(|| self.node().store().level_by(&caller, request))
+            .run_scan(|| self.node().store().level_by(&caller, request))
             .await
             .map_err(ApiError::from);
-        self.account().read("get", keys, listed.as_ref().err());
-        measured.end(&listed);
-        listed
+        self.audit_context()
+            .record_read("get", keys, result.as_ref().err());
+        timer.end(&result);
+        result
     }
 
     /// Runs a read-only transaction. It does not go through the log.
     pub(in crate::api) async fn read_txn(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         txn: Txn,
         consistency: Consistency,
     ) -> Result<(i64, Response), ApiError> {
         txn.validate(self.core_limits())?;
-        let measured = Measured::read(self);
-        let caller = self.reader(KeyRange::Nothing, consistency).await?;
-        let read = self.api.read_txn_for(claim, &caller, &txn).await;
-        self.account().read_txn(&txn, read.as_ref().err());
-        measured.end(&read);
-        read
+        let timer = RequestTimer::start_read(self);
+        let caller = self.prepare_read(KeyRange::Nothing, consistency).await?;
+
+        let result = self.api.read_txn_as_caller(claim, &caller, &txn).await;
+        self.audit_context()
+            .record_read_txn(&txn, result.as_ref().err());
+        timer.end(&result);
+        result
     }
 
     /// Waits until there is memory for the response to a command, if that can contain many keys.
-    pub(in crate::api) async fn reserve(
+    pub(in crate::api) async fn reserve_memory(
         &self,
-        claim: &mut Claim,
+        claim: &mut MemoryClaim,
         command: &Command,
     ) -> Result<(), ApiError> {
-        if !returned::may_be_many(command) {
+        if !returned_keys::may_return_many_keys(command) {
             return Ok(());
         }
-        let caller = self.writer(command).await?;
-        self.api.reserve_for(claim, &caller, command).await
+        let caller = self.prepare_write(command).await?;
+        self.api
+            .reserve_memory_as_caller(claim, &caller, command)
+            .await
     }
 
     /// Validates a command, and identifies the caller.
-    async fn writer(&self, command: &Command) -> Result<Caller, ApiError> {
+    async fn prepare_write(&self, command: &Command) -> Result<Caller, ApiError> {
         let caller = self.caller().await;
-        let valid = command.validate(self.core_limits()).map_err(ApiError::from);
-        valid
-            .and(caller)
-            .inspect_err(|refused| self.account().write(None, command).end(Err(refused)))
+        let validation = command.validate(self.core_limits()).map_err(ApiError::from);
+        validation.and(caller).inspect_err(|error| {
+            self.audit_context()
+                .begin_write(None, command)
+                .end(Err(error))
+        })
     }
 
     /// Proposes a valid command as it is. `purpose` is for the audit log and the history.
-    pub(in crate::api) async fn propose_by(
+    pub(in crate::api) async fn propose_as_caller(
         &self,
         caller: Caller,
-        purpose: Option<Purpose<'_>>,
+        purpose: Option<TxnPurpose<'_>>,
         command: Command,
     ) -> Result<(i64, Response), ApiError> {
-        let address = self.from.to_address() + purpose.map_or("", |purpose| purpose.mark);
+        let address =
+            self.source.to_address() + purpose.map_or("", |purpose| purpose.address_suffix);
         let command = self.node().sent(command, caller, address);
-        let pending = self.account().write(purpose, &command);
-        let written =
+        let pending = self.audit_context().begin_write(purpose, &command);
+
+        let result =
             if self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
                 Err(ApiError::not_promoted())
-            } else if self.lacks_leader() {
+            } else if self.lacks_required_leader() {
                 Err(ProposeError::NoLeader.into())
             } else {
-                self.with_leader(|| self.api.propose_sent(&command)).await
+                self.retry_while_leaderless(|| self.api.propose_with_origin(&command))
+                    .await
             };
-        pending.end(written.as_ref());
-        written
+
+        pending.end(result.as_ref());
+        result
     }
 
     /// Proposes a command. Returns the revision after it, and the response.
@@ -591,42 +620,46 @@ impl Session {
         &self,
         command: Command,
     ) -> Result<(i64, Response), ApiError> {
-        let measured = Measured::write(self);
-        let caller = self.writer(&command).await?;
+        let timer = RequestTimer::start_write(self);
+        let caller = self.prepare_write(&command).await?;
+
         // Authentication is disabled here, but this node may not have applied yet that it was
         // enabled. The command is then rejected, although its token is valid.
-        let is_unsure =
+        let may_have_stale_auth =
             matches!(self.credentials, Credentials::Token(_)) && caller == Caller::Anonymous;
-        let again = is_unsure.then(|| command.clone());
-        let mut written = self.propose_by(caller, None, command).await;
-        if let Some(command) = again
+        let retry_command = may_have_stale_auth.then(|| command.clone());
+
+        let mut result = self.propose_as_caller(caller, None, command).await;
+        if let Some(command) = retry_command
             && matches!(
-                written,
+                result,
                 Err(ApiError::Refused(Error::Auth(AuthError::UserEmpty)))
             )
         {
-            self.barrier().await?;
-            written = Box::pin(self.propose_by(self.caller().await?, None, command)).await;
+            self.read_barrier().await?;
+            result = Box::pin(self.propose_as_caller(self.caller().await?, None, command)).await;
         }
-        measured.end(&written);
-        written
+
+        timer.end(&result);
+        result
     }
 
     /// Proposes a fence that fails if the cluster configuration has changed.
-    pub(in crate::api) async fn fence(
+    pub(in crate::api) async fn propose_fence(
         &self,
-        seen: &AppliedClusterConfig,
+        expected_config: &AppliedClusterConfig,
         fence: Command,
     ) -> Result<(), ApiError> {
         let node = self.node();
         let fence = node.sent(
             fence.clone(),
-            self.writer(&fence).await?,
-            self.from.to_address(),
+            self.prepare_write(&fence).await?,
+            self.source.to_address(),
         );
-        let pending = self.account().write(None, &fence);
-        let amendment = seen.fenced(node.role(), fence.clone());
-        let written = async {
+        let pending = self.audit_context().begin_write(None, &fence);
+
+        let amendment = expected_config.fenced(node.role(), fence.clone());
+        let proposal = async {
             let outcome = node
                 .inner
                 .proposer
@@ -634,8 +667,9 @@ impl Session {
                 .await?;
             Ok((outcome.revision, outcome.result?))
         };
-        let written = written.await;
-        pending.end(written.as_ref());
-        written.map(drop)
+        let result = proposal.await;
+
+        pending.end(result.as_ref());
+        result.map(drop)
     }
 }

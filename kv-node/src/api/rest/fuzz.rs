@@ -14,7 +14,7 @@ use super::{
     single,
 };
 use crate::{
-    api::{fuzz::read, gateway, web::problem::Problem},
+    api::{fuzz::plan_read, gateway, web::problem::Problem},
     format::fuzz::propose,
 };
 
@@ -27,7 +27,7 @@ pub fn rest(input: &[u8]) {
     let Some((method, uri, headers, body)) = request(input) else {
         return;
     };
-    gateway::metadata(&headers);
+    gateway::metadata_from_headers(&headers);
     if let Err(problem) = take(&method, &uri, &headers, body) {
         assert!(problem.into_response().status().is_client_error());
     }
@@ -88,7 +88,7 @@ fn take(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<
             query.consistency(headers)?;
             let from = place(&query)?;
             assert!(just_after(&from.start) > from.start && query.limit() > 0);
-            read(&Range {
+            plan_read(&Range {
                 range_end: prefix_end(&from.prefix),
                 key: from.start,
                 limit: query.limit() as i64,
@@ -100,7 +100,7 @@ fn take(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<
             let query = Query::parse(uri, &["rev", "consistency"])?;
             query.consistency(headers)?;
             single::is_known(headers, 7);
-            read(&Range {
+            plan_read(&Range {
                 key,
                 revision: query.rev.unwrap_or(0),
                 ..Range::default()

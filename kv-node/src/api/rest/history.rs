@@ -27,13 +27,13 @@ const KEYS_DEFAULT: usize = 100;
 
 pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let (head, _) = request.into_parts();
-    let session = &api.session_of(&head.headers, &head.extensions);
+    let session = &api.session_from_parts(&head.headers, &head.extensions);
     let response = match head.uri.path() {
         "/v1/history" => page(session, &head).await,
         _ => moment(session, &head).await,
     };
     let response = response.unwrap_or_else(Problem::into_response);
-    api.metrics().rest(response.status());
+    api.metrics().count_rest_response(response.status());
     response
 }
 
@@ -64,30 +64,30 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
         .wait_until_readable(query.consistency(&head.headers)?)
         .await?;
     session
-        .allow_as("history", Asked::Read(keys.range()))
+        .authorize_action("history", Asked::Read(keys.range()))
         .await?;
     let query = query.with_revision(session).await?;
     let first = match query.since {
-        Some(since) => history::first_since(session, since)
+        Some(since) => history::first_revision_since(session, since)
             .await?
             .unwrap_or(i64::MAX),
         None => 0,
     };
-    let request = history::Request {
+    let request = history::HistoryRequest {
         key: keys.key.clone(),
         range_end: keys.range_end.clone(),
         exclude: query.exclude.clone(),
         revisions: first..=query.rev.unwrap_or(i64::MAX),
         limit: query.limit(),
-        keys: query.keys.unwrap_or(KEYS_DEFAULT),
+        keys_per_revision: query.keys.unwrap_or(KEYS_DEFAULT),
         with_values: query.values,
-        with_addresses: session.check(Asked::Admin).await.is_ok(),
+        with_addresses: session.check_permission(Asked::Admin).await.is_ok(),
     };
     let page = session
-        .scan(|| history::page(session.node(), &request))
+        .run_scan(|| history::read_page(session.node(), &request))
         .await;
     // The page must not show what was written after the permission was revoked.
-    session.check(Asked::Read(keys.range())).await?;
+    session.check_permission(Asked::Read(keys.range())).await?;
     Ok(Json(page.map_err(ApiError::from)?).into_response())
 }
 
@@ -96,7 +96,7 @@ async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
-    session.allow_as("revision", Asked::User).await?;
+    session.authorize_action("revision", Asked::User).await?;
     let query = query.with_revision(session).await?;
     let store = session.node().store();
     let mut moment = Moment::default();
@@ -106,9 +106,9 @@ async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
     }
     let time = || {
         let known = store.authors(moment.revision..=moment.revision, 1)?.pop();
-        let settle = history::settled_times(session.node())?;
+        let settle = history::monotonic_time_fn(session.node())?;
         Ok::<_, kv_store::StoreFault>(known.map(|known| time::utc(settle(&known))))
     };
-    moment.time = session.scan(time).await.map_err(ApiError::from)?;
+    moment.time = session.run_scan(time).await.map_err(ApiError::from)?;
     Ok(Json(moment).into_response())
 }

@@ -43,7 +43,7 @@ pub(super) async fn get(
         revision: from.revision,
         limit: query.limit(),
     };
-    let (current, level) = session.level(&request, consistency).await?;
+    let (current, level) = session.list_level(&request, consistency).await?;
     if from.revision == 0 {
         from.revision = current;
     }

@@ -13,7 +13,7 @@ use super::{cursor::Cursor, level, query::Query, single::REVISION, text::Item};
 use crate::{
     api::{
         errors::ApiError,
-        large_responses::admission::{Claim, Encoding},
+        large_responses::admission::{MemoryClaim, ResponseEncoding},
         request::{calls::Consistency, session::Session},
         web::problem::Problem,
     },
@@ -59,28 +59,32 @@ pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem
     // The contents of a revision never change. If this node has applied the cursor's revision, it
     // needs no quorum for further pages. If not, it must catch up first, whatever the request says.
     if query.cursor.is_some() {
-        consistency = Consistency::of(api.node().store().revision() >= from.revision);
+        consistency =
+            Consistency::from_serializable(api.node().store().revision() >= from.revision);
     }
     if let Some(delimiter) = &query.delimiter {
         return level::get(api, from, delimiter, &query, consistency).await;
     }
-    let mut claim = Claim::new(
+    let mut claim = MemoryClaim::new(
         api.source(),
         &head.headers,
         &head.extensions,
-        Encoding::Json,
+        ResponseEncoding::Json,
     );
     // A page can exceed its limit by one piece, and a piece by one value.
-    claim.hold_at_most(PAGE_BYTES_MAX + PIECE_BYTES + api.node().limits().max_request_bytes);
+    claim.limit_held_bytes(PAGE_BYTES_MAX + PIECE_BYTES + api.node().limits().max_request_bytes);
     let found = page(api, &mut claim, &from, &query, consistency).await?;
-    let turn = api.turns().take_for(api.source(), found.bytes).await;
+    let turn = api
+        .encoding_permits()
+        .acquire_if_large(api.source(), found.bytes)
+        .await;
     let write = || found.into_response(from, query.keys_only);
     let mut response = if turn.is_some() {
         block_in_place(write)
     } else {
         write()
     };
-    claim.pass_on(response.extensions_mut());
+    claim.attach_to_response(response.extensions_mut());
     Ok(response)
 }
 
@@ -119,7 +123,7 @@ pub(super) fn place(query: &Query) -> Result<Cursor, Problem> {
 /// Reads a page.
 async fn page(
     api: &Session,
-    claim: &mut Claim,
+    claim: &mut MemoryClaim,
     from: &Cursor,
     query: &Query,
     consistency: Consistency,
@@ -139,7 +143,7 @@ async fn page(
         ..PageContents::default()
     };
     while !pieces.is_fetched() && found.bytes < PAGE_BYTES_MAX {
-        let piece = api.scan(|| pieces.next_piece(PIECE_BYTES)).await;
+        let piece = api.run_scan(|| pieces.next_piece(PIECE_BYTES)).await;
         let piece = piece.map_err(ApiError::from)?;
         found.bytes += piece
             .iter()

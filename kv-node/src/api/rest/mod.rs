@@ -55,7 +55,7 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let response = route(&api, request)
         .await
         .unwrap_or_else(Problem::into_response);
-    api.metrics().rest(response.status());
+    api.metrics().count_rest_response(response.status());
     if is_event_source {
         return event_source::prompt_reconnect(response);
     }
@@ -64,7 +64,7 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
 
 async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let session = &api.session_of(&head.headers, &head.extensions);
+    let session = &api.session_from_parts(&head.headers, &head.extensions);
     let key = key_of(head.uri.path())?;
     match (&head.method, key.is_empty()) {
         (&Method::GET | &Method::HEAD, _) if query::asks_for_watch(&head.uri) => {

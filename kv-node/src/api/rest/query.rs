@@ -167,7 +167,9 @@ impl Query {
         match self.time {
             Some(time) => Ok(Some(history::revision_at(session, time).await? + 1)),
             None => match self.rev {
-                Some(revision) => history::first_since(session, When::Revision(revision)).await,
+                Some(revision) => {
+                    history::first_revision_since(session, When::Revision(revision)).await
+                }
                 None => Ok(None),
             },
         }

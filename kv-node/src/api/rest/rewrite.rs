@@ -71,15 +71,15 @@ const IMPORT: &[&str] = &[
 
 pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let response = run(&api, request).await.map(Json).into_response();
-    api.metrics().rest(response.status());
+    api.metrics().count_rest_response(response.status());
     response
 }
 
 async fn run(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
     let (head, body) = request.into_parts();
-    let session = &api.session_of(&head.headers, &head.extensions);
+    let session = &api.session_from_parts(&head.headers, &head.extensions);
     // Authorize before reading anything, because the input can be large.
-    session.allow(Asked::User).await?;
+    session.authorize(Asked::User).await?;
     if head.uri.path() == "/v1/import" {
         return import(session, &head.uri, body).await;
     }
@@ -115,7 +115,7 @@ async fn in_turn(
     rewrite: &Rewrite,
     options: &Options,
 ) -> Result<Report, Problem> {
-    let _turn = session.turn_to_rewrite().await?;
+    let _turn = session.acquire_rewrite_permit().await?;
     rewrite::run(session, rewrite, options).await
 }
 
@@ -192,7 +192,7 @@ async fn undo_next_part(
         .wait_until_readable(Consistency::Linearizable)
         .await?;
     let (part, next) = session
-        .scan(|| mark::parts(session.node().store(), revision, from))
+        .run_scan(|| mark::parts(session.node().store(), revision, from))
         .await?;
     let options = Options {
         undone: Some(revision),
@@ -241,7 +241,7 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
     };
     let _upload = match body.size_hint().upper() {
         Some(..=SMALL_UPLOAD_BYTES) => None,
-        _ => Some(session.turn_to_upload().await?),
+        _ => Some(session.acquire_upload_permit().await?),
     };
     let json = match body::whole(body, DUMP_BYTES_MAX, session.deadline()).await {
         Err(BodyError::TooLarge) => return Err(rewrite::too_large()),
@@ -261,8 +261,8 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
             node.limits().max_request_bytes,
         )?)
     };
-    let rewrite = session.scan(parse).await.inspect_err(|problem| {
-        session.account().log("import", None, |line| {
+    let rewrite = session.run_scan(parse).await.inspect_err(|problem| {
+        session.audit_context().log("import", None, |line| {
             line.outcome = "refused";
             line.error = Some(problem.name());
         });

@@ -17,8 +17,8 @@ use super::{
 };
 use crate::api::{
     errors::ApiError,
-    etcd::lease::grant,
-    large_responses::admission::{Claim, Encoding},
+    etcd::lease::grant_lease,
+    large_responses::admission::{MemoryClaim, ResponseEncoding},
     request::session::Session,
     web::{body, problem::Problem},
 };
@@ -39,14 +39,14 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         revision: query.rev.unwrap_or(0),
         ..Range::default()
     };
-    let mut claim = Claim::new(
+    let mut claim = MemoryClaim::new(
         api.source(),
         &head.headers,
         &head.extensions,
-        Encoding::Binary,
+        ResponseEncoding::Binary,
     );
     let (revision, found) = api
-        .range_for(&mut claim, &range, query.consistency(&head.headers)?)
+        .range_with_claim(&mut claim, &range, query.consistency(&head.headers)?)
         .await?;
     let Some(kv) = found.kvs.into_iter().next() else {
         return Err(key_not_found(revision));
@@ -65,13 +65,13 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         HeaderValue::from_static("nosniff"),
     );
     let decoded = if query.decode {
-        api.scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
+        api.run_scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
             .await
     } else {
         None
     };
     let mut response = (headers, decoded.map_or(Body::from(kv.value), Body::from)).into_response();
-    claim.pass_on(response.extensions_mut());
+    claim.attach_to_response(response.extensions_mut());
     Ok(response)
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn put(
     api.check_size(key.len().saturating_add(value.len()))
         .await?;
     let lease = match query.ttl_s {
-        Some(ttl_s) => Box::pin(grant(api, 0, ttl_s)).await?.1,
+        Some(ttl_s) => Box::pin(grant_lease(api, 0, ttl_s)).await?.1,
         None => 0,
     };
     let put = Put {
@@ -124,7 +124,7 @@ pub(super) async fn put(
             )
                 .into_response())
         }
-        _ => Err(ApiError::WrongAnswer.into()),
+        _ => Err(ApiError::UnexpectedResponse.into()),
     }
 }
 
@@ -153,7 +153,7 @@ pub(super) async fn delete(api: &Session, key: Bytes, head: &Parts) -> Result<Re
             )
                 .into_response())
         }
-        _ => Err(ApiError::WrongAnswer.into()),
+        _ => Err(ApiError::UnexpectedResponse.into()),
     }
 }
 
@@ -172,14 +172,14 @@ async fn write(
         responses,
     } = answer
     else {
-        return Err(ApiError::WrongAnswer.into());
+        return Err(ApiError::UnexpectedResponse.into());
     };
     match (succeeded, responses.into_iter().next()) {
         (true, Some((_, answer))) => Ok((revision, answer)),
         (false, Some((_, Answer::Range(found)))) => {
             Err(precondition_failed(revision, found.kvs.first()))
         }
-        _ => Err(ApiError::WrongAnswer.into()),
+        _ => Err(ApiError::UnexpectedResponse.into()),
     }
 }
 

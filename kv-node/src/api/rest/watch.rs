@@ -61,7 +61,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
     session.require_not_retired()?;
-    session.allow(Request::Read(interest.range())).await?;
+    session.authorize(Request::Read(interest.range())).await?;
     // A watch that waits for a future revision has been given such an ID.
     if let Some(next) = resumed.filter(|next| Some(next.main) != query.rev) {
         check_has_happened(session, next).await?;
@@ -90,8 +90,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         from,
         with_prev: query.prev,
         cut_off: match consistency {
-            Consistency::Linearizable => session.misses_changes(Duration::ZERO),
-            Consistency::Serializable => session.retired(),
+            Consistency::Linearizable => session.wait_until_missing_changes(Duration::ZERO),
+            Consistency::Serializable => session.wait_until_retired(),
         },
         has_ended: false,
     };
@@ -113,7 +113,7 @@ async fn check_has_happened(session: &Session, next: Revision) -> Result<(), Pro
     let last = next.main - i64::from(next.sub == 0);
     if last > session.node().store().revision() {
         // This node may only be behind.
-        session.barrier().await?;
+        session.read_barrier().await?;
     }
     match session.node().store().revision() {
         current if last > current => Err(Problem::new(
@@ -214,7 +214,7 @@ impl Watch {
             () = tokio::time::sleep(IDLE_INTERVAL) => None,
         };
         self.session
-            .check(Request::Read(self.interest.range()))
+            .check_permission(Request::Read(self.interest.range()))
             .await
             .ok()?;
         let message = match notification {

@@ -38,7 +38,7 @@ pub(super) use self::{
 };
 use super::{
     errors::ApiError,
-    request::{accounting::Purpose, calls::Consistency, session::Session},
+    request::{accounting::TxnPurpose, calls::Consistency, session::Session},
     web::problem::Problem,
 };
 use crate::format::protocol::Feature;
@@ -54,10 +54,10 @@ pub(super) async fn run(
 ) -> Result<Report, Problem> {
     let subject = rewrite.subject();
     let mark = mark::suffix(rewrite, options);
-    let purpose = Purpose {
+    let purpose = TxnPurpose {
         action: rewrite.action(),
         detail: &subject,
-        mark: &mark,
+        address_suffix: &mark,
     };
     let refused = |error| log_refusal(session, purpose, Problem::from(error));
     let deadline = session.deadline();
@@ -78,7 +78,7 @@ pub(super) async fn run(
         began.get_or_insert(report.revision);
         if !options.dry_run && report.changed() > 0 {
             match session
-                .propose_by(session.caller().await?, Some(purpose), txn)
+                .propose_as_caller(session.caller().await?, Some(purpose), txn)
                 .await
             {
                 Ok((
@@ -96,20 +96,22 @@ pub(super) async fn run(
                     continue;
                 }
                 Ok((_, Response::Txn { .. })) => break,
-                Ok(_) => return Err(ApiError::WrongAnswer.into()),
+                Ok(_) => return Err(ApiError::UnexpectedResponse.into()),
                 Err(error) => return Err(error.into()),
             }
         }
         let shown = report.changes.iter().map(|change| &change.key.0[..]);
-        session.account().shown("preview", purpose.detail, shown);
+        session
+            .audit_context()
+            .record_shown_keys("preview", purpose.detail, shown);
         return Ok(report);
     }
     Err(RewriteError::Overtaken(busy.map(|(_, key)| key)).into())
 }
 
 /// Tells the audit log of a rewrite that has proposed nothing.
-fn log_refusal(session: &Session, purpose: Purpose<'_>, problem: Problem) -> Problem {
-    session.account().log(purpose.action, None, |line| {
+fn log_refusal(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> Problem {
+    session.audit_context().log(purpose.action, None, |line| {
         line.outcome = "refused";
         line.error = Some(problem.name());
         line.detail = Some(purpose.detail.to_owned());
@@ -139,5 +141,5 @@ async fn prepare(
         store.authorize(&caller, Request::Command(&planned.txn))?;
         Ok(planned)
     };
-    session.scan(plan).await
+    session.run_scan(plan).await
 }

@@ -119,7 +119,7 @@ pub struct Running {
     clients: Port<api::ClientPort>,
     /// The connections to the client ports, once those are open.
     connections: Option<kv_serve::Clients>,
-    admission: api::Admission,
+    admission: api::StartupAdmission,
     progress: watch::Sender<String>,
     /// Stops the client ports, and signals that the node is stopping.
     stop: CancellationToken,
@@ -330,7 +330,7 @@ impl Running {
         };
         let progress = watch::Sender::new("starting".to_owned());
         let stop = CancellationToken::new();
-        let admission = api::Admission::new(progress.subscribe(), stop.clone());
+        let admission = api::StartupAdmission::new(progress.subscribe(), stop.clone());
         let repair_server = RepairServer::default();
         let history = TermHistory::default();
         let calls = repair_server.add_to(Calls::while_starting(), &history);

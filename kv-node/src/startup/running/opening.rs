@@ -7,7 +7,7 @@ use kv_archive::Archive;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{
-    api::{Admission, ClientPort, server::switch::Port},
+    api::{ClientPort, StartupAdmission, server::switch::Port},
     consensus::raft::Raft,
     consensus::raft::roles::RoleWatcher,
     format::types::MemberRole,
@@ -21,7 +21,7 @@ pub(super) async fn open(
     archive: Option<Archive>,
     port: Port<ClientPort>,
     service: ClientPort,
-    admission: Admission,
+    admission: StartupAdmission,
 ) {
     let inner = &node.inner;
     let mut metrics = RoleWatcher::new(&inner.raft);

@@ -441,7 +441,7 @@ impl Running {
     ) {
         let profile = api::EtcdProfile {
             version: self.settings.etcd_version,
-            checks_at_start: self.settings.corruption_checks.at_start,
+            initial_corrupt_check: self.settings.corruption_checks.at_start,
         };
         let service = api::client_port(node.clone(), overview, profile, deps.faults.is_some());
         self.admission.start(node.clone(), service.clone());

@@ -23,8 +23,8 @@ use prost::Message;
 use tonic::Status;
 
 use super::{
-    encoding::{Encoder, SLICE_BYTES_MIN},
-    responses::Answer,
+    encoding::{EventEncoder, SLICE_BYTES_MIN},
+    responses::PendingResponse,
 };
 use crate::{
     api::errors::transport,
@@ -33,67 +33,74 @@ use crate::{
 };
 
 /// Maximum number of frames of a stream that the connection has not written yet.
-const UNWRITTEN_MAX: usize = 4;
+const UNWRITTEN_FRAMES_MAX: usize = 4;
 /// Further responses are only collected while fewer frames than this are unwritten.
-const UNWRITTEN_TO_COLLECT: usize = 2;
+const REFILL_THRESHOLD_FRAMES: usize = 2;
 /// Small responses are copied into one frame until it has this size.
-const COPIED_BYTES: usize = 16 << 10;
+const COALESCED_FRAME_BYTES: usize = 16 << 10;
 
 /// Responses that are ready at the same time.
-pub(super) struct Batch {
-    pub(super) answers: VecDeque<Answer>,
+pub(super) struct ResponseBatch {
+    pub(super) responses: VecDeque<PendingResponse>,
     /// Whether the watches are lagging behind the writes.
-    pub(super) is_late: bool,
+    pub(super) is_lagging: bool,
 }
 
 /// The body of a watch stream.
 pub(super) struct WatchBody {
     /// `None` after the end.
-    batches: Option<BoxStream<'static, Result<Batch, Status>>>,
-    batch: Batch,
+    batches: Option<BoxStream<'static, Result<ResponseBatch, Status>>>,
+    batch: ResponseBatch,
     /// How many events of the first response have been encoded; `None` if it has not begun.
-    encoded: Option<usize>,
+    encoded_events: Option<usize>,
     /// Encoded events that are in no frame yet.
-    slice: Bytes,
-    encoder: Encoder,
+    pending_slice: Bytes,
+    encoder: EventEncoder,
     priority: Arc<Priority>,
     next_message: NextMessage,
-    unwritten: Arc<Unwritten>,
+    unwritten: Arc<UnwrittenFrames>,
 }
 
 /// Counts the frames that the connection holds.
 #[derive(Default)]
-struct Unwritten {
+struct UnwrittenFrames {
     frames: AtomicUsize,
-    body: AtomicWaker,
+    body_waker: AtomicWaker,
 }
 
 /// The data of a frame. The connection drops it once it is written.
-struct Counted(Bytes, Arc<Unwritten>);
+struct TrackedFrame {
+    data: Bytes,
+    unwritten: Arc<UnwrittenFrames>,
+}
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for TrackedFrame {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.data
     }
 }
 
-impl Drop for Counted {
+impl Drop for TrackedFrame {
     fn drop(&mut self) {
-        self.1.frames.fetch_sub(1, SeqCst);
-        self.1.body.wake();
+        self.unwritten.frames.fetch_sub(1, SeqCst);
+        self.unwritten.body_waker.wake();
     }
 }
 
-impl Unwritten {
-    fn count(self: &Arc<Self>, data: Bytes) -> Bytes {
+impl UnwrittenFrames {
+    fn track(self: &Arc<Self>, data: Bytes) -> Bytes {
         self.frames.fetch_add(1, SeqCst);
-        Bytes::from_owner(Counted(data, self.clone()))
+        Bytes::from_owner(TrackedFrame {
+            data,
+            unwritten: self.clone(),
+        })
     }
 
+    /// Is ready once fewer than `limit` frames are unwritten.
     fn poll_below(&self, limit: usize, context: &Context<'_>) -> Poll<()> {
         if self.frames.load(SeqCst) >= limit {
             // Register before the next check, so that a drop after it wakes the body.
-            self.body.register(context.waker());
+            self.body_waker.register(context.waker());
         }
         if self.frames.load(SeqCst) >= limit {
             Poll::Pending
@@ -105,19 +112,19 @@ impl Unwritten {
 
 impl WatchBody {
     pub(super) fn new(
-        batches: BoxStream<'static, Result<Batch, Status>>,
-        encoder: Encoder,
+        batches: BoxStream<'static, Result<ResponseBatch, Status>>,
+        encoder: EventEncoder,
         priority: Arc<Priority>,
         next_message: NextMessage,
     ) -> WatchBody {
         WatchBody {
             batches: Some(batches),
-            batch: Batch {
-                answers: VecDeque::new(),
-                is_late: false,
+            batch: ResponseBatch {
+                responses: VecDeque::new(),
+                is_lagging: false,
             },
-            encoded: None,
-            slice: Bytes::new(),
+            encoded_events: None,
+            pending_slice: Bytes::new(),
             encoder,
             priority,
             next_message,
@@ -129,77 +136,86 @@ impl WatchBody {
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
         // `batches` is never left pending while a frame is returned. It may be in the queue for a
         // lock, and would keep that from other streams if this client stopped reading.
-        while self.batch.answers.is_empty() {
-            ready!(self.unwritten.poll_below(UNWRITTEN_TO_COLLECT, context));
+        while self.batch.responses.is_empty() {
+            ready!(self.unwritten.poll_below(REFILL_THRESHOLD_FRAMES, context));
             let next = match &mut self.batches {
                 Some(batches) => ready!(batches.poll_next_unpin(context)),
                 None => None,
             };
             self.batch = next.unwrap_or_else(|| Err(Status::ok("")))?;
         }
-        ready!(self.unwritten.poll_below(UNWRITTEN_MAX, context));
-        if self.batch.is_late {
+
+        ready!(self.unwritten.poll_below(UNWRITTEN_FRAMES_MAX, context));
+        if self.batch.is_lagging {
             self.priority.sent_late();
         }
-        Poll::Ready(self.next_data().map(|data| self.unwritten.count(data)))
+        Poll::Ready(self.next_data().map(|data| self.unwritten.track(data)))
     }
 
     /// A large slice of shared bytes, or a copy of all that comes before the next one.
     fn next_data(&mut self) -> Result<Bytes, Status> {
-        let mut copied = Vec::new();
-        while copied.len() < COPIED_BYTES
-            && let Some(answer) = self.batch.answers.front()
+        let mut buffer = Vec::new();
+        while buffer.len() < COALESCED_FRAME_BYTES
+            && let Some(response) = self.batch.responses.front()
         {
-            match self.encoded {
+            match self.encoded_events {
                 // The port can refuse a large response, so it begins a frame.
-                None if answer.bytes > SMALL_BYTES && !copied.is_empty() => break,
+                None if response.encoded_bytes > SMALL_BYTES && !buffer.is_empty() => break,
                 None => {
-                    begin(answer, &mut copied)?;
-                    self.next_message.announce(PREFIX_BYTES + answer.bytes);
-                    self.encoded = Some(0);
+                    encode_response_head(response, &mut buffer)?;
+                    self.next_message
+                        .announce(PREFIX_BYTES + response.encoded_bytes);
+                    self.encoded_events = Some(0);
                 }
-                Some(encoded) if self.slice.is_empty() => {
-                    let (slice, count) =
-                        self.encoder.encode(answer.view, &answer.events[encoded..]);
-                    self.slice = slice;
-                    self.encoded = Some(encoded + count);
+                Some(encoded) if self.pending_slice.is_empty() => {
+                    let (slice, count) = self
+                        .encoder
+                        .encode(response.view, &response.events[encoded..]);
+                    self.pending_slice = slice;
+                    self.encoded_events = Some(encoded + count);
                 }
-                Some(_) if self.slice.len() < SLICE_BYTES_MIN => {
-                    copied.extend_from_slice(&std::mem::take(&mut self.slice));
+                Some(_) if self.pending_slice.len() < SLICE_BYTES_MIN => {
+                    buffer.extend_from_slice(&std::mem::take(&mut self.pending_slice));
                 }
-                Some(_) if !copied.is_empty() => break,
+                Some(_) if !buffer.is_empty() => break,
                 Some(_) => {
-                    let data = self.slice.split_to(self.slice.len().min(SMALL_BYTES));
-                    self.drop_finished();
+                    let data = self
+                        .pending_slice
+                        .split_to(self.pending_slice.len().min(SMALL_BYTES));
+                    self.pop_finished_response();
                     return Ok(data);
                 }
             }
-            self.drop_finished();
+            self.pop_finished_response();
         }
-        Ok(copied.into())
+        Ok(buffer.into())
     }
 
-    fn drop_finished(&mut self) {
-        if self.slice.is_empty() && self.encoded == Some(self.batch.answers[0].events.len()) {
-            self.batch.answers.pop_front();
-            self.slice = Bytes::new();
-            self.encoded = None;
+    fn pop_finished_response(&mut self) {
+        if self.pending_slice.is_empty()
+            && self.encoded_events == Some(self.batch.responses[0].events.len())
+        {
+            self.batch.responses.pop_front();
+            self.pending_slice = Bytes::new();
+            self.encoded_events = None;
         }
     }
 }
 
 /// Writes a response up to its events.
-fn begin(answer: &Answer, data: &mut Vec<u8>) -> Result<(), Status> {
-    let length = u32::try_from(answer.bytes).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
-    let copied = if answer.bytes < SLICE_BYTES_MIN {
-        answer.bytes
+fn encode_response_head(response: &PendingResponse, data: &mut Vec<u8>) -> Result<(), Status> {
+    let length =
+        u32::try_from(response.encoded_bytes).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
+    let copied_bytes = if response.encoded_bytes < SLICE_BYTES_MIN {
+        response.encoded_bytes
     } else {
-        answer.head.encoded_len()
+        response.head.encoded_len()
     };
-    data.reserve(PREFIX_BYTES + copied);
-    data.put_u8(0);
+    data.reserve(PREFIX_BYTES + copied_bytes);
+
+    data.put_u8(0); // Not compressed.
     data.put_u32(length);
-    answer.head.encode_raw(data);
+    response.head.encode_raw(data);
     Ok(())
 }
 
@@ -215,6 +231,7 @@ impl http_body::Body for WatchBody {
         if this.batches.is_none() {
             return Poll::Ready(None);
         }
+
         Poll::Ready(Some(match ready!(this.poll_data(context)) {
             Ok(data) => Ok(Frame::data(data)),
             Err(status) => {
@@ -241,28 +258,31 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::api::etcd::watch::encoding::{View, tests::event};
+    use crate::api::etcd::watch::encoding::{WatchView, tests::put_event};
 
-    fn answer(watch_id: i64, sizes: &[usize]) -> Answer {
+    fn response_with_value_sizes(watch_id: i64, sizes: &[usize]) -> PendingResponse {
         let events = (0..)
             .zip(sizes)
-            .map(|(sub, size)| event((watch_id, sub, *size)));
+            .map(|(sub, size)| put_event(watch_id, sub, *size));
         let head = WatchResponse {
             watch_id,
             ..Default::default()
         };
-        Answer::new(head, View::default(), events.collect())
+        PendingResponse::new(head, WatchView::default(), events.collect())
     }
 
-    fn body(answers: VecDeque<Answer>) -> WatchBody {
-        let is_late = true;
+    fn watch_body(responses: VecDeque<PendingResponse>) -> WatchBody {
+        let is_lagging = true;
         let batches = stream::iter([
-            Ok(Batch { answers, is_late }),
+            Ok(ResponseBatch {
+                responses,
+                is_lagging,
+            }),
             Err(Status::unavailable("stopped")),
         ]);
         WatchBody::new(
             batches.boxed(),
-            Encoder::default(),
+            EventEncoder::default(),
             Arc::default(),
             NextMessage::default(),
         )
@@ -270,10 +290,12 @@ mod tests {
 
     #[test]
     fn frames_are_made_as_earlier_ones_are_written() {
-        let mut body = body([answer(1, &[SMALL_BYTES; 10])].into());
-        let mut held: Vec<_> = std::iter::from_fn(|| body.frame().now_or_never()).collect();
-        assert_eq!(held.len(), UNWRITTEN_MAX);
-        held.pop();
+        let mut body = watch_body([response_with_value_sizes(1, &[SMALL_BYTES; 10])].into());
+        let mut unwritten_frames: Vec<_> =
+            std::iter::from_fn(|| body.frame().now_or_never()).collect();
+        assert_eq!(unwritten_frames.len(), UNWRITTEN_FRAMES_MAX);
+
+        unwritten_frames.pop();
         assert!(body.frame().now_or_never().is_some());
     }
 
@@ -284,14 +306,15 @@ mod tests {
         fn the_frames_are_what_prost_would_encode(
             sizes in prop::collection::vec(prop::collection::vec(prop_oneof![6 => 0..5_000_usize, 1 => 0..80_000_usize], 0..6), 0..12),
         ) {
-            let answers: VecDeque<_> = (0..).zip(&sizes).map(|(id, sizes)| answer(id, sizes)).collect();
+            let responses: VecDeque<_> = (0..).zip(&sizes).map(|(id, sizes)| response_with_value_sizes(id, sizes)).collect();
             let mut expected = Vec::new();
-            for message in answers.iter().map(Answer::message) {
+            for message in responses.iter().map(PendingResponse::to_proto) {
                 expected.put_u8(0);
                 expected.put_u32(message.encoded_len() as u32);
                 message.encode_raw(&mut expected);
             }
-            let mut body = body(answers);
+
+            let mut body = watch_body(responses);
             let mut sent = Vec::new();
             let trailers = loop {
                 match body.frame().now_or_never().unwrap().unwrap().unwrap().into_data() {
@@ -302,6 +325,7 @@ mod tests {
                     Err(frame) => break frame.into_trailers().unwrap(),
                 }
             };
+
             prop_assert!(sent == expected);
             prop_assert_eq!(Status::from_header_map(&trailers).unwrap().code(), Code::Unavailable);
             prop_assert!(body.frame().now_or_never().unwrap().is_none());

@@ -34,28 +34,28 @@ const RUN_OVERHEAD_BYTES: usize = 256;
 
 /// What the watches that can share runs have in common.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct View {
+pub(super) struct WatchView {
     with_previous: bool,
     /// A hash of the keys and filters. A collision only makes it less likely that a run fits.
-    selection: u64,
+    selection_hash: u64,
 }
 
-impl View {
-    pub(super) fn of(spec: &WatchSpec) -> View {
+impl WatchView {
+    pub(super) fn from_spec(spec: &WatchSpec) -> WatchView {
         let mut hasher = DefaultHasher::new();
         (&spec.interest.key, &spec.interest.range_end).hash(&mut hasher);
         (spec.filter.no_put, spec.filter.no_delete).hash(&mut hasher);
-        View {
+        WatchView {
             with_previous: spec.previous,
-            selection: hasher.finish(),
+            selection_hash: hasher.finish(),
         }
     }
 
     /// An event as a message.
-    pub(super) fn message(self, event: &Event) -> mvccpb::Event {
+    pub(super) fn event_to_proto(self, event: &Event) -> mvccpb::Event {
         let previous = event.previous().filter(|_| self.with_previous);
         let (kind, kv) = match &event.record {
-            Record::Put(kv) => (EventType::Put, convert::key_value(kv.clone())),
+            Record::Put(kv) => (EventType::Put, convert::key_value_to_proto(kv.clone())),
             // As in etcd: only the key and the revision of the deletion.
             Record::Delete { key } => (
                 EventType::Delete,
@@ -66,17 +66,19 @@ impl View {
                 },
             ),
         };
+
         mvccpb::Event {
             r#type: kind.into(),
             kv: Some(kv),
-            prev_kv: previous.cloned().map(convert::key_value),
+            prev_kv: previous.cloned().map(convert::key_value_to_proto),
         }
     }
 
     /// The bytes that an event adds to a response.
     pub(super) fn encoded_len(self, event: &Event) -> usize {
-        let measure = || field::encoded_len(EVENTS_FIELD, &self.message(event));
-        event.encoded_len(self.with_previous, measure)
+        event.encoded_len(self.with_previous, || {
+            field::encoded_len(EVENTS_FIELD, &self.event_to_proto(event))
+        })
     }
 
     /// The approximate memory that a client needs for an event.
@@ -87,107 +89,116 @@ impl View {
 }
 
 /// Successive events of a watch, encoded.
-struct Run {
+struct EncodedRun {
     bytes: Bytes,
     /// The revision of each event, and where its bytes end.
-    ends: Vec<(Revision, usize)>,
+    event_ends: Vec<(Revision, usize)>,
 }
 
-impl Run {
+impl EncodedRun {
     /// Encodes as many of the events as fit into a frame, and at least one.
-    fn new(view: View, events: &[Arc<Event>]) -> Run {
-        let mut ends = Vec::new();
+    fn new(view: WatchView, events: &[Arc<Event>]) -> EncodedRun {
+        let mut event_ends = Vec::new();
         let mut length = 0;
         for event in events {
             let end = length + view.encoded_len(event);
             if length > 0 && end > SMALL_BYTES {
                 break;
             }
-            ends.push((event.at, end));
+            event_ends.push((event.at, end));
             length = end;
         }
+
         let mut bytes = Vec::with_capacity(length);
-        for event in &events[..ends.len()] {
-            field::encode(EVENTS_FIELD, &view.message(event), &mut bytes);
+        for event in &events[..event_ends.len()] {
+            field::encode(EVENTS_FIELD, &view.event_to_proto(event), &mut bytes);
         }
         assert_eq!(bytes.len(), length, "the size of an event never changes");
+
         let bytes = bytes.into();
-        Run { bytes, ends }
+        EncodedRun { bytes, event_ends }
     }
 
     /// The bytes of the first events, and their number; `None` if this run has too few of them.
-    fn slice(&self, view: View, events: &[Arc<Event>]) -> Option<(Bytes, usize)> {
-        let first = self.ends.binary_search_by_key(&events[0].at, |(at, _)| *at);
-        let (before, rest) = self.ends.split_at(first.ok()?);
+    fn slice(&self, view: WatchView, events: &[Arc<Event>]) -> Option<(Bytes, usize)> {
+        let first_index = self
+            .event_ends
+            .binary_search_by_key(&events[0].at, |(revision, _)| *revision);
+        let (before, rest) = self.event_ends.split_at(first_index.ok()?);
         let start = before.last().map_or(0, |(_, end)| *end);
+
         let mut count = 0;
         let mut end = start;
-        for (next, event) in rest.iter().zip(events) {
+        for (event_end, event) in rest.iter().zip(events) {
             // The size differs if the previous value was compacted before one of the two watches
             // looked it up.
-            if *next != (event.at, end + view.encoded_len(event)) {
+            if *event_end != (event.at, end + view.encoded_len(event)) {
                 break;
             }
             count += 1;
-            end = next.1;
+            end = event_end.1;
         }
+
         // The end of a long run is taken however short it is, because the next run is likely to
         // begin there.
-        let is_long = count == rest.len() && self.bytes.len() >= SLICE_BYTES_MIN;
-        (count == events.len() || is_long).then(|| (self.bytes.slice(start..end), count))
+        let ends_long_run = count == rest.len() && self.bytes.len() >= SLICE_BYTES_MIN;
+        (count == events.len() || ends_long_run).then(|| (self.bytes.slice(start..end), count))
     }
 
     fn memory_bytes(&self) -> usize {
-        RUN_OVERHEAD_BYTES + self.bytes.len() + size_of_val(&self.ends[..])
+        RUN_OVERHEAD_BYTES + self.bytes.len() + size_of_val(&self.event_ends[..])
     }
 }
 
 /// The latest runs of a node. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Encoder(Arc<Mutex<Runs>>);
+pub(super) struct EventEncoder(Arc<Mutex<RunCache>>);
 
 /// The view of a run, and the revision of its first event.
-type RunKey = (View, Revision);
+type RunKey = (WatchView, Revision);
 
 #[derive(Default)]
-struct Runs {
-    by_start: BTreeMap<RunKey, Arc<Run>>,
+struct RunCache {
+    by_start: BTreeMap<RunKey, Arc<EncodedRun>>,
     /// The runs, oldest first, including those that have been replaced.
-    by_age: VecDeque<(RunKey, Arc<Run>)>,
+    by_age: VecDeque<(RunKey, Arc<EncodedRun>)>,
     bytes: usize,
 }
 
-impl Encoder {
+impl EventEncoder {
     /// The bytes of one or more events from the start of `events`, and their number.
-    pub(super) fn encode(&self, view: View, events: &[Arc<Event>]) -> (Bytes, usize) {
+    pub(super) fn encode(&self, view: WatchView, events: &[Arc<Event>]) -> (Bytes, usize) {
         let key = (view, events[0].at);
-        let known = self.0.lock().before(key);
-        known
-            .and_then(|run| run.slice(view, events))
-            .unwrap_or_else(|| {
-                let run = Run::new(view, events);
-                let encoded = (run.bytes.clone(), run.ends.len());
-                self.0.lock().insert(key, Arc::new(run));
-                encoded
-            })
+        let cached_run = self.0.lock().last_at_or_before(key);
+        if let Some(encoded) = cached_run.and_then(|run| run.slice(view, events)) {
+            return encoded;
+        }
+
+        let run = EncodedRun::new(view, events);
+        let encoded = (run.bytes.clone(), run.event_ends.len());
+        self.0.lock().insert(key, Arc::new(run));
+        encoded
     }
 }
 
-impl Runs {
+impl RunCache {
     /// The last run of a view that begins at or before a revision.
-    fn before(&self, key: RunKey) -> Option<Arc<Run>> {
+    fn last_at_or_before(&self, key: RunKey) -> Option<Arc<EncodedRun>> {
         let ((view, _), run) = self.by_start.range(..=key).next_back()?;
         (*view == key.0).then(|| run.clone())
     }
 
-    fn insert(&mut self, key: RunKey, run: Arc<Run>) {
+    fn insert(&mut self, key: RunKey, run: Arc<EncodedRun>) {
         // Shorter runs, from watches that took their events one by one, would hide this one.
-        for (at, _) in &run.ends[1..] {
-            self.by_start.remove(&(key.0, *at));
+        for (revision, _) in &run.event_ends[1..] {
+            self.by_start.remove(&(key.0, *revision));
         }
+
         self.bytes += run.memory_bytes();
         self.by_start.insert(key, run.clone());
         self.by_age.push_back((key, run));
+
+        // Evict the oldest runs.
         while self.bytes > RUNS_BYTES_MAX
             && let Some((key, oldest)) = self.by_age.pop_front()
         {
@@ -212,15 +223,15 @@ pub(super) mod tests {
 
     use super::*;
 
-    const VIEW: View = View {
+    const VIEW: WatchView = WatchView {
         with_previous: false,
-        selection: 0,
+        selection_hash: 0,
     };
 
-    pub(crate) fn event((main, sub, bytes): (i64, i64, usize)) -> Arc<Event> {
+    pub(crate) fn put_event(main: i64, sub: i64, value_bytes: usize) -> Arc<Event> {
         let kv = KeyValue {
             key: format!("{main}.{sub}").into(),
-            value: vec![b'v'; bytes].into(),
+            value: vec![b'v'; value_bytes].into(),
             create_revision: main,
             mod_revision: main,
             version: 1,
@@ -229,7 +240,7 @@ pub(super) mod tests {
         Arc::new(Event::new(Revision { main, sub }, Record::Put(kv)))
     }
 
-    fn slices(encoder: &Encoder, mut events: &[Arc<Event>]) -> Vec<Bytes> {
+    fn encode_all(encoder: &EventEncoder, mut events: &[Arc<Event>]) -> Vec<Bytes> {
         let mut slices = Vec::new();
         while !events.is_empty() {
             let (slice, count) = encoder.encode(VIEW, events);
@@ -241,22 +252,31 @@ pub(super) mod tests {
 
     #[test]
     fn watches_share_bytes_wherever_their_responses_begin() {
-        let events: Vec<_> = (1..500).map(|main| event((main, 0, 300))).collect();
-        let encoder = Encoder::default();
-        events.chunks(1).for_each(|one| drop(slices(&encoder, one)));
-        let first = slices(&encoder, &events);
-        assert!(first.len() < 10, "short runs are joined");
-        for slice in events.chunks(70).flat_map(|some| slices(&encoder, some)) {
-            let contains = |run: &Bytes| run.as_ptr_range().contains(&slice.as_ptr());
-            assert!(first.iter().any(contains));
+        let events: Vec<_> = (1..500).map(|main| put_event(main, 0, 300)).collect();
+        let encoder = EventEncoder::default();
+        events
+            .chunks(1)
+            .for_each(|chunk| drop(encode_all(&encoder, chunk)));
+
+        let runs = encode_all(&encoder, &events);
+        assert!(runs.len() < 10, "short runs are joined");
+
+        for slice in events
+            .chunks(70)
+            .flat_map(|chunk| encode_all(&encoder, chunk))
+        {
+            assert!(
+                runs.iter()
+                    .any(|run| run.as_ptr_range().contains(&slice.as_ptr()))
+            );
         }
     }
 
     #[test]
     fn old_runs_are_dropped() {
-        let encoder = Encoder::default();
+        let encoder = EventEncoder::default();
         for main in 1..20 {
-            encoder.encode(VIEW, &[event((main, 0, RUNS_BYTES_MAX / 4))]);
+            encoder.encode(VIEW, &[put_event(main, 0, RUNS_BYTES_MAX / 4)]);
         }
         assert_eq!(encoder.0.lock().by_start.len(), 3);
     }
@@ -270,15 +290,15 @@ pub(super) mod tests {
         fn each_watch_gets_its_own_events(
             watches in prop::collection::vec(prop::collection::vec(prop_oneof![1 => Just(0), 1 => Just(9_000), 12 => Just(3_000_usize)], 1..30), 1..8),
         ) {
-            let encoder = Encoder::default();
+            let encoder = EventEncoder::default();
             for sizes in watches {
                 let wanted = (1..).zip(sizes).filter(|(_, size)| *size > 0);
-                let events: Vec<_> = wanted.map(|(main, size)| event((main, 0, size))).collect();
+                let events: Vec<_> = wanted.map(|(main, size)| put_event(main, 0, size)).collect();
                 let expected = WatchResponse {
-                    events: events.iter().map(|event| VIEW.message(event)).collect(),
+                    events: events.iter().map(|event| VIEW.event_to_proto(event)).collect(),
                     ..Default::default()
                 };
-                prop_assert!(slices(&encoder, &events).concat() == expected.encode_to_vec());
+                prop_assert!(encode_all(&encoder, &events).concat() == expected.encode_to_vec());
             }
         }
     }

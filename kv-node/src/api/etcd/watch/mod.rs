@@ -38,8 +38,8 @@ use crate::{
     },
     consensus::read_index::ReadBarrierError,
 };
-use body::{Batch, WatchBody};
-use encoding::Encoder;
+use body::{ResponseBatch, WatchBody};
+use encoding::EventEncoder;
 use stream::WatchStream;
 
 /// The service. Clones share it.
@@ -48,17 +48,17 @@ pub(super) struct WatchEndpoint(WatchServer<WatchService>);
 
 struct WatchService {
     api: Api,
-    encoder: Encoder,
+    encoder: EventEncoder,
 }
 
 /// A body in the extensions of a response, which must be `Clone` and `Sync`.
-type PassedBody = Arc<Mutex<WatchBody>>;
+type BodyExtension = Arc<Mutex<WatchBody>>;
 
 impl WatchEndpoint {
     pub(super) fn new(api: &Api) -> WatchEndpoint {
         let server = WatchServer::new(WatchService {
             api: api.clone(),
-            encoder: Encoder::default(),
+            encoder: EventEncoder::default(),
         });
         WatchEndpoint(
             server
@@ -83,8 +83,8 @@ impl Service<http::Request<Body>> for WatchEndpoint {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         Box::pin(self.0.call(request).map(|Ok(mut response)| {
-            let passed = response.extensions_mut().remove::<PassedBody>();
-            if let Some(body) = passed.and_then(Arc::into_inner) {
+            let extension = response.extensions_mut().remove::<BodyExtension>();
+            if let Some(body) = extension.and_then(Arc::into_inner) {
                 *response.body_mut() = Body::new(body.into_inner());
             }
             Ok(response)
@@ -98,31 +98,33 @@ impl Service<http::Request<Body>> for WatchEndpoint {
 /// # Errors
 /// If there are too many streams, if another cluster has taken over, or if a leader is needed and
 /// there is none.
-async fn serve(
+async fn serve_stream(
     session: Session,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
     needs_leader: bool,
-) -> Result<BoxStream<'static, Result<Batch, Status>>, ApiError> {
+) -> Result<BoxStream<'static, Result<ResponseBatch, Status>>, ApiError> {
     if needs_leader {
         session.require_leader().await?;
     }
+
     // A new watch must not begin before a revision that this node acknowledged before it was
     // restarted. etcd's client libraries end a watch for good at "no leader", even if it does not
     // need one, but resume it after a timeout.
-    let is_current = session.node().since_start(session.deadline()).await;
-    is_current.map_err(|error| match error {
+    let catch_up_result = session.node().since_start(session.deadline()).await;
+    catch_up_result.map_err(|error| match error {
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
         error => error,
     })?;
     session.require_not_retired()?;
+
     let feed = session.node().hub().feed();
     let feed = feed.ok_or(ReadBarrierError::TooManyRequests)?;
-    let served = WatchStream::new(session, requests, feed);
-    let answers = futures::stream::unfold(Box::new(served), async |mut served| {
-        let answer = served.next().await?;
-        Some((answer, served))
+    let watch_stream = WatchStream::new(session, requests, feed);
+    let batches = futures::stream::unfold(Box::new(watch_stream), async |mut watch_stream| {
+        let batch = watch_stream.next().await?;
+        Some((batch, watch_stream))
     });
-    Ok(answers.boxed())
+    Ok(batches.boxed())
 }
 
 /// Whether the client uses etcd's `WithRequireLeader`.
@@ -140,7 +142,8 @@ impl watch_server::Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let needs_leader = needs_leader(request.metadata());
         let session = self.api.session(&request);
-        let batches = serve(session, request.into_inner(), needs_leader).await?;
+        let batches = serve_stream(session, request.into_inner(), needs_leader).await?;
+
         let priority = self.api.node().hub().priority().clone();
         let next_message = NextMessage::default();
         let body = WatchBody::new(
@@ -149,10 +152,11 @@ impl watch_server::Watch for WatchService {
             priority,
             next_message.clone(),
         );
+
         let mut response = Response::new(futures::stream::empty());
         response
             .extensions_mut()
-            .insert(PassedBody::new(Mutex::new(body)));
+            .insert(BodyExtension::new(Mutex::new(body)));
         response.extensions_mut().insert(next_message);
         Ok(response)
     }

@@ -27,9 +27,9 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
 use super::{
-    body::Batch,
-    encoding::View,
-    responses::{Answer, Answering},
+    body::ResponseBatch,
+    encoding::WatchView,
+    responses::{PendingResponse, ResponseSplitter},
 };
 use crate::{
     api::{
@@ -43,14 +43,14 @@ use crate::{
 };
 
 /// The watch ID in responses that do not belong to a watch.
-const NO_WATCH: i64 = -1;
+const NO_WATCH_ID: i64 = -1;
 /// Maximum number of requests that are answered together, if they have arrived together.
-const REQUESTS_AT_ONCE: usize = 256;
+const REQUEST_BATCH_MAX: usize = 256;
 
 /// Why a watch is rejected, in etcd's words.
 #[derive(Debug, thiserror::Error)]
 enum CreateWatchError {
-    #[error("{}", in_gos_words(.0))]
+    #[error("{}", format_like_grpc_go(.0))]
     NotAllowed(#[from] ApiError),
     #[error("{}", messages::COMPACTED)]
     NegativeRevision,
@@ -63,7 +63,7 @@ enum CreateWatchError {
 }
 
 /// The format of errors inside etcd's responses. Clients compare the whole text.
-fn in_gos_words(error: &ApiError) -> String {
+fn format_like_grpc_go(error: &ApiError) -> String {
     let row = error.row();
     format!(
         "rpc error: code = {} desc = {}",
@@ -73,20 +73,20 @@ fn in_gos_words(error: &ApiError) -> String {
 }
 
 /// A watch as its client knows it.
-struct Served {
+struct ActiveWatch {
     key: WatchKey,
     start_revision: i64,
     /// The revision in the response that confirmed the watch.
     created_revision: i64,
-    answering: Answering,
+    splitter: ResponseSplitter,
     progress_notify: bool,
     /// No event has been sent since the last progress report was due.
-    is_quiet: bool,
+    is_idle: bool,
     /// The revision of the last event or progress notification that was sent; 0 before the first.
-    last_sent: i64,
+    last_sent_revision: i64,
 }
 
-impl Served {
+impl ActiveWatch {
     /// Whether the watch may be told that it has all events up to this revision. A client resumes
     /// after the reported revision, so an earlier one, for example from a member that is behind,
     /// would bring it events from before its start.
@@ -100,7 +100,7 @@ impl Served {
             0 => self.created_revision,
             start => start,
         };
-        first.max(self.last_sent + 1)
+        first.max(self.last_sent_revision + 1)
     }
 }
 
@@ -110,96 +110,101 @@ pub(super) struct WatchStream<R> {
     requests: R,
     requests_ended: bool,
     feed: Feed,
-    watches: BTreeMap<i64, Served>,
+    watches: BTreeMap<i64, ActiveWatch>,
     next_id: i64,
-    answers: VecDeque<Answer>,
-    progress_asked: bool,
+    responses: VecDeque<PendingResponse>,
+    is_progress_requested: bool,
     /// Ticks when progress reports are due; `None` if no watch wants them.
-    reports: Option<Interval>,
+    progress_ticker: Option<Interval>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Resolves when the stream has to end because it would miss changes. Without a leader, that
     /// applies only if the client requires one.
-    cut_off: BoxFuture<'static, ApiError>,
+    termination: BoxFuture<'static, ApiError>,
     /// Whether the node had already fallen behind when the stream was opened.
-    opened_behind: bool,
+    was_lagging_at_open: bool,
     call: StreamCall,
-    ended: bool,
+    has_ended: bool,
     /// Why the stream has ended, until that is returned.
-    end: Option<Status>,
+    end_status: Option<Status>,
 }
 
 /// What a stream waits for.
-enum Happened {
+enum StreamEvent {
     Request(Option<Result<WatchRequest, Status>>),
-    Notified(Result<Vec<Notification>, StoreFault>),
-    ReportDue,
-    Ending(ApiError),
+    Notifications(Result<Vec<Notification>, StoreFault>),
+    ProgressDue,
+    Terminated(ApiError),
 }
 
 impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     pub(super) fn new(session: Session, requests: R, feed: Feed) -> WatchStream<R> {
-        let opened_behind = *session
+        let was_lagging_at_open = *session
             .node()
             .inner
             .leadership
             .serving()
             .left_behind
             .borrow();
+
         WatchStream {
             requests,
             requests_ended: false,
             feed,
             watches: BTreeMap::new(),
             next_id: 0,
-            answers: VecDeque::new(),
-            progress_asked: false,
-            reports: None,
+            responses: VecDeque::new(),
+            is_progress_requested: false,
+            progress_ticker: None,
             stop: Box::pin(session.node().stopping().cancelled_owned()),
-            cut_off: session.watch_end(),
-            opened_behind,
+            termination: session.watch_termination(),
+            was_lagging_at_open,
             call: StreamCall::new(&session, Method::Watch),
             session,
-            ended: false,
-            end: None,
+            has_ended: false,
+            end_status: None,
         }
     }
 
     /// The next responses; `None` after the end.
-    pub(super) async fn next(&mut self) -> Option<Result<Batch, Status>> {
-        let mut is_late = false;
-        while self.answers.is_empty() && !self.ended {
-            let happened = self.wait().await;
-            let began = Instant::now();
-            match happened {
-                Happened::Request(request) => {
-                    self.take_requests(request).await;
-                    WATCHES.control.record(began.elapsed());
+    pub(super) async fn next(&mut self) -> Option<Result<ResponseBatch, Status>> {
+        let mut is_lagging = false;
+        while self.responses.is_empty() && !self.has_ended {
+            let event = self.wait_for_event().await;
+            let started_at = Instant::now();
+            match event {
+                StreamEvent::Request(request) => {
+                    self.handle_requests(request).await;
+                    WATCHES.control.record(started_at.elapsed());
                 }
-                Happened::Notified(Ok(notifications)) => {
+                StreamEvent::Notifications(Ok(notifications)) => {
                     for notification in notifications {
                         self.queue_notification(notification);
                     }
-                    is_late = self.feed.is_late();
+                    is_lagging = self.feed.is_late();
                     self.answer_progress_request();
-                    let events = self.answers.iter().map(|answer| answer.events.len());
-                    WATCHES.delivered(began, events.sum());
+                    let event_counts = self.responses.iter().map(|response| response.events.len());
+                    WATCHES.delivered(started_at, event_counts.sum());
                 }
-                Happened::ReportDue => {
+                StreamEvent::ProgressDue => {
                     self.report_progress();
-                    WATCHES.progress.record(began.elapsed());
+                    WATCHES.progress.record(started_at.elapsed());
                 }
-                Happened::Notified(Err(fault)) => {
+                StreamEvent::Notifications(Err(fault)) => {
                     self.report_final_progress(|_| true);
                     self.end(ApiError::from(fault).into());
                 }
-                Happened::Ending(why) => self.close(why),
+                StreamEvent::Terminated(reason) => self.close(reason),
             }
         }
-        if self.answers.is_empty() {
-            return self.end.take().map(Err);
+
+        if self.responses.is_empty() {
+            return self.end_status.take().map(Err);
         }
-        let answers = std::mem::take(&mut self.answers);
-        Some(Ok(Batch { answers, is_late }))
+        let responses = std::mem::take(&mut self.responses);
+        Some(Ok(ResponseBatch {
+            responses,
+            is_lagging,
+        }))
     }
 
     /// Ends the stream after its remaining events and progress notifications.
@@ -209,63 +214,65 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// A member that has fallen behind may not know the latest compaction. Such a member notifies
     /// only its existing streams, because a client with a single endpoint reconnects again and
     /// again.
-    fn close(&mut self, why: ApiError) {
-        let fell_behind = matches!(why, ApiError::CatchingUp) && !self.opened_behind;
+    fn close(&mut self, reason: ApiError) {
+        let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_lagging_at_open;
         let compacted = self.session.node().store().compacted();
+
         self.queue_waiting_notifications();
-        self.report_final_progress(|served| {
-            served.progress_notify || fell_behind || served.resume_revision() < compacted
+        self.report_final_progress(|watch| {
+            watch.progress_notify || fell_behind || watch.resume_revision() < compacted
         });
-        self.end(why.into());
+        self.end(reason.into());
     }
 
     fn end(&mut self, status: Status) {
         self.call.end(status.code());
-        self.ended = true;
-        self.end = Some(status);
+        self.has_ended = true;
+        self.end_status = Some(status);
     }
 
     /// Answers a request for progress, if there is one and the watches have received all their
     /// events.
     fn answer_progress_request(&mut self) {
-        if self.progress_asked
+        if self.is_progress_requested
             && let Some(revision) = self.feed.progress(None)
         {
-            self.progress_asked = false;
+            self.is_progress_requested = false;
             // As in etcd, the request is dropped otherwise: clients apply the response to all
             // watches of the stream.
             if self
                 .watches
                 .values()
-                .all(|served| served.accepts_progress(revision))
+                .all(|watch| watch.accepts_progress(revision))
             {
-                self.answers
-                    .push_back(self.blank(NO_WATCH, revision).into());
-                for served in self.watches.values_mut() {
-                    served.last_sent = revision;
+                self.responses
+                    .push_back(self.empty_response(NO_WATCH_ID, revision).into());
+                for watch in self.watches.values_mut() {
+                    watch.last_sent_revision = revision;
                 }
             }
         }
     }
 
-    async fn wait(&mut self) -> Happened {
-        let report = async {
-            match &mut self.reports {
-                Some(reports) => reports.tick().await,
+    async fn wait_for_event(&mut self) -> StreamEvent {
+        let progress_tick = async {
+            match &mut self.progress_ticker {
+                Some(ticker) => ticker.tick().await,
                 None => pending().await,
             }
         };
+
         tokio::select! {
-            request = self.requests.next(), if !self.requests_ended => Happened::Request(request),
-            notification = self.feed.next() => Happened::Notified(notification),
-            _ = report => Happened::ReportDue,
-            why = &mut self.cut_off => Happened::Ending(why),
-            () = &mut self.stop => Happened::Ending(ReadBarrierError::Stopped.into()),
+            request = self.requests.next(), if !self.requests_ended => StreamEvent::Request(request),
+            notification = self.feed.next() => StreamEvent::Notifications(notification),
+            _ = progress_tick => StreamEvent::ProgressDue,
+            reason = &mut self.termination => StreamEvent::Terminated(reason),
+            () = &mut self.stop => StreamEvent::Terminated(ReadBarrierError::Stopped.into()),
         }
     }
 
     /// A response without events.
-    fn blank(&self, watch_id: i64, revision: i64) -> WatchResponse {
+    fn empty_response(&self, watch_id: i64, revision: i64) -> WatchResponse {
         WatchResponse {
             header: Some(self.session.header(revision)),
             watch_id,
@@ -274,12 +281,12 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     }
 
     /// Serves a request and those that have arrived with it, so that their responses share a frame.
-    async fn take_requests(&mut self, first: Option<Result<WatchRequest, Status>>) {
+    async fn handle_requests(&mut self, first: Option<Result<WatchRequest, Status>>) {
         let mut first = Some(first);
-        for _ in 0..REQUESTS_AT_ONCE {
+        for _ in 0..REQUEST_BATCH_MAX {
             match first.take().or_else(|| self.requests.next().now_or_never()) {
-                Some(Some(Ok(request))) => self.take_request(request).await,
-                Some(Some(Err(broken))) => return self.end(broken),
+                Some(Some(Ok(request))) => self.handle_request(request).await,
+                Some(Some(Err(status))) => return self.end(status),
                 Some(None) => {
                     self.requests_ended = true;
                     return;
@@ -290,47 +297,51 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
-    async fn take_request(&mut self, request: WatchRequest) {
+    async fn handle_request(&mut self, request: WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
-            Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.progress_asked = true,
+            Some(RequestUnion::CreateRequest(create)) => self.create_watch(create).await,
+            Some(RequestUnion::CancelRequest(cancel)) => self.cancel_watch(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.is_progress_requested = true,
             // As in etcd, unknown requests are ignored.
             None => {}
         }
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) {
-        let answer = match self.try_create(create).await {
-            Ok((id, revision)) => self.blank(id, revision),
+    async fn create_watch(&mut self, create: WatchCreateRequest) {
+        let response = match self.try_create_watch(create).await {
+            Ok((id, revision)) => self.empty_response(id, revision),
             // The token cannot be checked now. Clients retry a stream, but not a canceled watch.
             Err(CreateWatchError::NotAllowed(
                 error @ (ApiError::Read(_) | ApiError::NoConnection),
             )) => {
                 return self.end(error.into());
             }
-            Err(refusal) => WatchResponse {
+            Err(error) => WatchResponse {
                 canceled: true,
-                cancel_reason: refusal.to_string(),
-                ..self.blank(NO_WATCH, self.feed.published())
+                cancel_reason: error.to_string(),
+                ..self.empty_response(NO_WATCH_ID, self.feed.published())
             },
         };
-        self.answers.push_back(Answer::from(WatchResponse {
-            created: true,
-            ..answer
-        }));
+
+        self.responses
+            .push_back(PendingResponse::from(WatchResponse {
+                created: true,
+                ..response
+            }));
     }
 
-    async fn try_create(
+    /// Returns the ID of the new watch, and the revision for the response that confirms it.
+    async fn try_create_watch(
         &mut self,
         create: WatchCreateRequest,
     ) -> Result<(i64, i64), CreateWatchError> {
         if create.start_revision < 0 {
             return Err(CreateWatchError::NegativeRevision);
         }
-        let interest = interest(&create);
+
+        let interest = watched_keys(&create);
         self.session
-            .allow(kv_core::Request::Read(interest.range()))
+            .authorize(kv_core::Request::Read(interest.range()))
             .await?;
         if interest.range() == KeyRange::Nothing {
             return Err(CreateWatchError::EmptyRange);
@@ -338,44 +349,48 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         if self.watches.contains_key(&create.watch_id) && create.watch_id != 0 {
             return Err(CreateWatchError::DuplicateId);
         }
+
         let id = match create.watch_id {
-            0 => self.free_id(),
+            0 => self.allocate_watch_id(),
             id => id,
         };
         let spec = WatchSpec {
             interest,
             start_revision: create.start_revision,
-            filter: filter(&create),
+            filter: event_filter(&create),
             previous: create.prev_kv,
             tag: id,
         };
-        let view = View::of(&spec);
+        let view = WatchView::from_spec(&spec);
         let (key, revision) = self.feed.add(spec).map_err(|_| CreateWatchError::TooMany)?;
+
         let fragment_bytes = create.fragment.then(|| self.session.message_bytes_max());
-        let served = Served {
+        let watch = ActiveWatch {
             key,
             start_revision: create.start_revision,
             created_revision: revision,
-            answering: Answering {
+            splitter: ResponseSplitter {
                 view,
                 fragment_bytes,
             },
             progress_notify: create.progress_notify,
-            is_quiet: true,
-            last_sent: 0,
+            is_idle: true,
+            last_sent_revision: 0,
         };
-        if served.progress_notify && self.reports.is_none() {
+
+        if watch.progress_notify && self.progress_ticker.is_none() {
             let period = self.session.node().watch_progress_interval();
-            let mut reports = interval_at(tokio::time::Instant::now() + period, period);
-            reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            self.reports = Some(reports);
+            let mut ticker = interval_at(tokio::time::Instant::now() + period, period);
+            ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            self.progress_ticker = Some(ticker);
         }
-        self.watches.insert(id, served);
+
+        self.watches.insert(id, watch);
         Ok((id, revision))
     }
 
     /// As in etcd, IDs count up and skip those that the client has chosen.
-    fn free_id(&mut self) -> i64 {
+    fn allocate_watch_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
         }
@@ -383,14 +398,15 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         self.next_id - 1
     }
 
-    fn cancel(&mut self, id: i64) {
+    fn cancel_watch(&mut self, id: i64) {
         // As in etcd, there is no response if the watch does not exist.
-        if let Some(served) = self.watches.remove(&id) {
-            self.feed.remove(served.key);
-            self.answers.push_back(Answer::from(WatchResponse {
-                canceled: true,
-                ..self.blank(id, self.feed.published())
-            }));
+        if let Some(watch) = self.watches.remove(&id) {
+            self.feed.remove(watch.key);
+            self.responses
+                .push_back(PendingResponse::from(WatchResponse {
+                    canceled: true,
+                    ..self.empty_response(id, self.feed.published())
+                }));
         }
     }
 
@@ -402,28 +418,32 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 through,
                 ..
             } => {
-                let Some(served) = self.watches.get_mut(&id) else {
+                let Some(watch) = self.watches.get_mut(&id) else {
                     return;
                 };
-                served.is_quiet = false;
-                served.last_sent = events
-                    .last()
-                    .map_or(served.last_sent, |event| event.at.main);
-                let answering = &self.watches[&id].answering;
-                let answers =
-                    answering.answers(events, through, |revision| self.blank(id, revision));
-                self.answers.extend(answers);
+                watch.is_idle = false;
+                if let Some(event) = events.last() {
+                    watch.last_sent_revision = event.at.main;
+                }
+
+                let splitter = &self.watches[&id].splitter;
+                let responses = splitter.split_events(events, through, |revision| {
+                    self.empty_response(id, revision)
+                });
+                self.responses.extend(responses);
             }
             Notification::Compacted {
                 tag: id, compacted, ..
             } => {
                 self.watches.remove(&id);
-                self.answers.push_back(Answer::from(WatchResponse {
-                    canceled: true,
-                    compact_revision: compacted,
-                    // As in etcd: no revision and no reason. Clients look at `compact_revision`.
-                    ..self.blank(id, 0)
-                }));
+                self.responses
+                    .push_back(PendingResponse::from(WatchResponse {
+                        canceled: true,
+                        compact_revision: compacted,
+                        // As in etcd: no revision and no reason. Clients look at
+                        // `compact_revision`.
+                        ..self.empty_response(id, 0)
+                    }));
             }
         }
     }
@@ -440,13 +460,18 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// Reports progress to the watches that need it before the server ends the stream. etcd's
     /// client resumes at the last revision that it was told, so an idle watch would otherwise
     /// resume at one that may be compacted.
-    fn report_final_progress(&mut self, needs_it: impl Fn(&Served) -> bool) {
-        for (id, served) in self.watches.iter().filter(|(_, served)| needs_it(served)) {
+    fn report_final_progress(&mut self, needs_progress: impl Fn(&ActiveWatch) -> bool) {
+        for (id, watch) in self
+            .watches
+            .iter()
+            .filter(|(_, watch)| needs_progress(watch))
+        {
             // Only progress that advances the resume revision is of any use.
-            if let Some(revision) = self.feed.progress(Some(served.key))
-                && served.resume_revision() <= revision
+            if let Some(revision) = self.feed.progress(Some(watch.key))
+                && watch.resume_revision() <= revision
             {
-                self.answers.push_back(self.blank(*id, revision).into());
+                self.responses
+                    .push_back(self.empty_response(*id, revision).into());
             }
         }
     }
@@ -455,38 +480,39 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// earlier responses have already been sent.
     fn report_progress(&mut self) {
         let mut due = Vec::new();
-        for (id, served) in self
+        for (id, watch) in self
             .watches
             .iter_mut()
-            .filter(|(_, served)| served.progress_notify)
+            .filter(|(_, watch)| watch.progress_notify)
         {
-            if std::mem::replace(&mut served.is_quiet, true)
-                && let Some(revision) = self.feed.progress(Some(served.key))
-                && served.accepts_progress(revision)
+            if std::mem::replace(&mut watch.is_idle, true)
+                && let Some(revision) = self.feed.progress(Some(watch.key))
+                && watch.accepts_progress(revision)
             {
-                served.last_sent = revision;
+                watch.last_sent_revision = revision;
                 due.push((*id, revision));
             }
         }
-        let answers: Vec<_> = due
+
+        let responses: Vec<_> = due
             .into_iter()
-            .map(|(id, revision)| Answer::from(self.blank(id, revision)))
+            .map(|(id, revision)| PendingResponse::from(self.empty_response(id, revision)))
             .collect();
-        self.answers.extend(answers);
+        self.responses.extend(responses);
     }
 }
 
 impl<R> Drop for WatchStream<R> {
     fn drop(&mut self) {
         // Count the stream as cancelled by the client, unless the server has ended it.
-        if !self.ended {
+        if !self.has_ended {
             self.call.end(Code::Cancelled);
         }
     }
 }
 
 /// The keys of a watch. As in etcd, an empty key means the smallest key.
-fn interest(create: &WatchCreateRequest) -> Interest {
+fn watched_keys(create: &WatchCreateRequest) -> Interest {
     let key = if create.key.is_empty() {
         bytes::Bytes::from_static(&[0])
     } else {
@@ -499,7 +525,7 @@ fn interest(create: &WatchCreateRequest) -> Interest {
 }
 
 /// As in etcd, unknown filters have no effect.
-fn filter(create: &WatchCreateRequest) -> Filter {
+fn event_filter(create: &WatchCreateRequest) -> Filter {
     Filter {
         no_put: create.filters.contains(&FilterType::Noput.into()),
         no_delete: create.filters.contains(&FilterType::Nodelete.into()),

@@ -13,7 +13,7 @@ use prost_reflect::DynamicMessage;
 use serde_json::json;
 use tonic::{Code, Status};
 
-use super::{call::Answers, json};
+use super::{call::CallResponses, json};
 use crate::{
     api::{
         request::calls::Api,
@@ -45,8 +45,9 @@ pub(super) fn http_status(code: Code) -> StatusCode {
 }
 
 /// An error response.
-pub(in crate::api) fn failure(status: &Status) -> Response {
-    let mut response = problem(http_status(status.code()), status.code(), status.message());
+pub(in crate::api) fn error_response(status: &Status) -> Response {
+    let mut response =
+        json_error_response(http_status(status.code()), status.code(), status.message());
 
     // The balancer decides by these headers whether it may repeat the call.
     for name in [ERROR_HEADER, OUTCOME_HEADER] {
@@ -57,7 +58,7 @@ pub(in crate::api) fn failure(status: &Status) -> Response {
     response
 }
 
-fn problem(status: StatusCode, code: Code, message: &str) -> Response {
+fn json_error_response(status: StatusCode, code: Code, message: &str) -> Response {
     let body = json!({"error": message, "code": code as i32, "message": message});
     (
         status,
@@ -70,7 +71,7 @@ fn problem(status: StatusCode, code: Code, message: &str) -> Response {
 
 /// The response to a path that is not in the table.
 pub(super) fn no_such_path(path: &str) -> Response {
-    problem(
+    json_error_response(
         StatusCode::NOT_FOUND,
         Code::NotFound,
         &format!("there is nothing at {path}"),
@@ -80,50 +81,61 @@ pub(super) fn no_such_path(path: &str) -> Response {
 /// The response to a method other than POST.
 pub(super) fn method_not_allowed(method: &Method) -> Response {
     let message = format!("{method} is not allowed here; use POST");
-    let mut response = problem(
+    let mut response = json_error_response(
         StatusCode::METHOD_NOT_ALLOWED,
         Code::Unimplemented,
         &message,
     );
+
     let headers = response.headers_mut();
     headers.insert(header::ALLOW, HeaderValue::from_static("POST"));
     response
 }
 
 /// The response of a method that returns a single message.
-pub(super) async fn one(
-    mut answers: Answers,
+pub(super) async fn unary_response(
+    mut responses: CallResponses,
     api: &Api,
     source: Source,
 ) -> Result<Response, Status> {
     // Acquire the permit first, because reading the message encodes it, which allocates memory.
-    let _turn = api.turns().take_for(source, answers.bytes()).await;
-    let message = answers.next().await?;
+    let _permit = api
+        .encoding_permits()
+        .acquire_if_large(source, responses.size_bytes())
+        .await;
+    let message = responses.next().await?;
     let message =
         message.ok_or_else(|| Status::internal("quorate: the service returned no response"))?;
+
     let mut text = Vec::new();
     json::write(&message, &mut text)?;
-    Ok(([(header::CONTENT_TYPE, JSON)], answers.reservation, text).into_response())
+    Ok(([(header::CONTENT_TYPE, JSON)], responses.reservation, text).into_response())
 }
 
 /// The response of a method that returns a stream. As in etcd, it begins with the first message, so
 /// that a call that fails before has its own HTTP status.
-pub(super) async fn stream(mut answers: Answers) -> Result<Response, Status> {
-    let first = answers.next().await?;
-    let state = first.map(|message| (Some(message), answers));
+pub(super) async fn streaming_response(mut responses: CallResponses) -> Result<Response, Status> {
+    let first = responses.next().await?;
+
+    let state = first.map(|message| (Some(message), responses));
     let lines = stream::unfold(state, |state| async {
-        let (ready, mut answers) = state?;
-        let message = match ready {
+        let (prefetched, mut responses) = state?;
+        let message = match prefetched {
             Some(message) => Ok(Some(message)),
-            None => answers.next().await,
+            None => responses.next().await,
         };
-        let line =
-            message.and_then(|message| message.map(|message| result_line(&message)).transpose());
+
+        let line = match message {
+            Ok(Some(message)) => result_line(&message),
+            Ok(None) => return None,
+            Err(status) => Err(status),
+        };
         match line {
-            Ok(line) => line.map(|line| (Ok::<_, Infallible>(line), Some((None, answers)))),
+            Ok(line) => Some((Ok::<_, Infallible>(line), Some((None, responses)))),
             Err(status) => Some((Ok(error_line(&status)), None)),
         }
     });
+
     Ok((
         UNBUFFERED,
         [(header::CONTENT_TYPE, JSON)],
@@ -151,6 +163,6 @@ fn error_line(status: &Status) -> Vec<u8> {
 }
 
 /// The error that the gRPC services return for an oversized message.
-pub(super) fn too_large() -> Status {
+pub(super) fn message_too_large() -> Status {
     Status::resource_exhausted("grpc: received message larger than max")
 }
