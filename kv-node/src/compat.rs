@@ -139,8 +139,9 @@ impl Args {
     /// When they contradict each other or a URL is malformed, or a [`Config`] cannot hold one of
     /// them; the message names the flag.
     pub fn config(self) -> Result<Config, ConfigError> {
-        self.check_that_config_suffices()?;
+        self.reject_unsupported_flags()?;
         let settings = self.settings()?;
+
         Ok(Config {
             name: settings.name,
             data_dir: settings.data_dir,
@@ -172,12 +173,13 @@ impl Args {
     }
 
     /// Rejects the flags that a [`Config`] cannot hold, so that they are not silently ignored.
-    fn check_that_config_suffices(&self) -> Result<(), ConfigError> {
-        let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
+    fn reject_unsupported_flags(&self) -> Result<(), ConfigError> {
+        let reason = "a `Config` does not contain it, so start the node with `kv_node::run`";
         if let Some(dir) = self.wal_dir() {
-            return Err(unsupported_wal_dir(&dir, why));
+            return Err(unsupported_wal_dir(&dir, reason));
         }
-        let given = [
+
+        let unsupported_flags = [
             self.audit.options().map(|_| "--audit-log"),
             self.copies.first_given(),
             (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
@@ -185,8 +187,8 @@ impl Args {
             (self.etcd_version != EtcdVersion::default()).then_some("--etcd-version"),
             self.compatibility.release().map(|_| "--compatible-with"),
         ];
-        match given.into_iter().flatten().next() {
-            Some(flag) => Err(ConfigError::Invalid(flag, why.to_owned())),
+        match unsupported_flags.into_iter().flatten().next() {
+            Some(flag) => Err(ConfigError::Invalid(flag, reason.to_owned())),
             None => Ok(()),
         }
     }

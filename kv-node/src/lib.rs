@@ -128,7 +128,7 @@ pub mod internals {
         node::change_stream::{CopyOptions, Upstream},
         runtime::{resources::Resources, urls::listen as listen_urls},
         startup::recover::rebuild::recovered_identity,
-        startup::running::{lifecycle::run, open, rejoins_after, without_ports},
+        startup::running::{lifecycle::run, open, prepare_rejoin, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},
         telemetry::audit::AuditOptions,
     };
@@ -151,9 +151,10 @@ pub async fn run(
     kv_process::private::keep_all();
     let settings = args.settings()?;
     let env = settings.env();
-    let (dir, wal_dir) = (settings.data_dir.clone(), settings.wal_dir.clone());
+    let data_dir = settings.data_dir.clone();
+    let wal_dir = settings.wal_dir.clone();
 
-    let ended = running::lifecycle::run(settings, env, shutdown).await;
-    data_dir::owner::hand_back(&dir, wal_dir.as_deref());
-    ended
+    let result = running::lifecycle::run(settings, env, shutdown).await;
+    data_dir::owner::hand_back(&data_dir, wal_dir.as_deref());
+    result
 }

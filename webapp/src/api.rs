@@ -1,12 +1,12 @@
 //! The JSON API. It rejects unknown fields and parameters, and names them in the error message.
 
-use crate::app::{App, Registered};
+use crate::app::{App, RegisteredName};
 use crate::body;
 use crate::entry::Entry;
 use crate::keys::Cursor;
 use crate::problem::Problem;
 use crate::submission::Submission;
-use crate::urls::{fields, name_api};
+use crate::urls::{name_api_path, parse_fields};
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
@@ -20,7 +20,7 @@ const PAGE_MAX: usize = 100;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the field `name`")]
-struct NewName {
+struct CreateNameRequest {
     name: String,
 }
 
@@ -31,7 +31,7 @@ struct NamesPage {
 }
 
 #[derive(Serialize)]
-struct Failure<'a> {
+struct ErrorBody<'a> {
     error: &'static str,
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -39,21 +39,19 @@ struct Failure<'a> {
 }
 
 /// A problem as JSON.
-pub(crate) fn problem(problem: &Problem) -> Response {
+pub(crate) fn problem_response(problem: &Problem) -> Response {
     let (status, error) = problem.status_and_code();
     let entry = match problem {
-        Problem::Taken { earlier, .. } => Some(&**earlier),
+        Problem::Taken { existing, .. } => Some(&**existing),
         _ => None,
     };
-    let mut response = (
-        status,
-        Json(Failure {
-            error,
-            message: problem.to_string(),
-            entry,
-        }),
-    )
-        .into_response();
+    let error_body = ErrorBody {
+        error,
+        message: problem.to_string(),
+        entry,
+    };
+
+    let mut response = (status, Json(error_body)).into_response();
     if let Some(seconds) = problem.retry_after_s() {
         response
             .headers_mut()
@@ -63,7 +61,7 @@ pub(crate) fn problem(problem: &Problem) -> Response {
 }
 
 fn respond(result: Result<Response, Problem>) -> Response {
-    result.unwrap_or_else(|error| problem(&error))
+    result.unwrap_or_else(|error| problem_response(&error))
 }
 
 /// `POST /api/names`
@@ -73,24 +71,29 @@ pub(crate) async fn create(State(app): State<Arc<App>>, request: Request) -> Res
 
 async fn try_create(app: &App, request: Request) -> Result<Response, Problem> {
     let body = body::read(request, "application/json").await?;
-    let new = parse_new(&body)?;
-    let Registered { name, entry, .. } = app.register(&new.name, Submission::fresh()).await?;
+    let create_request = parse_create_request(&body)?;
+    let RegisteredName { name, entry, .. } = app
+        .register(&create_request.name, Submission::random())
+        .await?;
+
     let mut response = (StatusCode::CREATED, Json(entry)).into_response();
-    if let Ok(location) = HeaderValue::from_str(&name_api(&name)) {
+    if let Ok(location) = HeaderValue::from_str(&name_api_path(&name)) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     Ok(response)
 }
 
-fn parse_new(body: &[u8]) -> Result<NewName, Problem> {
+fn parse_create_request(body: &[u8]) -> Result<CreateNameRequest, Problem> {
     // Windows PowerShell saves files with a byte order mark.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+
     // serde also accepts an array of the fields' values for a struct; this API does not.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::BadFields(
             "expected an object with the field `name`, not an array".to_owned(),
         ));
     }
+
     serde_json::from_slice(body).map_err(|error| match error.classify() {
         serde_json::error::Category::Data => Problem::BadFields(error.to_string()),
         _ => Problem::BadJson(error.to_string()),
@@ -104,7 +107,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Response {
 
 async fn try_list(app: &App, uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
-    let [limit, cursor] = fields(query, ["limit", "cursor"]).map_err(Problem::BadQuery)?;
+    let [limit, cursor] = parse_fields(query, ["limit", "cursor"]).map_err(Problem::BadQuery)?;
     let limit = match limit {
         None => PAGE_DEFAULT,
         Some(text) => match text.parse() {
@@ -113,9 +116,10 @@ async fn try_list(app: &App, uri: &Uri) -> Result<Response, Problem> {
         },
     };
     let cursor = cursor.as_deref().map(Cursor::decode).transpose()?;
-    let page = crate::list::page(&app.registry, cursor, limit)
+
+    let page = crate::list::read_page(&app.registry, cursor, limit)
         .await
-        .map_err(Problem::reading)?;
+        .map_err(Problem::read_failed)?;
     Ok(Json(NamesPage {
         names: page.entries,
         next: page.older.map(Cursor::encode),

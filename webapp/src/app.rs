@@ -3,10 +3,10 @@
 use crate::clock::Clock;
 use crate::entry::{Entry, StoredEntry};
 use crate::live::Names;
-use crate::meter::Meter;
 use crate::name::Name;
 use crate::problem::Problem;
 use crate::registry::{Registration, Registry, StoreError};
+use crate::request_metrics::RequestMetrics;
 use crate::submission::Submission;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -18,27 +18,32 @@ pub(crate) const REQUESTS_MAX: usize = 512;
 /// The state shared by all requests.
 pub struct App {
     pub(crate) registry: Registry,
-    pub(crate) names: Arc<Names>,
+    pub(crate) name_feed: Arc<Names>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: String,
-    pub(crate) console: Option<String>,
-    pub(crate) slots: Semaphore,
-    pub(crate) meter: Meter,
+    pub(crate) console_url: Option<String>,
+    pub(crate) request_permits: Semaphore,
+    pub(crate) request_metrics: RequestMetrics,
 }
 
 impl App {
-    /// Creates an app that serves at most `REQUESTS_MAX` requests at once. `names` provides new
+    /// Creates an app that serves at most `REQUESTS_MAX` requests at once. `name_feed` provides new
     /// names for open pages. `host` is shown on the pages and stored with each name that is
     /// registered here.
-    pub fn new(registry: Registry, names: Arc<Names>, clock: Arc<dyn Clock>, host: String) -> App {
+    pub fn new(
+        registry: Registry,
+        name_feed: Arc<Names>,
+        clock: Arc<dyn Clock>,
+        host: String,
+    ) -> App {
         App {
             registry,
-            names,
+            name_feed,
             clock,
             host,
-            console: None,
-            slots: Semaphore::new(REQUESTS_MAX),
-            meter: Meter::new(),
+            console_url: None,
+            request_permits: Semaphore::new(REQUESTS_MAX),
+            request_metrics: RequestMetrics::new(),
         }
     }
 
@@ -46,24 +51,24 @@ impl App {
     /// `http://:2379/console/`, the link leads to the host that the browser visits.
     #[must_use]
     pub fn with_console(mut self, console: Option<String>) -> App {
-        self.console = console;
+        self.console_url = console;
         self
     }
 
     /// Changes the maximum number of concurrent requests.
     #[must_use]
     pub fn with_requests_max(mut self, requests: usize) -> App {
-        self.slots = Semaphore::new(requests);
+        self.request_permits = Semaphore::new(requests);
         self
     }
 }
 
 /// A successful registration.
-pub(crate) struct Registered {
+pub(crate) struct RegisteredName {
     pub name: Name,
     pub entry: Entry,
     /// The ID of the storage node that confirmed it.
-    pub node: Option<u64>,
+    pub node_id: Option<u64>,
 }
 
 /// Operations shared by the pages and the API.
@@ -71,50 +76,61 @@ impl App {
     /// Registers a name with the current time and the name of this host.
     pub(crate) async fn register(
         &self,
-        typed: &str,
+        input: &str,
         submission: Submission,
-    ) -> Result<Registered, Problem> {
-        let name = parse_name(typed)?;
-        let stored = StoredEntry::new(&name, self.clock.now(), &self.host, submission.id(&name));
+    ) -> Result<RegisteredName, Problem> {
+        let name = parse_name(input)?;
+        let stored = StoredEntry::new(
+            &name,
+            self.clock.now(),
+            &self.host,
+            submission.registration_id(&name),
+        );
 
         let mut outcome = self.registry.register(&name, &stored).await;
-        if submission.is_unsure
+        if submission.may_be_stored
             && matches!(
                 outcome,
                 Err(StoreError::Refused(_) | StoreError::Exhausted(_))
             )
-            && let Some(earlier) = self.registry.read_outcome(&name, &stored).await
+            && let Some(existing) = self.registry.read_outcome(&name, &stored).await
         {
-            outcome = Ok(earlier);
+            outcome = Ok(existing);
         }
 
         match outcome {
-            Ok(Registration::Created { entry, node }) => Ok(Registered { name, entry, node }),
-            Ok(Registration::Taken(earlier)) => Err(Problem::Taken {
+            Ok(Registration::Created { entry, node_id }) => Ok(RegisteredName {
                 name,
-                earlier: Box::new(earlier),
+                entry,
+                node_id,
+            }),
+            Ok(Registration::Taken(existing)) => Err(Problem::Taken {
+                name,
+                existing: Box::new(existing),
             }),
             // This request stored nothing, but the outcome of the earlier submission is still
             // unknown.
             Err(
-                StoreError::NoQuorum(why) | StoreError::Timeout(why) | StoreError::Refused(why),
-            ) if submission.is_unsure => Err(Problem::registering(
+                StoreError::NoQuorum(reason)
+                | StoreError::Timeout(reason)
+                | StoreError::Refused(reason),
+            ) if submission.may_be_stored => Err(Problem::registration_failed(
                 name,
                 submission,
-                StoreError::OutcomeUnknown(why),
+                StoreError::OutcomeUnknown(reason),
             )),
-            Err(error) => Err(Problem::registering(name, submission, error)),
+            Err(error) => Err(Problem::registration_failed(name, submission, error)),
         }
     }
 
     /// Looks up the entry of a name.
-    pub(crate) async fn look_up(&self, typed: &str) -> Result<(Name, Entry), Problem> {
-        let name = parse_name(typed)?;
+    pub(crate) async fn look_up(&self, input: &str) -> Result<(Name, Entry), Problem> {
+        let name = parse_name(input)?;
         match self
             .registry
             .lookup(&name)
             .await
-            .map_err(Problem::reading)?
+            .map_err(Problem::read_failed)?
         {
             Some(entry) => Ok((name, entry)),
             None => Err(Problem::NotRegistered),
@@ -123,9 +139,9 @@ impl App {
 }
 
 /// Parses a name from user input.
-pub(crate) fn parse_name(typed: &str) -> Result<Name, Problem> {
-    Name::parse(typed).map_err(|reason| Problem::InvalidName {
-        typed: typed.to_owned(),
+pub(crate) fn parse_name(input: &str) -> Result<Name, Problem> {
+    Name::parse(input).map_err(|reason| Problem::InvalidName {
+        input: input.to_owned(),
         reason,
     })
 }

@@ -17,7 +17,7 @@ pub(crate) const ICON_PATH: &str = "/assets/icon.svg";
 
 /// How long a browser may cache an asset. This is short, and links contain a hash of the content,
 /// because a balancer can have instances of two versions during an update.
-const CACHE: &str = "public, max-age=3600";
+const CACHE_POLICY: &str = "public, max-age=3600";
 
 /// The link to the stylesheet. It changes with the content.
 pub(crate) fn style_link() -> String {
@@ -35,7 +35,7 @@ pub(crate) async fn script() -> impl IntoResponse {
     (
         [
             (CONTENT_TYPE, "text/javascript; charset=utf-8"),
-            (CACHE_CONTROL, CACHE),
+            (CACHE_CONTROL, CACHE_POLICY),
         ],
         SCRIPT,
     )
@@ -45,7 +45,7 @@ pub(crate) async fn style() -> impl IntoResponse {
     (
         [
             (CONTENT_TYPE, "text/css; charset=utf-8"),
-            (CACHE_CONTROL, CACHE),
+            (CACHE_CONTROL, CACHE_POLICY),
         ],
         STYLE,
     )
@@ -53,7 +53,10 @@ pub(crate) async fn style() -> impl IntoResponse {
 
 pub(crate) async fn icon() -> impl IntoResponse {
     (
-        [(CONTENT_TYPE, "image/svg+xml"), (CACHE_CONTROL, CACHE)],
+        [
+            (CONTENT_TYPE, "image/svg+xml"),
+            (CACHE_CONTROL, CACHE_POLICY),
+        ],
         ICON,
     )
 }
@@ -69,10 +72,10 @@ pub(crate) async fn openapi() -> impl IntoResponse {
 /// The 64-bit FNV-1a hash, computed at compile time.
 const fn fnv1a(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    let mut at = 0;
-    while at < bytes.len() {
-        hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0000_0100_0000_01b3);
-        at += 1;
+    let mut index = 0;
+    while index < bytes.len() {
+        hash = (hash ^ bytes[index] as u64).wrapping_mul(0x0000_0100_0000_01b3);
+        index += 1;
     }
     hash
 }

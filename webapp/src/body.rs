@@ -44,47 +44,50 @@ pub(crate) async fn read(
     request: Request<Body>,
     expected: &'static str,
 ) -> Result<Bytes, BodyError> {
-    if !has_type(request.headers(), expected) {
+    if !has_content_type(request.headers(), expected) {
         return Err(BodyError::WrongType { expected });
     }
+
     let mut body = request.into_body();
     let collect = Limited::new(&mut body, BODY_BYTES_MAX).collect();
-    let refusal = match tokio::time::timeout(BODY_TIMEOUT, collect).await {
+    let body_error = match tokio::time::timeout(BODY_TIMEOUT, collect).await {
         Err(_) => BodyError::TooSlow,
         Ok(Ok(body)) => return Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => BodyError::TooLarge,
         Ok(Err(_)) => BodyError::Broken,
     };
-    if refusal == BodyError::TooLarge {
+
+    if body_error == BodyError::TooLarge {
         discard(body).await;
     }
-    Err(refusal)
+    Err(body_error)
 }
 
 /// Discards the rest of a body that is too large, within [`DISCARD_BYTES_MAX`] and
 /// [`DISCARD_TIMEOUT`]. Closing a connection with unread data resets it, and many clients then lose
 /// the response.
 async fn discard(mut body: Body) {
-    let read = async {
-        let mut left = DISCARD_BYTES_MAX;
+    let drain = async {
+        let mut remaining_bytes = DISCARD_BYTES_MAX;
         while let Some(Ok(frame)) = body.frame().await {
             let len = frame.data_ref().map_or(0, Bytes::len);
-            let Some(rest) = left.checked_sub(len) else {
+            let Some(rest) = remaining_bytes.checked_sub(len) else {
                 return;
             };
-            left = rest;
+            remaining_bytes = rest;
         }
     };
+
     // The response is sent even after a timeout.
-    let _ = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
+    let _ = tokio::time::timeout(DISCARD_TIMEOUT, drain).await;
 }
 
-fn has_type(headers: &HeaderMap, expected: &str) -> bool {
+fn has_content_type(headers: &HeaderMap, expected: &str) -> bool {
     let value = headers
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok());
-    let essence = value.and_then(|value| value.split(';').next());
-    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(expected))
+    let media_type = value.and_then(|value| value.split(';').next());
+    media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(expected))
 }
 
 #[cfg(test)]
@@ -93,15 +96,16 @@ mod tests {
 
     #[test]
     fn compares_media_types() {
-        let with = |value: &str| {
+        let is_json = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::CONTENT_TYPE, value.parse().unwrap());
-            has_type(&headers, "application/json")
+            has_content_type(&headers, "application/json")
         };
-        assert!(with("application/json"));
-        assert!(with("Application/JSON; charset=utf-8"));
-        assert!(!with("text/plain"));
-        assert!(!with("application/json-patch+json"));
-        assert!(!has_type(&HeaderMap::new(), "application/json"));
+
+        assert!(is_json("application/json"));
+        assert!(is_json("Application/JSON; charset=utf-8"));
+        assert!(!is_json("text/plain"));
+        assert!(!is_json("application/json-patch+json"));
+        assert!(!has_content_type(&HeaderMap::new(), "application/json"));
     }
 }

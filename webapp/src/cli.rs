@@ -16,9 +16,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The service name under which web apps announce themselves.
-const SERVICE: &str = "webapp";
+const SERVICE_NAME: &str = "webapp";
 /// The value of `--advertise` that stands for the system's host name and the port.
-const AUTO: &str = "auto";
+const ADVERTISE_AUTO: &str = "auto";
 /// The longest host name, as in DNS.
 const HOST_NAME_BYTES_MAX: usize = 253;
 /// How long the port stays open after the announcement is withdrawn. Balancers learn of that a
@@ -49,12 +49,12 @@ pub struct Args {
 
     /// Host name to show on the page and to store with each registered name [default: the system's
     /// host name]
-    #[arg(long, env = "QUORATE_HOST_NAME", value_name = "NAME", value_parser = host_name)]
+    #[arg(long, env = "QUORATE_HOST_NAME", value_name = "NAME", value_parser = parse_host_name)]
     pub host_name: Option<String>,
 
     /// URL of this instance, announced in the store for the balancer; "auto" uses the system's host
     /// name and the port
-    #[arg(long, env = "QUORATE_WEB_ADVERTISE", value_name = "URL", value_parser = advertised)]
+    #[arg(long, env = "QUORATE_WEB_ADVERTISE", value_name = "URL", value_parser = parse_advertise_url)]
     pub advertise: Option<String>,
 
     /// Address of the cluster's console, for a link on every page. Without a host, as in
@@ -120,7 +120,8 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
         key,
         login,
     } = args;
-    let host = host_name.unwrap_or_else(own_host_name);
+    let host = host_name.unwrap_or_else(system_host_name);
+
     let config = Config {
         request_timeout: CALL_TIMEOUT,
         credentials: login.credentials()?,
@@ -134,13 +135,15 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
     };
     let client = Client::new(config)?;
     set_password_file(&client, password_file(&login));
+
     let server = Server::bind(&listen).await?;
     let address = server.local_addr()?;
     tracing::info!(%address, host, endpoints = endpoints.join(","), "serving");
+
     let stop = CancellationToken::new();
-    let announced = advertise.map(|url| {
-        let address = if url == AUTO {
-            format!("http://{}:{}", own_host_name(), address.port())
+    let announce_task = advertise.map(|url| {
+        let address = if url == ADVERTISE_AUTO {
+            format!("http://{}:{}", system_host_name(), address.port())
         } else {
             url
         };
@@ -152,37 +155,48 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
         };
         let client = client.clone();
         let stop = stop.clone();
-        tokio::spawn(async move { instance.announce(client, SERVICE, stop.cancelled()).await })
+        tokio::spawn(async move {
+            instance
+                .announce(client, SERVICE_NAME, stop.cancelled())
+                .await
+        })
     });
-    let names = Arc::new(Names::default());
-    let following = tokio::spawn(
-        names
+
+    let name_feed = Arc::new(Names::default());
+    let watch_task = tokio::spawn(
+        name_feed
             .clone()
-            .follow(client.clone(), stop.clone().cancelled_owned()),
+            .watch_store(client.clone(), stop.clone().cancelled_owned()),
     );
-    let app =
-        App::new(Registry::new(client), names, Arc::new(SystemClock), host).with_console(console);
+    let app = App::new(
+        Registry::new(client),
+        name_feed,
+        Arc::new(SystemClock),
+        host,
+    )
+    .with_console(console);
 
     let mut deadline = None;
-    let stopping = async {
+    let graceful_shutdown = async {
         shutdown.await;
         deadline = Some(shutdown_deadline(DRAIN_TIMEOUT));
         // First, no new requests should arrive here, and open pages should connect to another
         // instance.
         stop.cancel();
-        if let Some(announced) = announced {
-            let _ = announced.await;
+        if let Some(announce_task) = announce_task {
+            let _ = announce_task.await;
             tokio::time::sleep(WITHDRAWAL_DELAY).await;
         }
     };
-    server.serve(app.router(), stopping).await;
-    following.await?;
+    server.serve(app.router(), graceful_shutdown).await;
+
+    watch_task.await?;
     drop(deadline);
     tracing::info!("stopped");
     Ok(())
 }
 
-fn own_host_name() -> String {
+fn system_host_name() -> String {
     let name = rustix::system::uname()
         .nodename()
         .to_string_lossy()
@@ -194,10 +208,11 @@ fn own_host_name() -> String {
     }
 }
 
-fn advertised(text: &str) -> Result<String, String> {
-    if text == AUTO {
+fn parse_advertise_url(text: &str) -> Result<String, String> {
+    if text == ADVERTISE_AUTO {
         return Ok(text.to_owned());
     }
+
     let address: Address = text
         .parse()
         .map_err(|error: AddressError| error.to_string())?;
@@ -207,7 +222,7 @@ fn advertised(text: &str) -> Result<String, String> {
     }
 }
 
-fn host_name(text: &str) -> Result<String, String> {
+fn parse_host_name(text: &str) -> Result<String, String> {
     let text = text.trim();
     if text.is_empty() {
         return Err("the name is empty".to_owned());
@@ -220,6 +235,7 @@ fn host_name(text: &str) -> Result<String, String> {
     if text.chars().any(char::is_control) {
         return Err("the name contains a control character".to_owned());
     }
+
     Ok(text.to_owned())
 }
 
@@ -228,21 +244,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advertised_urls() {
+    fn advertise_accepts_only_auto_and_http_urls() {
         for good in ["auto", "http://web-1:3000", "https://10.0.0.7"] {
-            assert_eq!(advertised(good), Ok(good.to_owned()));
+            assert_eq!(parse_advertise_url(good), Ok(good.to_owned()));
         }
         for bad in ["", "web-1:3000", "ftp://web-1", "http://"] {
-            assert!(advertised(bad).is_err(), "{bad:?}");
+            assert!(parse_advertise_url(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn host_names() {
-        assert_eq!(host_name(" web-1 "), Ok("web-1".to_owned()));
-        assert!(host_name("").is_err());
-        assert!(host_name("a\nb").is_err());
-        assert!(host_name(&"a".repeat(254)).is_err());
-        assert!(!own_host_name().is_empty());
+    fn host_name_is_trimmed_and_validated() {
+        assert_eq!(parse_host_name(" web-1 "), Ok("web-1".to_owned()));
+        assert!(parse_host_name("").is_err());
+        assert!(parse_host_name("a\nb").is_err());
+        assert!(parse_host_name(&"a".repeat(254)).is_err());
+        assert!(!system_host_name().is_empty());
     }
 }

@@ -3,6 +3,12 @@
 use chrono::{DateTime, SecondsFormat, Utc};
 use std::sync::Arc;
 
+const MINUTE_S: i64 = 60;
+const HOUR_S: i64 = 60 * MINUTE_S;
+const DAY_S: i64 = 24 * HOUR_S;
+const MONTH_S: i64 = 30 * DAY_S;
+const YEAR_S: i64 = 365 * DAY_S;
+
 /// Returns the current time. A parameter of the app, so that tests can set it.
 pub trait Clock: Send + Sync {
     /// The current time in UTC.
@@ -26,23 +32,24 @@ impl<C: Clock + ?Sized> Clock for Arc<C> {
 }
 
 /// A timestamp as RFC 3339 in UTC with milliseconds: `2026-11-20T10:17:57.123Z`.
-pub(crate) fn rfc3339(at: DateTime<Utc>) -> String {
-    at.to_rfc3339_opts(SecondsFormat::Millis, true)
+pub(crate) fn rfc3339(time: DateTime<Utc>) -> String {
+    time.to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 /// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`,
 /// because the clocks of hosts differ.
-pub(crate) fn ago(now: DateTime<Utc>, at: DateTime<Utc>) -> String {
-    let seconds = (now - at).num_seconds();
+pub(crate) fn format_age(now: DateTime<Utc>, time: DateTime<Utc>) -> String {
+    let seconds = (now - time).num_seconds();
     let (count, unit) = match seconds {
         ..5 => return "just now".to_owned(),
-        5..60 => (seconds, "second"),
-        60..3_600 => (seconds / 60, "minute"),
-        3_600..86_400 => (seconds / 3_600, "hour"),
-        86_400..2_592_000 => (seconds / 86_400, "day"),
-        2_592_000..31_536_000 => (seconds / 2_592_000, "month"),
-        _ => (seconds / 31_536_000, "year"),
+        5..MINUTE_S => (seconds, "second"),
+        MINUTE_S..HOUR_S => (seconds / MINUTE_S, "minute"),
+        HOUR_S..DAY_S => (seconds / HOUR_S, "hour"),
+        DAY_S..MONTH_S => (seconds / DAY_S, "day"),
+        MONTH_S..YEAR_S => (seconds / MONTH_S, "month"),
+        _ => (seconds / YEAR_S, "year"),
     };
+
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {unit}{plural} ago")
 }
@@ -53,9 +60,9 @@ mod tests {
     use chrono::TimeDelta;
 
     #[test]
-    fn says_how_long_ago() {
+    fn age_is_formatted_in_the_largest_whole_unit() {
         let now = DateTime::from_timestamp(1_800_000_000, 0).unwrap();
-        for (seconds, words) in [
+        for (seconds, expected) in [
             (-3_600, "just now"),
             (0, "just now"),
             (4, "just now"),
@@ -74,16 +81,16 @@ mod tests {
             (94_608_000, "3 years ago"),
         ] {
             assert_eq!(
-                ago(now, now - TimeDelta::seconds(seconds)),
-                words,
+                format_age(now, now - TimeDelta::seconds(seconds)),
+                expected,
                 "{seconds} s"
             );
         }
     }
 
     #[test]
-    fn writes_milliseconds_and_z() {
-        let at = DateTime::from_timestamp_millis(1_795_169_877_005).unwrap();
-        assert_eq!(rfc3339(at), "2026-11-20T10:17:57.005Z");
+    fn rfc3339_has_milliseconds_and_utc_suffix() {
+        let time = DateTime::from_timestamp_millis(1_795_169_877_005).unwrap();
+        assert_eq!(rfc3339(time), "2026-11-20T10:17:57.005Z");
     }
 }

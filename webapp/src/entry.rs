@@ -52,7 +52,7 @@ impl StoredEntry {
         let registered_at =
             DateTime::from_timestamp_millis(unix_ms).unwrap_or(DateTime::UNIX_EPOCH);
         let entry = Entry {
-            name: name.shown().to_owned(),
+            name: name.display_name().to_owned(),
             registered_at,
             host: host.to_owned(),
         };
@@ -79,9 +79,9 @@ impl StoredEntry {
         serde_json::to_vec(&record).expect("strings can always be encoded as JSON")
     }
 
-    /// The entry in a name's own key. `None` for what this app did not write, including a copy
+    /// The entry in a name's primary key. `None` for what this app did not write, including a copy
     /// under another key.
-    pub(crate) fn of_own_key(kv: &KeyValue) -> Option<StoredEntry> {
+    pub(crate) fn from_primary_kv(kv: &KeyValue) -> Option<StoredEntry> {
         let stored = StoredEntry::decode(&kv.value).ok()?;
         (kv.key == name_key(&stored.entry.name).as_bytes()).then_some(stored)
     }
@@ -98,6 +98,7 @@ impl StoredEntry {
             .to_utc();
         let id = u128::from_str_radix(&record.id, 16)
             .map_err(|error| BadEntry(format!("id: {error}")))?;
+
         Ok(StoredEntry {
             entry: Entry {
                 name: record.name,
@@ -109,8 +110,8 @@ impl StoredEntry {
     }
 }
 
-fn as_rfc3339<S: Serializer>(at: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&rfc3339(*at))
+fn as_rfc3339<S: Serializer>(time: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&rfc3339(*time))
 }
 
 #[cfg(test)]
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn shown_form_has_no_id() {
+    fn public_json_omits_the_id() {
         assert_eq!(
             serde_json::to_string(&sample().entry).unwrap(),
             r#"{"name":"Ada","registered_at":"2026-11-20T10:17:57.005Z","host":"web-1"}"#
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn other_data_is_an_error() {
+    fn decode_rejects_malformed_entries() {
         for bytes in [
             &b""[..],
             b"{}",

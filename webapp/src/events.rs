@@ -10,10 +10,10 @@
 //! it has.
 
 use crate::app::App;
-use crate::live::{Batch, Next};
+use crate::live::{FeedItem, NameBatch};
 use crate::pages;
 use crate::problem::Problem;
-use crate::urls::fields;
+use crate::urls::parse_fields;
 use axum::extract::{Request, State};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -25,79 +25,82 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 /// Interval between keep-alive comments on an idle stream. Without them, proxies close the
 /// connection.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a browser waits before it reconnects.
-const RETRY: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 /// `GET /events`
-pub(crate) async fn events(State(app): State<Arc<App>>, request: Request) -> Response {
-    let after = match after(&request) {
-        Ok(after) => after,
-        Err(problem) => return app.answer_problem(request.uri(), &problem),
+pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request) -> Response {
+    let last_revision = match last_seen_revision(&request) {
+        Ok(last_revision) => last_revision,
+        Err(problem) => return app.problem_response(request.uri(), &problem),
     };
-    let Some(place) = app.names.listen() else {
-        return app.answer_problem(request.uri(), &Problem::Busy);
+    let Some(permit) = app.name_feed.try_reserve_listener() else {
+        return app.problem_response(request.uri(), &Problem::Busy);
     };
-    let listening = Listening {
-        changes: app.names.changes(),
+
+    let subscriber = EventSubscriber {
+        changes: app.name_feed.subscribe(),
         app,
-        after,
-        is_over: false,
-        _place: place,
+        last_revision,
+        is_finished: false,
+        _permit: permit,
     };
+
     // Sent at once, so that the browser knows that it is connected.
-    let hello = stream::iter([Ok(Event::default()
+    let greeting = stream::iter([Ok(Event::default()
         .comment("new names follow")
-        .retry(RETRY))]);
-    let keep_alive = KeepAlive::new().interval(KEEP_ALIVE);
-    let events = Sse::new(hello.chain(listening.events())).keep_alive(keep_alive);
+        .retry(RECONNECT_DELAY))]);
+    let keep_alive = KeepAlive::new().interval(KEEP_ALIVE_INTERVAL);
+    let events = Sse::new(greeting.chain(subscriber.into_stream())).keep_alive(keep_alive);
+
     // Otherwise nginx holds events back until a buffer is full.
     ([("x-accel-buffering", "no")], events).into_response()
 }
 
 /// A client that listens for new names.
-struct Listening {
+struct EventSubscriber {
     app: Arc<App>,
     changes: watch::Receiver<u64>,
     /// The last revision that it has received.
-    after: i64,
-    is_over: bool,
-    _place: OwnedSemaphorePermit,
+    last_revision: i64,
+    is_finished: bool,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Listening {
-    fn events(self) -> impl Stream<Item = Result<Event, Infallible>> + Send {
-        stream::unfold(self, |mut listening| async {
-            let event = listening.next().await?;
-            Some((Ok(event), listening))
+impl EventSubscriber {
+    fn into_stream(self) -> impl Stream<Item = Result<Event, Infallible>> + Send {
+        stream::unfold(self, |mut subscriber| async {
+            let event = subscriber.next_event().await?;
+            Some((Ok(event), subscriber))
         })
     }
 
-    async fn next(&mut self) -> Option<Event> {
-        while !self.is_over {
-            // Before `next`, so that a later change is not missed.
+    async fn next_event(&mut self) -> Option<Event> {
+        while !self.is_finished {
+            // Before `next_after`, so that a later change is not missed.
             self.changes.borrow_and_update();
-            match self.app.names.next(self.after) {
-                Next::Batch(batch) => {
-                    self.after = batch.revision;
-                    return Some(self.names(&batch));
+            match self.app.name_feed.next_after(self.last_revision) {
+                FeedItem::Batch(batch) => {
+                    self.last_revision = batch.revision;
+                    return Some(self.names_event(&batch));
                 }
-                Next::Nothing => self.changes.changed().await.ok()?,
-                Next::Missed => {
-                    self.is_over = true;
+                FeedItem::Pending => self.changes.changed().await.ok()?,
+                FeedItem::Missed => {
+                    self.is_finished = true;
                     // Browsers ignore an event without data.
                     return Some(Event::default().event("missed").data("reload"));
                 }
-                Next::End => return None,
+                FeedItem::Closed => return None,
             }
         }
         None
     }
 
-    fn names(&self, batch: &Batch) -> Event {
+    fn names_event(&self, batch: &NameBatch) -> Event {
         // A carriage return would end a line of the event. Names that this app registers contain
         // none.
-        let rows = pages::rows(&self.app, &batch.entries).replace('\r', "&#13;");
+        let rows = pages::render_rows(&self.app, &batch.entries).replace('\r', "&#13;");
         Event::default()
             .event("names")
             .id(batch.revision.to_string())
@@ -105,12 +108,17 @@ impl Listening {
     }
 }
 
-fn after(request: &Request) -> Result<i64, Problem> {
-    let last = request.headers().get("last-event-id");
-    let last = last.and_then(|id| id.to_str().ok()).map(str::to_owned);
+fn last_seen_revision(request: &Request) -> Result<i64, Problem> {
+    let last_event_id = request.headers().get("last-event-id");
+    let last_event_id = last_event_id
+        .and_then(|id| id.to_str().ok())
+        .map(str::to_owned);
     let query = request.uri().query().unwrap_or_default().as_bytes();
-    let [asked] = fields(query, ["after"]).map_err(Problem::BadQuery)?;
+    let [query_revision] = parse_fields(query, ["after"]).map_err(Problem::BadQuery)?;
+
     // An invalid revision counts as 0: the client has missed everything.
-    let after = last.filter(|id| !id.is_empty()).or(asked);
-    Ok(after.and_then(|text| text.parse().ok()).unwrap_or(0))
+    let revision_text = last_event_id.filter(|id| !id.is_empty()).or(query_revision);
+    Ok(revision_text
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0))
 }

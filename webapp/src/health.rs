@@ -14,33 +14,36 @@ use std::sync::Arc;
 
 /// Tells the balancer that slow requests never delay health checks, so an instance that misses them
 /// is frozen.
-const CONCURRENT: (&str, &str) = ("quorate-concurrent", "1");
+const CONCURRENT_HEADER: (&str, &str) = ("quorate-concurrent", "1");
 
-type Text = ([(HeaderName, &'static str); 1], String);
+type TextResponse = ([(HeaderName, &'static str); 1], String);
 
-fn text(body: String) -> Text {
+fn text_response(body: String) -> TextResponse {
     ([(CONTENT_TYPE, "text/plain; charset=utf-8")], body)
 }
 
 /// Reports that the process is alive.
-pub(crate) async fn livez() -> Text {
-    text("ok\n".to_owned())
+pub(crate) async fn livez() -> TextResponse {
+    text_response("ok\n".to_owned())
 }
 
 /// Reports that pages are served, and whether the store answers a linearizable read in time.
 pub(crate) async fn readyz(State(app): State<Arc<App>>) -> impl IntoResponse {
-    let store = match app.registry.check().await {
+    let store_status = match app.registry.check_quorum().await {
         Ok(()) => "[+]store ok".to_owned(),
         Err(StoreError::NoQuorum(_)) => "[-]store has no majority (reported on pages)".to_owned(),
         Err(error) => format!("[-]store {error} (reported on pages)"),
     };
-    ([CONCURRENT], text(format!("[+]pages ok\n{store}\nok\n")))
+    (
+        [CONCURRENT_HEADER],
+        text_response(format!("[+]pages ok\n{store_status}\nok\n")),
+    )
 }
 
 /// The request counts.
-pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Text {
+pub(crate) async fn metrics(State(app): State<Arc<App>>) -> TextResponse {
     (
         [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
-        app.meter.render(),
+        app.request_metrics.render(),
     )
 }

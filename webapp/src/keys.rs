@@ -2,7 +2,7 @@
 //!
 //! | key | value | purpose |
 //! | --- | --- | --- |
-//! | `names/by-name/<comparison key>` | the entry | the name's own key: decides whether it is registered, and by which entry |
+//! | `names/by-name/<comparison key>` | the entry | the name's primary key: decides whether it is registered, and by which entry |
 //! | `names/by-time/<newest first>` | the entry | the order of the list |
 //! | `names/by-time-asc/<oldest first>` | empty | the same, for paging backwards |
 //!
@@ -27,13 +27,13 @@ pub(crate) const BY_TIME: &str = "names/by-time/";
 /// Prefix of the index from the oldest entry to the newest.
 pub(crate) const BY_TIME_ASC: &str = "names/by-time-asc/";
 
-/// The own key of a name, given as it is shown.
-pub(crate) fn name_key(shown: &str) -> String {
-    format!("{BY_NAME}{}", comparison_key(shown))
+/// The primary key of a name, given in its display form.
+pub(crate) fn name_key(display_name: &str) -> String {
+    format!("{BY_NAME}{}", comparison_key(display_name))
 }
 
 /// The first key after `key`.
-pub(crate) fn after(key: &[u8]) -> Bytes {
+pub(crate) fn key_after(key: &[u8]) -> Bytes {
     let mut next = key.to_vec();
     next.push(0);
     Bytes::from(next)
@@ -72,23 +72,26 @@ impl Position {
     pub(crate) fn from_key(key: &[u8]) -> Option<Position> {
         let key = std::str::from_utf8(key).ok()?;
         if let Some(digits) = key.strip_prefix(BY_TIME_ASC) {
-            return Position::from_digits(digits);
+            return Position::from_hex(digits);
         }
-        let mirrored = Position::from_digits(key.strip_prefix(BY_TIME)?)?;
+
+        let inverted = Position::from_hex(key.strip_prefix(BY_TIME)?)?;
         Some(Position {
-            unix_ms: !mirrored.unix_ms,
-            id: !mirrored.id,
+            unix_ms: !inverted.unix_ms,
+            id: !inverted.id,
         })
     }
 
-    fn from_digits(digits: &str) -> Option<Position> {
-        let plain = digits.len() == 48
+    /// Parses 16 hexadecimal digits of the time, followed by 32 of the id.
+    fn from_hex(digits: &str) -> Option<Position> {
+        let is_valid = digits.len() == 48
             && digits
                 .bytes()
                 .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if !plain {
+        if !is_valid {
             return None;
         }
+
         let (unix_ms, id) = digits.split_at(16);
         Some(Position {
             unix_ms: u64::from_str_radix(unix_ms, 16).ok()?,
@@ -114,6 +117,8 @@ pub(crate) struct BadCursor;
 impl Cursor {
     const OLDER: u8 = b'o';
     const NEWER: u8 = b'n';
+    /// One byte for the direction, 8 for the time, and 16 for the id.
+    const ENCODED_BYTES: usize = 25;
 
     /// Encodes the cursor as text that needs no escaping in a URL.
     pub(crate) fn encode(self) -> String {
@@ -121,7 +126,8 @@ impl Cursor {
             Cursor::OlderThan(position) => (Cursor::OLDER, position),
             Cursor::NewerThan(position) => (Cursor::NEWER, position),
         };
-        let mut bytes = [0; 25];
+
+        let mut bytes = [0; Cursor::ENCODED_BYTES];
         bytes[0] = direction;
         bytes[1..9].copy_from_slice(&position.unix_ms.to_be_bytes());
         bytes[9..].copy_from_slice(&position.id.to_be_bytes());
@@ -134,7 +140,8 @@ impl Cursor {
     /// [`BadCursor`] for anything else.
     pub(crate) fn decode(text: &str) -> Result<Cursor, BadCursor> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| BadCursor)?;
-        let bytes: [u8; 25] = bytes.try_into().map_err(|_| BadCursor)?;
+        let bytes: [u8; Cursor::ENCODED_BYTES] = bytes.try_into().map_err(|_| BadCursor)?;
+
         let mut unix_ms = [0; 8];
         let mut id = [0; 16];
         unix_ms.copy_from_slice(&bytes[1..9]);
@@ -143,6 +150,7 @@ impl Cursor {
             unix_ms: u64::from_be_bytes(unix_ms),
             id: u128::from_be_bytes(id),
         };
+
         match bytes[0] {
             Cursor::OLDER => Ok(Cursor::OlderThan(position)),
             Cursor::NEWER => Ok(Cursor::NewerThan(position)),
@@ -177,13 +185,14 @@ mod tests {
         ] {
             assert_eq!(Position::from_key(key.as_bytes()), None, "{key}");
         }
+
         let upper = format!("{BY_TIME}{}", "A".repeat(48));
         assert_eq!(Position::from_key(upper.as_bytes()), None);
         assert_eq!(Position::from_key(b"names/by-time/\xff"), None);
     }
 
     #[test]
-    fn bad_cursors() {
+    fn malformed_cursors_are_rejected() {
         let good = Cursor::OlderThan(Position { unix_ms: 1, id: 2 }).encode();
         let longer = format!("{good}AAAA");
         for text in [
@@ -199,7 +208,7 @@ mod tests {
         }
     }
 
-    fn position() -> impl Strategy<Value = Position> {
+    fn any_position() -> impl Strategy<Value = Position> {
         // Includes small numbers, so that some times are equal.
         (prop_oneof![any::<u64>(), 0..3_u64], any::<u128>())
             .prop_map(|(unix_ms, id)| Position { unix_ms, id })
@@ -207,13 +216,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_indexes_are_mirrors(a in position(), b in position()) {
+        fn the_indexes_sort_in_opposite_orders(a in any_position(), b in any_position()) {
             prop_assert_eq!(a.oldest_first_key().cmp(&b.oldest_first_key()), a.cmp(&b));
             prop_assert_eq!(a.newest_first_key().cmp(&b.newest_first_key()), b.cmp(&a));
         }
 
         #[test]
-        fn keys_and_cursors_read_back(a in position()) {
+        fn keys_and_cursors_read_back(a in any_position()) {
             prop_assert_eq!(Position::from_key(a.newest_first_key().as_bytes()), Some(a));
             prop_assert_eq!(Position::from_key(a.oldest_first_key().as_bytes()), Some(a));
             for cursor in [Cursor::OlderThan(a), Cursor::NewerThan(a)] {

@@ -1,16 +1,18 @@
 //! The list of names, newest first.
 //!
-//! The indexes give the order, but a name's own key decides whether it is listed: a row of an index
-//! counts only while that key holds the same registration. The rows of deleted names stay in the
-//! store, so restoring the key is enough to list the name again. All reads for one page use one
+//! The indexes give the order, but a name's primary key decides whether it is listed: a row of an
+//! index counts only while that key holds the same registration. The rows of deleted names stay in
+//! the store, so restoring the key is enough to list the name again. All reads for one page use one
 //! revision.
 //!
 //! A page costs its own rows and the deleted ones between them. Where those are many compared with
-//! the remaining names, the names' own keys are read instead. They are also read if an index has
+//! the remaining names, the primary keys are read instead. They are also read if an index has
 //! evidently been deleted.
 
 use crate::entry::{Entry, StoredEntry};
-use crate::keys::{BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, after, name_key, prefix_end};
+use crate::keys::{
+    BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, key_after, name_key, prefix_end,
+};
 use crate::registry::{Registry, StoreError};
 use bytes::Bytes;
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -18,11 +20,11 @@ use kv_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 
 /// Rows of an index that are checked in one transaction. By default, a store allows 128 operations.
-const CHECKED_MAX: usize = 100;
+const CHECK_BATCH_ROWS: usize = 100;
 /// Keys per read when all names are read.
-const SCAN_KEYS: usize = 1000;
+const SCAN_BATCH_KEYS: usize = 1000;
 /// Roughly how many consecutive keys can be read for the cost of checking one row of an index.
-const CHECK_COST: u64 = 8;
+const ROW_CHECK_COST_KEYS: u64 = 8;
 
 /// A page of the list, newest entries first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,51 +45,58 @@ pub(crate) struct Page {
 ///
 /// # Errors
 /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-pub(crate) async fn page(
+pub(crate) async fn read_page(
     registry: &Registry,
     cursor: Option<Cursor>,
     limit: usize,
 ) -> Result<Page, StoreError> {
-    let mut may_repeat = true;
+    let mut may_retry = true;
     loop {
-        let mut reader = Reader {
+        let mut reader = PageReader {
             registry,
             revision: 0,
             total: None,
         };
-        match reader.page(cursor, limit).await {
+        match reader.read_page(cursor, limit).await {
             // The revision may have been compacted between two reads.
-            Err(StoreError::Refused(_)) if may_repeat => may_repeat = false,
-            page => return page,
+            Err(StoreError::Refused(_)) if may_retry => may_retry = false,
+            result => return result,
         }
     }
 }
 
 /// Reads the store at the revision of its first read.
-struct Reader<'a> {
+struct PageReader<'a> {
     registry: &'a Registry,
     revision: i64,
     total: Option<u64>,
 }
 
-impl Reader<'_> {
-    async fn page(&mut self, mut cursor: Option<Cursor>, limit: usize) -> Result<Page, StoreError> {
-        let mut rows = self.nearest(cursor, limit + 1).await?;
+impl PageReader<'_> {
+    async fn read_page(
+        &mut self,
+        mut cursor: Option<Cursor>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        let mut rows = self.read_from_index(cursor, limit + 1).await?;
+        // Paging backwards has reached the newest names, so show the first page.
         if is_backwards(cursor) && rows.len() <= limit {
             cursor = None;
-            rows = self.nearest(cursor, limit + 1).await?;
+            rows = self.read_from_index(cursor, limit + 1).await?;
         }
+
         let has_older = rows.len() > limit;
         rows.truncate(limit);
         if is_backwards(cursor) {
             rows.reverse();
         }
+
         let total = match cursor {
-            None => Some(self.total().await?),
+            None => Some(self.count_names().await?),
             Some(_) => None,
         };
-        let newest = rows.first().filter(|_| cursor.is_some());
-        let oldest = rows.last().filter(|_| has_older);
+        let newest = if cursor.is_some() { rows.first() } else { None };
+        let oldest = if has_older { rows.last() } else { None };
         Ok(Page {
             newer: newest.map(|row| Cursor::NewerThan(row.position())),
             older: oldest.map(|row| Cursor::OlderThan(row.position())),
@@ -97,66 +106,83 @@ impl Reader<'_> {
         })
     }
 
-    /// Up to `wanted` names beyond the cursor, starting with the nearest.
-    async fn nearest(
+    /// Up to `limit` names beyond the cursor, starting with the nearest.
+    async fn read_from_index(
         &mut self,
         cursor: Option<Cursor>,
-        wanted: usize,
+        limit: usize,
     ) -> Result<Vec<StoredEntry>, StoreError> {
         let (mut start, index) = match cursor {
             None => (Bytes::from(BY_TIME), BY_TIME),
-            Some(Cursor::OlderThan(at)) => (after(at.newest_first_key().as_bytes()), BY_TIME),
-            Some(Cursor::NewerThan(at)) => (after(at.oldest_first_key().as_bytes()), BY_TIME_ASC),
+            Some(Cursor::OlderThan(boundary)) => {
+                (key_after(boundary.newest_first_key().as_bytes()), BY_TIME)
+            }
+            Some(Cursor::NewerThan(boundary)) => (
+                key_after(boundary.oldest_first_key().as_bytes()),
+                BY_TIME_ASC,
+            ),
         };
-        let mut found = Vec::new();
-        let mut count = wanted.min(CHECKED_MAX);
-        let mut checked = 0_usize;
+        let mut entries = Vec::new();
+        let mut batch_rows = limit.min(CHECK_BATCH_ROWS);
+        let mut checked_rows = 0_usize;
+
         loop {
-            let answer = self.range(start, prefix_end(index).into(), count).await?;
-            let Some(last) = answer.kvs.last() else {
-                if self.is_incomplete(index).await? {
-                    return self.scan(cursor, wanted).await;
+            let response = self
+                .range(start, prefix_end(index).into(), batch_rows)
+                .await?;
+            let Some(last) = response.kvs.last() else {
+                if self.is_index_incomplete(index).await? {
+                    return self.scan_primary_keys(cursor, limit).await;
                 }
-                return Ok(found);
+                return Ok(entries);
             };
-            start = after(&last.key);
-            checked += answer.kvs.len();
+
+            start = key_after(&last.key);
+            checked_rows += response.kvs.len();
             let rows = if is_backwards(cursor) {
-                self.with_values(&answer.kvs).await?
+                self.fetch_values(&response.kvs).await?
             } else {
-                answer.kvs
+                response.kvs
             };
-            found.extend(self.registered(&rows).await?);
-            let is_whole_index = cursor.is_none() && !answer.more;
-            if is_whole_index && found.len() < wanted && (found.len() as u64) < self.total().await?
+            entries.extend(self.fetch_current_entries(&rows).await?);
+
+            // An index with fewer rows than there are names cannot be relied on.
+            let is_whole_index = cursor.is_none() && !response.more;
+            if is_whole_index
+                && entries.len() < limit
+                && (entries.len() as u64) < self.count_names().await?
             {
-                return self.scan(cursor, wanted).await;
+                return self.scan_primary_keys(cursor, limit).await;
             }
-            if found.len() >= wanted || !answer.more {
-                found.truncate(wanted);
-                return Ok(found);
+            if entries.len() >= limit || !response.more {
+                entries.truncate(limit);
+                return Ok(entries);
             }
-            let skipped = checked.saturating_sub(found.len());
-            if skipped >= CHECKED_MAX && skipped as u64 * CHECK_COST > self.total().await? {
-                return self.scan(cursor, wanted).await;
+
+            // With many rows of deleted names, a scan is cheaper than further checks.
+            let stale_rows = checked_rows.saturating_sub(entries.len());
+            if stale_rows >= CHECK_BATCH_ROWS
+                && stale_rows as u64 * ROW_CHECK_COST_KEYS > self.count_names().await?
+            {
+                return self.scan_primary_keys(cursor, limit).await;
             }
-            count = CHECKED_MAX;
+            batch_rows = CHECK_BATCH_ROWS;
         }
     }
 
     /// Whether an index has fewer rows than there are names, as after its deletion. Names
     /// registered since then have rows, so a deleted index need not be empty.
-    async fn is_incomplete(&mut self, index: &'static str) -> Result<bool, StoreError> {
+    async fn is_index_incomplete(&mut self, index: &'static str) -> Result<bool, StoreError> {
         let rows = self
             .range(Bytes::from(index), prefix_end(index).into(), 1)
             .await?
             .count;
-        Ok(u64::try_from(rows).unwrap_or(0) < self.total().await?)
+        Ok(u64::try_from(rows).unwrap_or(0) < self.count_names().await?)
     }
 
     /// The oldest-first index has no values. Returns the same rows of the other index, oldest
     /// first.
-    async fn with_values(&mut self, rows: &[KeyValue]) -> Result<Vec<KeyValue>, StoreError> {
+    async fn fetch_values(&mut self, rows: &[KeyValue]) -> Result<Vec<KeyValue>, StoreError> {
         let positions: Vec<Position> = rows
             .iter()
             .filter_map(|kv| Position::from_key(&kv.key))
@@ -169,52 +195,60 @@ impl Reader<'_> {
         Ok(values.into_iter().flatten().collect())
     }
 
-    /// The entries of those rows whose names' own keys hold the same registration.
-    async fn registered(&mut self, rows: &[KeyValue]) -> Result<Vec<StoredEntry>, StoreError> {
+    /// The entries of those rows whose names' primary keys hold the same registration.
+    async fn fetch_current_entries(
+        &mut self,
+        rows: &[KeyValue],
+    ) -> Result<Vec<StoredEntry>, StoreError> {
         let (positions, keys): (Vec<Position>, Vec<String>) =
-            rows.iter().filter_map(readable).unzip();
-        let own = self.registry.get_all(keys, self.revision).await?;
-        let current = positions.into_iter().zip(own).filter_map(|(position, kv)| {
-            StoredEntry::of_own_key(&kv?).filter(|stored| stored.position() == position)
-        });
+            rows.iter().filter_map(parse_index_row).unzip();
+        let primary_kvs = self.registry.get_all(keys, self.revision).await?;
+        let current = positions
+            .into_iter()
+            .zip(primary_kvs)
+            .filter_map(|(position, kv)| {
+                StoredEntry::from_primary_kv(&kv?).filter(|stored| stored.position() == position)
+            });
         Ok(current.collect())
     }
 
-    /// Like [`Reader::nearest`], but reads the names' own keys instead of an index.
-    async fn scan(
+    /// Like [`PageReader::read_from_index`], but reads the primary keys instead of an index.
+    async fn scan_primary_keys(
         &mut self,
         cursor: Option<Cursor>,
-        wanted: usize,
+        limit: usize,
     ) -> Result<Vec<StoredEntry>, StoreError> {
-        let is_beyond = |position: Position| match cursor {
-            None => true,
-            Some(Cursor::OlderThan(at)) => position < at,
-            Some(Cursor::NewerThan(at)) => position > at,
-        };
         let mut nearest = BTreeMap::new();
-        let mut next = Some(Bytes::from(BY_NAME));
-        while let Some(start) = next {
-            let answer = self
-                .range(start, prefix_end(BY_NAME).into(), SCAN_KEYS)
+        let mut next_key = Some(Bytes::from(BY_NAME));
+        while let Some(start) = next_key {
+            let response = self
+                .range(start, prefix_end(BY_NAME).into(), SCAN_BATCH_KEYS)
                 .await?;
-            for stored in answer.kvs.iter().filter_map(StoredEntry::of_own_key) {
-                if is_beyond(stored.position()) {
+            for stored in response.kvs.iter().filter_map(StoredEntry::from_primary_kv) {
+                let is_beyond_cursor = match cursor {
+                    None => true,
+                    Some(Cursor::OlderThan(boundary)) => stored.position() < boundary,
+                    Some(Cursor::NewerThan(boundary)) => stored.position() > boundary,
+                };
+                if is_beyond_cursor {
                     nearest.insert(stored.position(), stored);
                 }
             }
-            while nearest.len() > wanted {
+
+            while nearest.len() > limit {
                 if is_backwards(cursor) {
                     nearest.pop_last();
                 } else {
                     nearest.pop_first();
                 }
             }
-            next = answer
-                .kvs
-                .last()
-                .filter(|_| answer.more)
-                .map(|kv| after(&kv.key));
+
+            next_key = match response.kvs.last() {
+                Some(kv) if response.more => Some(key_after(&kv.key)),
+                _ => None,
+            };
         }
+
         let mut rows: Vec<StoredEntry> = nearest.into_values().collect();
         if !is_backwards(cursor) {
             rows.reverse();
@@ -222,10 +256,11 @@ impl Reader<'_> {
         Ok(rows)
     }
 
-    async fn total(&mut self) -> Result<u64, StoreError> {
+    async fn count_names(&mut self) -> Result<u64, StoreError> {
         if let Some(total) = self.total {
             return Ok(total);
         }
+
         let request = RangeRequest {
             key: BY_NAME.into(),
             range_end: prefix_end(BY_NAME).into(),
@@ -251,11 +286,12 @@ impl Reader<'_> {
             revision: self.revision,
             ..RangeRequest::default()
         };
-        let answer = self.registry.range(request).await?;
+
+        let response = self.registry.range(request).await?;
         if self.revision == 0 {
-            self.revision = answer.header.map_or(0, |header| header.revision);
+            self.revision = response.header.map_or(0, |header| header.revision);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -263,9 +299,9 @@ fn is_backwards(cursor: Option<Cursor>) -> bool {
     matches!(cursor, Some(Cursor::NewerThan(_)))
 }
 
-/// The position of a row of the newest-first index, and the own key of its name. Rows that this app
-/// did not write are skipped, so that they do not break the list.
-fn readable(kv: &KeyValue) -> Option<(Position, String)> {
+/// The position of a row of the newest-first index, and the primary key of its name. Rows that this
+/// app did not write are skipped, so that they do not break the list.
+fn parse_index_row(kv: &KeyValue) -> Option<(Position, String)> {
     match (Position::from_key(&kv.key), StoredEntry::decode(&kv.value)) {
         (Some(position), Ok(stored)) => Some((position, name_key(&stored.entry.name))),
         (position, stored) => {

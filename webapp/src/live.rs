@@ -3,8 +3,8 @@
 //! Each instance has one watch on the store, regardless of the number of open pages, and keeps the
 //! last [`RECENT_MAX`] revisions. A listener repeatedly asks for the names after the last revision
 //! that it has seen. It gets every name once and in order, or learns that it has missed some
-//! ([`Next::Missed`]) and must read the list again. There are no queues for listeners: a slow one
-//! just asks later.
+//! ([`FeedItem::Missed`]) and must read the list again. There are no queues for listeners: a slow
+//! one just asks later.
 //!
 //! Any other change to the names, such as a deletion, also makes listeners read the list again.
 //! Only the store knows which name moves up to fill a page.
@@ -28,11 +28,11 @@ const BATCH_MAX: usize = 20;
 /// Maximum number of listeners. Further ones get status 503.
 pub(crate) const LISTENERS_MAX: usize = 1024;
 /// Pause before a watch that has ended or failed is started again.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The names of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Batch {
+pub(crate) struct NameBatch {
     /// The revision.
     pub revision: i64,
     /// At least one.
@@ -41,36 +41,36 @@ pub(crate) struct Batch {
 
 /// The names after a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum FeedItem {
     /// No newer name has been registered yet.
-    Nothing,
+    Pending,
     /// The names of the next revision. There may be more.
-    Batch(Arc<Batch>),
+    Batch(Arc<NameBatch>),
     /// Some changes are not available here.
     Missed,
     /// This instance is shutting down.
-    End,
+    Closed,
 }
 
 /// The names that the watch of this instance has returned.
 pub struct Names {
-    known: Mutex<Known>,
+    state: Mutex<FeedState>,
     changed: watch::Sender<u64>,
     listeners: Arc<Semaphore>,
 }
 
-/// All names after the revision `floor`, which is set once the watch has started.
+/// All names after `start_revision`, which is set once the watch has started.
 #[derive(Default)]
-struct Known {
-    floor: Option<i64>,
-    recent: VecDeque<Arc<Batch>>,
-    ended: bool,
+struct FeedState {
+    start_revision: Option<i64>,
+    recent_batches: VecDeque<Arc<NameBatch>>,
+    is_closed: bool,
 }
 
 impl Default for Names {
     fn default() -> Names {
         Names {
-            known: Mutex::default(),
+            state: Mutex::default(),
             changed: watch::Sender::new(0),
             listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
         }
@@ -78,25 +78,26 @@ impl Default for Names {
 }
 
 impl Names {
-    /// Follows the store until `stop` resolves. Then all listeners get [`Next::End`].
-    pub(crate) async fn follow(
+    /// Follows the store until `stop` resolves. Then all listeners get [`FeedItem::Closed`].
+    pub(crate) async fn watch_store(
         self: Arc<Self>,
         client: Client,
         stop: impl Future<Output = ()> + Send,
     ) {
-        let following = async {
+        let watch_loop = async {
             loop {
-                if let Err(error) = self.follow_once(&client).await {
+                if let Err(error) = self.watch_once(&client).await {
                     tracing::debug!(%error, "cannot watch the names; trying again");
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         };
-        tokio::select! { () = following => {}, () = stop => {} }
-        self.change(|known| known.ended = true);
+
+        tokio::select! { () = watch_loop => {}, () = stop => {} }
+        self.update_state(|state| state.is_closed = true);
     }
 
-    async fn follow_once(&self, client: &Client) -> Result<(), Error> {
+    async fn watch_once(&self, client: &Client) -> Result<(), Error> {
         let mut watch = client
             .watch(WatchCreateRequest {
                 key: BY_NAME.into(),
@@ -104,82 +105,87 @@ impl Names {
                 ..WatchCreateRequest::default()
             })
             .await?;
-        self.begin(watch.created_revision());
+        self.start_after(watch.created_revision());
+
         while let Some(item) = watch.next().await {
             if let WatchItem::Events { events, .. } = item? {
-                self.take(&events);
+                self.apply_events(&events);
             }
         }
         Ok(())
     }
 
     /// Starts or restarts after a revision.
-    pub(crate) fn begin(&self, revision: i64) {
-        self.change(|known| known.restart(revision));
+    pub(crate) fn start_after(&self, revision: i64) {
+        self.update_state(|state| state.reset(revision));
     }
 
     /// Adds events. They must contain whole revisions, in order.
-    pub(crate) fn take(&self, events: &[Event]) {
-        self.change(|known| {
+    pub(crate) fn apply_events(&self, events: &[Event]) {
+        self.update_state(|state| {
             for event in events {
                 let Some(kv) = &event.kv else { continue };
-                if known.floor.is_some_and(|floor| floor >= kv.mod_revision) {
+                if state
+                    .start_revision
+                    .is_some_and(|start_revision| start_revision >= kv.mod_revision)
+                {
                     continue;
                 }
+
                 let is_new = event.r#type() == EventType::Put && kv.version == 1;
-                match StoredEntry::of_own_key(kv) {
-                    Some(stored) if is_new => known.add(kv.mod_revision, stored.entry),
-                    _ => known.restart(kv.mod_revision),
+                match StoredEntry::from_primary_kv(kv) {
+                    Some(stored) if is_new => state.add(kv.mod_revision, stored.entry),
+                    _ => state.reset(kv.mod_revision),
                 }
             }
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Known)) {
-        change(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner));
+    fn update_state(&self, change: impl FnOnce(&mut FeedState)) {
+        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
         self.changed.send_modify(|changes| *changes += 1);
     }
 
     /// Returns the names that follow a revision.
-    pub(crate) fn next(&self, after: i64) -> Next {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        match known.floor {
-            _ if known.ended => Next::End,
-            None => Next::Nothing,
-            Some(floor) if after < floor => Next::Missed,
+    pub(crate) fn next_after(&self, after: i64) -> FeedItem {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        match state.start_revision {
+            _ if state.is_closed => FeedItem::Closed,
+            None => FeedItem::Pending,
+            Some(start_revision) if after < start_revision => FeedItem::Missed,
             Some(_) => {
-                let at = known
-                    .recent
+                let index = state
+                    .recent_batches
                     .partition_point(|batch| batch.revision <= after);
-                known
-                    .recent
-                    .get(at)
-                    .cloned()
-                    .map_or(Next::Nothing, Next::Batch)
+                match state.recent_batches.get(index) {
+                    Some(batch) => FeedItem::Batch(Arc::clone(batch)),
+                    None => FeedItem::Pending,
+                }
             }
         }
     }
 
-    /// Signals that the result of [`Names::next`] may have changed. Subscribe before calling that.
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    /// Signals that the result of [`Names::next_after`] may have changed. Subscribe before calling
+    /// that.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
     /// Reserves a slot for a listener. `None` if there are too many.
-    pub(crate) fn listen(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn try_reserve_listener(&self) -> Option<OwnedSemaphorePermit> {
         self.listeners.clone().try_acquire_owned().ok()
     }
 }
 
-impl Known {
+impl FeedState {
     /// Makes the listeners that have not seen this revision read the list again.
-    fn restart(&mut self, revision: i64) {
-        self.floor = Some(revision);
-        self.recent.clear();
+    fn reset(&mut self, revision: i64) {
+        self.start_revision = Some(revision);
+        self.recent_batches.clear();
     }
 
     fn add(&mut self, revision: i64, entry: Entry) {
-        match self.recent.back_mut() {
+        match self.recent_batches.back_mut() {
             Some(last) if last.revision == revision => Arc::make_mut(last).entries.push(entry),
             last => {
                 assert!(
@@ -187,20 +193,23 @@ impl Known {
                     "a watch returns revisions in order"
                 );
                 let entries = vec![entry];
-                self.recent.push_back(Arc::new(Batch { revision, entries }));
+                self.recent_batches
+                    .push_back(Arc::new(NameBatch { revision, entries }));
             }
         }
+
         if self
-            .recent
+            .recent_batches
             .back()
             .is_some_and(|last| last.entries.len() > BATCH_MAX)
         {
-            self.restart(revision);
+            self.reset(revision);
         }
-        if self.recent.len() > RECENT_MAX
-            && let Some(oldest) = self.recent.pop_front()
+
+        if self.recent_batches.len() > RECENT_MAX
+            && let Some(oldest) = self.recent_batches.pop_front()
         {
-            self.floor = Some(oldest.revision);
+            self.start_revision = Some(oldest.revision);
         }
     }
 }
@@ -214,11 +223,11 @@ mod tests {
     use kv_proto::mvccpb::KeyValue;
     use proptest::prelude::*;
 
-    fn put(revision: i64, name: &str) -> Event {
+    fn put_event(revision: i64, name: &str) -> Event {
         let name = Name::parse(name).expect("a name");
         let stored = StoredEntry::new(&name, DateTime::UNIX_EPOCH, "web", 1);
         let kv = KeyValue {
-            key: name_key(name.shown()).into(),
+            key: name_key(name.display_name()).into(),
             value: stored.encode().into(),
             version: 1,
             mod_revision: revision,
@@ -232,11 +241,11 @@ mod tests {
     }
 
     /// Reads everything after a revision: returns the revisions and names, and the final result.
-    fn read_all(names: &Names, mut after: i64) -> (Vec<(i64, String)>, Next) {
+    fn read_all(names: &Names, mut after: i64) -> (Vec<(i64, String)>, FeedItem) {
         let mut delivered = Vec::new();
         loop {
-            match names.next(after) {
-                Next::Batch(batch) => {
+            match names.next_after(after) {
+                FeedItem::Batch(batch) => {
                     after = batch.revision;
                     delivered.extend(
                         batch
@@ -251,53 +260,64 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_hears_what_came_after() {
+    fn listener_receives_the_names_after_its_revision() {
         let names = Names::default();
-        assert_eq!(names.next(7), Next::Nothing, "not known yet");
-        names.begin(10);
-        assert_eq!(names.next(9), Next::Missed);
-        assert_eq!(names.next(10), Next::Nothing);
-        names.take(&[put(12, "Ada"), put(12, "Grace"), put(15, "Barbara")]);
-        let all =
-            [(12, "Ada"), (12, "Grace"), (15, "Barbara")].map(|(at, name)| (at, name.to_owned()));
-        assert_eq!(read_all(&names, 10), (all.to_vec(), Next::Nothing));
-        assert_eq!(read_all(&names, 12), (all[2..].to_vec(), Next::Nothing));
+        assert_eq!(names.next_after(7), FeedItem::Pending, "not known yet");
+
+        names.start_after(10);
+        assert_eq!(names.next_after(9), FeedItem::Missed);
+        assert_eq!(names.next_after(10), FeedItem::Pending);
+
+        names.apply_events(&[
+            put_event(12, "Ada"),
+            put_event(12, "Grace"),
+            put_event(15, "Barbara"),
+        ]);
+        let all = [(12, "Ada"), (12, "Grace"), (15, "Barbara")]
+            .map(|(revision, name)| (revision, name.to_owned()));
+        assert_eq!(read_all(&names, 10), (all.to_vec(), FeedItem::Pending));
+        assert_eq!(read_all(&names, 12), (all[2..].to_vec(), FeedItem::Pending));
+
         // The listener has seen a later revision on another instance.
-        assert_eq!(names.next(99), Next::Nothing);
-        names.begin(20);
-        assert_eq!(names.next(15), Next::Missed, "history was lost");
-        names.change(|known| known.ended = true);
-        assert_eq!(names.next(20), Next::End);
+        assert_eq!(names.next_after(99), FeedItem::Pending);
+
+        names.start_after(20);
+        assert_eq!(names.next_after(15), FeedItem::Missed, "history was lost");
+
+        names.update_state(|state| state.is_closed = true);
+        assert_eq!(names.next_after(20), FeedItem::Closed);
     }
 
     #[test]
     fn after_other_changes_a_listener_reads_the_list_again() {
-        let changed = |change: fn(&mut KeyValue)| {
-            let mut event = put(2, "Ada");
+        let modified_put = |change: fn(&mut KeyValue)| {
+            let mut event = put_event(2, "Ada");
             change(event.kv.as_mut().unwrap());
             vec![event]
         };
         let deleted = Event {
             r#type: EventType::Delete.into(),
-            ..put(2, "Ada")
+            ..put_event(2, "Ada")
         };
+
         for events in [
-            changed(|kv| kv.value = "nonsense".into()),
-            changed(|kv| kv.key = name_key("a copy").into()),
-            changed(|kv| kv.version = 2),
-            vec![put(2, "Alan"), deleted, put(2, "Barbara")],
+            modified_put(|kv| kv.value = "nonsense".into()),
+            modified_put(|kv| kv.key = name_key("a copy").into()),
+            modified_put(|kv| kv.version = 2),
+            vec![put_event(2, "Alan"), deleted, put_event(2, "Barbara")],
             (0..2 * BATCH_MAX)
-                .map(|n| put(2, &format!("n{n}")))
+                .map(|n| put_event(2, &format!("n{n}")))
                 .collect(),
         ] {
             let names = Names::default();
-            names.begin(1);
-            names.take(&events);
-            names.take(&[put(3, "Grace")]);
-            assert_eq!(names.next(1), Next::Missed);
+            names.start_after(1);
+            names.apply_events(&events);
+            names.apply_events(&[put_event(3, "Grace")]);
+
+            assert_eq!(names.next_after(1), FeedItem::Missed);
             assert_eq!(
                 read_all(&names, 2),
-                (vec![(3, "Grace".to_owned())], Next::Nothing)
+                (vec![(3, "Grace".to_owned())], FeedItem::Pending)
             );
         }
     }
@@ -310,30 +330,32 @@ mod tests {
         #[test]
         fn every_name_is_delivered_exactly_once(steps in prop::collection::vec((1_i64..3, 0_u8..4), 1..2000)) {
             let names = Names::default();
-            names.begin(0);
+            names.start_after(0);
             let mut revision = 0;
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             let mut written = Vec::new();
             let mut after = 0;
-            for (by, listens) in steps {
-                revision += by;
-                names.take(&[put(revision, &format!("n{revision}"))]);
+
+            for (increment, poll_choice) in steps {
+                revision += increment;
+                names.apply_events(&[put_event(revision, &format!("n{revision}"))]);
                 written.push(revision);
-                if listens == 0 {
+                if poll_choice == 0 {
                     match read_all(&names, after) {
-                        (delivered, Next::Nothing) => heard.extend(delivered.into_iter().map(|(revision, _)| revision)),
+                        (delivered, FeedItem::Pending) => received.extend(delivered.into_iter().map(|(revision, _)| revision)),
                         (delivered, end) => {
-                            prop_assert!(delivered.is_empty() && end == Next::Missed);
+                            prop_assert!(delivered.is_empty() && end == FeedItem::Missed);
                             let missed = written.iter().filter(|revision| **revision > after);
                             prop_assert!(missed.clone().count() > RECENT_MAX);
-                            heard.extend(missed);
+                            received.extend(missed);
                         }
                     }
                     after = revision;
                 }
             }
+
             written.retain(|revision| *revision <= after);
-            prop_assert_eq!(heard, written);
+            prop_assert_eq!(received, written);
         }
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! A [`Name`] has two forms:
 //!
-//! - [`Name::shown`]: the text that the owner typed, in normalization form C, without leading and
-//!   trailing white space and invisible marks, which often come along when a name is copied.
+//! - [`Name::display_name`]: the text that the owner typed, in normalization form C, without
+//!   leading and trailing white space and invisible marks, which often come along when a name is
+//!   copied.
 //! - [`Name::key`]: the text that is compared. Two names are equal if their keys are. The key
 //!   follows Unicode's compatibility caseless matching (Unicode Standard, section 3.13, definition
 //!   D146) in normalization form KC, without joiners and variation selectors, and with one space
@@ -40,7 +41,7 @@ pub(crate) const KEY_BYTES_MAX: usize = CHARS_MAX * 4 * 4;
 /// A valid name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Name {
-    shown: String,
+    display_name: String,
     key: String,
 }
 
@@ -60,10 +61,10 @@ pub(crate) enum NameError {
     #[error("this name is too long once its compatibility characters are expanded")]
     ExpandsTooFar,
     /// The name contains a forbidden character.
-    #[error("a name cannot contain {what} (U+{code:04X}, character {position})")]
+    #[error("a name cannot contain {kind} (U+{code:04X}, character {position})")]
     Forbidden {
         /// The kind of character, with its article.
-        what: &'static str,
+        kind: &'static str,
         /// The character's code point.
         code: u32,
         /// The character's position in the trimmed text, counted from 1.
@@ -87,46 +88,51 @@ impl Name {
     /// [`NameError`], which says which rule of this module the text violates.
     pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
         let normalised: String = text.nfc().collect();
-        let marked = normalised.trim_matches(is_blank);
-        if marked.is_empty() {
+        let with_marks = normalised.trim_matches(is_blank);
+        if with_marks.is_empty() {
             return Err(NameError::Empty);
         }
+
         // A few names are valid only with their marks, such as a dot with a joiner. They may be
         // registered, and must stay reachable.
-        Name::validate(trim(marked)).or_else(|error| Name::validate(marked).map_err(|_| error))
+        Name::validate(trim_invisible(with_marks))
+            .or_else(|error| Name::validate(with_marks).map_err(|_| error))
     }
 
-    fn validate(shown: &str) -> Result<Name, NameError> {
-        for (index, c) in shown.chars().enumerate() {
-            if let Some(what) = forbidden(c) {
+    fn validate(display_name: &str) -> Result<Name, NameError> {
+        for (index, c) in display_name.chars().enumerate() {
+            if let Some(kind) = forbidden_kind(c) {
                 return Err(NameError::Forbidden {
-                    what,
+                    kind,
                     code: c as u32,
                     position: index + 1,
                 });
             }
         }
-        let chars = shown.chars().count();
+
+        let chars = display_name.chars().count();
         if chars > CHARS_MAX {
             return Err(NameError::TooLong { chars });
         }
-        if shown == "." || shown == ".." {
+        if display_name == "." || display_name == ".." {
             return Err(NameError::DotSegment);
         }
-        if !shown
+
+        if !display_name
             .chars()
             .any(|c| !is_blank(c) && !is_joiner(c) && !is_combining_mark(c))
         {
             return Err(NameError::Invisible);
         }
-        if shown
+        if display_name
             .chars()
             .find(|c| !is_joiner(*c))
             .is_some_and(is_combining_mark)
         {
             return Err(NameError::StartsWithMark);
         }
-        let key = comparison_key(shown);
+
+        let key = comparison_key(display_name);
         if key.len() > KEY_BYTES_MAX {
             return Err(NameError::ExpandsTooFar);
         }
@@ -134,15 +140,16 @@ impl Name {
             !key.is_empty(),
             "the key of a visible character is not empty"
         );
+
         Ok(Name {
-            shown: shown.to_owned(),
+            display_name: display_name.to_owned(),
             key,
         })
     }
 
     /// The text to show.
-    pub(crate) fn shown(&self) -> &str {
-        &self.shown
+    pub(crate) fn display_name(&self) -> &str {
+        &self.display_name
     }
 
     /// The text to compare; at most [`KEY_BYTES_MAX`] bytes.
@@ -153,20 +160,27 @@ impl Name {
 
 /// Removes everything invisible from both ends, except what changes how the first or the last
 /// character is drawn.
-fn trim(text: &str) -> &str {
-    let is_unseen = |c| is_blank(c) || is_joiner(c) || changes_direction(c) || is_invisible(c);
+fn trim_invisible(text: &str) -> &str {
+    let is_trimmable = |c| is_blank(c) || is_joiner(c) || changes_direction(c) || is_invisible(c);
     let is_zero_width = |c| matches!(c, '\u{200C}' | '\u{200D}');
-    let rest = text.trim_start_matches(is_unseen);
-    let visible = rest.trim_end_matches(is_unseen);
-    let mut before = &text[..text.len() - rest.len()];
+    let rest = text.trim_start_matches(is_trimmable);
+    let visible = rest.trim_end_matches(is_trimmable);
+
+    // Keep the joiners that shape the first character.
+    let mut removed_prefix = &text[..text.len() - rest.len()];
     if visible.starts_with(is_shaped_by_joiners) {
-        before = before.trim_end_matches(is_zero_width);
+        removed_prefix = removed_prefix.trim_end_matches(is_zero_width);
     }
-    let is_shaped = visible.ends_with(is_shaped_by_joiners);
-    let is_plain = visible.ends_with(|c: char| c.is_ascii_alphabetic());
-    let belongs = |c| is_joiner(c) && !is_plain && (is_shaped || !is_zero_width(c));
-    let after = rest[visible.len()..].trim_start_matches(belongs);
-    &text[before.len()..text.len() - after.len()]
+
+    // Keep the joiners and variation selectors that can change the last character.
+    let mut removed_suffix = &rest[visible.len()..];
+    if !visible.ends_with(|c: char| c.is_ascii_alphabetic()) {
+        let is_shaped = visible.ends_with(is_shaped_by_joiners);
+        removed_suffix = removed_suffix
+            .trim_start_matches(|c: char| is_joiner(c) && (is_shaped || !is_zero_width(c)));
+    }
+
+    &text[removed_prefix.len()..text.len() - removed_suffix.len()]
 }
 
 /// Whether a zero-width joiner or non-joiner can change this character even at the edge of a word,
@@ -191,6 +205,7 @@ pub(crate) fn comparison_key(text: &str) -> String {
         .default_case_fold()
         .nfkc()
         .collect();
+
     let mut key = String::with_capacity(folded.len());
     for word in folded.split(is_blank).filter(|word| !word.is_empty()) {
         if !key.is_empty() {
@@ -248,7 +263,7 @@ fn is_invisible(c: char) -> bool {
 }
 
 /// Describes a character if it is forbidden in names.
-fn forbidden(c: char) -> Option<&'static str> {
+fn forbidden_kind(c: char) -> Option<&'static str> {
     match c {
         c if c.is_control() => Some("a control character"),
         '\u{2028}' | '\u{2029}' => Some("a line or paragraph separator"),

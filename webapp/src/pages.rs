@@ -1,8 +1,8 @@
 //! The HTML pages. They work without JavaScript, and askama escapes all text.
 
-use crate::app::{App, Registered, parse_name};
+use crate::app::{App, RegisteredName, parse_name};
 use crate::assets::{ICON_PATH, script_link, style_link};
-use crate::clock::{ago, rfc3339};
+use crate::clock::{format_age, rfc3339};
 use crate::entry::Entry;
 use crate::keys::Cursor;
 use crate::list::{self, Page};
@@ -11,7 +11,7 @@ use crate::problem::Problem;
 use crate::registry::StoreError;
 use crate::search::search;
 use crate::submission::Submission;
-use crate::urls::{encode, fields, name_page, parse_form};
+use crate::urls::{name_page_path, parse_fields, parse_form, percent_encode};
 use crate::{body, clock::Clock};
 use askama::Template;
 use axum::extract::rejection::PathRejection;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 const PAGE_LEN: usize = 20;
 
 /// The common parts of all pages.
-struct Shell<'a> {
+struct PageLayout<'a> {
     host: &'a str,
     style: String,
     script: String,
@@ -37,8 +37,8 @@ struct Shell<'a> {
 
 /// The registration form: the content of its field, and the error message for it.
 #[derive(Default)]
-struct Form {
-    typed: String,
+struct RegistrationForm {
+    input: String,
     error: Option<String>,
     /// The earlier submission that the form retries, if any.
     submission: Option<Submission>,
@@ -49,34 +49,36 @@ struct Form {
     has_confirmation: bool,
 }
 
-impl Form {
-    fn with(name: &Name) -> Form {
-        Form {
-            typed: name.shown().to_owned(),
-            ..Form::default()
+impl RegistrationForm {
+    fn prefilled(name: &Name) -> RegistrationForm {
+        RegistrationForm {
+            input: name.display_name().to_owned(),
+            ..RegistrationForm::default()
         }
     }
 
     fn action(&self) -> String {
-        self.submission.unwrap_or_else(Submission::fresh).action()
+        self.submission
+            .unwrap_or_else(Submission::random)
+            .form_action()
     }
 }
 
 /// An entry, formatted for display.
-struct Row {
+struct EntryRow {
     name: String,
     href: String,
-    at: String,
-    ago: String,
+    registered_at: String,
+    age: String,
     host: String,
 }
 
 #[derive(Template)]
 #[template(path = "list.html")]
 struct ListPage<'a> {
-    shell: Shell<'a>,
-    form: Form,
-    confirmed: Option<Row>,
+    layout: PageLayout<'a>,
+    form: RegistrationForm,
+    confirmed: Option<EntryRow>,
     /// The storage node that confirmed it.
     node: Option<String>,
     is_first: bool,
@@ -84,7 +86,7 @@ struct ListPage<'a> {
     total: Option<u64>,
     /// `total`, formatted for display.
     count: String,
-    rows: Vec<Row>,
+    rows: Vec<EntryRow>,
     newer: Option<String>,
     older: Option<String>,
 }
@@ -92,69 +94,69 @@ struct ListPage<'a> {
 /// Only the rows of a list.
 #[derive(Template)]
 #[template(path = "_rows.html")]
-struct Rows {
-    rows: Vec<Row>,
+struct RowsFragment {
+    rows: Vec<EntryRow>,
 }
 
 #[derive(Template)]
 #[template(path = "entry.html")]
 struct EntryPage<'a> {
-    shell: Shell<'a>,
+    layout: PageLayout<'a>,
     /// What was looked up.
     name: &'a str,
-    exact: Option<Row>,
+    exact: Option<EntryRow>,
     /// Other names that begin with it.
-    rows: Vec<Row>,
+    rows: Vec<EntryRow>,
     has_more: bool,
     revision: i64,
-    form: Form,
+    form: RegistrationForm,
 }
 
 #[derive(Template)]
 #[template(path = "outage.html")]
 struct OutagePage<'a> {
-    shell: Shell<'a>,
+    layout: PageLayout<'a>,
     /// The store's message, if it answers but has reached a limit.
     limit: Option<&'a str>,
     /// The registration that waits for the store.
     submission: Option<Submission>,
-    form: Option<Form>,
+    form: Option<RegistrationForm>,
 }
 
 #[derive(Template)]
 #[template(path = "problem.html")]
 struct ProblemPage<'a> {
-    shell: Shell<'a>,
+    layout: PageLayout<'a>,
     title: String,
     text: String,
     /// The existing entry, if the name is taken.
-    earlier: Option<Row>,
+    existing: Option<EntryRow>,
     /// The form for another attempt.
-    form: Option<Form>,
+    form: Option<RegistrationForm>,
 }
 
 impl App {
-    fn shell(&self) -> Shell<'_> {
-        Shell {
+    fn page_layout(&self) -> PageLayout<'_> {
+        PageLayout {
             host: &self.host,
             style: style_link(),
             script: script_link(),
             icon: ICON_PATH,
-            has_console: self.console.is_some(),
+            has_console: self.console_url.is_some(),
             now: rfc3339(self.clock.now()),
         }
     }
 
-    fn row(&self, entry: Entry) -> Row {
+    fn entry_row(&self, entry: Entry) -> EntryRow {
         let Entry {
             name,
             registered_at,
             host,
         } = entry;
-        Row {
-            href: format!("/names/{}", encode(&name)),
-            at: rfc3339(registered_at),
-            ago: ago(self.clock.now(), registered_at),
+        EntryRow {
+            href: format!("/names/{}", percent_encode(&name)),
+            registered_at: rfc3339(registered_at),
+            age: format_age(self.clock.now(), registered_at),
             name,
             host,
         }
@@ -172,22 +174,27 @@ fn render(status: StatusCode, page: &impl Template) -> Response {
 }
 
 /// Renders entries as rows of the list.
-pub(crate) fn rows(app: &App, entries: &[Entry]) -> String {
-    let rows = entries.iter().map(|entry| app.row(entry.clone())).collect();
-    Rows { rows }.render().unwrap_or_else(|error| {
+pub(crate) fn render_rows(app: &App, entries: &[Entry]) -> String {
+    let rows = entries
+        .iter()
+        .map(|entry| app.entry_row(entry.clone()))
+        .collect();
+    RowsFragment { rows }.render().unwrap_or_else(|error| {
         tracing::error!(%error, "cannot render rows");
         String::new()
     })
 }
 
 fn respond(app: &App, result: Result<Response, Problem>) -> Response {
-    result.unwrap_or_else(|error| problem(app, &error))
+    result.unwrap_or_else(|error| problem_response(app, &error))
 }
 
 /// `GET /`
 pub(crate) async fn home(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let page = try_home(&app, &uri).await;
-    page.unwrap_or_else(|error| problem_with(&app, &error, Some(Form::default())))
+    page.unwrap_or_else(|error| {
+        problem_response_with_form(&app, &error, Some(RegistrationForm::default()))
+    })
 }
 
 async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
@@ -205,37 +212,43 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
             _ => {}
         }
     }
-    let page = list::page(&app.registry, cursor, PAGE_LEN).await;
+
+    let page = list::read_page(&app.registry, cursor, PAGE_LEN).await;
     let Page {
         entries,
         newer,
         older,
         total,
         revision,
-    } = page.map_err(Problem::reading)?;
+    } = page.map_err(Problem::read_failed)?;
+
     let confirmed = match registered {
-        Some(name) => confirm(app, &name).await?,
+        Some(name) => confirmation_row(app, &name).await?,
         None => None,
     };
     let node = match node {
         Some(id) if confirmed.is_some() => Some(app.registry.node_name(id).await),
         _ => None,
     };
+
     let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
     let page = ListPage {
-        shell: app.shell(),
-        form: Form {
+        layout: app.page_layout(),
+        form: RegistrationForm {
             is_secondary: total.is_none(),
             has_confirmation: confirmed.is_some(),
-            ..Form::default()
+            ..RegistrationForm::default()
         },
         confirmed,
         node,
         is_first: total.is_some(),
         revision,
-        count: grouped(total.unwrap_or(0)),
+        count: group_digits(total.unwrap_or(0)),
         total: total.filter(|total| *total > 0),
-        rows: entries.into_iter().map(|entry| app.row(entry)).collect(),
+        rows: entries
+            .into_iter()
+            .map(|entry| app.entry_row(entry))
+            .collect(),
         newer: newer.map(link),
         older: older.map(link),
     };
@@ -243,10 +256,10 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
 }
 
 /// Anybody can create a link to a confirmation, so the name must exist in the store.
-async fn confirm(app: &App, name: &Name) -> Result<Option<Row>, Problem> {
+async fn confirmation_row(app: &App, name: &Name) -> Result<Option<EntryRow>, Problem> {
     match app.registry.lookup(name).await {
-        Ok(entry) => Ok(entry.map(|entry| app.row(entry))),
-        Err(error) if error.is_outage() => Err(Problem::reading(error)),
+        Ok(entry) => Ok(entry.map(|entry| app.entry_row(entry))),
+        Err(error) if error.is_outage() => Err(Problem::read_failed(error)),
         Err(_) => Ok(None),
     }
 }
@@ -262,50 +275,62 @@ pub(crate) async fn reject_as_busy(app: &App, request: Request) -> Response {
     let form = read_form(request)
         .await
         .ok()
-        .map(|(typed, submission)| Form {
-            typed,
+        .map(|(input, submission)| RegistrationForm {
+            input,
             submission: Some(submission),
-            ..Form::default()
+            ..RegistrationForm::default()
         });
-    problem_with(app, &Problem::Busy, form)
+    problem_response_with_form(app, &Problem::Busy, form)
 }
 
 async fn read_form(request: Request) -> Result<(String, Submission), Problem> {
-    let submission = Submission::of_query(request.uri().query().unwrap_or_default());
+    let submission = Submission::from_query(request.uri().query().unwrap_or_default());
     let body = body::read(request, "application/x-www-form-urlencoded").await?;
-    let [typed] = fields(&body, ["name"]).map_err(Problem::BadForm)?;
-    Ok((typed.unwrap_or_default(), submission))
+    let [input] = parse_fields(&body, ["name"]).map_err(Problem::BadForm)?;
+    Ok((input.unwrap_or_default(), submission))
 }
 
 async fn try_register(app: &App, request: Request) -> Result<Response, Problem> {
-    let (typed, submission) = read_form(request).await?;
-    let Registered { name, node, .. } = app.register(&typed, submission).await?;
-    let node = node.map(|id| format!("&node={id:x}")).unwrap_or_default();
-    Ok(Redirect::to(&format!("/?registered={}{node}", encode(name.shown()))).into_response())
+    let (input, submission) = read_form(request).await?;
+    let RegisteredName { name, node_id, .. } = app.register(&input, submission).await?;
+    let node_id = node_id
+        .map(|id| format!("&node={id:x}"))
+        .unwrap_or_default();
+    Ok(Redirect::to(&format!(
+        "/?registered={}{node_id}",
+        percent_encode(name.display_name())
+    ))
+    .into_response())
 }
 
 /// `GET /names?name=…`: the target of the lookup form.
-pub(crate) async fn find(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    respond(&app, try_find(&uri))
+pub(crate) async fn redirect_to_name(State(app): State<Arc<App>>, uri: Uri) -> Response {
+    respond(&app, try_redirect_to_name(&uri))
 }
 
-fn try_find(uri: &Uri) -> Result<Response, Problem> {
+fn try_redirect_to_name(uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
     // A form that was not accepted leaves its submission in the address bar.
-    let [typed, ..] =
-        fields(query, ["name", "ticket", "unsure", "quorate-resend"]).map_err(Problem::BadQuery)?;
-    let Some(typed) = typed else {
+    let [input, ..] = parse_fields(query, ["name", "ticket", "unsure", "quorate-resend"])
+        .map_err(Problem::BadQuery)?;
+    let Some(input) = input else {
         return Ok(Redirect::to("/").into_response());
     };
-    let name = parse_name(&typed)?;
-    Ok(Redirect::to(&name_page(&name)).into_response())
+
+    let name = parse_name(&input)?;
+    Ok(Redirect::to(&name_page_path(&name)).into_response())
 }
 
 /// `GET /console`: leads to the console of the cluster.
-pub(crate) async fn console(State(app): State<Arc<App>>, uri: Uri, headers: HeaderMap) -> Response {
-    let Some(address) = &app.console else {
-        return problem(&app, &Problem::NoSuchPage);
+pub(crate) async fn redirect_to_console(
+    State(app): State<Arc<App>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let Some(address) = &app.console_url else {
+        return problem_response(&app, &Problem::NoSuchPage);
     };
+
     let address = match address.split_once("://:") {
         Some((scheme, rest)) => format!("{scheme}://{}:{rest}", origin::host(&uri, &headers)),
         None => address.clone(),
@@ -326,59 +351,67 @@ async fn try_lookup(
     name: Result<Path<String>, PathRejection>,
 ) -> Result<Response, Problem> {
     let name = parse_name(&name.map_err(|_| Problem::BadPath)?)?;
-    let found = search(&app.registry, &name, PAGE_LEN)
+    let matches = search(&app.registry, &name, PAGE_LEN)
         .await
-        .map_err(Problem::reading)?;
-    let status = match found.exact {
+        .map_err(Problem::read_failed)?;
+
+    let status = match matches.exact {
         Some(_) => StatusCode::OK,
         None => StatusCode::NOT_FOUND,
     };
     let page = EntryPage {
-        shell: app.shell(),
-        name: name.shown(),
-        exact: found.exact.map(|entry| app.row(entry)),
-        rows: found
+        layout: app.page_layout(),
+        name: name.display_name(),
+        exact: matches.exact.map(|entry| app.entry_row(entry)),
+        rows: matches
             .others
             .into_iter()
-            .map(|entry| app.row(entry))
+            .map(|entry| app.entry_row(entry))
             .collect(),
-        has_more: found.has_more,
-        revision: found.revision,
-        form: Form {
+        has_more: matches.has_more,
+        revision: matches.revision,
+        form: RegistrationForm {
             is_secondary: true,
-            ..Form::with(&name)
+            ..RegistrationForm::prefilled(&name)
         },
     };
     Ok(render(status, &page))
 }
 
 /// A problem as a page.
-pub(crate) fn problem(app: &App, problem: &Problem) -> Response {
-    problem_with(app, problem, form_after(problem))
+pub(crate) fn problem_response(app: &App, problem: &Problem) -> Response {
+    problem_response_with_form(app, problem, retry_form(problem))
 }
 
 /// The form for another attempt, with what was typed.
-fn form_after(problem: &Problem) -> Option<Form> {
+fn retry_form(problem: &Problem) -> Option<RegistrationForm> {
     match problem {
-        Problem::InvalidName { typed, reason } => Some(Form {
-            typed: typed.clone(),
-            error: Some(sentence(&reason.to_string())),
-            ..Form::default()
+        Problem::InvalidName { input, reason } => Some(RegistrationForm {
+            input: input.clone(),
+            error: Some(to_sentence(&reason.to_string())),
+            ..RegistrationForm::default()
         }),
-        Problem::Taken { name, .. } => Some(Form::with(name)),
-        Problem::Store { registering, .. } => {
-            registering.as_deref().map(|(name, submission)| Form {
-                submission: Some(*submission),
-                ..Form::with(name)
-            })
+        Problem::Taken { name, .. } => Some(RegistrationForm::prefilled(name)),
+        Problem::Store { registration, .. } => {
+            registration
+                .as_deref()
+                .map(|(name, submission)| RegistrationForm {
+                    submission: Some(*submission),
+                    ..RegistrationForm::prefilled(name)
+                })
         }
         _ => None,
     }
 }
 
-fn problem_with(app: &App, problem: &Problem, form: Option<Form>) -> Response {
+fn problem_response_with_form(
+    app: &App,
+    problem: &Problem,
+    form: Option<RegistrationForm>,
+) -> Response {
     let (status, _) = problem.status_and_code();
-    let shell = app.shell();
+    let layout = app.page_layout();
+
     let mut response = if let Problem::Store { error, .. } = problem
         && error.is_outage()
     {
@@ -390,27 +423,28 @@ fn problem_with(app: &App, problem: &Problem, form: Option<Form>) -> Response {
         render(
             status,
             &OutagePage {
-                shell,
+                layout,
                 limit,
                 submission,
                 form,
             },
         )
     } else {
-        let (title, text) = words(problem);
-        let earlier = match problem {
-            Problem::Taken { earlier, .. } => Some(app.row((**earlier).clone())),
+        let (title, text) = title_and_text(problem);
+        let existing = match problem {
+            Problem::Taken { existing, .. } => Some(app.entry_row((**existing).clone())),
             _ => None,
         };
         let page = ProblemPage {
-            shell,
+            layout,
             title,
             text,
-            earlier,
+            existing,
             form,
         };
         render(status, &page)
     };
+
     if let Some(seconds) = problem.retry_after_s() {
         response
             .headers_mut()
@@ -420,37 +454,39 @@ fn problem_with(app: &App, problem: &Problem, form: Option<Form>) -> Response {
 }
 
 /// Title and text of a problem's page.
-fn words(problem: &Problem) -> (String, String) {
-    let plain = |title: &str| (title.to_owned(), sentence(&problem.to_string()));
+fn title_and_text(problem: &Problem) -> (String, String) {
+    let with_message = |title: &str| (title.to_owned(), to_sentence(&problem.to_string()));
     match problem {
         Problem::InvalidName { .. } => ("Invalid name".to_owned(), String::new()),
-        Problem::Taken { name, .. } => (format!("“{}” is taken", name.shown()), String::new()),
+        Problem::Taken { name, .. } => {
+            (format!("“{}” is taken", name.display_name()), String::new())
+        }
         Problem::Store {
             error: StoreError::Refused(_),
             ..
-        } => plain("Rejected by the store"),
+        } => with_message("Rejected by the store"),
         Problem::Store {
             error: StoreError::Corrupt(_),
             ..
-        } => plain("Unreadable entry"),
-        Problem::NoSuchPage => plain("Page not found"),
-        Problem::MethodNotAllowed => plain("Method not allowed"),
-        Problem::Busy => plain("Too busy"),
-        Problem::CrossSite => plain("Request from another site"),
-        _ => plain("Invalid request"),
+        } => with_message("Unreadable entry"),
+        Problem::NoSuchPage => with_message("Page not found"),
+        Problem::MethodNotAllowed => with_message("Method not allowed"),
+        Problem::Busy => with_message("Too busy"),
+        Problem::CrossSite => with_message("Request from another site"),
+        _ => with_message("Invalid request"),
     }
 }
 
 /// A number with its digits in groups of three: `20,000`.
-fn grouped(number: u64) -> String {
+fn group_digits(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
-        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
+        _ => format!("{},{:03}", group_digits(number / 1000), number % 1000),
     }
 }
 
 /// A message as a sentence: `a name needs …` becomes `A name needs ….`
-fn sentence(message: &str) -> String {
+fn to_sentence(message: &str) -> String {
     let mut chars = message.chars();
     match chars.next() {
         Some(first) => format!("{}{}.", first.to_uppercase(), chars.as_str()),

@@ -17,7 +17,7 @@ pub(crate) enum Problem {
     #[error("{reason}")]
     InvalidName {
         /// What was typed.
-        typed: String,
+        input: String,
         /// The rule that it violates.
         reason: NameError,
     },
@@ -27,7 +27,7 @@ pub(crate) enum Problem {
         /// The requested name.
         name: Name,
         /// The existing entry.
-        earlier: Box<Entry>,
+        existing: Box<Entry>,
     },
     /// The name is not registered.
     #[error("this name is not registered")]
@@ -36,7 +36,7 @@ pub(crate) enum Problem {
     #[error("{}", store_message(.error))]
     Store {
         /// The name, if this was a registration.
-        registering: Option<Box<(Name, Submission)>>,
+        registration: Option<Box<(Name, Submission)>>,
         /// The error.
         error: StoreError,
     },
@@ -83,22 +83,22 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// A failure of the store while registering `name`.
-    pub(crate) fn registering(
+    pub(crate) fn registration_failed(
         name: Name,
         mut submission: Submission,
         error: StoreError,
     ) -> Problem {
-        submission.is_unsure |= matches!(error, StoreError::OutcomeUnknown(_));
+        submission.may_be_stored |= matches!(error, StoreError::OutcomeUnknown(_));
         Problem::Store {
-            registering: Some(Box::new((name, submission))),
+            registration: Some(Box::new((name, submission))),
             error,
         }
     }
 
     /// A failure of the store while reading.
-    pub(crate) fn reading(error: StoreError) -> Problem {
+    pub(crate) fn read_failed(error: StoreError) -> Problem {
         Problem::Store {
-            registering: None,
+            registration: None,
             error,
         }
     }
@@ -161,8 +161,8 @@ fn store_message(error: &StoreError) -> String {
         StoreError::NoQuorum(_) => {
             "the store has no majority right now; nothing was stored; try again".to_owned()
         }
-        StoreError::Refused(why) | StoreError::Exhausted(why) => {
-            format!("the store rejected the request ({why}); nothing was stored")
+        StoreError::Refused(reason) | StoreError::Exhausted(reason) => {
+            format!("the store rejected the request ({reason}); nothing was stored")
         }
         StoreError::Timeout(_) => {
             "the store did not answer in time; nothing was changed; try again".to_owned()

@@ -34,7 +34,7 @@ pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
 /// quorum, every check takes this long, and they would take all instances for dead.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a transaction is sent again.
-const SETTLE_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How a registration ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(crate) enum Registration {
     Created {
         entry: Entry,
         /// The ID of the storage node that confirmed it.
-        node: Option<u64>,
+        node_id: Option<u64>,
     },
     /// The name is taken, by this entry.
     Taken(Entry),
@@ -107,33 +107,42 @@ impl Registry {
         stored: &StoredEntry,
     ) -> Result<Registration, StoreError> {
         let deadline = Instant::now() + REGISTER_TIMEOUT;
-        let lost = match timeout_at(deadline, self.attempt(name, stored)).await {
+        let failure_reason = match timeout_at(deadline, self.try_register(name, stored)).await {
             Ok(Err(StoreError::OutcomeUnknown(reason))) => reason,
-            Ok(certain) => return certain,
+            Ok(result) => return result,
             Err(_) => "no response in time".to_owned(),
         };
+
         tracing::warn!(
-            name = name.shown(),
-            reason = lost,
+            name = name.display_name(),
+            reason = failure_reason,
             "lost the response to a registration"
         );
-        match timeout_at(deadline, self.settle(name, stored)).await {
-            Ok(settled) => Ok(settled?),
-            Err(_) => Err(StoreError::OutcomeUnknown(lost)),
+        match timeout_at(deadline, self.retry_until_resolved(name, stored)).await {
+            Ok(result) => Ok(result?),
+            Err(_) => Err(StoreError::OutcomeUnknown(failure_reason)),
         }
     }
 
-    async fn attempt(&self, name: &Name, stored: &StoredEntry) -> Result<Registration, StoreError> {
+    async fn try_register(
+        &self,
+        name: &Name,
+        stored: &StoredEntry,
+    ) -> Result<Registration, StoreError> {
         let response = self.client.txn(create_if_absent(name, stored)).await;
-        outcome(stored, response.map_err(of_client)?)
+        parse_txn_response(stored, response.map_err(to_store_error)?)
     }
 
     /// Repeats a registration until its outcome is known. An attempt that fails says nothing about
     /// the earlier ones.
-    async fn settle(&self, name: &Name, stored: &StoredEntry) -> Result<Registration, BadEntry> {
+    async fn retry_until_resolved(
+        &self,
+        name: &Name,
+        stored: &StoredEntry,
+    ) -> Result<Registration, BadEntry> {
         loop {
-            sleep(SETTLE_PAUSE).await;
-            match self.attempt(name, stored).await {
+            sleep(RETRY_DELAY).await;
+            match self.try_register(name, stored).await {
                 Ok(registration) => return Ok(registration),
                 Err(StoreError::Corrupt(error)) => return Err(error),
                 Err(StoreError::Refused(_) | StoreError::Exhausted(_)) => {
@@ -155,8 +164,8 @@ impl Registry {
         name: &Name,
         stored: &StoredEntry,
     ) -> Option<Registration> {
-        let found = self.find(name).await.ok()??;
-        Some(whose(stored, found, None))
+        let existing = self.get_stored_entry(name).await.ok()??;
+        Some(classify_existing_entry(stored, existing, None))
     }
 
     /// The name of a storage node, or its ID if the store does not tell.
@@ -172,12 +181,15 @@ impl Registry {
     /// # Errors
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
     pub(crate) async fn lookup(&self, name: &Name) -> Result<Option<Entry>, StoreError> {
-        Ok(self.find(name).await?.map(|stored| stored.entry))
+        Ok(self
+            .get_stored_entry(name)
+            .await?
+            .map(|stored| stored.entry))
     }
 
-    async fn find(&self, name: &Name) -> Result<Option<StoredEntry>, StoreError> {
+    async fn get_stored_entry(&self, name: &Name) -> Result<Option<StoredEntry>, StoreError> {
         let request = RangeRequest {
-            key: name_key(name.shown()).into(),
+            key: name_key(name.display_name()).into(),
             ..RangeRequest::default()
         };
         match self.range(request).await?.kvs.first() {
@@ -195,33 +207,39 @@ impl Registry {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let get = |key: String| RequestOp {
+
+        let reads = keys.into_iter().map(|key| RequestOp {
             request: Some(Op::RequestRange(RangeRequest {
                 key: key.into(),
                 revision,
                 ..RangeRequest::default()
             })),
-        };
+        });
         let request = TxnRequest {
-            success: keys.into_iter().map(get).collect(),
+            success: reads.collect(),
             ..TxnRequest::default()
         };
-        let answer = self.client.txn(request).await.map_err(of_client)?;
-        Ok(answer.responses.into_iter().map(first_key).collect())
+
+        let response = self.client.txn(request).await.map_err(to_store_error)?;
+        Ok(response
+            .responses
+            .into_iter()
+            .map(first_key_value)
+            .collect())
     }
 
     /// Checks that a majority of the store answers within [`CHECK_TIMEOUT`].
     ///
     /// # Errors
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub(crate) async fn check(&self) -> Result<(), StoreError> {
+    pub(crate) async fn check_quorum(&self) -> Result<(), StoreError> {
         let request = RangeRequest {
             key: BY_NAME.into(),
             keys_only: true,
             ..RangeRequest::default()
         };
         match timeout(CHECK_TIMEOUT, self.range(request)).await {
-            Ok(answer) => answer.map(|_| ()),
+            Ok(response) => response.map(|_| ()),
             Err(_) => Err(StoreError::Timeout(format!(
                 "no response within {CHECK_TIMEOUT:?}"
             ))),
@@ -229,11 +247,11 @@ impl Registry {
     }
 
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
-        self.client.range(request).await.map_err(of_client)
+        self.client.range(request).await.map_err(to_store_error)
     }
 }
 
-fn first_key(op: ResponseOp) -> Option<KeyValue> {
+fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
     match op.response {
         Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
         _ => None,
@@ -243,9 +261,10 @@ fn first_key(op: ResponseOp) -> Option<KeyValue> {
 /// The transaction that registers a name: if there is no entry, it writes one and adds it to both
 /// indexes; otherwise it reads the existing one.
 fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
-    let key = name_key(name.shown());
+    let key = name_key(name.display_name());
     let value = bytes::Bytes::from(stored.encode());
     let position = stored.position();
+
     let op = |request| RequestOp {
         request: Some(request),
     };
@@ -256,6 +275,7 @@ fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
             ..PutRequest::default()
         }))
     };
+
     TxnRequest {
         compare: vec![Compare {
             result: CompareResult::Equal as i32,
@@ -277,37 +297,54 @@ fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
 }
 
 /// Interprets the response to [`create_if_absent`].
-fn outcome(ours: &StoredEntry, response: TxnResponse) -> Result<Registration, StoreError> {
-    let node = response.header.map(|header| header.member_id);
+fn parse_txn_response(
+    submitted: &StoredEntry,
+    response: TxnResponse,
+) -> Result<Registration, StoreError> {
+    let node_id = response.header.map(|header| header.member_id);
     if response.succeeded {
         return Ok(Registration::Created {
-            entry: ours.entry.clone(),
-            node,
+            entry: submitted.entry.clone(),
+            node_id,
         });
     }
-    let earlier = response.responses.into_iter().next().and_then(first_key);
+
+    let existing = response
+        .responses
+        .into_iter()
+        .next()
+        .and_then(first_key_value);
     // The comparison failed, so there must be an entry. Otherwise the store is faulty.
-    let earlier = earlier.ok_or_else(|| {
+    let existing = existing.ok_or_else(|| {
         StoreError::Refused(
             "the store reported that the name is taken, but returned no entry".to_owned(),
         )
     })?;
-    Ok(whose(ours, StoredEntry::decode(&earlier.value)?, node))
+    Ok(classify_existing_entry(
+        submitted,
+        StoredEntry::decode(&existing.value)?,
+        node_id,
+    ))
 }
 
-fn whose(ours: &StoredEntry, found: StoredEntry, node: Option<u64>) -> Registration {
-    if found.id == ours.id {
+/// An existing entry with the submitted id was written by an earlier attempt of this registration.
+fn classify_existing_entry(
+    submitted: &StoredEntry,
+    existing: StoredEntry,
+    node_id: Option<u64>,
+) -> Registration {
+    if existing.id == submitted.id {
         Registration::Created {
-            entry: found.entry,
-            node,
+            entry: existing.entry,
+            node_id,
         }
     } else {
-        Registration::Taken(found.entry)
+        Registration::Taken(existing.entry)
     }
 }
 
 /// Converts the client's errors. Unknown ones are treated as the worst case, an unknown outcome.
-fn of_client(error: Error) -> StoreError {
+fn to_store_error(error: Error) -> StoreError {
     match error {
         Error::Rejected {
             code: Code::ResourceExhausted,

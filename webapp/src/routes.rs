@@ -2,7 +2,7 @@
 
 use crate::app::App;
 use crate::problem::Problem;
-use crate::{api, assets, events, health, layers, pages};
+use crate::{api, assets, events, health, middleware, pages};
 use axum::Router;
 use axum::extract::State;
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -17,16 +17,22 @@ impl App {
         let app = Arc::new(self);
         Router::new()
             .route("/", get(pages::home))
-            .route("/names", get(pages::find).post(pages::register))
+            .route("/names", get(pages::redirect_to_name).post(pages::register))
             .route("/names/{name}", get(pages::lookup))
-            .route("/console", get(pages::console))
+            .route("/console", get(pages::redirect_to_console))
             .route("/api/names", get(api::list).post(api::create))
             .route("/api/names/{name}", get(api::lookup))
-            .route("/events", get(events::events))
+            .route("/events", get(events::stream_events))
             .fallback(no_such_page)
             .method_not_allowed_fallback(method_not_allowed)
-            .route_layer(from_fn_with_state(app.clone(), layers::bound))
-            .route_layer(from_fn_with_state(app.clone(), layers::own_pages_only))
+            .route_layer(from_fn_with_state(
+                app.clone(),
+                middleware::limit_concurrency,
+            ))
+            .route_layer(from_fn_with_state(
+                app.clone(),
+                middleware::reject_cross_origin_writes,
+            ))
             .route(assets::STYLE_PATH, get(assets::style))
             .route(assets::SCRIPT_PATH, get(assets::script))
             .route(assets::ICON_PATH, get(assets::icon))
@@ -34,25 +40,25 @@ impl App {
             .route("/livez", get(health::livez))
             .route("/readyz", get(health::readyz))
             .route("/metrics", get(health::metrics))
-            .layer(from_fn_with_state(app.clone(), layers::count))
-            .layer(from_fn(layers::security_headers))
+            .layer(from_fn_with_state(app.clone(), middleware::record_metrics))
+            .layer(from_fn(middleware::set_security_headers))
             .with_state(app)
     }
 
     /// Responds with a problem: as JSON below `/api`, otherwise as a page.
-    pub(crate) fn answer_problem(&self, uri: &Uri, problem: &Problem) -> Response {
+    pub(crate) fn problem_response(&self, uri: &Uri, problem: &Problem) -> Response {
         if uri.path() == "/api" || uri.path().starts_with("/api/") {
-            api::problem(problem)
+            api::problem_response(problem)
         } else {
-            pages::problem(self, problem)
+            pages::problem_response(self, problem)
         }
     }
 }
 
 async fn no_such_page(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    app.answer_problem(&uri, &Problem::NoSuchPage)
+    app.problem_response(&uri, &Problem::NoSuchPage)
 }
 
 async fn method_not_allowed(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    app.answer_problem(&uri, &Problem::MethodNotAllowed)
+    app.problem_response(&uri, &Problem::MethodNotAllowed)
 }

@@ -1,12 +1,12 @@
 //! The lookup by the beginning of a name, which ignores accents and the form of apostrophes.
 //!
 //! The search needs no index, so it also finds the names that earlier releases write. It reads the
-//! names' own keys in order. After each read, the last key shows where the next match can be at the
+//! primary keys in order. After each read, the last key shows where the next match can be at the
 //! earliest, and the next read starts there. The cost therefore depends on the number of spellings
 //! of the text, not on the number of names.
 
 use crate::entry::{Entry, StoredEntry};
-use crate::keys::{BY_NAME, after, name_key, prefix_end};
+use crate::keys::{BY_NAME, key_after, name_key, prefix_end};
 use crate::name::Name;
 use crate::registry::{Registry, StoreError};
 use bytes::Bytes;
@@ -16,11 +16,11 @@ use unicode_normalization::char::decompose_canonical;
 
 /// How many characters are examined to find the start of the next read. Examining all takes longer
 /// than a few reads.
-const LOOKAHEAD: usize = 4096;
+const LOOKAHEAD_CHARS: usize = 4096;
 
 /// The names that begin with a text.
 #[derive(Debug)]
-pub(crate) struct Matches {
+pub(crate) struct SearchResults {
     /// The entry of the text itself.
     pub exact: Option<Entry>,
     /// The first of the others, in alphabetical order.
@@ -30,160 +30,170 @@ pub(crate) struct Matches {
     pub revision: i64,
 }
 
-/// The entry of `start`, and up to `limit` other names that begin with it.
+/// The entry of `prefix`, and up to `limit` other names that begin with it.
 ///
 /// # Errors
 /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
 pub(crate) async fn search(
     registry: &Registry,
-    start: &Name,
+    prefix: &Name,
     limit: usize,
-) -> Result<Matches, StoreError> {
+) -> Result<SearchResults, StoreError> {
     let request = RangeRequest {
-        key: name_key(start.shown()).into(),
+        key: name_key(prefix.display_name()).into(),
         ..RangeRequest::default()
     };
-    let own = registry.range(request).await?;
-    let exact = own
+    let exact_response = registry.range(request).await?;
+    let exact = exact_response
         .kvs
         .first()
         .map(|kv| StoredEntry::decode(&kv.value))
         .transpose()?;
-    let mut search = Search::new(start.key(), limit + 1);
-    let mut next = (!search.wanted.is_empty()).then(|| Bytes::from(BY_NAME));
-    while let Some(key) = next {
+
+    let mut search = PrefixSearch::new(prefix.key(), limit + 1);
+    let mut next_key = if search.folded_query.is_empty() {
+        None
+    } else {
+        Some(Bytes::from(BY_NAME))
+    };
+    while let Some(key) = next_key {
         let request = RangeRequest {
             key,
             range_end: prefix_end(BY_NAME).into(),
             limit: i64::try_from(limit + 1).unwrap_or(i64::MAX),
             ..RangeRequest::default()
         };
-        let answer = registry.range(request).await?;
-        for kv in &answer.kvs {
-            search.add(kv);
+        let response = registry.range(request).await?;
+        for kv in &response.kvs {
+            search.add_if_matching(kv);
         }
-        next = answer
-            .kvs
-            .last()
-            .filter(|_| answer.more)
-            .map(|kv| search.resume(&kv.key));
+        next_key = match response.kvs.last() {
+            Some(kv) if response.more => Some(search.next_start_key(&kv.key)),
+            _ => None,
+        };
     }
-    let mut found = search.found;
-    found.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(Matches {
+
+    let mut matches = search.matches;
+    matches.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(SearchResults {
         exact: exact.map(|stored| stored.entry),
-        has_more: found.len() > limit,
-        others: found
+        has_more: matches.len() > limit,
+        others: matches
             .into_iter()
             .take(limit)
             .map(|(_, entry)| entry)
             .collect(),
-        revision: own.header.map_or(0, |header| header.revision),
+        revision: exact_response.header.map_or(0, |header| header.revision),
     })
 }
 
-struct Search<'a> {
+struct PrefixSearch<'a> {
     /// The comparison key of the text.
-    typed: &'a str,
-    /// `typed`, folded.
-    wanted: String,
+    query: &'a str,
+    /// `query` without accents, see [`fold_accents`].
+    folded_query: String,
     /// The limit applies to each spelling, because every Joseph sorts before José.
-    per_spelling: usize,
+    limit_per_spelling: usize,
     /// The spelling of the text in the last match, and how many names with it were found.
     spelling: String,
-    count: usize,
+    spelling_matches: usize,
     /// The names, with their folded keys.
-    found: Vec<(String, Entry)>,
+    matches: Vec<(String, Entry)>,
 }
 
-impl<'a> Search<'a> {
-    fn new(typed: &'a str, per_spelling: usize) -> Search<'a> {
-        Search {
-            typed,
-            wanted: fold(typed),
-            per_spelling,
+impl<'a> PrefixSearch<'a> {
+    fn new(query: &'a str, limit_per_spelling: usize) -> PrefixSearch<'a> {
+        PrefixSearch {
+            query,
+            folded_query: fold_accents(query),
+            limit_per_spelling,
             spelling: String::new(),
-            count: 0,
-            found: Vec::new(),
+            spelling_matches: 0,
+            matches: Vec::new(),
         }
     }
 
     /// Keeps an entry if it matches. Keys must arrive in order.
-    fn add(&mut self, kv: &KeyValue) {
-        let Some(key) = without_prefix(&kv.key) else {
+    fn add_if_matching(&mut self, kv: &KeyValue) {
+        let Some(key) = strip_key_prefix(&kv.key) else {
             return;
         };
-        let Comparison::Begins(spelling) = compare(key, &self.wanted) else {
+        let PrefixComparison::Match(spelling) = compare_prefix(key, &self.folded_query) else {
             return;
         };
+
         if spelling != self.spelling {
             self.spelling = spelling.to_owned();
-            self.count = 0;
+            self.spelling_matches = 0;
         }
-        if key != self.typed
-            && self.count < self.per_spelling
-            && let Some(stored) = StoredEntry::of_own_key(kv)
+
+        if key != self.query
+            && self.spelling_matches < self.limit_per_spelling
+            && let Some(stored) = StoredEntry::from_primary_kv(kv)
         {
-            self.count += 1;
-            self.found.push((fold(key), stored.entry));
+            self.spelling_matches += 1;
+            self.matches.push((fold_accents(key), stored.entry));
         }
     }
 
     /// The first key after `last` that is worth reading.
-    fn resume(&self, last: &[u8]) -> Bytes {
-        match without_prefix(last).map(|key| compare(key, &self.wanted)) {
-            Some(Comparison::Begins(spelling)) if self.count >= self.per_spelling => {
+    fn next_start_key(&self, last: &[u8]) -> Bytes {
+        match strip_key_prefix(last).map(|key| compare_prefix(key, &self.folded_query)) {
+            Some(PrefixComparison::Match(spelling))
+                if self.spelling_matches >= self.limit_per_spelling =>
+            {
                 kv_client::prefix_end(format!("{BY_NAME}{spelling}").as_bytes())
             }
-            Some(Comparison::Differs {
+            Some(PrefixComparison::Mismatch {
                 common,
                 found,
                 rest,
             }) => match next_candidate(found, rest) {
                 Some(next) => Bytes::from(format!("{BY_NAME}{common}{next}")),
-                None => after(last),
+                None => key_after(last),
             },
-            _ => after(last),
+            _ => key_after(last),
         }
     }
 }
 
-fn without_prefix(key: &[u8]) -> Option<&str> {
+fn strip_key_prefix(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key).ok()?.strip_prefix(BY_NAME)
 }
 
 /// How a comparison key relates to a folded text.
-enum Comparison<'a> {
+enum PrefixComparison<'a> {
     /// The key begins with the text, in this spelling.
-    Begins(&'a str),
+    Match(&'a str),
     /// After `common`, the key has `found` where the text continues with `rest`.
-    Differs {
+    Mismatch {
         common: &'a str,
         found: char,
         rest: &'a str,
     },
     /// The key ends before the text does.
-    Shorter,
+    KeyTooShort,
 }
 
-fn compare<'a>(key: &'a str, wanted: &'a str) -> Comparison<'a> {
-    let mut rest = wanted;
-    for (at, found) in key.char_indices() {
-        let (spelling, following) = key.split_at(at + found.len_utf8());
+fn compare_prefix<'a>(key: &'a str, folded_query: &'a str) -> PrefixComparison<'a> {
+    let mut rest = folded_query;
+    for (offset, found) in key.char_indices() {
+        let (spelling, following) = key.split_at(offset + found.len_utf8());
         let folded = fold_char(found, following);
         if folded.starts_with(rest) {
-            return Comparison::Begins(spelling);
+            return PrefixComparison::Match(spelling);
         }
-        let Some(shorter) = rest.strip_prefix(folded.as_str()) else {
-            return Comparison::Differs {
-                common: &key[..at],
+
+        let Some(remainder) = rest.strip_prefix(folded.as_str()) else {
+            return PrefixComparison::Mismatch {
+                common: &key[..offset],
                 found,
                 rest,
             };
         };
-        rest = shorter;
+        rest = remainder;
     }
-    Comparison::Shorter
+    PrefixComparison::KeyTooShort
 }
 
 /// A character after `found`, such that none between the two can begin `rest`.
@@ -193,20 +203,23 @@ fn next_candidate(found: char, rest: &str) -> Option<char> {
     if found == ' ' && rest.starts_with([' ', '\'']) {
         return None;
     }
-    let fits = |c: char| {
-        let folded = fold_char(c, "");
-        folded.starts_with(rest) || rest.starts_with(folded.as_str())
-    };
-    let mut following = (found..=char::MAX).enumerate().skip(1);
-    following
-        .find(|&(distance, c)| distance == LOOKAHEAD || fits(c))
-        .map(|(_, c)| c)
+
+    for (distance, candidate) in (found..=char::MAX).enumerate().skip(1) {
+        if distance == LOOKAHEAD_CHARS {
+            return Some(candidate);
+        }
+        let folded = fold_char(candidate, "");
+        if folded.starts_with(rest) || rest.starts_with(folded.as_str()) {
+            return Some(candidate);
+        }
+    }
+    None
 }
 
 /// A comparison key without accents, and with plain apostrophes.
-fn fold(key: &str) -> String {
+fn fold_accents(key: &str) -> String {
     key.char_indices()
-        .map(|(at, c)| fold_char(c, &key[at + c.len_utf8()..]))
+        .map(|(offset, c)| fold_char(c, &key[offset + c.len_utf8()..]))
         .collect()
 }
 
@@ -216,6 +229,7 @@ fn fold_char(c: char, following: &str) -> String {
     if c == ' ' && following.starts_with('\u{301}') {
         return "'".to_owned();
     }
+
     let mut folded = String::new();
     decompose_canonical(c, |part| match part {
         // The marks of other scripts, such as the vowel signs of Devanagari, are not accents.
@@ -239,21 +253,21 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const TEXT: &str = "[ae\u{e9}\u{e6}z '`\u{2019}\u{301}\u{44f}\u{ac00}\u{ac01}]{1,4}";
+    const TEXT_PATTERN: &str = "[ae\u{e9}\u{e6}z '`\u{2019}\u{301}\u{44f}\u{ac00}\u{ac01}]{1,4}";
 
     proptest! {
         #[test]
-        fn no_match_is_skipped(typed in TEXT, keys in prop::collection::btree_set(TEXT, 1..40)) {
-            let search = Search::new(&typed, 1);
-            prop_assume!(!search.wanted.is_empty());
+        fn no_match_is_skipped(typed in TEXT_PATTERN, keys in prop::collection::btree_set(TEXT_PATTERN, 1..40)) {
+            let search = PrefixSearch::new(&typed, 1);
+            prop_assume!(!search.folded_query.is_empty());
             let stored = |key: &str| Bytes::from(format!("{BY_NAME}{key}"));
             for key in &keys {
-                let is_match = matches!(compare(key, &search.wanted), Comparison::Begins(_));
-                prop_assert_eq!(is_match, fold(key).starts_with(&search.wanted));
-                let next = search.resume(&stored(key));
+                let is_match = matches!(compare_prefix(key, &search.folded_query), PrefixComparison::Match(_));
+                prop_assert_eq!(is_match, fold_accents(key).starts_with(&search.folded_query));
+                let next = search.next_start_key(&stored(key));
                 prop_assert!(next > stored(key));
                 for skipped in keys.iter().filter(|other| *other > key && stored(other) < next) {
-                    prop_assert!(!fold(skipped).starts_with(&search.wanted), "{:?}", skipped);
+                    prop_assert!(!fold_accents(skipped).starts_with(&search.folded_query), "{:?}", skipped);
                 }
             }
         }

@@ -20,7 +20,7 @@ use tower::Service;
 /// make room for new ones.
 const CONNECTIONS_MAX: usize = 2048;
 /// Open files reserved for connections to the store.
-const OWN_FILES: usize = 64;
+const RESERVED_FILES: usize = 64;
 /// Maximum number of concurrent requests. Each open page has one, and a single client, such as the
 /// balancer, can use at most half of them.
 const REQUESTS_MAX: usize = 2 * CONNECTIONS_MAX;
@@ -86,9 +86,10 @@ impl Server {
         let budget = FileBudget {
             connections_max: CONNECTIONS_MAX,
             per_connection: 1,
-            reserved: OWN_FILES,
+            reserved: RESERVED_FILES,
         };
         let connections_max = budget.connection_limit(kv_serve::raise_open_files());
+
         let stop = CancellationToken::new();
         let port = Port {
             security: Security::Plain,
@@ -98,24 +99,26 @@ impl Server {
             stop: stop.clone(),
             drain_timeout: DRAIN_TIMEOUT,
         };
-        let connect = move |_: Sender| {
+
+        let make_service = move |_: Sender| {
             let router = router.clone();
             move |request: Request<Incoming>| {
-                let answer = router.clone().call(request);
+                let response = router.clone().call(request);
                 async move {
-                    let Ok(answer) = answer.await;
-                    answer
+                    let Ok(response) = response.await;
+                    response
                 }
             }
         };
-        let stopping = async {
+
+        let stop_on_shutdown = async {
             shutdown.await;
             stop.cancel();
         };
-        let serving = self
+        let servers = self
             .listeners
             .into_iter()
-            .map(|listener| port.clone().serve(listener, connect.clone()));
-        tokio::join!(join_all(serving), stopping);
+            .map(|listener| port.clone().serve(listener, make_service.clone()));
+        tokio::join!(join_all(servers), stop_on_shutdown);
     }
 }

@@ -7,34 +7,34 @@
 use crate::name::Name;
 use crate::urls::parse_form;
 
-/// One visitor's wish to register a name, however many requests that takes.
+/// One submission of the registration form, including all requests that retry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Submission {
-    /// Random, and the same in all those requests.
+    /// A random idempotency key, which is the same in all those requests.
     ticket: u128,
     /// Whether one of them may have stored the name.
-    pub is_unsure: bool,
+    pub may_be_stored: bool,
 }
 
 impl Submission {
-    pub(crate) fn fresh() -> Submission {
+    pub(crate) fn random() -> Submission {
         Submission {
             ticket: rand::random(),
-            is_unsure: false,
+            may_be_stored: false,
         }
     }
 
-    /// Reads the query of [`Submission::action`]. Without a valid ticket, the submission is a new
-    /// one.
-    pub(crate) fn of_query(query: &str) -> Submission {
-        let mut submission = Submission::fresh();
+    /// Reads the query of [`Submission::form_action`]. Without a valid ticket, the submission is a
+    /// new one.
+    pub(crate) fn from_query(query: &str) -> Submission {
+        let mut submission = Submission::random();
         for (field, value) in parse_form(query.as_bytes()).unwrap_or_default() {
             match field.as_str() {
                 "ticket" => {
                     submission.ticket =
                         u128::from_str_radix(&value, 16).unwrap_or(submission.ticket)
                 }
-                "unsure" => submission.is_unsure = true,
+                "unsure" => submission.may_be_stored = true,
                 _ => {}
             }
         }
@@ -43,17 +43,17 @@ impl Submission {
 
     /// The address of a form that continues this submission. `quorate-resend` allows the balancer
     /// to send the form to a second instance, and names the parameter that it must add then.
-    pub(crate) fn action(self) -> String {
-        let unsure = if self.is_unsure { "&unsure=1" } else { "" };
+    pub(crate) fn form_action(self) -> String {
+        let unsure_param = if self.may_be_stored { "&unsure=1" } else { "" };
         format!(
-            "/names?ticket={:032x}&quorate-resend=unsure{unsure}",
+            "/names?ticket={:032x}&quorate-resend=unsure{unsure_param}",
             self.ticket
         )
     }
 
     /// The id of the registration. Ids are part of the keys of the list, so they must differ even
     /// if a client uses one ticket for two names.
-    pub(crate) fn id(self, name: &Name) -> u128 {
+    pub(crate) fn registration_id(self, name: &Name) -> u128 {
         let mut id = [0; 16];
         blake3::Hasher::new()
             .update(&self.ticket.to_be_bytes())

@@ -21,7 +21,7 @@ pub(crate) enum FormError {
     UnknownField(String),
     /// A field is repeated.
     #[error("field {0:?} appears twice")]
-    Twice(String),
+    DuplicateField(String),
 }
 
 /// Parses `a=1&b=two+words` into pairs, in order.
@@ -35,10 +35,10 @@ pub(crate) fn parse_form(text: &[u8]) -> Result<Vec<(String, String)>, FormError
         .filter(|part| !part.is_empty())
     {
         let (name, value) = match part.iter().position(|byte| *byte == b'=') {
-            Some(at) => (&part[..at], &part[at + 1..]),
+            Some(index) => (&part[..index], &part[index + 1..]),
             None => (part, &part[..0]),
         };
-        pairs.push((decode(name)?, decode(value)?));
+        pairs.push((percent_decode(name)?, percent_decode(value)?));
     }
     Ok(pairs)
 }
@@ -47,23 +47,23 @@ pub(crate) fn parse_form(text: &[u8]) -> Result<Vec<(String, String)>, FormError
 ///
 /// # Errors
 /// Any [`FormError`].
-pub(crate) fn fields<const N: usize>(
+pub(crate) fn parse_fields<const N: usize>(
     text: &[u8],
     names: [&str; N],
 ) -> Result<[Option<String>; N], FormError> {
     let mut values = [const { None }; N];
     for (field, value) in parse_form(text)? {
-        let Some(at) = names.iter().position(|name| *name == field) else {
+        let Some(index) = names.iter().position(|name| *name == field) else {
             return Err(FormError::UnknownField(field));
         };
-        if values[at].replace(value).is_some() {
-            return Err(FormError::Twice(field));
+        if values[index].replace(value).is_some() {
+            return Err(FormError::DuplicateField(field));
         }
     }
     Ok(values)
 }
 
-fn decode(text: &[u8]) -> Result<String, FormError> {
+fn percent_decode(text: &[u8]) -> Result<String, FormError> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.iter();
     while let Some(byte) = rest.next() {
@@ -90,7 +90,7 @@ fn hex_digit(byte: &u8) -> Option<u8> {
 
 /// Percent-encodes everything but RFC 3986's unreserved characters, for use in path segments and
 /// query values.
-pub(crate) fn encode(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
@@ -103,13 +103,13 @@ pub(crate) fn encode(text: &str) -> String {
 }
 
 /// The path of a name's page.
-pub(crate) fn name_page(name: &Name) -> String {
-    format!("/names/{}", encode(name.shown()))
+pub(crate) fn name_page_path(name: &Name) -> String {
+    format!("/names/{}", percent_encode(name.display_name()))
 }
 
 /// The path of a name in the JSON API.
-pub(crate) fn name_api(name: &Name) -> String {
-    format!("/api/names/{}", encode(name.shown()))
+pub(crate) fn name_api_path(name: &Name) -> String {
+    format!("/api/names/{}", percent_encode(name.display_name()))
 }
 
 #[cfg(test)]
@@ -118,42 +118,43 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn reads_forms() {
-        let read = |text: &str| parse_form(text.as_bytes());
+    fn form_parser_decodes_escapes_and_rejects_invalid_ones() {
+        let parse = |text: &str| parse_form(text.as_bytes());
         let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
-        assert_eq!(read(""), Ok(vec![]));
+
+        assert_eq!(parse(""), Ok(vec![]));
         assert_eq!(
-            read("name=Ada+L%C3%A9&x"),
+            parse("name=Ada+L%C3%A9&x"),
             Ok(vec![pair("name", "Ada Lé"), pair("x", "")])
         );
-        assert_eq!(read("name=%3Cb%3e"), Ok(vec![pair("name", "<b>")]));
-        assert_eq!(read("name=%FF"), Err(FormError::NotUtf8));
-        assert_eq!(read("name=%4"), Err(FormError::BadEscape));
-        assert_eq!(read("name=%zz"), Err(FormError::BadEscape));
+        assert_eq!(parse("name=%3Cb%3e"), Ok(vec![pair("name", "<b>")]));
+        assert_eq!(parse("name=%FF"), Err(FormError::NotUtf8));
+        assert_eq!(parse("name=%4"), Err(FormError::BadEscape));
+        assert_eq!(parse("name=%zz"), Err(FormError::BadEscape));
     }
 
     #[test]
     fn unknown_and_repeated_fields_are_rejected() {
         assert_eq!(
-            fields(b"name=a", ["name", "x"]),
+            parse_fields(b"name=a", ["name", "x"]),
             Ok([Some("a".to_owned()), None])
         );
         assert_eq!(
-            fields(b"name=a&nmae=b", ["name"]),
+            parse_fields(b"name=a&nmae=b", ["name"]),
             Err(FormError::UnknownField("nmae".to_owned()))
         );
         assert_eq!(
-            fields(b"name=a&name=a", ["name"]),
-            Err(FormError::Twice("name".to_owned()))
+            parse_fields(b"name=a&name=a", ["name"]),
+            Err(FormError::DuplicateField("name".to_owned()))
         );
     }
 
     proptest! {
         #[test]
-        fn what_was_encoded_decodes_to_itself(text in any::<String>()) {
-            let encoded = encode(&text);
+        fn percent_encoding_round_trips(text in any::<String>()) {
+            let encoded = percent_encode(&text);
             prop_assert!(encoded.is_ascii());
-            prop_assert_eq!(decode(encoded.as_bytes()), Ok(text));
+            prop_assert_eq!(percent_decode(encoded.as_bytes()), Ok(text));
         }
 
         #[test]

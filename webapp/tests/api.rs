@@ -1,7 +1,7 @@
 //! The JSON API over a real listener, with a working store.
 
-use crate::common::store::Store;
-use crate::common::{Web, header, read, read_json};
+use crate::common::store::FakeStore;
+use crate::common::{TestApp, header, read_json, read_text};
 use chrono::TimeDelta;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -9,36 +9,47 @@ use std::collections::BTreeSet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Only ends a test that hangs.
-const DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
+const TEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
-async fn start() -> (Store, Web) {
-    let store = Store::start().await;
-    let web = Web::start(&store, "web-1").await;
-    (store, web)
+async fn start_store_and_app() -> (FakeStore, TestApp) {
+    let store = FakeStore::start().await;
+    let app = TestApp::start(&store, "web-1").await;
+    (store, app)
 }
 
-/// Status, error code, and message.
+/// The status of a response, and the error in its body, if any.
+struct ApiResponse {
+    status: u16,
+    code: String,
+    message: String,
+}
+
 async fn send(
-    web: &Web,
+    app: &TestApp,
     method: Method,
     path: &str,
-    kind: &str,
+    content_type: &str,
     body: impl Into<Vec<u8>>,
-) -> (u16, String, String) {
-    let request = web
+) -> ApiResponse {
+    let request = app
         .request(method, path)
-        .header("content-type", kind)
+        .header("content-type", content_type)
         .body(body.into());
     let (status, value) = read_json(request.send().await.expect("an answer")).await;
+
     let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
-    (status, text("error"), text("message"))
+    ApiResponse {
+        status,
+        code: text("error"),
+        message: text("message"),
+    }
 }
 
 #[tokio::test]
 async fn a_name_is_registered_once() {
-    let (store, web) = start().await;
+    let (store, app) = start_store_and_app().await;
     let body = json!({ "name": " Ada/Lovelace " });
-    let response = web
+    let response = app
         .request(Method::POST, "/api/names")
         .json(&body)
         .send()
@@ -48,9 +59,9 @@ async fn a_name_is_registered_once() {
     let entry = json!({ "name": "Ada/Lovelace", "registered_at": "2026-11-20T10:00:00.000Z", "host": "web-1" });
     assert_eq!(read_json(response).await, (201, entry.clone()));
 
-    let other = Web::start(&store, "web-2").await;
-    other.clock.advance(TimeDelta::minutes(3));
-    let (status, conflict) = other.register("ADA/lovelace").await;
+    let other_app = TestApp::start(&store, "web-2").await;
+    other_app.clock.advance(TimeDelta::minutes(3));
+    let (status, conflict) = other_app.register("ADA/lovelace").await;
     assert_eq!(status, 409);
     assert_eq!(
         conflict,
@@ -58,69 +69,74 @@ async fn a_name_is_registered_once() {
     );
 
     assert_eq!(
-        other.json("/api/names/aDA%2Flovelace").await,
+        other_app.get_json("/api/names/aDA%2Flovelace").await,
         (200, entry.clone())
     );
     assert_eq!(
-        other.json("/api/names").await,
+        other_app.get_json("/api/names").await,
         (200, json!({ "names": [entry], "next": null }))
     );
-    let (status, missing) = web.json("/api/names/Grace").await;
+
+    let (status, missing) = app.get_json("/api/names/Grace").await;
     assert_eq!((status, &missing["error"]), (404, &json!("not_registered")));
 }
 
 #[tokio::test]
 async fn one_transaction_writes_entry_and_indexes() {
-    let (store, web) = start().await;
-    web.register("Ada").await;
-    let all = store.values("names/");
-    assert_eq!(all.len(), 3);
-    assert_eq!(store.txns(), 1);
-    assert_eq!(all[0].0, "names/by-name/ada");
+    let (store, app) = start_store_and_app().await;
+    app.register("Ada").await;
+
+    let stored = store.entries_with_prefix("names/");
+    assert_eq!(stored.len(), 3);
+    assert_eq!(store.txn_count(), 1);
+    assert_eq!(stored[0].0, "names/by-name/ada");
     assert_eq!(
-        all[0].1, all[2].1,
+        stored[0].1, stored[2].1,
         "the newest-first index also contains the entry"
     );
-    assert!(all[1].0.starts_with("names/by-time-asc/") && all[1].1.is_empty());
-    assert!(all[2].0.starts_with("names/by-time/"));
+    assert!(stored[1].0.starts_with("names/by-time-asc/") && stored[1].1.is_empty());
+    assert!(stored[2].0.starts_with("names/by-time/"));
 }
 
 #[tokio::test]
-async fn of_many_at_once_exactly_one_wins() {
-    let store = Store::start().await;
-    let webs = [
-        Web::start(&store, "web-1").await,
-        Web::start(&store, "web-2").await,
+async fn exactly_one_concurrent_registration_succeeds() {
+    let store = FakeStore::start().await;
+    let apps = [
+        TestApp::start(&store, "web-1").await,
+        TestApp::start(&store, "web-2").await,
     ];
     let spellings = ["ada", "ADA", "Ada", "aDa"];
+
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..40 {
-        let web = &webs[n % 2];
+        let app = &apps[n % 2];
         let name = spellings[n % 4];
-        let request = web
+        let request = app
             .request(Method::POST, "/api/names")
             .json(&json!({ "name": name }));
         tasks.spawn(async move { read_json(request.send().await.unwrap()).await });
     }
-    let answers = tasks.join_all().await;
-    let (won, lost): (Vec<_>, Vec<_>) = answers
+    let responses = tasks.join_all().await;
+
+    let (winners, losers): (Vec<_>, Vec<_>) = responses
         .into_iter()
-        .partition(|(status, _)| crate::common::created(*status));
-    assert_eq!(won.len(), 1);
-    assert_eq!(lost.len(), 39);
-    for (status, answer) in lost {
-        assert_eq!((status, &answer["entry"]), (409, &won[0].1));
+        .partition(|(status, _)| crate::common::is_created(*status));
+    assert_eq!(winners.len(), 1);
+    assert_eq!(losers.len(), 39);
+    for (status, response) in losers {
+        assert_eq!((status, &response["entry"]), (409, &winners[0].1));
     }
 }
 
 #[tokio::test]
 async fn bad_requests_get_an_explanation() {
-    let (store, web) = start().await;
+    let (store, app) = start_store_and_app().await;
     let json_type = "application/json; charset=utf-8";
-    let post = async |kind: &'static str, body: Vec<u8>| {
-        send(&web, Method::POST, "/api/names", kind, body).await
+    let post = async |content_type: &'static str, body: Vec<u8>| {
+        send(&app, Method::POST, "/api/names", content_type, body).await
     };
-    let table: [(&'static str, &[u8], u16, &str, &str); 15] = [
+
+    let cases: [(&'static str, &[u8], u16, &str, &str); 15] = [
         (json_type, b"", 400, "bad_json", "EOF"),
         (json_type, b"{\"name\": \"a\"", 400, "bad_json", "EOF"),
         (
@@ -197,24 +213,33 @@ async fn bad_requests_get_an_explanation() {
             "cannot be names",
         ),
     ];
-    for (kind, body, status, code, part) in table {
+
+    for (content_type, body, status, code, expected_text) in cases {
         let text = String::from_utf8_lossy(body).into_owned();
-        let answer = post(kind, body.to_vec()).await;
+        let response = post(content_type, body.to_vec()).await;
         assert_eq!(
-            (answer.0, answer.1.as_str()),
+            (response.status, response.code.as_str()),
             (status, code),
             "{text}: {}",
-            answer.2
+            response.message
         );
-        assert!(answer.2.contains(part), "{text}: {}", answer.2);
+        assert!(
+            response.message.contains(expected_text),
+            "{text}: {}",
+            response.message
+        );
     }
+
     let long = json!({ "name": "x".repeat(65) }).to_string();
-    let answer = post(json_type, long.into_bytes()).await;
+    let response = post(json_type, long.into_bytes()).await;
     assert_eq!(
-        (answer.0, answer.2.as_str()),
+        (response.status, response.message.as_str()),
         (422, "a name has at most 64 characters, this one has 65")
     );
-    assert!(store.values("").is_empty(), "nothing was stored");
+    assert!(
+        store.entries_with_prefix("").is_empty(),
+        "nothing was stored"
+    );
 }
 
 /// Simple clients write everything before they read. If the connection were reset in between, they
@@ -222,8 +247,9 @@ async fn bad_requests_get_an_explanation() {
 #[tokio::test]
 async fn a_client_that_sends_all_of_a_large_body_gets_the_error() {
     const LEN: usize = 3 << 20;
-    let (_store, web) = start().await;
-    let mut stream = tokio::net::TcpStream::connect(web.address).await.unwrap();
+    let (_store, app) = start_store_and_app().await;
+    let mut stream = tokio::net::TcpStream::connect(app.address).await.unwrap();
+
     let head = format!(
         "POST /api/names HTTP/1.1\r\nhost: app.test\r\ncontent-type: application/json\r\ncontent-length: {LEN}\r\n\r\n"
     );
@@ -231,6 +257,7 @@ async fn a_client_that_sends_all_of_a_large_body_gets_the_error() {
     for _ in 0..LEN / 1024 {
         stream.write_all(&[b' '; 1024]).await.unwrap();
     }
+
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 413");
@@ -239,8 +266,9 @@ async fn a_client_that_sends_all_of_a_large_body_gets_the_error() {
 /// The server does not wait forever for the rest of a body.
 #[tokio::test]
 async fn a_large_body_that_never_ends_is_rejected() {
-    let (_store, web) = start().await;
-    let mut stream = tokio::net::TcpStream::connect(web.address).await.unwrap();
+    let (_store, app) = start_store_and_app().await;
+    let mut stream = tokio::net::TcpStream::connect(app.address).await.unwrap();
+
     let head = "POST /api/names HTTP/1.1\r\nhost: app.test\r\ncontent-type: application/json\r\n\
                 content-length: 1000000\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -248,9 +276,10 @@ async fn a_large_body_that_never_ends_is_rejected() {
         .write_all(&[b' '; webapp::BODY_BYTES_MAX + 1])
         .await
         .unwrap();
+
     let mut status = [0; 12];
     let read = stream.read_exact(&mut status);
-    let read = tokio::time::timeout(DEADLINE, read).await;
+    let read = tokio::time::timeout(TEST_TIMEOUT, read).await;
     read.expect("a response").unwrap();
     // After the timeout for the whole body, the status would be another one.
     assert_eq!(&status, b"HTTP/1.1 413");
@@ -258,66 +287,72 @@ async fn a_large_body_that_never_ends_is_rejected() {
 
 #[tokio::test]
 async fn the_size_of_a_body_is_limited() {
-    let (store, web) = start().await;
+    let (store, app) = start_store_and_app().await;
     let padded = |len: usize| {
         let mut body = br#"{"name": "Ada"}"#.to_vec();
         body.resize(len, b' ');
         body
     };
-    let answer = send(
-        &web,
+
+    let response = send(
+        &app,
         Method::POST,
         "/api/names",
         "application/json",
         padded(webapp::BODY_BYTES_MAX + 1),
     )
     .await;
-    assert_eq!((answer.0, answer.1.as_str()), (413, "body_too_large"));
-    assert!(store.values("").is_empty());
-    let answer = send(
-        &web,
+    assert_eq!(
+        (response.status, response.code.as_str()),
+        (413, "body_too_large")
+    );
+    assert!(store.entries_with_prefix("").is_empty());
+
+    let response = send(
+        &app,
         Method::POST,
         "/api/names",
         "application/json",
         padded(webapp::BODY_BYTES_MAX),
     )
     .await;
-    assert_eq!(answer.0, 201);
+    assert_eq!(response.status, 201);
 }
 
 #[tokio::test]
-async fn wrong_methods_and_paths() {
-    let (_store, web) = start().await;
+async fn wrong_methods_and_paths_are_rejected() {
+    let (_store, app) = start_store_and_app().await;
     for (method, path, allow) in [
         (Method::DELETE, "/api/names", "GET,HEAD,POST"),
         (Method::PUT, "/api/names/ada", "GET,HEAD"),
         (Method::POST, "/", "GET,HEAD"),
         (Method::DELETE, "/names", "GET,HEAD,POST"),
     ] {
-        let response = web.request(method.clone(), path).send().await.unwrap();
+        let response = app.request(method.clone(), path).send().await.unwrap();
         assert_eq!(response.status(), 405, "{method} {path}");
         assert_eq!(header(&response, "allow"), allow, "{method} {path}");
     }
-    let (status, answer) = web.json("/api/nmaes").await;
-    assert_eq!((status, &answer["error"]), (404, &json!("no_such_page")));
-    let (status, answer) = web.json("/api/names/%FF").await;
-    assert_eq!((status, &answer["error"]), (400, &json!("bad_path")));
-    let (status, page) = web.page("/nmaes").await;
+
+    let (status, response) = app.get_json("/api/nmaes").await;
+    assert_eq!((status, &response["error"]), (404, &json!("no_such_page")));
+    let (status, response) = app.get_json("/api/names/%FF").await;
+    assert_eq!((status, &response["error"]), (400, &json!("bad_path")));
+    let (status, page) = app.get_page("/nmaes").await;
     assert_eq!(status, 404);
     assert!(page.contains("Page not found"));
 }
 
-async fn register_many(web: &Web, count: usize) {
+async fn register_many(app: &TestApp, count: usize) {
     for n in 0..count {
         // Three per millisecond: their order must also be the same in both directions.
         if n % 3 == 0 {
-            web.clock.advance(TimeDelta::milliseconds(1));
+            app.clock.advance(TimeDelta::milliseconds(1));
         }
-        assert_eq!(web.register(&format!("name {n}")).await.0, 201);
+        assert_eq!(app.register(&format!("name {n}")).await.0, 201);
     }
 }
 
-fn names(page: &Value) -> Vec<String> {
+fn listed_names(page: &Value) -> Vec<String> {
     let entries = page["names"].as_array().expect("names");
     entries
         .iter()
@@ -327,17 +362,18 @@ fn names(page: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
-    let (store, web) = start().await;
-    register_many(&web, 50).await;
-    store.take_ranges();
+    let (store, app) = start_store_and_app().await;
+    register_many(&app, 50).await;
+    store.take_range_sizes();
+
     let mut seen = Vec::new();
     let mut path = "/api/names?limit=7".to_owned();
     let mut times = Vec::new();
     loop {
-        let (status, page) = web.json(&path).await;
+        let (status, page) = app.get_json(&path).await;
         assert_eq!(status, 200, "{page}");
-        assert!(store.take_ranges().iter().all(|keys| *keys <= 8));
-        seen.extend(names(&page));
+        assert!(store.take_range_sizes().iter().all(|keys| *keys <= 8));
+        seen.extend(listed_names(&page));
         times.extend(
             page["names"]
                 .as_array()
@@ -350,6 +386,7 @@ async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
             None => break,
         }
     }
+
     assert!(times.is_sorted_by(|a, b| a >= b), "newest first: {times:?}");
     assert_eq!(seen.len(), 50);
     assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 50);
@@ -357,7 +394,7 @@ async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
 
 #[tokio::test]
 async fn bad_paging_parameters_are_rejected() {
-    let (_store, web) = start().await;
+    let (_store, app) = start_store_and_app().await;
     for (query, code) in [
         ("limit=0", "bad_limit"),
         ("limit=101", "bad_limit"),
@@ -370,47 +407,52 @@ async fn bad_paging_parameters_are_rejected() {
         ("limit=1&limit=2", "bad_query"),
         ("cursor=%FF", "bad_query"),
     ] {
-        let (status, answer) = web.json(&format!("/api/names?{query}")).await;
+        let (status, response) = app.get_json(&format!("/api/names?{query}")).await;
         assert_eq!(
-            (status, answer["error"].as_str()),
+            (status, response["error"].as_str()),
             (400, Some(code)),
             "{query}"
         );
     }
-    assert_eq!(web.json("/api/names?limit=100").await.0, 200);
+
+    assert_eq!(app.get_json("/api/names?limit=100").await.0, 200);
 }
 
 #[tokio::test]
 async fn entries_of_other_programs_do_not_hide_the_names() {
-    let (store, web) = start().await;
-    web.register("Ada").await;
+    let (store, app) = start_store_and_app().await;
+    app.register("Ada").await;
     store.put("names/by-time/000", b"junk");
     store.put("names/by-name/bob", b"junk");
-    assert_eq!(names(&web.json("/api/names").await.1), ["Ada"]);
-    let (status, answer) = web.register("Bob").await;
+
+    assert_eq!(listed_names(&app.get_json("/api/names").await.1), ["Ada"]);
+    let (status, response) = app.register("Bob").await;
     assert_eq!(
-        (status, answer["error"].as_str()),
+        (status, response["error"].as_str()),
         (500, Some("corrupt_entry"))
     );
 }
 
 #[tokio::test]
-async fn health_and_metrics() {
-    let (store, web) = start().await;
-    assert_eq!(web.page("/livez").await, (200, "ok\n".to_owned()));
+async fn health_and_metrics_endpoints_report_the_current_state() {
+    let (store, app) = start_store_and_app().await;
+    assert_eq!(app.get_page("/livez").await, (200, "ok\n".to_owned()));
+
     // The check of the store has a short timeout, which a busy machine can exceed.
     let ready = (200, "[+]pages ok\n[+]store ok\nok\n".to_owned());
-    let becomes_ready = async { while web.page("/readyz").await != ready {} };
-    tokio::time::timeout(DEADLINE, becomes_ready)
+    let becomes_ready = async { while app.get_page("/readyz").await != ready {} };
+    tokio::time::timeout(TEST_TIMEOUT, becomes_ready)
         .await
         .expect("all checks pass");
+
     store.set_no_leader(true);
-    let (status, text) = read(web.get("/readyz").await).await;
+    let (status, text) = read_text(app.get("/readyz").await).await;
     assert_eq!(status, 200, "pages are still served");
     assert!(text.contains("[-]store"), "{text}");
+
     store.set_no_leader(false);
-    web.register("Ada").await;
-    let (_, text) = web.page("/metrics").await;
+    app.register("Ada").await;
+    let (_, text) = app.get_page("/metrics").await;
     let line =
         r#"quorate_web_http_requests_total{route="/api/names",method="POST",status="201"} 1"#;
     assert!(text.contains(line), "{text}");

@@ -10,20 +10,20 @@ fn key(text: &str) -> String {
         .to_owned()
 }
 
-fn why(text: &str) -> String {
+fn error_message(text: &str) -> String {
     Name::parse(text).expect_err(text).to_string()
 }
 
 #[test]
-fn shows_what_was_typed_and_compares_without_case() {
+fn name_keeps_its_case_and_key_is_case_folded() {
     let name = Name::parse("  Ada  Lovelace\n").unwrap();
-    assert_eq!(name.shown(), "Ada  Lovelace");
+    assert_eq!(name.display_name(), "Ada  Lovelace");
     assert_eq!(name.key(), "ada lovelace");
 }
 
 #[test]
-fn same_name() {
-    for (one, other) in [
+fn equivalent_spellings_have_the_same_key() {
+    for (left, right) in [
         ("Ada", "ADA"),
         ("Straße", "STRASSE"),
         ("ｓｔｒａｓｓｅ", "Straße"),
@@ -35,38 +35,38 @@ fn same_name() {
         ("Ada\u{A0}Lovelace", "ada \u{3000} lovelace"),
         ("ᾳ\u{301}", "ᾴ"),
     ] {
-        assert_eq!(key(one), key(other), "{one:?} and {other:?}");
+        assert_eq!(key(left), key(right), "{left:?} and {right:?}");
     }
 }
 
 #[test]
-fn different_names() {
-    for (one, other) in [
+fn distinct_names_have_different_keys() {
+    for (left, right) in [
         ("Ada", "Adá"),
         ("a b", "ab"),
         ("a", "а"),
         ("<b>", "b"),
         ("a/b", "a%2Fb"),
     ] {
-        assert_ne!(key(one), key(other), "{one:?} and {other:?}");
+        assert_ne!(key(left), key(right), "{left:?} and {right:?}");
     }
 }
 
 #[test]
-fn html_is_text_like_any_other() {
+fn html_in_a_name_is_kept_unchanged() {
     let name = Name::parse("<script>alert('1')</script>").unwrap();
-    assert_eq!(name.shown(), "<script>alert('1')</script>");
+    assert_eq!(name.display_name(), "<script>alert('1')</script>");
 }
 
 #[test]
 fn emoji_keep_their_joiners() {
     let family = "👩\u{200D}👩\u{200D}👧";
-    assert_eq!(Name::parse(family).unwrap().shown(), family);
+    assert_eq!(Name::parse(family).unwrap().display_name(), family);
 }
 
 #[test]
 fn invisible_marks_around_a_name_are_trimmed() {
-    for (pasted, shown) in [
+    for (pasted, expected) in [
         ("\u{202A}Ada Lovelace\u{202C}", "Ada Lovelace"),
         ("\u{FEFF} \u{200E}Ada\u{200B} \u{2060}\r\n", "Ada"),
         ("\u{200D}José\u{200C}", "José"),
@@ -75,7 +75,11 @@ fn invisible_marks_around_a_name_are_trimmed() {
         ("\u{3164}민준\u{200D}\u{AD}", "민준"),
         ("مریم \u{200C}", "مریم"),
     ] {
-        assert_eq!(Name::parse(pasted).unwrap().shown(), shown, "{pasted:?}");
+        assert_eq!(
+            Name::parse(pasted).unwrap().display_name(),
+            expected,
+            "{pasted:?}"
+        );
     }
     assert_eq!(Name::parse("\u{200B} \u{200E}"), Err(NameError::Invisible));
 }
@@ -95,77 +99,83 @@ fn marks_that_belong_to_the_spelling_stay() {
         "ᠠ\u{180B}",
     ] {
         for text in [name.to_owned(), format!("\u{200E} {name}\u{200B}")] {
-            assert_eq!(Name::parse(&text).unwrap().shown(), name, "{text:?}");
+            assert_eq!(Name::parse(&text).unwrap().display_name(), name, "{text:?}");
         }
     }
 }
 
 #[test]
 fn errors_explain_the_reason() {
-    assert_eq!(why(""), "a name needs at least one character");
+    assert_eq!(error_message(""), "a name needs at least one character");
     assert_eq!(
-        why(" \t\u{2003}\u{2800}\n"),
+        error_message(" \t\u{2003}\u{2800}\n"),
         "a name needs at least one character"
     );
     assert_eq!(
-        why(&"x".repeat(65)),
+        error_message(&"x".repeat(65)),
         "a name has at most 64 characters, this one has 65"
     );
+
     assert_eq!(
-        why("a\u{7}b"),
+        error_message("a\u{7}b"),
         "a name cannot contain a control character (U+0007, character 2)"
     );
     assert_eq!(
-        why("a\tb"),
+        error_message("a\tb"),
         "a name cannot contain a control character (U+0009, character 2)"
     );
     assert_eq!(
-        why("a\u{2028}b"),
+        error_message("a\u{2028}b"),
         "a name cannot contain a line or paragraph separator (U+2028, character 2)"
     );
     assert_eq!(
-        why("user\u{202E}nimda"),
+        error_message("user\u{202E}nimda"),
         "a name cannot contain a character that changes the direction of text (U+202E, character 5)"
     );
     assert_eq!(
-        why("a\u{200B}b"),
+        error_message("a\u{200B}b"),
         "a name cannot contain an invisible character (U+200B, character 2)"
     );
     assert_eq!(
-        why("a\u{3164}b"),
+        error_message("a\u{3164}b"),
         "a name cannot contain an invisible character (U+3164, character 2)"
     );
     assert_eq!(
-        why("a\u{FFFD}"),
+        error_message("a\u{FFFD}"),
         "a name cannot contain the replacement character for unreadable text (U+FFFD, character 2)"
     );
     assert_eq!(
-        why("\u{E000}"),
+        error_message("\u{E000}"),
         "a name cannot contain a private-use character (U+E000, character 1)"
     );
     assert_eq!(
-        why("\u{1FFFF}"),
+        error_message("\u{1FFFF}"),
         "a name cannot contain a code point that is not a character (U+1FFFF, character 1)"
     );
+
     assert_eq!(
-        why("\u{200D}\u{200D}"),
+        error_message("\u{200D}\u{200D}"),
         "a name needs at least one visible character"
     );
     assert_eq!(
-        why("\u{301}"),
+        error_message("\u{301}"),
         "a name needs at least one visible character"
     );
-    assert_eq!(why("\u{301}a"), "a name cannot start with a combining mark");
     assert_eq!(
-        why("\u{200D}\u{301}a"),
+        error_message("\u{301}a"),
         "a name cannot start with a combining mark"
     );
     assert_eq!(
-        why(" .. "),
+        error_message("\u{200D}\u{301}a"),
+        "a name cannot start with a combining mark"
+    );
+
+    assert_eq!(
+        error_message(" .. "),
         "\".\" and \"..\" cannot be names, because no web address can contain them"
     );
     assert_eq!(
-        why(&"\u{FDFA}".repeat(64)),
+        error_message(&"\u{FDFA}".repeat(64)),
         "this name is too long once its compatibility characters are expanded"
     );
 }
@@ -211,10 +221,10 @@ proptest! {
     }
 
     #[test]
-    fn parsing_what_is_shown_changes_nothing(text in likely_name()) {
+    fn parsing_is_idempotent(text in likely_name()) {
         if let Ok(name) = Name::parse(&text) {
-            prop_assert_eq!(Name::parse(name.shown()), Ok(name.clone()));
-            prop_assert!(name.shown().chars().count() <= CHARS_MAX);
+            prop_assert_eq!(Name::parse(name.display_name()), Ok(name.clone()));
+            prop_assert!(name.display_name().chars().count() <= CHARS_MAX);
             prop_assert!(name.key().len() <= KEY_BYTES_MAX);
         }
     }
@@ -223,7 +233,7 @@ proptest! {
     fn a_name_that_was_stored_with_its_marks_keeps_its_key(text in "[a.ه❤ \u{301}\u{200C}\u{200D}\u{FE0F}]{1,5}") {
         let normalised: String = text.nfc().collect();
         if let Ok(stored) = Name::validate(normalised.trim_matches(is_blank)) {
-            prop_assert_eq!(key(stored.shown()), stored.key());
+            prop_assert_eq!(key(stored.display_name()), stored.key());
         }
     }
 
@@ -241,16 +251,16 @@ proptest! {
             // A joiner between two marks preserves their order; without it, normalization can swap
             // them. Joiners are therefore removed before folding, which turns the mark U+0345 into
             // a letter.
-            let plain: String = name.shown().chars().filter(|c| !is_joiner(*c)).collect();
+            let plain: String = name.display_name().chars().filter(|c| !is_joiner(*c)).collect();
             for spelling in [
-                name.shown().nfd().collect::<String>(),
-                name.shown().nfkc().collect(),
-                name.shown().nfkd().collect(),
+                name.display_name().nfd().collect::<String>(),
+                name.display_name().nfkc().collect(),
+                name.display_name().nfkd().collect(),
                 // Case folding is defined on NFD: U+0345 becomes a letter and must be in its
                 // canonical position before.
                 plain.nfd().default_case_fold().collect(),
-                format!("\u{3000} {} ", name.shown()),
-                name.shown().chars().flat_map(|c| [c, '\u{200D}']).collect(),
+                format!("\u{3000} {} ", name.display_name()),
+                name.display_name().chars().flat_map(|c| [c, '\u{200D}']).collect(),
             ] {
                 let key = comparison_key(&spelling);
                 prop_assert_eq!(key.as_str(), name.key(), "{:?}", spelling);

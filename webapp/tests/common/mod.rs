@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
-use store::Store;
+use store::FakeStore;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use webapp::App;
@@ -23,10 +23,10 @@ use webapp::Server;
 /// The timeout for calls to the store, as in the program.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Awaits a request, and lets each call time out at once that hangs in the store or finds no leader
-/// there.
-pub async fn skipping_timeouts<T>(store: &Store, request: impl Future<Output = T>) -> T {
-    let mut stalls = store.stalls();
+/// Awaits a request. Whenever a call hangs in the store or finds no leader there, advances the
+/// clock so that the call times out at once.
+pub async fn fast_forward_timeouts<T>(store: &FakeStore, request: impl Future<Output = T>) -> T {
+    let mut stalls = store.subscribe_to_stalls();
     let mut request = Box::pin(request);
     loop {
         tokio::select! {
@@ -41,42 +41,47 @@ pub async fn skipping_timeouts<T>(store: &Store, request: impl Future<Output = T
 }
 
 /// A clock that tests set manually.
-pub struct HandClock(AtomicI64);
+pub struct ManualClock(AtomicI64);
 
-impl HandClock {
-    pub fn advance(&self, by: TimeDelta) {
-        self.0.fetch_add(by.num_milliseconds(), Ordering::SeqCst);
+impl ManualClock {
+    pub fn advance(&self, delta: TimeDelta) {
+        self.0.fetch_add(delta.num_milliseconds(), Ordering::SeqCst);
     }
 }
 
-impl Clock for HandClock {
+impl Clock for ManualClock {
     fn now(&self) -> DateTime<Utc> {
         DateTime::from_timestamp_millis(self.0.load(Ordering::SeqCst)).expect("a time in range")
     }
 }
 
 /// A running web app.
-pub struct Web {
+pub struct TestApp {
     pub address: SocketAddr,
-    pub clock: Arc<HandClock>,
+    pub clock: Arc<ManualClock>,
     pub http: reqwest::Client,
-    stop: Option<oneshot::Sender<()>>,
-    done: Option<JoinHandle<()>>,
+    stop_tx: Option<oneshot::Sender<()>>,
+    server_task: Option<JoinHandle<()>>,
 }
 
-impl Web {
-    pub async fn start(store: &Store, host: &str) -> Web {
-        Web::start_at(&store.endpoint(), host, None).await
+impl TestApp {
+    pub async fn start(store: &FakeStore, host: &str) -> TestApp {
+        TestApp::start_with_endpoint(&store.endpoint(), host, None).await
     }
 
-    pub async fn start_at(endpoint: &str, host: &str, requests_max: Option<usize>) -> Web {
+    pub async fn start_with_endpoint(
+        endpoint: &str,
+        host: &str,
+        requests_max: Option<usize>,
+    ) -> TestApp {
         let config = Config {
             request_timeout: CALL_TIMEOUT,
             ..Config::new([endpoint])
         };
         let client = Client::new(config).expect("an endpoint");
+
         // 2026-11-20T10:00:00.000Z
-        let clock = Arc::new(HandClock(AtomicI64::new(1_795_168_800_000)));
+        let clock = Arc::new(ManualClock(AtomicI64::new(1_795_168_800_000)));
         let mut app = App::new(
             Registry::new(client),
             Arc::default(),
@@ -87,22 +92,24 @@ impl Web {
         if let Some(requests) = requests_max {
             app = app.with_requests_max(requests);
         }
+
         let server = Server::bind("127.0.0.1:0").await.expect("a free port");
         let address = server.local_addr().expect("an address");
-        let (stop, stopped) = oneshot::channel();
-        let done = tokio::spawn(server.serve(app.router(), async {
-            let _ = stopped.await;
+        let (stop_tx, stop_rx) = oneshot::channel();
+        let server_task = tokio::spawn(server.serve(app.router(), async {
+            let _ = stop_rx.await;
         }));
+
         let http = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .expect("a client");
-        Web {
+        TestApp {
             address,
             clock,
             http,
-            stop: Some(stop),
-            done: Some(done),
+            stop_tx: Some(stop_tx),
+            server_task: Some(server_task),
         }
     }
 
@@ -119,12 +126,12 @@ impl Web {
     }
 
     /// Status and text of a page.
-    pub async fn page(&self, path: &str) -> (u16, String) {
-        read(self.get(path).await).await
+    pub async fn get_page(&self, path: &str) -> (u16, String) {
+        read_text(self.get(path).await).await
     }
 
     /// Status and JSON of an API response.
-    pub async fn json(&self, path: &str) -> (u16, Value) {
+    pub async fn get_json(&self, path: &str) -> (u16, Value) {
         read_json(self.get(path).await).await
     }
 
@@ -158,7 +165,7 @@ impl Web {
     /// Stops the app and waits until it has finished.
     pub async fn stop(mut self) {
         self.begin_stop();
-        self.done
+        self.server_task
             .take()
             .expect("stopped once")
             .await
@@ -166,11 +173,11 @@ impl Web {
     }
 
     pub fn begin_stop(&mut self) {
-        self.stop.take();
+        self.stop_tx.take();
     }
 }
 
-pub async fn read(response: Response) -> (u16, String) {
+pub async fn read_text(response: Response) -> (u16, String) {
     let status = response.status().as_u16();
     (status, response.text().await.expect("a body"))
 }
@@ -190,6 +197,6 @@ pub fn header<'a>(response: &'a Response, name: &str) -> &'a str {
         .map_or("", |value| value.to_str().expect("ASCII"))
 }
 
-pub fn created(status: u16) -> bool {
+pub fn is_created(status: u16) -> bool {
     status == StatusCode::CREATED
 }

@@ -30,59 +30,64 @@ pub enum Fault {
     /// The call is rejected, because the store is full. Nothing is executed.
     NoSpace,
     /// The call is executed, but the response is lost.
-    LoseAnswer,
+    LoseResponse,
     /// The request is lost: it is not executed, but the caller cannot know that.
     LoseRequest,
-    /// The caller gets no answer, and the request waits for [`Store::commit_delayed`].
+    /// The caller gets no answer, and the request waits for [`FakeStore::commit_delayed`].
     Delay,
     /// The request is lost, and another client stores this value under the compared keys.
-    Overtaken(Vec<u8>),
-    /// The call signals `begun`, and continues after `go`.
-    Wait { begun: Arc<Notify>, go: Arc<Notify> },
+    ConcurrentWrite(Vec<u8>),
+    /// The call signals `started`, and continues after `resume`.
+    Wait {
+        started: Arc<Notify>,
+        resume: Arc<Notify>,
+    },
     /// The call is never answered.
     Hang,
 }
 
 #[derive(Default)]
-struct State {
+struct StoreState {
+    /// The value and the revision of each key.
     keys: BTreeMap<Vec<u8>, (Vec<u8>, i64)>,
     revision: i64,
     txn_faults: VecDeque<Fault>,
     range_faults: VecDeque<Fault>,
     delayed: Option<TxnRequest>,
     has_no_leader: bool,
-    /// See [`Store::stalls`].
+    /// See [`FakeStore::subscribe_to_stalls`].
     stalls: watch::Sender<()>,
     /// Number of keys that each range returned.
-    ranges: Vec<usize>,
-    txns: usize,
+    range_sizes: Vec<usize>,
+    txn_count: usize,
 }
 
 #[derive(Clone)]
-pub struct Store {
-    state: Arc<Mutex<State>>,
+pub struct FakeStore {
+    state: Arc<Mutex<StoreState>>,
     address: SocketAddr,
     _stop: Arc<watch::Sender<()>>,
 }
 
-impl Store {
-    pub async fn start() -> Store {
+impl FakeStore {
+    pub async fn start() -> FakeStore {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (stop, mut stopped) = watch::channel(());
-        let store = Store {
+        let store = FakeStore {
             state: Arc::default(),
             address,
             _stop: Arc::new(stop),
         };
-        let service = KvServer::new(Service(store.state.clone()));
-        let stopping = async move {
+
+        let service = KvServer::new(KvService(store.state.clone()));
+        let shutdown = async move {
             let _ = stopped.changed().await;
         };
         tokio::spawn(
             tonic::transport::Server::builder()
                 .add_service(service)
-                .serve_with_incoming_shutdown(TcpListenerStream::new(listener), stopping),
+                .serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown),
         );
         store
     }
@@ -92,12 +97,12 @@ impl Store {
     }
 
     /// Makes the next transaction fail.
-    pub fn next_txn(&self, fault: Fault) {
+    pub fn fail_next_txn(&self, fault: Fault) {
         self.state().txn_faults.push_back(fault);
     }
 
     /// Makes the next range fail.
-    pub fn next_range(&self, fault: Fault) {
+    pub fn fail_next_range(&self, fault: Fault) {
         self.state().range_faults.push_back(fault);
     }
 
@@ -116,7 +121,7 @@ impl Store {
     }
 
     /// The keys with this prefix and their values, in key order.
-    pub fn values(&self, prefix: &str) -> Vec<(String, String)> {
+    pub fn entries_with_prefix(&self, prefix: &str) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let state = self.state();
         let keys = state
@@ -141,29 +146,29 @@ impl Store {
     }
 
     /// How many keys each range returned since the last call.
-    pub fn take_ranges(&self) -> Vec<usize> {
-        std::mem::take(&mut self.state().ranges)
+    pub fn take_range_sizes(&self) -> Vec<usize> {
+        std::mem::take(&mut self.state().range_sizes)
     }
 
-    pub fn txns(&self) -> usize {
-        self.state().txns
+    pub fn txn_count(&self) -> usize {
+        self.state().txn_count
     }
 
     /// Changes whenever a call meets [`Fault::Hang`], or is rejected after
-    /// [`Store::set_no_leader`].
-    pub fn stalls(&self) -> watch::Receiver<()> {
+    /// [`FakeStore::set_no_leader`].
+    pub fn subscribe_to_stalls(&self) -> watch::Receiver<()> {
         self.state().stalls.subscribe()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, StoreState> {
         self.state.lock().expect("no test panics with the lock")
     }
 }
 
-struct Service(Arc<Mutex<State>>);
+struct KvService(Arc<Mutex<StoreState>>);
 
-impl Service {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl KvService {
+    fn state(&self) -> MutexGuard<'_, StoreState> {
         self.0.lock().expect("no test panics with the lock")
     }
 
@@ -173,11 +178,11 @@ impl Service {
     }
 }
 
-impl State {
+impl StoreState {
     fn check_leader(&self) -> Result<(), Status> {
         if self.has_no_leader {
             self.stalls.send_replace(());
-            Err(no_leader())
+            Err(no_leader_error())
         } else {
             Ok(())
         }
@@ -189,6 +194,7 @@ impl State {
                 "the test store supports only linearizable ranges in key order",
             ));
         }
+
         let start = Bound::Included(request.key.to_vec());
         let end = if request.range_end.is_empty() {
             Bound::Included(request.key.to_vec())
@@ -198,13 +204,14 @@ impl State {
         if matches!((&start, &end), (Bound::Included(s), Bound::Excluded(e)) if s >= e) {
             return Ok(RangeResponse::default());
         }
-        let found: Vec<_> = self.keys.range((start, end)).collect();
+
+        let matches: Vec<_> = self.keys.range((start, end)).collect();
         let limit = if request.limit == 0 {
-            found.len()
+            matches.len()
         } else {
             request.limit as usize
         };
-        let kvs: Vec<_> = found
+        let kvs: Vec<_> = matches
             .iter()
             .take(if request.count_only { 0 } else { limit })
             .map(|(key, (value, revision))| KeyValue {
@@ -220,10 +227,11 @@ impl State {
                 lease: 0,
             })
             .collect();
-        self.ranges.push(kvs.len());
+
+        self.range_sizes.push(kvs.len());
         Ok(RangeResponse {
-            more: found.len() > limit,
-            count: found.len() as i64,
+            more: matches.len() > limit,
+            count: matches.len() as i64,
             kvs,
             header: None,
         })
@@ -232,17 +240,18 @@ impl State {
     fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let mut succeeded = true;
         for compare in &request.compare {
-            let is_absent = compare.result == CompareResult::Equal as i32
+            let checks_absence = compare.result == CompareResult::Equal as i32
                 && compare.target == CompareTarget::Create as i32
                 && compare.target_union == Some(TargetUnion::CreateRevision(0));
-            if !is_absent {
+            if !checks_absence {
                 return Err(Status::unimplemented(
                     "the test store supports only create_revision = 0",
                 ));
             }
             succeeded &= !self.keys.contains_key(compare.key.as_ref());
         }
-        self.txns += 1;
+
+        self.txn_count += 1;
         let ops = if succeeded {
             request.success
         } else {
@@ -254,9 +263,10 @@ impl State {
         {
             self.revision += 1;
         }
+
         let responses = ops
             .into_iter()
-            .map(|op| self.op(op))
+            .map(|op| self.execute_op(op))
             .collect::<Result<_, _>>()?;
         Ok(TxnResponse {
             header: None,
@@ -265,14 +275,18 @@ impl State {
         })
     }
 
-    fn op(&mut self, op: RequestOp) -> Result<ResponseOp, Status> {
+    fn execute_op(&mut self, op: RequestOp) -> Result<ResponseOp, Status> {
         let response = match op.request {
             Some(Op::RequestPut(put)) => {
                 let revision = self.revision;
-                let known = self
+                let previous = self
                     .keys
                     .insert(put.key.to_vec(), (put.value.to_vec(), revision));
-                assert!(known.is_none(), "the app never overwrites: {:?}", put.key);
+                assert!(
+                    previous.is_none(),
+                    "the app never overwrites: {:?}",
+                    put.key
+                );
                 OpResponse::ResponsePut(PutResponse::default())
             }
             Some(Op::RequestRange(range)) => OpResponse::ResponseRange(self.range(&range)?),
@@ -288,16 +302,16 @@ impl State {
     }
 }
 
-fn no_leader() -> Status {
+fn no_leader_error() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
-fn lost() -> Status {
+fn timeout_error() -> Status {
     Status::unavailable("etcdserver: request timed out")
 }
 
 #[tonic::async_trait]
-impl Kv for Service {
+impl Kv for KvService {
     async fn range(
         &self,
         request: Request<RangeRequest>,
@@ -305,14 +319,15 @@ impl Kv for Service {
         let fault = self.state().range_faults.pop_front();
         match fault {
             None => {}
-            Some(Fault::NoLeader) => return Err(no_leader()),
+            Some(Fault::NoLeader) => return Err(no_leader_error()),
             Some(Fault::Hang) => self.hang().await,
-            Some(Fault::Wait { begun, go }) => {
-                begun.notify_one();
-                go.notified().await;
+            Some(Fault::Wait { started, resume }) => {
+                started.notify_one();
+                resume.notified().await;
             }
-            Some(_) => return Err(lost()),
+            Some(_) => return Err(timeout_error()),
         }
+
         let mut state = self.state();
         state.check_leader()?;
         Ok(Response::new(state.range(request.get_ref())?))
@@ -323,22 +338,22 @@ impl Kv for Service {
         let fault = self.state().txn_faults.pop_front();
         match fault {
             None => {}
-            Some(Fault::NoLeader) => return Err(no_leader()),
+            Some(Fault::NoLeader) => return Err(no_leader_error()),
             Some(Fault::NoSpace) => {
                 return Err(Status::resource_exhausted(
                     "etcdserver: mvcc: database space exceeded",
                 ));
             }
-            Some(Fault::LoseRequest) => return Err(lost()),
+            Some(Fault::LoseRequest) => return Err(timeout_error()),
             Some(Fault::Delay) => {
                 self.state().delayed = Some(request);
-                return Err(lost());
+                return Err(timeout_error());
             }
-            Some(Fault::LoseAnswer) => {
+            Some(Fault::LoseResponse) => {
                 self.state().txn(request)?;
-                return Err(lost());
+                return Err(timeout_error());
             }
-            Some(Fault::Overtaken(value)) => {
+            Some(Fault::ConcurrentWrite(value)) => {
                 let mut state = self.state();
                 state.revision += 1;
                 let revision = state.revision;
@@ -347,14 +362,15 @@ impl Kv for Service {
                         .keys
                         .insert(compare.key.to_vec(), (value.clone(), revision));
                 }
-                return Err(lost());
+                return Err(timeout_error());
             }
             Some(Fault::Hang) => self.hang().await,
-            Some(Fault::Wait { begun, go }) => {
-                begun.notify_one();
-                go.notified().await;
+            Some(Fault::Wait { started, resume }) => {
+                started.notify_one();
+                resume.notified().await;
             }
         }
+
         let mut state = self.state();
         state.check_leader()?;
         Ok(Response::new(state.txn(request)?))

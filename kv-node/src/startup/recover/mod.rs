@@ -3,7 +3,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `survivor` | reads a data directory |
-//! | `verdict` | decides which one is the best, what may be lost, and when to refuse; no I/O |
+//! | `selection` | decides which one is the best, what may be lost, and when to refuse; no I/O |
 //! | `rebuild` | creates the new member's data directory |
 //! | this file | the command |
 //!
@@ -15,8 +15,8 @@
 //! `recover` is a command of the node, because the client knows neither the log nor the store.
 
 pub(crate) mod rebuild;
+mod selection;
 mod survivor;
-mod verdict;
 
 use std::{
     collections::BTreeSet,
@@ -26,16 +26,11 @@ use std::{
 };
 
 use kv_backup::internals::{BeginRestoreError, PendingRestore};
-use kv_process::{
-    outln,
-    output::print,
-    plain::{Plain, plain},
-    private,
-};
+use kv_process::{outln, output::print, plain::Plain, private};
 
 use rebuild::RebuildError;
+use selection::{Objection, PossibleLoss, SurvivorSelection};
 use survivor::{Survivor, SurvivorError};
-use verdict::{Loss, Objection, Verdict};
 
 /// Arguments of `recover`.
 #[derive(Debug, Clone, clap::Args)]
@@ -95,60 +90,74 @@ const CONFIRMATION: &str = "recover";
 /// created.
 pub fn run(args: &Args) -> Result<(), RecoverError> {
     private::keep_all();
-    let mut held = Vec::new();
+
+    let mut dirs = Vec::new();
     for path in &args.survivors {
-        let opened = survivor::Opened::open(path)
+        let survivor_dir = survivor::SurvivorDir::open(path)
             .map_err(|error| RecoverError::Survivor(path.clone(), error))?;
-        print(describe(&opened.survivor))?;
-        held.push(opened);
+        print(format_survivor(&survivor_dir.survivor))?;
+        dirs.push(survivor_dir);
     }
-    let survivors: Vec<&Survivor> = held.iter().map(|opened| &opened.survivor).collect();
+
+    let survivors: Vec<&Survivor> = dirs
+        .iter()
+        .map(|survivor_dir| &survivor_dir.survivor)
+        .collect();
     let lost: BTreeSet<String> = args.lost.iter().cloned().collect();
-    let Verdict { best, loss } = verdict::judge(&survivors, &lost)?;
-    check_complete(&held[best])?;
-    print(format!("\n{}", explain(survivors[best], &loss)))?;
-    if held[best].data.origin().is_standby {
+    let SurvivorSelection { best_index, loss } = selection::select_best(&survivors, &lost)?;
+    check_complete(&dirs[best_index])?;
+
+    print(format!(
+        "\n{}",
+        format_possible_loss(survivors[best_index], &loss)
+    ))?;
+    if dirs[best_index].data.origin().is_standby {
         outln!(
             "It was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones."
         );
     }
+
     let Some(into) = &args.into else {
         outln!(
             "\nNothing was changed. To create a new cluster from it, specify an empty directory with --into."
         );
         return Ok(());
     };
+
     let has_files = std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some());
     if has_files && !PendingRestore::is_marked(into).unwrap_or(false) {
         return Err(RecoverError::NotEmpty(into.clone()));
     }
     if !args.yes {
-        confirm()?;
+        prompt_for_confirmation()?;
     }
+
     let unfinished = PendingRestore::begin(into).map_err(|error| match error {
         BeginRestoreError::NotEmpty => RecoverError::NotEmpty(into.clone()),
         error => RebuildError::Into(into.clone(), error).into(),
     })?;
-    let made = rebuild::rebuild(&held[best], into, unfinished)?;
+    let member = rebuild::rebuild(&dirs[best_index], into, unfinished)?;
+
     outln!(
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
          Start it there with the flags of {name}. Move the data directories of all other nodes aside and let them join it\n\
          (--join, or `quorate member add` with --initial-cluster).\n\
          Do not start them with their old data: a majority of them serves the old cluster until it reaches the new one at a member's old address.",
-        name = Plain(&made.name),
-        id = made.node_id,
-        cluster = made.cluster_id,
+        name = Plain(&member.name),
+        id = member.node_id,
+        cluster = member.cluster_id,
         dir = into.display(),
-        revision = made.revision,
+        revision = member.revision,
     );
     Ok(())
 }
 
 /// A cluster that was interrupted while it copied a backup has a state that its source never had.
-fn check_complete(best: &survivor::Opened) -> Result<(), RecoverError> {
+fn check_complete(best: &survivor::SurvivorDir) -> Result<(), RecoverError> {
     let Some(why) = best.data.origin().incomplete else {
         return Ok(());
     };
+
     let path = best.survivor.path.clone();
     Err(RecoverError::Survivor(
         path.clone(),
@@ -156,96 +165,99 @@ fn check_complete(best: &survivor::Opened) -> Result<(), RecoverError> {
     ))
 }
 
-fn confirm() -> Result<(), RecoverError> {
+fn prompt_for_confirmation() -> Result<(), RecoverError> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         return Err(RecoverError::NoTerminal);
     }
+
     print(format!("\nType {CONFIRMATION:?} to continue: "))?;
-    let mut answer = String::new();
-    stdin.lock().read_line(&mut answer)?;
-    if answer.trim() != CONFIRMATION {
+    let mut input = String::new();
+    stdin.lock().read_line(&mut input)?;
+    if input.trim() != CONFIRMATION {
         return Err(RecoverError::NotConfirmed);
     }
     Ok(())
 }
 
-fn describe(survivor: &Survivor) -> String {
+/// Describes the state of a survivor to the operator.
+fn format_survivor(survivor: &Survivor) -> String {
     let Survivor {
         path,
         name,
         node_id,
         cluster_id,
         term,
-        last,
-        applied,
+        last_position,
+        applied_index,
         is_fenced: _,
-        log: _,
+        log_summary: _,
         revision,
-        written,
-        configs,
+        last_written_at,
+        voter_sets,
         members,
     } = survivor;
-    let names = |ids: &mut dyn Iterator<Item = &u64>| {
-        let name = |id: &u64| match members.get(id) {
-            Some(member) if member.is_started() => plain(&member.name),
-            _ => format!("{id:x}"),
-        };
-        let mut names: Vec<String> = ids.map(name).collect();
-        names.sort();
-        names.join(" ")
-    };
-    let voters: Vec<String> = configs
+
+    let voters: Vec<String> = voter_sets
         .iter()
-        .map(|config| names(&mut config.iter()))
+        .map(|ids| survivor.member_names(ids).join(" "))
         .collect();
-    let votes = |id: &&u64| configs.iter().any(|config| config.contains(*id));
-    let learners = match names(&mut members.keys().filter(|id| !votes(id))) {
-        none if none.is_empty() => none,
-        learners => format!("; learners: {learners}"),
-    };
-    let ago = SystemTime::now()
-        .duration_since(*written)
+    let learner_ids: BTreeSet<u64> = members
+        .keys()
+        .copied()
+        .filter(|id| !voter_sets.iter().any(|ids| ids.contains(id)))
+        .collect();
+    let mut learners = survivor.member_names(&learner_ids).join(" ");
+    if !learners.is_empty() {
+        learners.insert_str(0, "; learners: ");
+    }
+
+    let age_s = SystemTime::now()
+        .duration_since(*last_written_at)
         .unwrap_or_default()
         .as_secs();
     format!(
-        "{path}\n  member {name} ({node_id:x}) of cluster {cluster_id:x}\n  term {term}; log up to entry {last_index} of term {last_term}, last written {ago} s ago\n  \
-         applied up to entry {applied}, revision {revision}\n  voters: {voters}{learners}\n",
+        "{path}\n  member {name} ({node_id:x}) of cluster {cluster_id:x}\n  term {term}; log up to entry {last_index} of term {last_term}, last written {age_s} s ago\n  \
+         applied up to entry {applied_index}, revision {revision}\n  voters: {voters}{learners}\n",
         path = path.display(),
         name = Plain(name),
-        last_index = last.index,
-        last_term = last.term,
+        last_index = last_position.index,
+        last_term = last_position.term,
         voters = voters.join(" → "),
     )
 }
 
-fn explain(best: &Survivor, loss: &Loss) -> String {
+fn format_possible_loss(best: &Survivor, loss: &PossibleLoss) -> String {
     let mut text = format!(
         "The best survivor is {} ({}).\n\
          Kept: every write in its log, up to entry {}.\n",
         Plain(&best.name),
         best.path.display(),
-        best.last.index
+        best.last_position.index
     );
-    if loss.unacknowledged > 0 {
+
+    if loss.unacknowledged_entries > 0 {
         text += &format!(
             "Possibly more than was acknowledged: the last {} of these entries may never have been acknowledged to a client.\n",
-            loss.unacknowledged
+            loss.unacknowledged_entries
         );
     }
-    if loss.deciders.is_empty() {
+
+    if loss.absent_quorum.is_empty() {
         text += "Lost: nothing that was acknowledged.\n";
     } else {
         text += &format!(
             "Lost: writes after its last entry that {} may have acknowledged without it. Their number cannot be determined.\n",
-            loss.deciders.join(", ")
+            loss.absent_quorum.join(", ")
         );
     }
-    if !loss.unseen.is_empty() {
+
+    if !loss.unchecked_voters.is_empty() {
         text += &format!(
             "Not checked: {}. If one of them still has its data, add its directory: it may contain more writes.\n",
-            loss.unseen.join(", ")
+            loss.unchecked_voters.join(", ")
         );
     }
+
     text
 }

@@ -14,7 +14,7 @@ use std::{
 use kv_backup::internals::{BeginRestoreError, PendingRestore};
 use kv_process::private;
 
-use super::survivor::Opened;
+use super::survivor::SurvivorDir;
 use crate::{
     data_dir::identity::{DataDir, DirError, Identity, Predecessor},
     format::types::{Ballot, Member},
@@ -38,38 +38,41 @@ pub enum RebuildError {
 }
 
 /// The new member.
-pub(super) struct Made {
+pub(super) struct RecoveredMember {
     pub(super) name: String,
     pub(super) node_id: u64,
     pub(super) cluster_id: u64,
     pub(super) revision: i64,
 }
 
-/// Fills the data directory `into` from a survivor.
+/// Fills the data directory `target_dir` from a survivor.
 ///
 /// # Errors
 /// When a file operation fails.
 pub(super) fn rebuild(
-    best: &Opened,
-    into: &Path,
+    best: &SurvivorDir,
+    target_dir: &Path,
     unfinished: PendingRestore,
-) -> Result<Made, RebuildError> {
-    let dir = DataDir::open_unfinished(into).map_err(|error| match error {
+) -> Result<RecoveredMember, RebuildError> {
+    let dir = DataDir::open_unfinished(target_dir).map_err(|error| match error {
         DirError::Io { path, source } => RebuildError::Into(path, source.into()),
         error => error.into(),
     })?;
+
     let revision = best.data.revision();
-    let part = unfinished.path();
+    let partial_path = unfinished.path();
     let metadata = best.data.salvage.metadata();
     let origin = best.data.origin();
-    best.data.write(
+    best.data.write_backup(
         metadata,
         &origin,
-        (unfinished.file(), part.as_path()),
+        unfinished.file(),
+        partial_path.as_path(),
         &mut Progress::hidden(),
     )?;
+
     // The backup gets its final name only after the identity, which contains its hash, is stored.
-    let hash = Backup::hash_of(&part)?;
+    let hash = Backup::hash_of(&partial_path)?;
     let member = Member {
         name: best.survivor.name.clone(),
         ..best
@@ -81,9 +84,11 @@ pub(super) fn rebuild(
     };
     let identity = recovered_identity(&best.identity, member, hash);
     dir.save(&identity)?;
-    private::hand_over(into)?;
+
+    private::hand_over(target_dir)?;
     unfinished.finish()?;
-    Ok(Made {
+
+    Ok(RecoveredMember {
         name: best.survivor.name.clone(),
         node_id: identity.node_id,
         cluster_id: identity.cluster_id.unwrap_or_default(),

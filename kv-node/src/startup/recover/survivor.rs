@@ -7,7 +7,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_process::shell;
+use kv_process::{plain::plain, shell};
 use kv_wal::Position;
 
 use crate::{
@@ -21,12 +21,12 @@ use crate::{
         types::{LogSummary, Member, Vote},
     },
     startup::salvage::{
-        attempt::Attempt,
+        attempt::SalvageAttempt,
         error::Error,
         progress::Progress,
-        scratch::Scratch,
+        scratch::ScratchDir,
         search,
-        site::{Site, pending_restore},
+        source::{SalvageSource, pending_restore_error},
     },
 };
 
@@ -79,165 +79,195 @@ pub(super) struct Survivor {
     /// The highest term in which it voted or followed.
     pub(super) term: u64,
     /// The end of its log.
-    pub(super) last: Position,
+    pub(super) last_position: Position,
     /// The last entry in its store, which it therefore knew to be committed.
-    pub(super) applied: u64,
+    pub(super) applied_index: u64,
     /// The terms of its log, as far as they are known.
-    pub(super) log: Option<LogSummary>,
+    pub(super) log_summary: Option<LogSummary>,
     /// The revision of its store.
     pub(super) revision: i64,
     /// When the log was last written.
-    pub(super) written: SystemTime,
+    pub(super) last_written_at: SystemTime,
     /// The voters of the last membership in its log; two sets while they were being changed.
-    pub(super) configs: Vec<BTreeSet<u64>>,
+    pub(super) voter_sets: Vec<BTreeSet<u64>>,
     /// All members.
     pub(super) members: BTreeMap<u64, Member>,
 }
 
+impl Survivor {
+    /// The printable name of a member, or its ID if it has never started.
+    pub(super) fn member_name(&self, id: u64) -> String {
+        match self.members.get(&id) {
+            Some(member) if member.is_started() => plain(&member.name),
+            _ => format!("{id:x}"),
+        }
+    }
+
+    /// The printable names of these members, sorted.
+    pub(super) fn member_names(&self, ids: &BTreeSet<u64>) -> Vec<String> {
+        let mut names: Vec<String> = ids.iter().map(|id| self.member_name(*id)).collect();
+        names.sort();
+        names
+    }
+}
+
 /// A locked data directory, so that no node can start on it.
-pub(super) struct Opened {
+pub(super) struct SurvivorDir {
     pub(super) survivor: Survivor,
     pub(super) identity: Identity,
     /// The survivor's store, with every entry of its log applied.
-    pub(super) data: Attempt,
-    _site: Site,
+    pub(super) data: SalvageAttempt,
+    _locked_source: SalvageSource,
 }
 
-impl Opened {
+impl SurvivorDir {
     /// Reads a data directory.
     ///
     /// # Errors
     /// When it is not a data directory, a node is running on it, or damage has cost it any write.
-    pub(super) fn open(path: &Path) -> Result<Opened, SurvivorError> {
+    pub(super) fn open(path: &Path) -> Result<SurvivorDir, SurvivorError> {
         use SurvivorError::{Empty, NoCluster, NoIdentity, Read};
-        Opened::lock_and_read(path).map_err(|error| match error {
+
+        SurvivorDir::lock_and_read(path).map_err(|error| match error {
             NoIdentity | NoCluster | Empty | Read(Error::NoData(_)) => {
-                pending_restore(path).map_or(error, Read)
+                pending_restore_error(path).map_or(error, Read)
             }
             error => error,
         })
     }
 
-    fn lock_and_read(path: &Path) -> Result<Opened, SurvivorError> {
+    fn lock_and_read(path: &Path) -> Result<SurvivorDir, SurvivorError> {
         if !DataDir::is_used(path) {
             return Err(SurvivorError::NoIdentity);
         }
-        let site = Site::lock(path, None).map_err(|error| match error {
+        let source = SalvageSource::lock(path, None).map_err(|error| match error {
             Error::InUse(_) => SurvivorError::InUse,
             error => error.into(),
         })?;
-        let identity = site
+
+        let identity = source
             .identity
             .as_ref()
-            .ok_or_else(|| damaged(path, "identity.json cannot be read"))?;
+            .ok_or_else(|| damage_error(path, "identity.json cannot be read"))?;
         let cluster_id = identity.cluster_id.ok_or(SurvivorError::NoCluster)?;
         if identity.removed {
             return Err(SurvivorError::Removed);
         }
-        let (data, vote) = read(path, &site)?;
-        let last = position(&data.point.last_applied.ok_or(SurvivorError::Empty)?);
+
+        let (data, vote) = read_state_and_vote(path, &source)?;
+        let last_position = position(&data.point.last_applied.ok_or(SurvivorError::Empty)?);
         // A membership takes effect as soon as it is in the log, before it is committed.
         let membership = data.point.membership.membership();
         if membership.voter_ids().next().is_none() {
             return Err(SurvivorError::NoMembership);
         }
+
         let survivor = Survivor {
             path: path.to_owned(),
-            name: own_name(identity, membership),
+            name: local_member_name(identity, membership),
             node_id: identity.node_id,
             cluster_id,
             is_fenced: identity.replaced_by.is_some() || !identity.outvoted_by.is_empty(),
-            term: vote.map_or(0, |vote| vote.leader_id.term).max(last.term),
-            last,
-            applied: data.stored_index,
-            log: summary(identity, last, data.stored_index),
+            term: vote
+                .map_or(0, |vote| vote.leader_id.term)
+                .max(last_position.term),
+            last_position,
+            applied_index: data.stored_index,
+            log_summary: summarize_log(identity, last_position, data.stored_index),
             revision: data.stored_revision,
-            written: last_written(&path.join(LOG))?,
-            configs: membership.get_joint_config().clone(),
+            last_written_at: latest_modification_time(&path.join(LOG))?,
+            voter_sets: membership.get_joint_config().clone(),
             members: membership
                 .nodes()
                 .map(|(id, member)| (*id, member.clone()))
                 .collect(),
         };
-        Ok(Opened {
+        Ok(SurvivorDir {
             survivor,
             identity: identity.clone(),
             data,
-            _site: site,
+            _locked_source: source,
         })
     }
 }
 
 /// The terms that the identity has kept of a log. It lacks a term that began just before the node
 /// stopped.
-fn summary(identity: &Identity, last: Position, applied: u64) -> Option<LogSummary> {
+fn summarize_log(identity: &Identity, last: Position, applied_index: u64) -> Option<LogSummary> {
     let mut log = identity.terms.clone()?;
     log.last = last.index;
-    log.committed = Some(applied);
+    log.committed = Some(applied_index);
     log.truncate_after(Some(last.index));
+
     if !log.has(last.term, last.index) {
         // A term has a revision once its first entry is committed. It is unknown where the last
         // such term ends.
-        let certain = log
+        let last_known_index = log
             .terms
             .iter()
             .rfind(|record| record.revision.is_some())?
             .first;
-        log.truncate_after(Some(certain));
+        log.truncate_after(Some(last_known_index));
     }
+
     Some(log)
 }
 
-fn damaged(path: &Path, why: &str) -> SurvivorError {
+fn damage_error(path: &Path, reason: &str) -> SurvivorError {
     SurvivorError::Damaged {
         path: path.to_owned(),
-        why: why.to_owned(),
+        why: reason.to_owned(),
     }
 }
 
-fn read(path: &Path, site: &Site) -> Result<(Attempt, Option<Vote>), SurvivorError> {
+fn read_state_and_vote(
+    path: &Path,
+    source: &SalvageSource,
+) -> Result<(SalvageAttempt, Option<Vote>), SurvivorError> {
     let progress = &mut Progress::hidden();
-    let log = site.read_log(progress)?.ok_or_else(|| {
-        damaged(
+    let log = source.read_log(progress)?.ok_or_else(|| {
+        damage_error(
             path,
             "the log is missing; if the node had --wal-dir, replace the link `wal` with a copy of that log",
         )
     })?;
+
     // In a container, the data directory may be the only place that can be written.
-    let temporary = std::env::temp_dir();
-    let scratch = Scratch::create(&temporary)
-        .or_else(|error| Scratch::create(path).map_err(|_| Error::Write(temporary, error)))?;
-    let data = search::best(site, Some(&log), scratch.path(), progress)?;
+    let temp_dir = std::env::temp_dir();
+    let scratch = ScratchDir::create(&temp_dir)
+        .or_else(|error| ScratchDir::create(path).map_err(|_| Error::Write(temp_dir, error)))?;
+    let data = search::find_best_attempt(source, Some(&log), scratch.path(), progress)?;
+
     if data.point.last_applied.is_none() && log.last.is_none() && log.is_end_certain {
         return Err(SurvivorError::Empty);
     }
     // Like a node, recovery tolerates missing author records.
     if !data.losses.has_all_writes() {
-        return Err(damaged(path, &data.losses.problems.join("; ")));
+        return Err(damage_error(path, &data.losses.problems.join("; ")));
     }
-    Ok((
-        data,
-        log.vote
-            .as_ref()
-            .map(|vote| format::decode(vote))
-            .transpose()?,
-    ))
+
+    let vote: Option<Vote> = log
+        .vote
+        .as_ref()
+        .map(|vote| format::decode(vote))
+        .transpose()?;
+    Ok((data, vote))
 }
 
 type Members = openraft::Membership<u64, Member>;
 
-fn own_name(identity: &Identity, membership: &Members) -> String {
-    let known = membership
+fn local_member_name(identity: &Identity, membership: &Members) -> String {
+    let member = membership
         .get_node(&identity.node_id)
         .or_else(|| identity.members.get(&identity.node_id));
-    known.map_or_else(
-        || format!("{:x}", identity.node_id),
-        |member| member.name.clone(),
-    )
+    match member {
+        Some(member) => member.name.clone(),
+        None => format!("{:x}", identity.node_id),
+    }
 }
 
-fn last_written(log: &Path) -> io::Result<SystemTime> {
-    fs::read_dir(log)?.try_fold(SystemTime::UNIX_EPOCH, |newest, entry| {
+fn latest_modification_time(log_dir: &Path) -> io::Result<SystemTime> {
+    fs::read_dir(log_dir)?.try_fold(SystemTime::UNIX_EPOCH, |newest, entry| {
         Ok(newest.max(entry?.metadata()?.modified()?))
     })
 }
@@ -251,8 +281,8 @@ mod tests {
     fn a_fork_is_found_although_the_identity_lacks_the_last_term() {
         let mut identity = Identity::new(1);
         identity.terms = Some(summary_of(&[(0, 0), (1, 7), (2, 8)], 0));
-        let own = summary(&identity, Position::new(3, 9), 8).unwrap();
-        assert!(own.conflicts_with(&summary_of(&[(0, 0), (1, 7), (1, 7)], 2)));
-        assert!(!own.conflicts_with(&summary_of(&[(0, 0), (1, 7), (2, 8), (3, 9)], 3)));
+        let local_log = summarize_log(&identity, Position::new(3, 9), 8).unwrap();
+        assert!(local_log.conflicts_with(&summary_of(&[(0, 0), (1, 7), (1, 7)], 2)));
+        assert!(!local_log.conflicts_with(&summary_of(&[(0, 0), (1, 7), (2, 8), (3, 9)], 3)));
     }
 }

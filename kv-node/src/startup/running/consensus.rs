@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// The components that Raft needs.
-pub(super) struct Parts {
+pub(super) struct RaftComponents {
     pub(super) wal: Wal,
     pub(super) store: Store,
     pub(super) network: Network,
@@ -57,8 +57,12 @@ pub(super) struct Parts {
 
 impl Running {
     /// Starts Raft. The node does not serve clients yet.
-    pub(super) async fn start_raft(&self, ids: Ids, parts: Parts) -> Result<Node, RunError> {
-        let Parts {
+    pub(super) async fn start_raft(
+        &self,
+        ids: Ids,
+        components: RaftComponents,
+    ) -> Result<Node, RunError> {
+        let RaftComponents {
             wal,
             store,
             network,
@@ -67,23 +71,25 @@ impl Running {
             authenticator,
             clock,
             unix_time,
-        } = parts;
+        } = components;
+
         let instruments = Instruments::new(unix_time.clone());
-        let (applied, applied_rx) = watch::channel(None);
+        let (applied_tx, applied_rx) = watch::channel(None);
         let hub = Hub::new(store.clone());
-        let machine = StateMachine::new(
+        let state_machine = StateMachine::new(
             (wal.clone(), store.clone()),
             hub.clone(),
-            Arc::new(applied),
+            Arc::new(applied_tx),
             clock.clone(),
             (network.snapshot_transfers().clone(), self.history.clone()),
             instruments.clone(),
             self.stop.clone(),
         )
         .map_err(StorageError::from)?;
-        let source = machine.source();
-        let cluster_config = machine.cluster_config();
+        let source = state_machine.source();
+        let cluster_config = state_machine.cluster_config();
         let is_restored = self.local.lock().identity().restored.is_some();
+
         let config = raft_config(&self.settings, ids.cluster_id);
         planted!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
@@ -100,15 +106,17 @@ impl Running {
                 network.log_extent().clone(),
                 self.history.clone(),
             ),
-            machine,
+            state_machine,
         )
         .await
         .map_err(|error| RunError::Raft(error.into()))?;
+
+        // Reads and writes.
         let space = Space::new(wal.clone(), store.clone(), self.settings.quota_bytes);
-        let timeout = self.settings.limits.request_timeout;
-        let heard = LeaderContact::new();
-        let (_, election) = self.settings.timing();
-        let leadership = Leadership::new(&raft, heard.clone(), election);
+        let request_timeout = self.settings.limits.request_timeout;
+        let leader_contact = LeaderContact::new();
+        let (_, election_timeout) = self.settings.timing();
+        let leadership = Leadership::new(&raft, leader_contact.clone(), election_timeout);
         let read_index = ReadIndex::start(
             raft.clone(),
             wal.clone(),
@@ -123,15 +131,17 @@ impl Running {
             read_index.clone(),
             space.clone(),
             (clock.clone(), unix_time.clone()),
-            timeout,
+            request_timeout,
         );
+
+        // Protocol versions, leases and leader transfer.
         let releases = Releases::new(
             ids.cluster_id,
             self.settings.formats.protocol,
             &raft,
             client.clone(),
         );
-        let keeper = Keeper::new(
+        let lease_keeper = Keeper::new(
             store.clone(),
             clock.clone(),
             leadership.clone(),
@@ -139,16 +149,28 @@ impl Running {
             releases.clone(),
         );
         let priority = self.settings.leader_priority;
-        let (heartbeat, _) = self.settings.timing();
-        let leader_transfer =
-            LeaderTransfer::new(ids.cluster_id, &raft, &network, heartbeat, priority);
-        let leases = Route::new(ids.cluster_id, keeper, network.clone(), timeout);
+        let (heartbeat_interval, _) = self.settings.timing();
+        let leader_transfer = LeaderTransfer::new(
+            ids.cluster_id,
+            &raft,
+            &network,
+            heartbeat_interval,
+            priority,
+        );
+        let leases = Route::new(
+            ids.cluster_id,
+            lease_keeper,
+            network.clone(),
+            request_timeout,
+        );
         let renewer = Renewer::start(leases.clone(), proposer.clone());
-        let duplicates = self.duplicate_check(&client);
-        peer_logs.set_may_be_duplicate(duplicates.has_new_address());
+
+        // Membership.
+        let duplicate_check = self.duplicate_check(&client);
+        peer_logs.set_may_be_duplicate(duplicate_check.has_new_address());
         let sources = MemberSources {
             network,
-            duplicates,
+            duplicates: duplicate_check,
             peer_logs: peer_logs.clone(),
             store: store.clone(),
         };
@@ -161,6 +183,7 @@ impl Running {
             self.settings.autopilot,
             unix_time,
         );
+
         let progress = Arc::new(LocalProgress::new(leadership.tick_interval()).into());
         Ok(Node {
             inner: Shared::new(NodeInner {
@@ -168,7 +191,7 @@ impl Running {
                 limits: self.settings.limits.clone(),
                 lease_ttl_s_min: self.settings.lease_ttl_s_min(),
                 leadership,
-                heard,
+                heard: leader_contact,
                 peer_logs,
                 raft,
                 wal,
@@ -212,7 +235,9 @@ impl Running {
 }
 
 fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
-    let lease_ms = leader::leader_lease(settings.timing().1).as_millis() as u64;
+    let (_, election_timeout) = settings.timing();
+    let lease_ms = leader::leader_lease(election_timeout).as_millis() as u64;
+
     RaftConfig {
         cluster_name: format!("{cluster_id:x}"),
         // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat
@@ -244,8 +269,8 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
     }
 }
 
-/// A planted mistake: lets openraft time the elections, with the timeouts that Quorate used to
-/// have.
+/// A deliberate bug for testing the simulation: lets openraft time the elections, with the
+/// timeouts that Quorate used to have.
 #[cfg(feature = "planted")]
 fn with_elections(raft: RaftConfig) -> RaftConfig {
     RaftConfig {

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Bytes of the store that are verified at a time.
-const VERIFIED_BYTES: u64 = 16 << 20;
+const VERIFY_STEP_BYTES: u64 = 16 << 20;
 
 /// Why a log was not repaired.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ enum RepairError {
     StoreDamaged,
     /// A storage error, which may not recur at the next start.
     #[error(transparent)]
-    Failed(#[from] StorageError),
+    Storage(#[from] StorageError),
 }
 
 impl From<StoreFault> for RepairError {
@@ -62,7 +62,7 @@ impl From<StoreFault> for RepairError {
 impl RunError {
     /// Whether the member may have lost a vote or an acknowledged entry, so that only a new member
     /// can take its place.
-    pub(super) fn ends_membership(&self) -> bool {
+    pub(super) fn requires_member_replacement(&self) -> bool {
         matches!(
             self,
             RunError::RolledBack(_)
@@ -75,20 +75,23 @@ impl Running {
     /// Opens the log of this node. The store must not be open.
     pub(super) async fn open_log(&self, env: &Env) -> Result<Wal, RunError> {
         let identity = self.local.lock().identity().clone();
-        let log = self.settings.data_dir.join(log_dir::LOG);
-        let open = || storage::open_log(&env.log, &log, &identity, metrics::wal_sync_observer());
+        let log_path = self.settings.data_dir.join(log_dir::LOG);
+        let open =
+            || storage::open_log(&env.log, &log_path, &identity, metrics::wal_sync_observer());
         let error = match open() {
-            Err(StorageError::Log(error)) if may_be_damage(&error) => error,
-            opened => return Ok(opened?),
+            Err(StorageError::Log(error)) if may_indicate_corruption(&error) => error,
+            result => return Ok(result?),
         };
+
         self.progress.send_replace("repairing the log".to_owned());
-        let repaired = spawn_blocking({
+        let repair_task = spawn_blocking({
             let dir = self.settings.data_dir.clone();
             let identity = identity.clone();
             let open_store = env.store.clone();
             move || repair_log(&dir, &identity, &open_store)
         });
-        match repaired.await? {
+
+        match repair_task.await? {
             Ok(()) => {
                 self.last_error.note(
                     "the log was damaged, and has been repaired".to_owned(),
@@ -97,18 +100,18 @@ impl Running {
                 Ok(open()?)
             }
             // The environment keeps the log elsewhere.
-            Err(RepairError::Failed(StorageError::Log(OpenError::Missing))) => {
+            Err(RepairError::Storage(StorageError::Log(OpenError::Missing))) => {
                 Err(StorageError::Log(error).into())
             }
-            Err(RepairError::Failed(failure)) => {
+            Err(RepairError::Storage(failure)) => {
                 tracing::error!(
                     "the log is damaged, and its repair has failed: start again, or run `quorate salvage`"
                 );
                 Err(failure.into())
             }
-            Err(why) => {
+            Err(reason) => {
                 tracing::error!(
-                    "the log cannot be repaired, and is left unchanged for `quorate salvage`: {why}"
+                    "the log cannot be repaired, and is left unchanged for `quorate salvage`: {reason}"
                 );
                 Err(StorageError::Log(error).into())
             }
@@ -117,13 +120,18 @@ impl Running {
 
     /// Prevents the sole member of a cluster from reusing a term if its log is older than its
     /// store. It has no peer to learn the term from.
-    pub(super) async fn catch_up_vote(&self, wal: &Wal, store: &Store) -> Result<(), StorageError> {
+    pub(super) async fn advance_vote_past_applied_term(
+        &self,
+        wal: &Wal,
+        store: &Store,
+    ) -> Result<(), StorageError> {
         let identity = &self.local.lock().identity().clone();
         let point = RaftPoint::of(store)?;
         let term = applied_term(&point);
-        if !is_alone(&point, identity) || term_of(wal.vote().as_ref())? >= term {
+        if !is_sole_member(&point, identity) || vote_term(wal.vote().as_ref())? >= term {
             return Ok(());
         }
+
         tracing::error!(
             "the log is older than the store: writes that had not reached the store are lost"
         );
@@ -135,7 +143,7 @@ impl Running {
 
 /// Whether an error may indicate corruption. A bad sector causes an I/O error instead of wrong
 /// bytes.
-fn may_be_damage(error: &OpenError) -> bool {
+fn may_indicate_corruption(error: &OpenError) -> bool {
     match error {
         OpenError::Io { source, .. } => {
             rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO)
@@ -152,6 +160,7 @@ fn repair_log(
     let dir = data_dir.join(log_dir::LOG);
     let log = salvage_with_id(&dir, identity.node_id).map_err(StorageError::Log)?;
     let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
+
     if log.damage.is_empty() {
         let corrected_bits = log
             .write_corrections(&disk)
@@ -162,21 +171,26 @@ fn repair_log(
         );
         return Ok(());
     }
+
     for damage in &log.damage {
         tracing::error!("damage in the log: {damage}");
     }
+
     let cluster_id = identity.cluster_id.ok_or(RepairError::StoreDamaged)?;
     let store = open_store(&data_dir.join("store"), cluster_id)?;
     let point = RaftPoint::of(&store).map_err(StorageError::Format)?;
     let applied = point.last_applied.as_ref().map(position);
-    if store.damage().is_some() || applied.map(|at| at.index) < log.purged.map(|at| at.index) {
+    if store.damage().is_some()
+        || applied.map(|entry| entry.index) < log.purged.map(|entry| entry.index)
+    {
         return Err(RepairError::StoreDamaged);
     }
-    let rewrite = log.plan_rewrite(applied, spare_vote(&log, &point, identity)?)?;
+
+    let rewrite = log.plan_rewrite(applied, replacement_vote(&log, &point, identity)?)?;
     verify_and_sync(&store)?;
     rewrite.run(&disk).map_err(StorageError::LogDisk)?;
     tracing::error!(
-        upto = applied.map(|at| at.index),
+        upto = applied.map(|entry| entry.index),
         "purged the damaged part of the log, whose entries the store has: check the disk"
     );
     Ok(())
@@ -186,17 +200,17 @@ fn repair_log(
 /// intact copy of a value.
 fn verify_and_sync(store: &Store) -> Result<(), StoreFault> {
     let mut scrub = Scrub::default();
-    while store.scrub_step(&mut scrub, VERIFIED_BYTES)? {}
+    while store.scrub_step(&mut scrub, VERIFY_STEP_BYTES)? {}
     store.sync().map(drop)
 }
 
 /// Whether no other member can count on the vote of this one.
-fn is_alone(point: &RaftPoint, identity: &Identity) -> bool {
-    let applied = point.membership.nodes().map(|(id, _)| *id);
-    applied.eq([identity.node_id]) && identity.members.keys().all(|id| *id == identity.node_id)
+fn is_sole_member(point: &RaftPoint, identity: &Identity) -> bool {
+    let member_ids = point.membership.nodes().map(|(id, _)| *id);
+    member_ids.eq([identity.node_id]) && identity.members.keys().all(|id| *id == identity.node_id)
 }
 
-fn term_of(vote: Option<&Bytes>) -> Result<u64, FormatError> {
+fn vote_term(vote: Option<&Bytes>) -> Result<u64, FormatError> {
     let vote: Option<Vote> = vote.map(|vote| format::decode(vote)).transpose()?;
     Ok(vote.map_or(0, |vote| vote.leader_id.term))
 }
@@ -209,15 +223,16 @@ fn applied_term(point: &RaftPoint) -> u64 {
 }
 
 /// A vote that can replace a lost one, which only the sole member of a cluster has.
-fn spare_vote(
+fn replacement_vote(
     log: &SalvagedLog,
     point: &RaftPoint,
     identity: &Identity,
 ) -> Result<Option<Bytes>, StorageError> {
-    if !is_alone(point, identity) {
+    if !is_sole_member(point, identity) {
         return Ok(None);
     }
-    let mut term = term_of(log.vote.as_ref())?.max(applied_term(point));
+
+    let mut term = vote_term(log.vote.as_ref())?.max(applied_term(point));
     for entry in log.entries(point.last_applied.map_or(0, |id| id.index + 1)) {
         let entry = entry.map_err(StorageError::LogDisk)?;
         if is_membership(&entry) {
@@ -225,8 +240,7 @@ fn spare_vote(
         }
         term = term.max(entry.position.term);
     }
-    Ok(Some(format::encode(&Vote::new(
-        term + 1,
-        identity.node_id,
-    ))?))
+
+    let vote = Vote::new(term + 1, identity.node_id);
+    Ok(Some(format::encode(&vote)?))
 }

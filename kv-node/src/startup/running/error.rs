@@ -105,10 +105,11 @@ impl RunError {
     }
 
     /// Whether the log or the store has failed, other than for lack of space.
-    pub(super) fn is_of_disk(&self) -> bool {
+    pub(super) fn is_disk_failure(&self) -> bool {
         let RunError::Storage(error) = self else {
             return false;
         };
+
         let has_failed = matches!(
             error,
             StorageError::LogDisk(_)
@@ -116,17 +117,17 @@ impl RunError {
                 | StorageError::Store(OpenError::Io { .. })
                 | StorageError::SetAside(_)
         );
-        has_failed && !self.is_full_disk()
+        has_failed && !self.is_disk_full()
     }
 
     /// Whether the node could start if there were more space on its disk.
-    pub(super) fn is_full_disk(&self) -> bool {
+    pub(super) fn is_disk_full(&self) -> bool {
         let causes = std::iter::successors(self.source(), |&error| error.source());
-        let mut of_system = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+        let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
         matches!(
             self,
             RunError::Storage(StorageError::Store(OpenError::NoSpace { .. }))
-        ) || of_system.any(|error| error.kind() == io::ErrorKind::StorageFull)
+        ) || io_errors.any(|error| error.kind() == io::ErrorKind::StorageFull)
     }
 }
 
@@ -137,35 +138,36 @@ mod tests {
     /// A transparent variant would hide the system's error from `source`.
     #[test]
     fn a_full_disk_is_recognized_in_every_layer() {
-        let errors = |kind: io::ErrorKind| -> [RunError; 7] {
-            let dir = || DirError::Io {
+        let errors_of_kind = |kind: io::ErrorKind| -> [RunError; 7] {
+            let dir_error = || DirError::Io {
                 path: "d".into(),
                 source: kind.into(),
             };
-            let log = kv_wal::OpenError::Io {
+            let log_error = kv_wal::OpenError::Io {
                 what: "d".into(),
                 source: kind.into(),
             };
             [
-                dir().into(),
-                BootstrapError::from(dir()).into(),
-                StorageError::from(log).into(),
+                dir_error().into(),
+                BootstrapError::from(dir_error()).into(),
+                StorageError::from(log_error).into(),
                 StorageError::LogDisk(kind.into()).into(),
                 StorageError::SetAside(kind.into()).into(),
                 RestoreError::File("d".into(), kind.into()).into(),
                 SelfSignedError::Create("d".into(), kind.into()).into(),
             ]
         };
-        let store = OpenError::NoSpace {
+        let store_error = OpenError::NoSpace {
             dir: "d".into(),
             free_bytes: 0,
         };
-        assert!(RunError::from(StorageError::from(store)).is_full_disk());
-        for error in errors(io::ErrorKind::StorageFull) {
-            assert!(error.is_full_disk(), "{error:?}");
+
+        assert!(RunError::from(StorageError::from(store_error)).is_disk_full());
+        for error in errors_of_kind(io::ErrorKind::StorageFull) {
+            assert!(error.is_disk_full(), "{error:?}");
         }
-        for error in errors(io::ErrorKind::PermissionDenied) {
-            assert!(!error.is_full_disk(), "{error:?}");
+        for error in errors_of_kind(io::ErrorKind::PermissionDenied) {
+            assert!(!error.is_disk_full(), "{error:?}");
         }
     }
 }

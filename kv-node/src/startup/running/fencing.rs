@@ -68,21 +68,22 @@ pub(super) async fn watch_missing_members(
 }
 
 async fn find_successor(node: &Node, client: &ControlClient, local: &Mutex<Local>) -> Option<u64> {
-    let responds = match node.inner.leadership.current() {
+    let responsive_by_id = match node.inner.leadership.current() {
         Leader::Local => node.inner.membership.responds(),
         Leader::Remote(..) => return None,
         Leader::Unknown => BTreeMap::new(),
     };
-    let is_missing = |id: u64| responds.get(&id) != Some(&true);
-    if !responds.is_empty() && !node.members().iter().any(|member| is_missing(member.id)) {
+    let is_missing = |id: u64| responsive_by_id.get(&id) != Some(&true);
+    if !responsive_by_id.is_empty() && !node.members().iter().any(|member| is_missing(member.id)) {
         return None;
     }
 
-    let own = block_in_place(|| local.lock().identity().clone());
-    let responses = fencing::ask_members(client, &own, is_missing, RESPONSE_TIMEOUT).await;
-    fencing::successor(&own, &responses)?;
+    let identity = block_in_place(|| local.lock().identity().clone());
+    let responses = fencing::ask_members(client, &identity, is_missing, RESPONSE_TIMEOUT).await;
+    fencing::successor(&identity, &responses)?;
 
     // The member whose data the recovery used may be among those that were not asked.
-    let others = fencing::ask_members(client, &own, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
-    fencing::successor(&own, &[responses, others].concat())
+    let remaining_responses =
+        fencing::ask_members(client, &identity, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
+    fencing::successor(&identity, &[responses, remaining_responses].concat())
 }

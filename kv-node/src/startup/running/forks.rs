@@ -46,15 +46,17 @@ impl Running {
         if let Some(applied) = &point.last_applied {
             self.history.record_applied(position(applied));
         }
-        let survey = self.survey(client, network).await;
-        let (promises, ()) = tokio::join!(self.check_promises(client, wal, store), survey.round());
-        promises?;
+
+        let survey = self.new_log_survey(client, network).await;
+        let (promise_check, ()) =
+            tokio::join!(self.check_promises(client, wal, store), survey.round());
+        promise_check?;
 
         let outvoted_by = self.local.lock().identity().outvoted_by.clone();
-        let has_yielded = !outvoted_by.is_empty();
+        let is_outvoted = !outvoted_by.is_empty();
         survey.peers.restore_outvoted_by(outvoted_by);
         // The log is read only if there is something to judge.
-        if has_yielded || !survey.peers.conflicting_reports().is_empty() {
+        if is_outvoted || !survey.peers.conflicting_reports().is_empty() {
             let voters =
                 block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
             survey.peers.update_outvoted(&voters, false);
@@ -74,12 +76,14 @@ impl Running {
             env.dial.clone(),
             self.tls.dial.clone(),
         );
-        let survey = self.survey(&client, &network).await;
+
+        let survey = self.new_log_survey(&client, &network).await;
         survey.round().await;
         if survey.peers.has_rival() {
             return None;
         }
-        let Some(own) = self.history.summary() else {
+
+        let Some(local_log) = self.history.summary() else {
             return Some(false);
         };
         let leaders = survey
@@ -90,21 +94,25 @@ impl Running {
         Some(
             leaders
                 .filter_map(|leader| leader.log)
-                .any(|log| log.has_committed(&own)),
+                .any(|log| log.has_committed(&local_log)),
         )
     }
 
-    async fn survey(&self, client: &ControlClient, network: &Network) -> LogSurvey {
-        let (_, election) = self.settings.timing();
+    async fn new_log_survey(&self, client: &ControlClient, network: &Network) -> LogSurvey {
+        let (_, election_timeout) = self.settings.timing();
         // A start must not depend on name servers, nor on members that do not respond.
-        let listed = timeout(election / 2, self.settings.bootstrap.discovery_urls()).await;
+        let discovery_urls = timeout(
+            election_timeout / 2,
+            self.settings.bootstrap.discovery_urls(),
+        )
+        .await;
         LogSurvey {
-            peers: PeerLogs::new(self.history.clone(), election),
+            peers: PeerLogs::new(self.history.clone(), election_timeout),
             client: client.clone(),
             network: network.clone(),
             local: self.local.clone(),
-            listed: listed.unwrap_or_default(),
-            timeout: election / 2,
+            listed: discovery_urls.unwrap_or_default(),
+            timeout: election_timeout / 2,
         }
     }
 }
@@ -113,16 +121,20 @@ impl Running {
 /// the store.
 fn latest_voters(wal: &Wal, point: &RaftPoint) -> io::Result<BTreeSet<u64>> {
     let mut voters = point.membership.membership().voter_ids().collect();
-    let mut next = point.last_applied.map_or(0, |applied| applied.index + 1);
-    let end = wal.last().map_or(0, |last| last.index + 1);
-    while next < end {
-        let entries = wal.read(next..end, READ_BYTES_MAX)?;
-        next = entries.last().map_or(end, |last| last.position.index + 1);
+    let mut next_index = point.last_applied.map_or(0, |applied| applied.index + 1);
+    let end_index = wal.last().map_or(0, |last| last.index + 1);
+
+    while next_index < end_index {
+        let entries = wal.read(next_index..end_index, READ_BYTES_MAX)?;
+        next_index = entries
+            .last()
+            .map_or(end_index, |last| last.position.index + 1);
         for entry in entries {
             if let EntryPayload::Membership(membership) = from_wal(entry)?.payload {
                 voters = membership.voter_ids().collect();
             }
         }
     }
+
     Ok(voters)
 }

@@ -18,14 +18,14 @@ use crate::{
     },
 };
 
-/// The stored identity, or a new one. `backup` is the hash of the backup from which the cluster is
+/// The stored identity, or a new one. `backup_hash` identifies the backup from which the cluster is
 /// to be created.
-pub(super) fn identify(
+pub(super) fn load_or_create(
     dir: &DataDir,
     settings: &Settings,
-    backup: Option<String>,
+    backup_hash: Option<String>,
 ) -> Result<Identity, RunError> {
-    let own = settings.to_remember.clone();
+    let start_settings = settings.to_remember.clone();
     let stored = match load(dir, settings)? {
         Some(identity) if is_outdated(&identity, settings)? => {
             // Only the identity: a log or a store beside it belongs to an earlier identity whose
@@ -35,30 +35,33 @@ pub(super) fn identify(
         }
         stored => stored,
     };
+
     let Some(mut identity) = stored else {
-        let mut identity = new_identity(settings, backup)?;
+        let mut identity = new_identity(settings, backup_hash)?;
         dir.check_owner(Some(identity.node_id))?;
-        identity.last_start = own;
+        identity.last_start = start_settings;
         // Stored before anything is created under this ID, in particular the log. The ID of a
         // founder comes from the static list. It is only stored once the node may use it: a member
         // that lost its data is rejected, and must not have its old ID when it is started again to
         // join.
-        if !founds(settings) {
+        if !is_static_bootstrap(settings) {
             dir.save(&identity)?;
         }
         return Ok(identity);
     };
-    if backup.is_some() && backup != identity.restored {
+
+    if backup_hash.is_some() && backup_hash != identity.restored {
         return Err(RestoreError::UsedDir(settings.data_dir.clone()).into());
     }
     if identity.removed {
         return Err(RunError::Removed);
     }
     check_name(&identity, settings)?;
-    if identity.last_start != own {
+
+    if identity.last_start != start_settings {
         // A wrong ID must not get a checksum.
         dir.check_owner(Some(identity.node_id))?;
-        identity.last_start = own;
+        identity.last_start = start_settings;
         // A full disk must not keep a member from starting. The next change of the identity stores
         // this as well.
         if let Err(error) = dir.save(&identity) {
@@ -80,6 +83,7 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
     let Bootstrap::Static { members, .. } = &settings.bootstrap else {
         return Ok(());
     };
+
     let is_taken = identity
         .members
         .values()
@@ -95,10 +99,11 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
 /// How a node continues that stopped after it had found its cluster, but before its log had an
 /// entry. `None` if its flags lead there as well; others, such as none at all, could describe a new
 /// cluster.
-fn interrupted(identity: Identity, settings: &Settings) -> Option<Start> {
+fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Option<Start> {
     if let Some(ballot) = identity.ballot {
         return Some(Start::Found(ballot.founders));
     }
+
     // A member has client URLs once it has announced itself, which needs a log.
     let is_founder = identity.members.contains_key(&identity.node_id)
         && identity
@@ -116,15 +121,18 @@ fn interrupted(identity: Identity, settings: &Settings) -> Option<Start> {
         }
         Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => false,
     };
-    (!has_same_flags).then_some(if is_founder {
-        Start::Found(identity.members)
+
+    if has_same_flags {
+        None
+    } else if is_founder {
+        Some(Start::Found(identity.members))
     } else {
-        Start::Join
-    })
+        Some(Start::Join)
+    }
 }
 
 /// Whether this node creates a cluster from a static list.
-fn founds(settings: &Settings) -> bool {
+fn is_static_bootstrap(settings: &Settings) -> bool {
     matches!(
         settings.bootstrap,
         Bootstrap::Static {
@@ -141,9 +149,11 @@ fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError
     if let Some(successor) = identity.as_ref().and_then(|identity| identity.replaced_by) {
         return Err(RunError::Replaced(successor));
     }
-    if founds(settings) || !identity.as_ref().is_some_and(|identity| identity.left) {
+
+    if is_static_bootstrap(settings) || !identity.as_ref().is_some_and(|identity| identity.left) {
         return Ok(identity);
     }
+
     tracing::info!(
         "this member has left its cluster: rejoining as a new member, without the old data"
     );
@@ -154,16 +164,16 @@ fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError
 /// Whether an identity was made with other flags, such as a wrong token, and the node has only
 /// waited for the other founders since. Nothing depends on it then.
 fn is_outdated(identity: &Identity, settings: &Settings) -> Result<bool, RunError> {
-    let has_waited =
+    let is_unused =
         identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
-    if !founds(settings) || !has_waited || identity.removed {
+    if !is_static_bootstrap(settings) || !is_unused || identity.removed {
         return Ok(false);
     }
     Ok(new_identity(settings, identity.restored.clone())?.node_id != identity.node_id)
 }
 
 /// Checks that `--initial-cluster` lists this node with the URLs that it advertises.
-pub(super) fn check_founding(settings: &Settings) -> Result<(), BootstrapError> {
+pub(super) fn check_initial_cluster(settings: &Settings) -> Result<(), BootstrapError> {
     if let Bootstrap::Static {
         members,
         token,
@@ -175,24 +185,25 @@ pub(super) fn check_founding(settings: &Settings) -> Result<(), BootstrapError> 
     Ok(())
 }
 
-/// A new identity; `backup` is the hash of the backup from which the cluster is to be created.
-fn new_identity(settings: &Settings, backup: Option<String>) -> Result<Identity, RunError> {
+/// A new identity; `backup_hash` identifies the backup from which the cluster is to be created.
+fn new_identity(settings: &Settings, backup_hash: Option<String>) -> Result<Identity, RunError> {
     let node_id = match &settings.bootstrap {
         Bootstrap::Static {
             members,
             token,
             existing: false,
         } => {
-            let token = backup::founding_token(token, backup.as_deref());
+            let token = backup::founding_token(token, backup_hash.as_deref());
             bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls)?.node_id
         }
-        _ if backup.is_some() => return Err(RestoreError::NotFounding.into()),
+        _ if backup_hash.is_some() => return Err(RestoreError::NotFounding.into()),
         Bootstrap::Static { .. } | Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => {
             rand::random::<u64>().max(1)
         }
     };
+
     let mut identity = Identity::new(node_id);
-    identity.restored = backup;
+    identity.restored = backup_hash;
     Ok(identity)
 }
 
@@ -203,10 +214,10 @@ impl Running {
         &self,
         client: &ControlClient,
         log_is_empty: bool,
-        was_settled: bool,
+        had_cluster_id: bool,
     ) -> Result<Start, RunError> {
         if !log_is_empty {
-            if !was_settled {
+            if !had_cluster_id {
                 return Err(RunError::IdentityLost(
                     self.settings.data_dir.join("identity.json"),
                 ));
@@ -214,10 +225,14 @@ impl Running {
             self.check_peers(client).await?;
             return Ok(Start::Restart);
         }
+
         let identity = self.local.lock().identity().clone();
-        if was_settled && let Some(start) = interrupted(identity.clone(), &self.settings) {
+        if had_cluster_id
+            && let Some(start) = resume_interrupted_bootstrap(identity.clone(), &self.settings)
+        {
             return Ok(start);
         }
+
         let callers = &self.control.callers;
         match &self.settings.bootstrap {
             Bootstrap::Static {
@@ -225,11 +240,11 @@ impl Running {
                 existing: true,
                 ..
             } => {
-                let others: Vec<String> = members.values().flatten().cloned().collect();
+                let peer_urls: Vec<String> = members.values().flatten().cloned().collect();
                 Ok(founding::found_or_join(
                     &self.local,
                     client,
-                    &others,
+                    &peer_urls,
                     None,
                     callers,
                     &self.progress,
@@ -244,13 +259,13 @@ impl Running {
                     &self.settings.name,
                     &self.settings.peer_urls,
                 )?;
-                let replaces =
+                let replaces_cluster =
                     identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
                 Ok(founding::found_static(
                     &self.local,
                     client,
                     ids,
-                    replaces,
+                    replaces_cluster,
                     callers,
                     &self.progress,
                 )
@@ -270,13 +285,17 @@ impl Running {
                 suffix,
                 existing,
             } => {
-                let listed = founding::listed(domain, suffix, &self.progress).await;
-                let expect = (!existing).then_some(listed.len());
+                let srv_urls = founding::listed(domain, suffix, &self.progress).await;
+                let expected_members = if *existing {
+                    None
+                } else {
+                    Some(srv_urls.len())
+                };
                 Ok(founding::found_or_join(
                     &self.local,
                     client,
-                    &listed,
-                    expect,
+                    &srv_urls,
+                    expected_members,
                     callers,
                     &self.progress,
                 )
@@ -287,7 +306,7 @@ impl Running {
 
     /// Restores the backup from which this cluster is created, if there is one and it has not been
     /// restored yet.
-    pub(super) async fn restore(
+    pub(super) async fn restore_backup(
         &self,
         wal: &Wal,
         store: &Store,
@@ -296,6 +315,7 @@ impl Running {
         if self.local.lock().identity().restored.is_none() {
             return Ok(());
         }
+
         let is_new = wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
         let dir = self.settings.data_dir.clone();
         let store = store.clone();
@@ -307,9 +327,10 @@ impl Running {
             tracing::info!("restoring the backup from which the cluster is created");
             self.progress.send_replace("restoring a backup".to_owned());
         }
-        let checked = self.backup.clone();
+
+        let verified_backup = self.backup.clone();
         crate::runtime::blocking::spawn_blocking(move || {
-            let backup = Backup::find(&dir)?.map(|found| checked.unwrap_or(found));
+            let backup = Backup::find(&dir)?.map(|found| verified_backup.unwrap_or(found));
             match (founders, backup) {
                 (Some(founders), Some(backup)) => {
                     backup.restore(&store, founders)?;
@@ -325,7 +346,11 @@ impl Running {
     }
 
     /// Writes the first entry of the log. Every founder can do this, because the entry is the same.
-    pub(super) async fn found(&self, node: &Node, start: &Start) -> Result<(), RunError> {
+    pub(super) async fn initialize_cluster(
+        &self,
+        node: &Node,
+        start: &Start,
+    ) -> Result<(), RunError> {
         let Start::Found(members) = start else {
             return Ok(());
         };

@@ -46,31 +46,32 @@ async fn run_with_restarts(
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), RunError> {
     kv_wal::internals::set_blocking_hook(crate::runtime::blocking::block_on_any_thread);
+
     let mut has_run = false;
-    let mut repaired: Option<Instant> = None;
+    let mut last_repair_at: Option<Instant> = None;
     loop {
         match Box::pin(run_once(settings.clone(), env.clone(), &mut shutdown)).await {
-            Ok(Ended::Asked) => return Ok(()),
-            Ok(Ended::ToStartAgain(why)) => {
-                tracing::warn!("restarting from the data directory: {why}");
+            Ok(StopReason::ShutdownRequested) => return Ok(()),
+            Ok(StopReason::RestartNeeded(reason)) => {
+                tracing::warn!("restarting from the data directory: {reason}");
                 has_run = true;
             }
-            Ok(Ended::Damaged(fault)) => {
-                if repaired.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
+            Ok(StopReason::StoreDamaged(fault)) => {
+                if last_repair_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
                     return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
                 }
                 tracing::error!(
                     "restarting to verify the store, and to repair it if necessary: {fault}"
                 );
                 has_run = true;
-                repaired = Some(Instant::now());
+                last_repair_at = Some(Instant::now());
             }
             // The disk is full again.
-            Err(error) if has_run && error.is_full_disk() => {
+            Err(error) if has_run && error.is_disk_full() => {
                 tracing::warn!("waiting for disk space: {}", with_causes(&error));
-                service_manager::wait();
+                service_manager::ping_watchdog();
                 tokio::select! {
-                    () = tokio::time::sleep(DISK_FULL_RETRY) => {}
+                    () = tokio::time::sleep(DISK_FULL_RETRY_INTERVAL) => {}
                     () = shutdown.as_mut() => return Ok(()),
                 }
             }
@@ -81,56 +82,57 @@ async fn run_with_restarts(
 
 /// Time limit for stopping, even if something hangs. It is shorter than the timeouts after which
 /// systemd and Docker, as configured, kill the process.
-const STOP_WITHIN: Duration = Duration::from_secs(25);
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How often a node whose disk was full tries to start again.
-const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node stopped without an error.
-enum Ended {
-    Asked,
+enum StopReason {
+    ShutdownRequested,
     /// The store only has to be reopened, or the next start decides what becomes of the member.
-    ToStartAgain(String),
+    RestartNeeded(String),
     /// The next start verifies the whole store.
-    Damaged(StoreFault),
+    StoreDamaged(StoreFault),
 }
 
 async fn run_once(
     settings: Settings,
     env: Env,
     shutdown: &mut BoxFuture<'_, ()>,
-) -> Result<Ended, RunError> {
-    Box::pin(run_opened(open(settings).await?, env, shutdown)).await
+) -> Result<StopReason, RunError> {
+    Box::pin(start_and_run(open(settings).await?, env, shutdown)).await
 }
 
-async fn run_opened(
+async fn start_and_run(
     mut running: Running,
     env: Env,
     shutdown: &mut BoxFuture<'_, ()>,
-) -> Result<Ended, RunError> {
-    let started = tokio::select! {
-        started = running.start(env.clone()) => Some(started),
+) -> Result<StopReason, RunError> {
+    let start_result = tokio::select! {
+        start_result = running.start(env.clone()) => Some(start_result),
         () = shutdown.as_mut() => None,
     };
-    let ended = match started {
-        Some(Ok(node)) => return run_started(running, node, env, shutdown).await,
-        Some(Err(error)) => after_failed_start(&running, error, &env).await,
-        None => Ok(Ended::Asked),
+    let outcome = match start_result {
+        Some(Ok(node)) => return run_until_stopped(running, node, env, shutdown).await,
+        Some(Err(error)) => handle_start_error(&running, error, &env).await,
+        None => Ok(StopReason::ShutdownRequested),
     };
-    running.close().await;
+
+    running.close_ports().await;
     // The task of a request can outlive its connection, and would keep the directory locked until
     // it ends.
     block_in_place(|| running.local.lock().release());
-    ended
+    outcome
 }
 
-async fn after_failed_start(
+async fn handle_start_error(
     running: &Running,
     error: RunError,
     env: &Env,
-) -> Result<Ended, RunError> {
-    if !error.ends_membership() {
-        if error.is_of_disk() {
+) -> Result<StopReason, RunError> {
+    if !error.requires_member_replacement() {
+        if error.is_disk_failure() {
             block_in_place(|| {
                 running
                     .last_error
@@ -139,38 +141,44 @@ async fn after_failed_start(
         }
         return Err(error);
     }
-    let rejoins = running.give_up_membership(env).await?;
-    let why = "the data directory is an older copy or its log is damaged, so this node joins as a new member";
-    if rejoins {
-        Ok(Ended::ToStartAgain(why.to_owned()))
+
+    let should_rejoin = running.give_up_membership(env).await?;
+    let reason = "the data directory is an older copy or its log is damaged, so this node joins as a new member";
+    if should_rejoin {
+        Ok(StopReason::RestartNeeded(reason.to_owned()))
     } else {
         Err(error)
     }
 }
 
-async fn run_started(
+async fn run_until_stopped(
     running: Running,
     node: Node,
     env: Env,
     shutdown: &mut BoxFuture<'_, ()>,
-) -> Result<Ended, RunError> {
+) -> Result<StopReason, RunError> {
     // In a separate task, so that its regular checks do not wake this thread.
-    let watched = node.clone();
-    let failed = tokio::spawn(async move { watched.failed().await });
+    let watched_node = node.clone();
+    let failure_task = tokio::spawn(async move { watched_node.failed().await });
     let failure = tokio::select! {
         () = shutdown.as_mut() => None,
-        failure = failed => Some(failure?),
+        failure = failure_task => Some(failure?),
     };
-    let deadline = Deadline::new(STOP_WITHIN);
+
+    let deadline = Deadline::new(STOP_TIMEOUT);
     if failure.is_none() && running.settings.leave_on_terminate {
         running.leave(&node).await;
     }
+
     let store_fault = node.store().trouble();
-    let damage = store_fault
-        .clone()
-        .filter(|fault| failure.is_some() && matches!(fault, StoreFault::Damaged(_)));
+    let damage = match &store_fault {
+        Some(fault @ StoreFault::Damaged(_)) if failure.is_some() => Some(fault.clone()),
+        _ => None,
+    };
     let wants_restart = node.inner.restart.get().is_some();
-    if let Some(error) = failure.as_ref().and_then(|_| disk_error(&node)) {
+    if failure.is_some()
+        && let Some(error) = disk_error(&node)
+    {
         block_in_place(|| running.last_error.save(error, (env.unix_time)()));
     }
     if damage.is_some() {
@@ -178,23 +186,27 @@ async fn run_started(
     }
     let is_rolled_back = running.local.lock().identity().rolled_back;
     let needs_other_directory = has_inherited_removed_member(&running, &node);
+
     running.stop(&node).await;
     // Dropping the last reference closes the store. This can hang as well, so the deadline still
     // applies.
     drop(node);
     drop(deadline);
+
     if let Some(fault) = damage {
-        return Ok(Ended::Damaged(fault));
+        return Ok(StopReason::StoreDamaged(fault));
     }
     match (failure, store_fault) {
-        (None, _) => Ok(Ended::Asked),
-        (Some(why), _) if wants_restart => Ok(Ended::ToStartAgain(why)),
-        (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
-        (Some(_), _) if needs_other_directory => Ok(Ended::ToStartAgain(
+        (None, _) => Ok(StopReason::ShutdownRequested),
+        (Some(reason), _) if wants_restart => Ok(StopReason::RestartNeeded(reason)),
+        (Some(_), _) if is_rolled_back => {
+            Ok(StopReason::RestartNeeded("it is an older copy".to_owned()))
+        }
+        (Some(_), _) if needs_other_directory => Ok(StopReason::RestartNeeded(
             "this subdirectory belongs to a member that was removed while it was down".to_owned(),
         )),
         (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
-            Ok(Ended::ToStartAgain(fault.to_string()))
+            Ok(StopReason::RestartNeeded(fault.to_string()))
         }
         (Some(failure), _) => Err(RunError::Failed(failure)),
     }
@@ -204,10 +216,10 @@ async fn run_started(
 /// next start takes another one, or joins as a new member. A replica that is removed while it
 /// serves clients exits instead, like any other node.
 fn has_inherited_removed_member(running: &Running, node: &Node) -> bool {
-    let joins = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
+    let uses_discovery = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
     let has_served = *node.inner.serves.borrow();
     running.settings.shares_data_dir
-        && joins
+        && uses_discovery
         && !has_served
         && running.local.lock().identity().removed
 }
@@ -246,16 +258,16 @@ mod tests {
             "127.0.0.1:1",
             "--data-dir",
         ];
-        let words = flags.into_iter().chain(dir.path().to_str());
-        let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(words);
+        let args = flags.into_iter().chain(dir.path().to_str());
+        let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(args);
         let config = Args::from_arg_matches(&matches).unwrap().config().unwrap();
         let running = without_ports(config.into(), DataDir::open(dir.path()).unwrap()).unwrap();
         let _held_by_a_request = running.control.clone();
 
         let mut shutdown: BoxFuture<'_, ()> = Box::pin(async {});
-        let ended = Box::pin(run_opened(running, Env::real(), &mut shutdown)).await;
+        let outcome = Box::pin(start_and_run(running, Env::real(), &mut shutdown)).await;
 
-        assert!(matches!(ended, Ok(Ended::Asked)));
+        assert!(matches!(outcome, Ok(StopReason::ShutdownRequested)));
         DataDir::open(dir.path()).unwrap();
     }
 }

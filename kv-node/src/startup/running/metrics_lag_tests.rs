@@ -34,12 +34,12 @@ use crate::{
 };
 
 /// Only ends a test that hangs.
-const DEADLINE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct TestNode {
     running: Box<Running>,
     node: Node,
-    peer: String,
+    peer_address: String,
     _dir: TempDir,
 }
 
@@ -47,23 +47,25 @@ impl TestNode {
     /// Starts a node of a cluster with one voter, and waits until it serves clients.
     async fn start(flags: &str) -> TestNode {
         let dir = tempfile::tempdir().unwrap();
-        let peer = free_address();
-        let words = format!(
-            "node --listen-client-urls http://{} --listen-peer-urls http://{peer} --min-voters 1 --max-voters 1 {flags} --data-dir",
+        let peer_address = free_address();
+        let args = format!(
+            "node --listen-client-urls http://{} --listen-peer-urls http://{peer_address} --min-voters 1 --max-voters 1 {flags} --data-dir",
             free_address()
         );
-        let words = words.split_whitespace().chain(dir.path().to_str());
-        let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(words);
+        let args = args.split_whitespace().chain(dir.path().to_str());
+        let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(args);
         let config = Args::from_arg_matches(&matches).unwrap().config().unwrap();
+
         let mut running = Box::new(Running::open(config).await.unwrap());
         let node = running.start(Env::real()).await.unwrap();
         let mut serves = node.inner.serves.subscribe();
-        let served = timeout(DEADLINE, serves.wait_for(|serves| *serves)).await;
+        let served = timeout(TEST_TIMEOUT, serves.wait_for(|serves| *serves)).await;
         drop(served.unwrap().unwrap());
+
         TestNode {
             running,
             node,
-            peer,
+            peer_address,
             _dir: dir,
         }
     }
@@ -72,17 +74,20 @@ impl TestNode {
     async fn start_learner(&self) -> TestNode {
         let learner = Box::pin(TestNode::start(&format!(
             "--name learner --join {}",
-            self.peer
+            self.peer_address
         )))
         .await;
-        let has_all = |metrics: &RaftMetrics<TypeConfig>| {
-            let applied = metrics.last_applied.map(|id| id.index);
-            applied == metrics.last_log_index && applied == matched(metrics, learner.id())
-        };
-        let wait = self.node.inner.raft.wait(Some(DEADLINE));
-        wait.metrics(has_all, "the learner has caught up")
-            .await
-            .unwrap();
+
+        let wait = self.node.inner.raft.wait(Some(TEST_TIMEOUT));
+        wait.metrics(
+            |metrics: &RaftMetrics<TypeConfig>| {
+                let applied = metrics.last_applied.map(|id| id.index);
+                applied == metrics.last_log_index && applied == match_index(metrics, learner.id())
+            },
+            "the learner has caught up",
+        )
+        .await
+        .unwrap();
         learner
     }
 
@@ -98,38 +103,44 @@ impl TestNode {
     /// dropped. Meanwhile the node stores no entries and publishes no metrics, but still answers
     /// heartbeats.
     async fn block_raft(&self) -> mpsc::Sender<()> {
-        let (release, released) = mpsc::channel::<()>();
+        let (release_tx, release_rx) = mpsc::channel::<()>();
         let raft = &self.node.inner.raft;
-        let queued = raft.external_request(move |_| block_until_dropped(&released));
+        let queued = raft.external_request(move |_| block_until_dropped(&release_rx));
         queued.await.unwrap();
-        release
+        release_tx
     }
 
     /// Writes a key, and returns the index of the acknowledged entry. The state machine is blocked
     /// between its response and its report to openraft, until the sender is dropped.
-    async fn write_without_report(&self) -> (u64, mpsc::Sender<()>) {
-        let (release, released) = mpsc::channel();
+    async fn write_and_block_state_machine(&self) -> (u64, mpsc::Sender<()>) {
+        let (release_tx, release_rx) = mpsc::channel();
         let blocker = Arc::new(BlockingWaker {
             woken: Notify::new(),
-            released: Mutex::new(released),
+            release_rx: Mutex::new(release_rx),
         });
+
+        // Register the waker, so that sending the response blocks the state machine.
         let (responder, response) = ProgressResponder::complete_only();
         let mut response = pin!(unconstrained(response));
         let waker = Waker::from(blocker.clone());
         let polled = response.as_mut().poll(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
+
         let put = Command::Put(Put {
             key: "a".into(),
             ..Put::default()
         });
         let write = self.node.inner.raft.write(Proposal::new(&put).unwrap());
         write.responder(responder).await.unwrap();
-        timeout(DEADLINE, blocker.woken.notified()).await.unwrap();
-        (response.await.unwrap().unwrap().log_id.index, release)
+
+        timeout(TEST_TIMEOUT, blocker.woken.notified())
+            .await
+            .unwrap();
+        (response.await.unwrap().unwrap().log_id.index, release_tx)
     }
 
     /// A request with all entries of this leader, which also commits them.
-    async fn whole_log(&self) -> AppendEntriesRequest<TypeConfig> {
+    async fn full_log_request(&self) -> AppendEntriesRequest<TypeConfig> {
         let mut log = LogStore::new(self.node.wal().clone());
         let entries = log.try_get_log_entries(..).await.unwrap();
         AppendEntriesRequest {
@@ -148,30 +159,30 @@ impl TestNode {
 /// Blocks the task that wakes it.
 struct BlockingWaker {
     woken: Notify,
-    released: Mutex<mpsc::Receiver<()>>,
+    release_rx: Mutex<mpsc::Receiver<()>>,
 }
 
 impl Wake for BlockingWaker {
     fn wake(self: Arc<Self>) {
         self.woken.notify_one();
-        block_until_dropped(&self.released.lock());
+        block_until_dropped(&self.release_rx.lock());
     }
 }
 
-fn block_until_dropped(released: &mpsc::Receiver<()>) {
-    block_in_place(|| released.recv()).unwrap_err();
+fn block_until_dropped(release_rx: &mpsc::Receiver<()>) {
+    block_in_place(|| release_rx.recv()).unwrap_err();
 }
 
 fn free_address() -> String {
     format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
 }
 
-fn matched(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
+fn match_index(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
     Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
 }
 
 fn deadline() -> Instant {
-    Instant::now() + DEADLINE
+    Instant::now() + TEST_TIMEOUT
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,16 +190,17 @@ async fn a_learner_that_lacks_an_acknowledged_write_is_not_promoted() {
     let leader = Box::pin(TestNode::start("")).await;
     let learner = leader.start_learner().await;
     let blocked_learner = learner.block_raft().await;
-    let (written, blocked_state_machine) = leader.write_without_report().await;
+    let (written_index, blocked_state_machine) = leader.write_and_block_state_machine().await;
 
     // According to the metrics, the learner has every applied entry.
     let metrics = leader.metrics();
     let applied = metrics.last_applied.map(|id| id.index);
-    assert_eq!(matched(&metrics, learner.id()), applied);
-    assert!(applied < Some(written));
+    assert_eq!(match_index(&metrics, learner.id()), applied);
+    assert!(applied < Some(written_index));
+
     let promote = Change::Promote { id: learner.id() };
-    let refused = leader.node.change_members(promote, deadline()).await;
-    assert_eq!(refused, Err(Refusal::LearnerNotReady.into()));
+    let result = leader.node.change_members(promote, deadline()).await;
+    assert_eq!(result, Err(Refusal::LearnerNotReady.into()));
 
     drop((blocked_learner, blocked_state_machine));
     learner.stop().await;
@@ -212,10 +224,11 @@ async fn a_linearizable_member_list_includes_an_acknowledged_change() {
         .node
         .inner
         .raft
-        .append_entries(leader.whole_log().await);
+        .append_entries(leader.full_log_request().await);
     assert!(unconstrained(append).now_or_never().is_none());
     let blocked_after = learner.block_raft().await;
     drop(blocked_before);
+
     let index = leader.metrics().last_log_index.unwrap();
     let read_index = &learner.node.inner.read_index;
     read_index
@@ -223,12 +236,13 @@ async fn a_linearizable_member_list_includes_an_acknowledged_change() {
         .await
         .unwrap();
     assert_eq!(learner.node.members().len(), 2);
-    let early = read_index.wait_for_metrics(Instant::now()).await;
-    assert_eq!(early, Err(ReadBarrierError::TimedOut));
+    let early_result = read_index.wait_for_metrics(Instant::now()).await;
+    assert_eq!(early_result, Err(ReadBarrierError::TimedOut));
 
     drop(blocked_after);
     learner.node.members_barrier(deadline()).await.unwrap();
     assert_eq!(learner.node.members(), added.members);
+
     learner.stop().await;
     leader.stop().await;
 }

@@ -10,7 +10,7 @@
 //! | `fencing` | stops a member whose cluster `recover` has replaced |
 //! | `forks` | compares the log with those of the other members before Raft starts |
 //! | `lifecycle` | runs the node, and restarts it after a fault |
-//! | `opening` | when the node begins to serve clients |
+//! | `readiness` | when the node begins to serve clients |
 //! | `restart` | what a node with data checks about its peers |
 //! | `rolled_back` | keeps a member with an older copy of its disk out |
 //! | `serving` | the APIs and background tasks |
@@ -40,7 +40,7 @@ mod identity;
 pub(crate) mod lifecycle;
 #[cfg(test)]
 mod metrics_lag_tests;
-mod opening;
+mod readiness;
 mod restart;
 mod rolled_back;
 mod root_password;
@@ -83,14 +83,11 @@ use crate::{
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::urls::Listen,
     security::{auth::Authenticator, tls::Loaded},
-    telemetry::{
-        audit::{Audit, AuditOptions},
-        metrics,
-    },
+    telemetry::{audit::Audit, metrics},
 };
-use consensus::Parts;
+use consensus::RaftComponents;
 pub use error::RunError;
-use serving::Dependencies;
+use serving::ServingDependencies;
 
 /// A node whose store is stopped by damage again within this time exits, so that a failing disk
 /// does not hide behind restarts. One that could not replace its store waits as long before it
@@ -98,7 +95,7 @@ use serving::Dependencies;
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// For how many election timeouts a node tries to repair its store before it replaces it.
-const REPAIR_ELECTIONS: u32 = 10;
+const REPAIR_ELECTION_TIMEOUTS: u32 = 10;
 
 /// The service of a peer port.
 pub type PeerPort = Front<GuardedPeerServer>;
@@ -143,12 +140,12 @@ pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>>
 ///
 /// # Errors
 /// When the data directory cannot be changed.
-pub async fn rejoins_after(
+pub async fn prepare_rejoin(
     running: &Running,
     error: &RunError,
     env: &Env,
 ) -> Result<bool, RunError> {
-    if error.ends_membership() {
+    if error.requires_member_replacement() {
         Box::pin(running.give_up_membership(env)).await
     } else {
         Ok(false)
@@ -162,31 +159,34 @@ pub async fn rejoins_after(
 pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunError> {
     let audit = open_audit(&settings)?;
     let mut backup = Backup::find(&settings.data_dir)?;
-    let hash = backup.as_mut().map(Backup::check).transpose()?;
-    let mut running = Running::with(settings, audit, dir, hash, Loaded::default())?;
+    let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
+
+    let mut running = Running::new(settings, audit, dir, backup_hash, Loaded::default())?;
     running.backup = backup;
     Ok(running)
 }
 
 fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
-    let open = |audit: &AuditOptions| {
-        audit
-            .open()
-            .map_err(|error| RunError::Audit(audit.path.clone(), error))
+    let Some(options) = &settings.audit else {
+        return Ok(None);
     };
-    settings.audit.as_ref().map(open).transpose()
+    let audit = options
+        .open()
+        .map_err(|error| RunError::Audit(options.path.clone(), error))?;
+    Ok(Some(audit))
 }
 
 /// Rejects `--compatible-with` if the data already has a format that the named release cannot read.
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
-    let found = kv_store::internals::format(store);
+    let store_format = kv_store::internals::format(store);
     let has_cluster_config =
         RaftPoint::of(store).is_ok_and(|point| !point.cluster_config.is_empty());
+
     match &settings.compatible_with {
-        Some(release) if found > settings.formats.store => Err(ConfigError::Invalid(
+        Some(release) if store_format > settings.formats.store => Err(ConfigError::Invalid(
             "--compatible-with",
             format!(
-                "the store already has format {found}, which release {release} cannot open: start without the flag"
+                "the store already has format {store_format}, which release {release} cannot open: start without the flag"
             ),
         )),
         Some(release)
@@ -211,9 +211,10 @@ impl Running {
             tracing::warn!("{warning}");
         }
         if !DataDir::is_used(&settings.data_dir) {
-            identity::check_founding(&settings).map_err(RunError::NotListed)?;
+            identity::check_initial_cluster(&settings).map_err(RunError::NotListed)?;
         }
         let audit = open_audit(&settings)?;
+
         let mut dir = if settings.shares_data_dir {
             let (path, dir) =
                 shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
@@ -230,11 +231,13 @@ impl Running {
             has_log,
         )?);
         settings.tls.load_own(&mut tls, &settings.data_dir)?;
+
         let mut backup = Backup::find(&settings.data_dir)?;
-        let hash = backup.as_mut().map(Backup::check).transpose()?;
+        let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
         if !has_log && backup.is_none() {
             root_password::check(&settings.bootstrap)?;
         }
+
         let mut peer_ports =
             listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
         let mut client_ports =
@@ -245,70 +248,85 @@ impl Running {
             "--listen-metrics-urls",
         )
         .await?;
+
         // Bind the IPv6 wildcards last, because a flag may name an IPv6 address with one of these
         // ports.
         if !settings.ipv4_only {
-            add_ipv6(&mut peer_ports, "--listen-peer-urls");
-            add_ipv6(&mut client_ports, "--listen-client-urls");
-            add_ipv6(&mut metrics_ports, "--listen-metrics-urls");
+            add_ipv6_listeners(&mut peer_ports, "--listen-peer-urls");
+            add_ipv6_listeners(&mut client_ports, "--listen-client-urls");
+            add_ipv6_listeners(&mut metrics_ports, "--listen-metrics-urls");
         }
-        let mut running = Running::with(settings, audit, dir, hash, tls)?;
+
+        let mut running = Running::new(settings, audit, dir, backup_hash, tls)?;
         running.backup = backup;
-        let for_members = Bounds::for_members();
-        let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
-        running.connections = Some(for_clients.clients().clone());
-        kv_serve::internals::set_startup_gate(for_clients.clients(), running.admission.gate());
-        let for_probes = Bounds::for_probes();
+        running.spawn_servers(peer_ports, client_ports, metrics_ports);
+        Ok(running)
+    }
+
+    /// Spawns a server for each bound port.
+    fn spawn_servers(
+        &mut self,
+        peer_ports: Vec<(Listener, Security)>,
+        client_ports: Vec<(Listener, Security)>,
+        metrics_ports: Vec<(Listener, Security)>,
+    ) {
+        let peer_limits = Bounds::for_members();
+        let client_limits = Bounds::for_clients(kv_serve::raise_open_files());
+        self.connections = Some(client_limits.clients().clone());
+        kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
+        let probe_limits = Bounds::for_probes();
+
         for (port, security) in peer_ports {
-            running.peer_servers.spawn(server::serve(
+            self.peer_servers.spawn(server::serve(
                 port,
                 security,
-                for_members.clone(),
-                running
-                    .settings
+                peer_limits.clone(),
+                self.settings
                     .browsers
                     .for_peers()
-                    .before(running.peers.clone()),
-                running.stop_peers.clone(),
+                    .before(self.peers.clone()),
+                self.stop_peers.clone(),
                 // No grace period: these streams never end, and Raft has stopped before.
                 Duration::ZERO,
             ));
         }
+
         for (port, security) in metrics_ports {
-            running.client_servers.spawn(server::serve(
+            self.client_servers.spawn(server::serve(
                 port,
                 security,
-                for_probes.clone(),
-                ProbesOnly(running.clients.clone()),
-                running.stop.clone(),
+                probe_limits.clone(),
+                ProbesOnly(self.clients.clone()),
+                self.stop.clone(),
                 server::DRAIN_TIMEOUT,
             ));
         }
+
         for (port, security) in client_ports {
-            running.client_servers.spawn(server::serve(
+            self.client_servers.spawn(server::serve(
                 port,
                 security,
-                for_clients.clone(),
-                running.settings.browsers.before(running.clients.clone()),
-                running.stop.clone(),
+                client_limits.clone(),
+                self.settings.browsers.before(self.clients.clone()),
+                self.stop.clone(),
                 server::DRAIN_TIMEOUT,
             ));
         }
-        Ok(running)
     }
 
-    /// `backup` is the hash of the backup from which the cluster is to be created.
-    fn with(
+    /// `backup_hash` identifies the backup from which the cluster is to be created.
+    fn new(
         settings: Settings,
         audit: Option<Audit>,
         dir: DataDir,
-        backup: Option<String>,
+        backup_hash: Option<String>,
         tls: Loaded,
     ) -> Result<Running, RunError> {
         if settings.measures_calls {
             metrics::measure_calls();
         }
-        let identity = identity::identify(&dir, &settings, backup)?;
+
+        let identity = identity::load_or_create(&dir, &settings, backup_hash)?;
         let member = Member {
             name: settings.name.clone(),
             peer_urls: settings.peer_urls.clone(),
@@ -322,19 +340,24 @@ impl Running {
             member,
             settings.formats.protocol,
         )));
-        let callers = Callers::new(settings.timing().1);
+
+        let (_, election_timeout) = settings.timing();
+        let callers = Callers::new(election_timeout);
         let control = Control {
             callers: callers.clone(),
             local: local.clone(),
             members: Arc::new(OnceLock::new()),
         };
+
         let progress = watch::Sender::new("starting".to_owned());
         let stop = CancellationToken::new();
         let admission = api::StartupAdmission::new(progress.subscribe(), stop.clone());
+
         let repair_server = RepairServer::default();
         let history = TermHistory::default();
         let calls = repair_server.add_to(Calls::while_starting(), &history);
         let calls = log_survey::add_while_starting(calls, &history, &local);
+
         Ok(Running {
             peers: Port::new(
                 control
@@ -403,24 +426,28 @@ impl Running {
 
         let authenticator = Authenticator::new(&self.settings.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
-        let was_settled = identity.cluster_id.is_some();
+        let had_cluster_id = identity.cluster_id.is_some();
+
         // A node without a log bootstraps first, because the cluster may have reserved an ID for
         // it.
-        let first = if identity.log_created {
+        let early_start = if identity.log_created {
             None
         } else {
-            Some(self.bootstrap(&client, true, was_settled).await?)
+            Some(self.bootstrap(&client, true, had_cluster_id).await?)
         };
+
         let wal = self.open_log(&env).await?;
         self.recover_history(&wal).map_err(StorageError::from)?;
         self.local
             .lock()
             .update(|identity| identity.log_created = true)?;
-        let start = match first {
+
+        let start = match early_start {
             Some(start) => start,
             None => {
                 let log_is_empty = wal.last().is_none() && wal.vote().is_none();
-                self.bootstrap(&client, log_is_empty, was_settled).await?
+                self.bootstrap(&client, log_is_empty, had_cluster_id)
+                    .await?
             }
         };
         if start == Start::Join {
@@ -428,37 +455,41 @@ impl Running {
                 .lock()
                 .update(|identity| identity.joining = true)?;
         }
+
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity
             .cluster_id
             .expect("bootstrap stores the cluster ID");
-        let (_, election) = self.settings.timing();
+        let (_, election_timeout) = self.settings.timing();
         let network = Network::new(
             cluster_id,
             identity.node_id,
             env.dial.clone(),
             self.tls.dial.clone(),
         )
-        .with_election_timeout(election)
+        .with_election_timeout(election_timeout)
         .with_history(self.history.clone());
+
         let opened = self.open_store(&env, &wal, &network, &client).await?;
         let store = opened.store;
-        let repair_timeout = if opened.is_replacement_failed {
+        let repair_timeout = if opened.has_replacement_failed {
             REPAIR_INTERVAL_MIN
         } else {
-            election * REPAIR_ELECTIONS
+            election_timeout * REPAIR_ELECTION_TIMEOUTS
         };
         check_format(&self.settings, &store)?;
-        self.restore(&wal, &store, &start).await?;
+
+        self.restore_backup(&wal, &store, &start).await?;
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
         let survey = self
             .compare_with_peers(&client, &network, &wal, &store)
             .await?;
+
         let ids = Ids {
             cluster_id,
             member_id: identity.node_id,
         };
-        let parts = Parts {
+        let components = RaftComponents {
             wal,
             store,
             network: network.clone(),
@@ -468,9 +499,10 @@ impl Running {
             clock: ClusterClock::new(env.monotonic),
             unix_time: env.unix_time.clone(),
         };
-        let node = self.start_raft(ids, parts).await?;
-        self.found(&node, &start).await?;
-        let deps = Dependencies {
+        let node = self.start_raft(ids, components).await?;
+        self.initialize_cluster(&node, &start).await?;
+
+        let deps = ServingDependencies {
             network,
             client,
             survey,
@@ -487,24 +519,26 @@ impl Running {
     }
 }
 
-fn add_ipv6(ports: &mut Vec<(Listener, Security)>, flag: &'static str) {
-    let beside = |(listener, security): &(Listener, Security)| {
-        Some((server::ipv6_beside(listener, flag)?, security.clone()))
-    };
-    let added: Vec<_> = ports.iter().filter_map(beside).collect();
-    ports.extend(added);
+fn add_ipv6_listeners(ports: &mut Vec<(Listener, Security)>, flag: &'static str) {
+    let mut ipv6_ports = Vec::new();
+    for (listener, security) in ports.iter() {
+        if let Some(ipv6_listener) = server::ipv6_beside(listener, flag) {
+            ipv6_ports.push((ipv6_listener, security.clone()));
+        }
+    }
+    ports.extend(ipv6_ports);
 }
 
 async fn listen_all(
-    places: &[Listen],
+    addresses: &[Listen],
     tls: &Option<ServerTls>,
     flag: &'static str,
 ) -> Result<Vec<(Listener, Security)>, RunError> {
     let mut listeners = Vec::new();
-    for place in places {
-        let security = server::security(place, tls.as_ref())
-            .ok_or_else(|| RunError::NoCertificate(place.url(true)))?;
-        let bound = server::listen(place, flag).await?;
+    for address in addresses {
+        let security = server::security(address, tls.as_ref())
+            .ok_or_else(|| RunError::NoCertificate(address.url(true)))?;
+        let bound = server::listen(address, flag).await?;
         listeners.extend(
             bound
                 .into_iter()

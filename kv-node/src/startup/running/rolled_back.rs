@@ -34,41 +34,44 @@ use crate::{
 };
 
 /// The name of the control call.
-const CALL: &str = "promised";
+const CALL_NAME: &str = "promised";
 /// How long the other members have to show that they have a quorum, in election timeouts. They may
 /// need an election first.
-const QUORUM_WITHIN_ELECTIONS: u32 = 10;
+const QUORUM_WAIT_ELECTION_TIMEOUTS: u32 = 10;
 
-/// Asks a node what a member has promised it.
+/// Requests a member's promise: the highest term and log index that it has acknowledged.
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct PromiseRequest {
     cluster_id: u64,
     node_id: u64,
 }
 
 /// Adds the call with which starting members ask for their promises.
-pub(super) fn add_to(calls: Calls, cluster_id: u64, network: &Network) -> Calls {
+pub(super) fn register_handler(calls: Calls, cluster_id: u64, network: &Network) -> Calls {
     calls.within_history(
-        CALL,
+        CALL_NAME,
         network.history(),
         network.promises(),
-        move |promises, asked: Question| async move {
-            let is_ours = asked.cluster_id == cluster_id;
-            Ok(is_ours.then(|| promises.latest_for(asked.node_id)))
+        move |promises, request: PromiseRequest| async move {
+            let is_same_cluster = request.cluster_id == cluster_id;
+            Ok(is_same_cluster.then(|| promises.latest_for(request.node_id)))
         },
     )
 }
 
 /// How far this node has got according to its disk. A store that came from a snapshot can be ahead
 /// of the log.
-fn kept(wal: &Wal, store: &Store) -> Result<Promise, StorageError> {
+fn persisted_promise(wal: &Wal, store: &Store) -> Result<Promise, StorageError> {
     let vote: Option<Vote> = wal.vote().map(|vote| format::decode(&vote)).transpose()?;
     let applied = RaftPoint::of(store)?.last_applied.as_ref().map(position);
-    let ends = [wal.last(), wal.purged(), applied].into_iter().flatten();
-    let voted = vote.map_or(0, |vote| vote.leader_id.term);
+    let positions = [wal.last(), wal.purged(), applied].into_iter().flatten();
+    let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
     Ok(Promise {
-        term: ends.clone().map(|end| end.term).fold(voted, u64::max),
-        index: ends.map(|end| end.index).max(),
+        term: positions
+            .clone()
+            .map(|end| end.term)
+            .fold(vote_term, u64::max),
+        index: positions.map(|end| end.index).max(),
     })
 }
 
@@ -86,32 +89,45 @@ impl Running {
         if identity.rolled_back {
             return Err(RunError::RolledBack(identity.node_id));
         }
-        self.catch_up_vote(wal, store).await?;
+
+        self.advance_vote_past_applied_term(wal, store).await?;
         // Only now have the log and the store confirmed the IDs, which an earlier release has
         // stored without a checksum.
         self.local.lock().heal();
-        let question = Question {
+
+        let request = PromiseRequest {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
         };
-        let question = &WithLog::of(&self.history, question);
-        let limit = self.settings.timing().1 / 2;
-        let ask = |(_, peer): (u64, Member)| async move {
-            let asked = client.call::<Option<Promise>>(peer.address()?, CALL, question, limit);
-            Some((timeout(limit, asked).await.ok()?.ok()??, peer.name))
+        let request = &WithLog::of(&self.history, request);
+        let (_, election_timeout) = self.settings.timing();
+        let call_timeout = election_timeout / 2;
+        let responses = join_all(
+            self.other_members()
+                .into_iter()
+                .map(|(_, peer)| async move {
+                    let call = client.call::<Option<Promise>>(
+                        peer.address()?,
+                        CALL_NAME,
+                        request,
+                        call_timeout,
+                    );
+                    match timeout(call_timeout, call).await {
+                        Ok(Ok(Some(promise))) => Some((promise, peer.name)),
+                        _ => None,
+                    }
+                }),
+        )
+        .await;
+
+        let persisted = persisted_promise(wal, store)?;
+        let (promised, peer) = match responses.into_iter().flatten().max() {
+            Some((promised, peer)) if promised > persisted => (promised, peer),
+            _ => return Ok(()),
         };
-        let answers = join_all(self.others().into_iter().map(ask)).await;
-        let kept = kept(wal, store)?;
-        let Some((promised, peer)) = answers
-            .into_iter()
-            .flatten()
-            .max()
-            .filter(|(promised, _)| *promised > kept)
-        else {
-            return Ok(());
-        };
+
         tracing::error!(
-            "the data directory ends at {kept}, but {peer:?} has seen this member at {promised}"
+            "the data directory ends at {persisted}, but {peer:?} has seen this member at {promised}"
         );
         block_in_place(|| {
             self.local
@@ -130,8 +146,9 @@ impl Running {
         heartbeats: HeartbeatResponder,
     ) -> impl Future<Output = ()> + use<> {
         let local = self.local.clone();
-        let refused = node.inner.refused.clone();
-        let why = RunError::RolledBack(node.identity().member_id).to_string();
+        let rejection_tx = node.inner.refused.clone();
+        let reason = RunError::RolledBack(node.identity().member_id).to_string();
+
         async move {
             heartbeats.wait_for_rollback().await;
             if let Err(error) =
@@ -139,7 +156,7 @@ impl Running {
             {
                 tracing::warn!(%error, "cannot record that the data directory is an older copy");
             }
-            refused.send_replace(Some(Refused::Never(why)));
+            rejection_tx.send_replace(Some(Refused::Never(reason)));
         }
     }
 
@@ -150,36 +167,45 @@ impl Running {
         if self.local.lock().identity().may_be_last_copy {
             return Ok(false);
         }
-        let joins = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
-        let within = self.settings.timing().1 * QUORUM_WITHIN_ELECTIONS;
-        if !joins
-            || self.others().is_empty()
-            || timeout(within, self.others_have_quorum(env)).await.is_err()
+
+        let uses_discovery = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
+        let (_, election_timeout) = self.settings.timing();
+        let quorum_timeout = election_timeout * QUORUM_WAIT_ELECTION_TIMEOUTS;
+        if !uses_discovery
+            || self.other_members().is_empty()
+            || timeout(quorum_timeout, self.wait_for_peer_quorum(env))
+                .await
+                .is_err()
         {
             return Ok(false);
         }
         let Some(is_superseded) = self.is_superseded(env).await else {
             return Ok(false);
         };
+
         let mut local = self.local.lock();
         // Unlike an older copy, the store beside a damaged log is current, and the new member has
         // yet to get its own.
-        let is_dispensable = is_superseded && local.identity().rolled_back;
-        let store = self.settings.data_dir.join("store");
-        if !is_dispensable && store.exists() {
-            let aside =
-                block_in_place(|| Store::set_aside(&store)).map_err(StorageError::SetAside)?;
-            tracing::warn!(kept_at = %aside.display(), "the old store is kept until you delete it");
+        let can_discard_store = is_superseded && local.identity().rolled_back;
+        let store_dir = self.settings.data_dir.join("store");
+        if !can_discard_store && store_dir.exists() {
+            let new_path =
+                block_in_place(|| Store::set_aside(&store_dir)).map_err(StorageError::SetAside)?;
+            tracing::warn!(kept_at = %new_path.display(), "the old store is kept until you delete it");
         }
+
         block_in_place(|| {
-            local.update(|identity| (identity.removed, identity.left) = (true, true))
+            local.update(|identity| {
+                identity.removed = true;
+                identity.left = true;
+            })
         })?;
         Ok(true)
     }
 
     /// Resolves when a leader has confirmed a read. Raft does not run here, so this member was not
     /// part of its quorum.
-    async fn others_have_quorum(&self, env: &Env) {
+    async fn wait_for_peer_quorum(&self, env: &Env) {
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity.cluster_id.unwrap_or_default();
         let network = &Network::new(
@@ -188,24 +214,26 @@ impl Running {
             env.dial.clone(),
             self.tls.dial.clone(),
         );
-        let (heartbeat, election) = self.settings.timing();
-        let confirms = |(id, peer): (u64, Member)| async move {
-            let mut client = network.connect(id, &peer).ok()?;
-            timeout(election, client.read_index(ReadIndexRequest {}))
-                .await
-                .ok()?
-                .ok()
-        };
-        while join_all(self.others().into_iter().map(confirms))
-            .await
-            .iter()
-            .all(Option::is_none)
-        {
-            sleep(heartbeat).await;
+        let (heartbeat_interval, election_timeout) = self.settings.timing();
+
+        loop {
+            let responses = join_all(self.other_members().into_iter().map(
+                |(id, peer)| async move {
+                    let mut client = network.connect(id, &peer).ok()?;
+                    let call = client.read_index(ReadIndexRequest {});
+                    timeout(election_timeout, call).await.ok()?.ok()
+                },
+            ))
+            .await;
+            if responses.iter().any(Option::is_some) {
+                return;
+            }
+
+            sleep(heartbeat_interval).await;
         }
     }
 
-    fn others(&self) -> Vec<(u64, Member)> {
+    fn other_members(&self) -> Vec<(u64, Member)> {
         let identity = self.local.lock().identity().clone();
         let members = identity.members.into_iter();
         members.filter(|(id, _)| *id != identity.node_id).collect()

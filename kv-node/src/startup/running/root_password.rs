@@ -5,7 +5,7 @@ use std::env;
 use crate::{cli::ConfigError, cluster::bootstrap::Bootstrap};
 
 /// With these, Bitnami's image of etcd enables authentication in a new cluster.
-const VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
+const ROOT_PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
 
 /// Checks the variables of a node without data. One that can only join gets its cluster's users.
 pub(super) fn check(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
@@ -13,7 +13,7 @@ pub(super) fn check(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
         Bootstrap::Static { existing, .. } | Bootstrap::Srv { existing, .. } => !existing,
         Bootstrap::Dynamic { expect, .. } => expect.is_some(),
     };
-    let variable = VARIABLES
+    let variable = ROOT_PASSWORD_VARIABLES
         .into_iter()
         .find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
 

@@ -12,12 +12,13 @@ use sd_notify::NotifyState;
 use crate::node::Node;
 
 /// Reports that the node is up, and then regularly that it works. Ends when it does not.
-pub(super) async fn inform(node: Node) {
+pub(super) async fn report_health(node: Node) {
     notify(NotifyState::Ready);
-    let Some(limit) = sd_notify::watchdog_enabled() else {
+    let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else {
         return;
     };
-    let mut interval = tokio::time::interval(limit / 2);
+
+    let mut interval = tokio::time::interval(watchdog_timeout / 2);
     while node
         .checks()
         .iter()
@@ -29,7 +30,7 @@ pub(super) async fn inform(node: Node) {
 }
 
 /// Reports that the process works, although the node is not up at the moment.
-pub(super) fn wait() {
+pub(super) fn ping_watchdog() {
     notify(NotifyState::Watchdog);
 }
 
@@ -37,16 +38,21 @@ fn notify(state: NotifyState<'_>) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
         return;
     };
-    // `sd_notify::notify` knows only sockets with a path.
-    let send =
-        |address| UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address);
-    if let Err(error) = address(&socket).and_then(send) {
+
+    if let Err(error) = send_state(&socket, state) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 
+/// Replaces `sd_notify::notify`, which supports only sockets with a path.
+fn send_state(socket: &OsStr, state: NotifyState<'_>) -> io::Result<()> {
+    let destination = socket_address(socket)?;
+    UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &destination)?;
+    Ok(())
+}
+
 /// The socket with this path or, after `@`, with this abstract name.
-fn address(socket: &OsStr) -> io::Result<SocketAddr> {
+fn socket_address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
         use std::os::linux::net::SocketAddrExt;

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use axum::Router;
 use kv_process::panics::contained;
 
-use super::{Running, fencing, opening, rolled_back, service_manager, tasks};
+use super::{Running, fencing, readiness, rolled_back, service_manager, tasks};
 use crate::{
     api::{self, server::switch::Front},
     cluster::{
@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// What the APIs and background tasks need besides the [`Node`].
-pub(super) struct Dependencies {
+pub(super) struct ServingDependencies {
     pub(super) network: Network,
     pub(super) client: ControlClient,
     pub(super) survey: LogSurvey,
@@ -54,8 +54,8 @@ pub(super) struct Dependencies {
 
 impl Running {
     /// Starts to serve peers and clients, and starts the background tasks.
-    pub(super) fn serve(&self, node: &Node, deps: &Dependencies, join: bool) {
-        let machine = self.machine(deps.free_bytes.clone());
+    pub(super) fn serve(&self, node: &Node, deps: &ServingDependencies, is_joining: bool) {
+        let machine = self.machine_info(deps.free_bytes.clone());
         let overview = Overview::new(
             node.clone(),
             deps.network.clone(),
@@ -63,19 +63,23 @@ impl Running {
             machine,
         );
         block_in_place(|| tokens::file::load(node, &self.settings.data_dir));
+
         self.serve_peers(node, deps, &overview);
         let member = self.local.lock().seen().member;
         let client_urls = member.client_urls.clone();
-        self.announce(node, deps, member, join);
+        self.announce(node, deps, member, is_joining);
+
         self.start_elections_and_autopilot(node);
         self.start_store_maintenance(node, deps);
-        self.start_copies(node, deps);
+        self.start_backups_and_replication(node, deps);
         self.start_corruption_checks(node, deps);
         self.start_space_reclamation(node, deps);
         self.start_cluster_tasks(node, deps);
         self.start_observers(node, deps, &overview);
+
         self.serve_clients(node, deps, overview, client_urls);
         self.start_token_sharing(node, deps);
+
         let Ids {
             cluster_id,
             member_id,
@@ -90,19 +94,21 @@ impl Running {
     }
 
     /// Installs the Raft service and the control calls on the peer port.
-    fn serve_peers(&self, node: &Node, deps: &Dependencies, overview: &Overview) {
+    fn serve_peers(&self, node: &Node, deps: &ServingDependencies, overview: &Overview) {
         let inner = &node.inner;
         let Ids {
             cluster_id,
             member_id,
         } = inner.ids;
+
         let heartbeats = HeartbeatResponder::new(inner.raft.clone(), inner.wal.clone());
         tasks::spawn_finite(
             node,
             "rollback-detection",
             self.fail_if_rolled_back(node, heartbeats.clone()),
         );
-        let peer = PeerService {
+
+        let peer_service = PeerService {
             raft: inner.raft.clone(),
             store: inner.store.clone(),
             hub: inner.hub.clone(),
@@ -119,10 +125,11 @@ impl Running {
             append_streams: Default::default(),
             stop: closing::shutdown_token(&inner.raft),
         };
+
         let calls = self.control.add_to(Calls::when_up());
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
-        let calls = rolled_back::add_to(calls, cluster_id, &deps.network);
-        let calls = self.watch_for_forks(node, &deps.survey, calls);
+        let calls = rolled_back::register_handler(calls, cluster_id, &deps.network);
+        let calls = self.start_fork_detection(node, &deps.survey, calls);
         let calls = self.duplicate_check(&deps.client).add_to(calls);
         let calls = inner.leases.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
@@ -131,16 +138,20 @@ impl Running {
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
         let calls = archiver::unarchived::add_to(calls, node, &self.settings.copies);
         let calls = tokens::exchange::add_to(calls, node);
-        let reviews = allowance::start(node.clone(), deps.client.clone(), self.local.clone());
-        tasks::spawn(node, "quota-allowance", reviews);
+
+        let allowance_task =
+            allowance::start(node.clone(), deps.client.clone(), self.local.clone());
+        tasks::spawn(node, "quota-allowance", allowance_task);
+
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
-            grpc: peer.into_server(cluster_id, member_id),
+            grpc: peer_service.into_server(cluster_id, member_id),
             rest: calls
                 .router()
                 .merge(api::version_route(self.settings.etcd_version))
                 .merge(deps.faults.clone().unwrap_or_default()),
         });
+
         let transfers = deps.network.snapshot_transfers().clone();
         let stop = self.stop_peers.clone();
         // Not spawned through `tasks`, because it must outlive Raft.
@@ -148,6 +159,7 @@ impl Running {
             stop.cancelled().await;
             transfers.close();
         });
+
         assert!(
             self.control
                 .members
@@ -159,7 +171,7 @@ impl Running {
 
     /// Announces this member to the cluster, and records it if the cluster refuses or removes the
     /// member.
-    fn announce(&self, node: &Node, deps: &Dependencies, member: Member, join: bool) {
+    fn announce(&self, node: &Node, deps: &ServingDependencies, member: Member, is_joining: bool) {
         let inner = &node.inner;
         let Ids {
             cluster_id,
@@ -170,10 +182,10 @@ impl Running {
             cluster_id,
             node_id: member_id,
             member,
-            join,
+            join: is_joining,
             receives_heartbeats: false,
         };
-        let announced = Announced {
+        let announcer = Announced {
             membership: inner.membership.clone(),
             request,
             local: self.local.clone(),
@@ -182,13 +194,14 @@ impl Running {
             network: deps.network.clone(),
             survey: deps.survey.clone(),
         };
-        let refused = inner.refused.clone();
+
+        let rejection_tx = inner.refused.clone();
         let local = self.local.clone();
         let read_index = inner.read_index.clone();
         tasks::spawn_finite(node, "announcement", async move {
-            let why = announced.keep().await;
+            let reason = announcer.keep().await;
             read_index.mark_removed();
-            if why == Refused::Removed
+            if reason == Refused::Removed
                 && let Err(error) = block_in_place(|| {
                     // If this node had asked to leave, and stopped before the response arrived, it
                     // has left.
@@ -200,7 +213,7 @@ impl Running {
             {
                 tracing::warn!(%error, "cannot record the removal");
             }
-            refused.send_replace(Some(why));
+            rejection_tx.send_replace(Some(reason));
         });
     }
 
@@ -208,7 +221,6 @@ impl Running {
     fn start_elections_and_autopilot(&self, node: &Node) {
         let inner = &node.inner;
         let leader_transfer = inner.leader_transfer.clone();
-        let campaign_delay = move || leader_transfer.campaign_delay();
         tasks::spawn(
             node,
             "elections",
@@ -217,22 +229,24 @@ impl Running {
                 inner.heard.clone(),
                 inner.peer_logs.clone(),
                 self.settings.timing(),
-                campaign_delay,
+                move || leader_transfer.campaign_delay(),
             ),
         );
+
         tasks::spawn(node, "autopilot", inner.membership.clone().pilot());
     }
 
     /// Starts the tasks that monitor, verify, repair and compact the store.
-    fn start_store_maintenance(&self, node: &Node, deps: &Dependencies) {
+    fn start_store_maintenance(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
-        let copies = self.settings.copies.clone();
-        if let Some(keeper) =
-            archiver::unarchived::start(node.clone(), copies, deps.client.clone(), &dir)
+        let backup_options = self.settings.copies.clone();
+        if let Some(task) =
+            archiver::unarchived::start(node.clone(), backup_options, deps.client.clone(), &dir)
         {
-            tasks::spawn(node, "unarchived-revisions", keeper);
+            tasks::spawn(node, "unarchived-revisions", task);
         }
+
         tasks::spawn(
             node,
             "disk-space",
@@ -249,6 +263,7 @@ impl Running {
             "scrub",
             scrub::run(inner.store.clone(), deps.unix_time.clone()),
         );
+
         let repairer = Repairer {
             node: node.clone(),
             client: deps.client.clone(),
@@ -256,6 +271,7 @@ impl Running {
             repair_timeout: deps.repair_timeout,
         };
         tasks::spawn(node, "store-repair", repairer.run());
+
         if let Some(retention) = self.settings.retention {
             let dir = self.settings.data_dir.clone();
             tasks::spawn(
@@ -268,7 +284,7 @@ impl Running {
 
     /// Starts scheduled backups, the archiver and standby replication. Full backups are throttled
     /// in favour of writes.
-    fn start_copies(&self, node: &Node, deps: &Dependencies) {
+    fn start_backups_and_replication(&self, node: &Node, deps: &ServingDependencies) {
         if let Some(schedule) = self.settings.backups.clone() {
             tasks::spawn(
                 node,
@@ -281,6 +297,7 @@ impl Running {
                 ),
             );
         }
+
         let options = &self.settings.copies;
         if let Some(archive) = options.archive.clone() {
             let writes = deps.network.snapshot_transfers().write_stats();
@@ -294,6 +311,7 @@ impl Running {
             "archive-policy",
             archiver::policy::run(node.clone(), options.clone()),
         );
+
         tasks::spawn(
             node,
             "standby-replication",
@@ -306,7 +324,7 @@ impl Running {
     }
 
     /// Starts the task that compares this member's data with that of the others.
-    fn start_corruption_checks(&self, node: &Node, deps: &Dependencies) {
+    fn start_corruption_checks(&self, node: &Node, deps: &ServingDependencies) {
         let checks = self.settings.corruption_checks;
         let task = corruption::run(node.clone(), deps.client.clone(), checks);
         if checks.interval.is_some() {
@@ -317,13 +335,14 @@ impl Running {
     }
 
     /// Starts the tasks that free compacted revisions and purge the log.
-    fn start_space_reclamation(&self, node: &Node, deps: &Dependencies) {
+    fn start_space_reclamation(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         tasks::spawn(
             node,
             "sweep",
             sweep::sweep(inner.store.clone(), inner.space.quota_bytes()),
         );
+
         tasks::spawn(
             node,
             "log-size",
@@ -350,7 +369,7 @@ impl Running {
 
     /// Starts the tracking of peers' addresses and versions, lease expiry, health monitoring and
     /// leader transfer.
-    fn start_cluster_tasks(&self, node: &Node, deps: &Dependencies) {
+    fn start_cluster_tasks(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         tasks::spawn(
             node,
@@ -364,8 +383,10 @@ impl Running {
             "fencing",
             fencing::watch_missing_members(node.clone(), deps.client.clone(), self.local.clone()),
         );
+
         tasks::spawn(node, "protocol-versions", inner.releases.clone().follow());
         tasks::spawn_finite(node, "format-upgrade", format::upgrade(node.clone()));
+
         let expiry = Expiry {
             keeper: inner.leases.keeper().clone(),
             proposer: inner.proposer.clone(),
@@ -377,6 +398,7 @@ impl Running {
             "leader-loss",
             leader_changes::detect_leader_loss(inner.leadership.clone()),
         );
+
         let monitor = Monitor {
             raft: inner.raft.clone(),
             network: deps.network.clone(),
@@ -391,6 +413,7 @@ impl Running {
             membership: inner.membership.clone(),
         };
         tasks::spawn(node, "health-monitor", monitor.run());
+
         let leader_transfer = inner.leader_transfer.clone();
         tasks::spawn(
             node,
@@ -400,7 +423,7 @@ impl Running {
     }
 
     /// Starts the tasks that record events, findings, leader changes and the member list.
-    fn start_observers(&self, node: &Node, deps: &Dependencies, overview: &Overview) {
+    fn start_observers(&self, node: &Node, deps: &ServingDependencies, overview: &Overview) {
         let inner = &node.inner;
         tasks::spawn(
             node,
@@ -412,9 +435,11 @@ impl Running {
             "event-sharing",
             contained(overview.clone().share_events()),
         );
+
         if self.settings.diagnoses {
             tasks::spawn(node, "diagnosis", contained(overview.clone().diagnose()));
         }
+
         tasks::spawn(
             node,
             "leader-changes",
@@ -435,7 +460,7 @@ impl Running {
     fn serve_clients(
         &self,
         node: &Node,
-        deps: &Dependencies,
+        deps: &ServingDependencies,
         overview: Overview,
         client_urls: Vec<String>,
     ) {
@@ -445,10 +470,11 @@ impl Running {
         };
         let service = api::client_port(node.clone(), overview, profile, deps.faults.is_some());
         self.admission.start(node.clone(), service.clone());
+
         tasks::spawn_finite(
             node,
             "client-admission",
-            opening::open(
+            readiness::admit_clients_when_ready(
                 node.clone(),
                 client_urls,
                 self.settings.copies.archive.clone(),
@@ -460,23 +486,23 @@ impl Running {
         tasks::spawn_finite(
             node,
             "service-manager",
-            service_manager::inform(node.clone()),
+            service_manager::report_health(node.clone()),
         );
     }
 
     /// Starts the tasks that exchange and save which tokens are in use.
-    fn start_token_sharing(&self, node: &Node, deps: &Dependencies) {
+    fn start_token_sharing(&self, node: &Node, deps: &ServingDependencies) {
         let exchange = tokens::exchange::run(node.clone(), deps.client.clone());
         tasks::spawn(node, "token-exchange", exchange);
 
         let first_round = tokens::exchange::fetch_at_start(node.clone());
         tasks::spawn_finite(node, "first-token-exchange", first_round);
 
-        let saving = tokens::file::run(node.clone(), self.settings.data_dir.clone());
-        tasks::spawn(node, "token-file", saving);
+        let save_task = tokens::file::run(node.clone(), self.settings.data_dir.clone());
+        tasks::spawn(node, "token-file", save_task);
     }
 
-    fn machine(&self, free_bytes: FreeBytes) -> Machine {
+    fn machine_info(&self, free_bytes: FreeBytes) -> Machine {
         Machine {
             data_dir: self.settings.data_dir.clone(),
             shares_data_dir: self.settings.shares_data_dir,
@@ -493,18 +519,19 @@ impl Running {
 
     /// Starts the tasks that compare the log with those of the other members, and adds the call
     /// with which they do the same.
-    fn watch_for_forks(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
-        let (heartbeat, _) = self.settings.timing();
+    fn start_fork_detection(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
+        let (heartbeat_interval, _) = self.settings.timing();
         tasks::spawn(
             node,
             "fork-detection",
-            forks::run(node.clone(), survey.clone(), heartbeat),
+            forks::run(node.clone(), survey.clone(), heartbeat_interval),
         );
         tasks::spawn(
             node,
             "term-history",
             forks::save_terms(self.history.clone(), self.local.clone()),
         );
+
         let node = node.clone();
         log_survey::add_to(calls, &self.history, &self.local, move |cluster_id| {
             (cluster_id == node.identity().cluster_id).then(|| node.log_report())

@@ -25,7 +25,7 @@ use crate::{
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for answering the proposals that other nodes have forwarded to this one, before Raft
 /// stops.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const FORWARDED_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node tries to leave its cluster. After that, it stops and remains a member.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -39,6 +39,7 @@ impl Running {
             );
             return false;
         }
+
         let may_be_last_copy = block_in_place(|| self.local.lock().identity().may_be_last_copy);
         if may_be_last_copy || node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
             tracing::warn!(
@@ -46,15 +47,17 @@ impl Running {
             );
             return false;
         }
+
         let leave = Change::Leave {
             id: node.identity().member_id,
         };
         // The response can be lost, or this node can crash before it arrives. At its next start,
         // the node then finds out that it has left.
-        self.note(|identity| identity.leaving = true);
+        self.update_identity(|identity| identity.leaving = true);
+
         let deadline = Instant::now() + LEAVE_TIMEOUT;
         let mut was_unhealthy = false;
-        let why = loop {
+        let reason = loop {
             match node.change_members(leave.clone(), deadline).await {
                 // If it is no longer a member, an earlier attempt to leave has succeeded.
                 Ok(_) | Err(ChangeError::Refused(Refusal::NotFound)) => break None,
@@ -66,20 +69,21 @@ impl Running {
                 Err(error) => break Some(error),
             }
         };
-        if let Some(why) = why {
-            tracing::warn!(%why, "stopping without leaving the cluster");
+        if let Some(reason) = reason {
+            tracing::warn!(why = %reason, "stopping without leaving the cluster");
             return false;
         }
+
         tracing::info!("this node has left its cluster");
         node.inner.read_index.mark_removed();
-        self.note(|identity| {
+        self.update_identity(|identity| {
             identity.removed = true;
             identity.left = true;
         });
         true
     }
 
-    fn note(&self, change: impl FnOnce(&mut Identity)) {
+    fn update_identity(&self, change: impl FnOnce(&mut Identity)) {
         if let Err(error) = block_in_place(|| self.local.lock().update(change)) {
             tracing::warn!(%error, "cannot record that this node has left");
         }
@@ -88,53 +92,57 @@ impl Running {
     /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the
     /// data directory.
     pub async fn stop(self, node: &Node) {
-        let note_lead = || {
-            if node.inner.leadership.leading_term().is_some() {
-                *node.inner.led_at.lock() = Some(Instant::now());
-            }
-        };
-        note_lead();
+        record_leadership(node);
         node.inner.leader_transfer.leave().await;
+
         self.stop.cancel();
         self.client_servers.close();
         self.client_servers.wait().await;
+
         // Other nodes receive the outcomes of their proposals, which the new leader may not have
         // committed yet.
-        if tokio::time::timeout(ANSWER_TIMEOUT, node.inner.proposer.drain_forwarded())
-            .await
-            .is_err()
+        if tokio::time::timeout(
+            FORWARDED_DRAIN_TIMEOUT,
+            node.inner.proposer.drain_forwarded(),
+        )
+        .await
+        .is_err()
         {
             tracing::warn!(
                 "stopping before all proposals of other nodes are answered: their outcome is unknown"
             );
         }
+
         // Another stopping node may have transferred leadership to this one.
-        note_lead();
+        record_leadership(node);
         // The peer ports stay open for a moment, to deliver those outcomes.
         closing::shutdown_token(&node.inner.raft).cancel();
+
         // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task,
         // which is never cancelled, awaits the shutdown: openraft panics if others await it after
         // the first future has been dropped.
         let raft = node.inner.raft.clone();
-        let stopped = tokio::spawn(async move { raft.shutdown().await });
-        match tokio::time::timeout(STOP_TIMEOUT, stopped).await {
+        let shutdown_task = tokio::spawn(async move { raft.shutdown().await });
+        match tokio::time::timeout(STOP_TIMEOUT, shutdown_task).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::error!(%error, "Raft did not stop cleanly"),
             Err(_) => tracing::warn!("timed out waiting for Raft to stop: closing the log"),
         }
-        self.close().await;
+
+        self.close_ports().await;
         node.inner.background.close();
         node.inner.background.wait().await;
         Box::pin(archiver::upload_last_changes(node, &self.settings.copies)).await;
+
         let store = node.inner.store.clone();
         let wal = node.inner.wal.clone();
         let local = self.local.clone();
         let data_dir = self.settings.data_dir.clone();
         let node = node.clone();
-        let closed = spawn_blocking(move || {
+        let close_task = spawn_blocking(move || {
             tokens::file::save(&node, &data_dir);
-            let synced = store.sync();
-            if synced.is_ok()
+            let sync_result = store.sync();
+            if sync_result.is_ok()
                 && store.trouble().is_none()
                 && let Err(error) = save_index_if_cheap(&store)
             {
@@ -142,9 +150,10 @@ impl Running {
             }
             wal.close();
             local.lock().release();
-            synced
+            sync_result
         });
-        match tokio::time::timeout(STOP_TIMEOUT, closed).await {
+
+        match tokio::time::timeout(STOP_TIMEOUT, close_task).await {
             Ok(Ok(Ok(_))) => {}
             Ok(Ok(Err(error))) => {
                 tracing::warn!(%error, "cannot sync the store; the missing writes will be replayed from the log")
@@ -155,6 +164,7 @@ impl Running {
                 )
             }
         }
+
         tracing::info!("stopped");
     }
 
@@ -171,7 +181,7 @@ impl Running {
         }
     }
 
-    pub(super) async fn close(&self) {
+    pub(super) async fn close_ports(&self) {
         self.stop.cancel();
         self.stop_peers.cancel();
         for servers in [&self.client_servers, &self.peer_servers] {
@@ -179,5 +189,12 @@ impl Running {
             servers.wait().await;
         }
         self.repair_server.withdraw().await;
+    }
+}
+
+/// Records the current time as the last at which this node was the leader, if it is.
+fn record_leadership(node: &Node) {
+    if node.inner.leadership.leading_term().is_some() {
+        *node.inner.led_at.lock() = Some(Instant::now());
     }
 }

@@ -33,21 +33,21 @@ use crate::{
 };
 
 /// Pauses before the peers are asked again for keys. Each attempt reads the store.
-const ASK_PAUSE_MIN: Duration = Duration::from_millis(250);
-const ASK_PAUSE_MAX: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// The store of a starting node.
-pub(super) struct Opened {
+pub(super) struct OpenedStore {
     pub(super) store: Store,
     /// Whether an attempt to replace the store with a snapshot has failed.
-    pub(super) is_replacement_failed: bool,
+    pub(super) has_replacement_failed: bool,
 }
 
-impl From<Store> for Opened {
-    fn from(store: Store) -> Opened {
-        Opened {
+impl From<Store> for OpenedStore {
+    fn from(store: Store) -> OpenedStore {
+        OpenedStore {
             store,
-            is_replacement_failed: false,
+            has_replacement_failed: false,
         }
     }
 }
@@ -59,9 +59,9 @@ impl Running {
         wal: &Wal,
         network: &Network,
         client: &ControlClient,
-    ) -> Result<Opened, RunError> {
+    ) -> Result<OpenedStore, RunError> {
         let identity = self.local.lock().identity().clone();
-        let opening = Opening {
+        let opener = StoreOpener {
             running: self,
             env,
             wal,
@@ -73,19 +73,22 @@ impl Running {
             peers: Peers::of(&identity, client, &self.history),
             identity,
         };
-        let store = opening.open().await?;
-        if let Some(why) = store.damage() {
-            self.last_error.note(why, (env.unix_time)());
+
+        let store = opener.open().await?;
+        if let Some(damage) = store.damage() {
+            self.last_error.note(damage, (env.unix_time)());
         }
+
         match repair::load_error(&store) {
-            Some(reason) => Ok(opening.complete(store, reason).await?.into()),
-            None if repair::was_distrusted(&store) => opening.improve(store).await,
+            Some(reason) => Ok(opener.recover_unloadable(store, reason).await?.into()),
+            None if repair::was_distrusted(&store) => opener.repair_or_replace(store).await,
             None => Ok(store.into()),
         }
     }
 }
 
-struct Opening<'a> {
+/// Opens the store, and repairs or replaces it with the help of the log and the peers.
+struct StoreOpener<'a> {
     running: &'a Running,
     env: &'a Env,
     wal: &'a Wal,
@@ -96,7 +99,7 @@ struct Opening<'a> {
     peers: Peers,
 }
 
-impl Opening<'_> {
+impl StoreOpener<'_> {
     async fn open(&self) -> Result<Store, RunError> {
         let open = self.env.store.clone();
         let dir = self.dir.clone();
@@ -107,7 +110,7 @@ impl Opening<'_> {
     }
 
     /// Tries to repair or replace a store that is damaged but usable.
-    async fn improve(&self, store: Store) -> Result<Opened, RunError> {
+    async fn repair_or_replace(&self, store: Store) -> Result<OpenedStore, RunError> {
         let round = loop {
             match Round::run(&store, &self.peers).await {
                 Ok(round) if round.missing_keys.is_empty() => return Ok(store.into()),
@@ -119,10 +122,11 @@ impl Opening<'_> {
                 }
             }
         };
-        Ok(match self.remedy(&store, &round.donors) {
+
+        Ok(match self.choose_recovery(&store, &round.donors) {
             Remedy::Log => self.set_aside(store).await?.into(),
-            Remedy::Snapshot => Opened {
-                is_replacement_failed: !self.replace(&store, &round.donors).await,
+            Remedy::Snapshot => OpenedStore {
+                has_replacement_failed: !self.replace_with_snapshot(&store, &round.donors).await,
                 store,
             },
             Remedy::Keep => store.into(),
@@ -131,28 +135,30 @@ impl Opening<'_> {
 
     /// Recovers a store whose state cannot be loaded, by fetching keys from peers or by replacing
     /// the store.
-    async fn complete(&self, store: Store, reason: String) -> Result<Store, RunError> {
+    async fn recover_unloadable(&self, store: Store, reason: String) -> Result<Store, RunError> {
         tracing::error!(
             reason,
             "the store is damaged, and its key index is incomplete. {SALVAGE}"
         );
+
         let has_log = self.wal.last().is_some() || self.wal.vote().is_some();
-        let mut pause = ASK_PAUSE_MIN;
+        let mut retry_delay = RETRY_DELAY_MIN;
         loop {
-            let mut donors = Vec::new();
-            if self.fetch_keys(&store, &mut donors).await? {
+            let mut snapshot_sources = Vec::new();
+            if self.fetch_keys(&store, &mut snapshot_sources).await? {
                 return Ok(store);
             }
-            match self.remedy(&store, &donors) {
+
+            match self.choose_recovery(&store, &snapshot_sources) {
                 Remedy::Log => return self.set_aside(store).await,
                 _ if self.peers.is_empty() || !has_log => {
                     return Err(StorageError::StoreDamaged(reason).into());
                 }
-                Remedy::Snapshot if self.replace(&store, &donors).await => {
+                Remedy::Snapshot if self.replace_with_snapshot(&store, &snapshot_sources).await => {
                     tracing::warn!("a snapshot has replaced the damaged store");
                     match block_in_place(|| repair::preserve_replaced_files(&store, &self.dir)) {
-                        Ok(Some(kept)) => {
-                            tracing::warn!(kept_at = %kept.display(), "the old store is kept until you delete it")
+                        Ok(Some(old_store_path)) => {
+                            tracing::warn!(kept_at = %old_store_path.display(), "the old store is kept until you delete it")
                         }
                         Ok(None) => {}
                         Err(error) => tracing::warn!(%error, "cannot keep the old store"),
@@ -161,86 +167,97 @@ impl Opening<'_> {
                 }
                 Remedy::Snapshot | Remedy::Keep => {}
             }
-            let waiting = "the store is damaged: waiting for a member that has the damaged records";
-            tracing::warn!("{waiting}. {SALVAGE}");
-            self.running.progress.send_replace(waiting.to_owned());
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(ASK_PAUSE_MAX);
+
+            let status = "the store is damaged: waiting for a member that has the damaged records";
+            tracing::warn!("{status}. {SALVAGE}");
+            self.running.progress.send_replace(status.to_owned());
+            tokio::time::sleep(retry_delay).await;
+            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
         }
     }
 
-    /// Returns whether the store has its state now. If not, `donors` has the members that may have
-    /// a snapshot.
+    /// Fetches the missing keys from peers. Returns whether the store has its state now. If not,
+    /// `snapshot_sources` has the members that may have a snapshot.
     async fn fetch_keys(
         &self,
         store: &Store,
-        donors: &mut Vec<(u64, Member)>,
+        snapshot_sources: &mut Vec<(u64, Member)>,
     ) -> Result<bool, RunError> {
-        let mut copies = RepairRecords::default();
-        let LoadOutcome::NeedsRecords(gaps) = self.load(store, &copies).await? else {
+        let mut records = RepairRecords::default();
+        let LoadOutcome::NeedsRecords(gaps) = self.load_with_records(store, &records).await? else {
             return Ok(true);
         };
+
         let mut offers = self.peers.offers();
         while let Some((id, member, offer)) = offers.next().await {
-            let before = copies.count();
+            let count_before = records.count();
             if offer.has_records() {
-                self.peers.fetch(&member, &gaps, false, &mut copies).await;
+                self.peers.fetch(&member, &gaps, false, &mut records).await;
             }
-            if copies.count() > before && self.load(store, &copies).await? == LoadOutcome::Loaded {
+            if records.count() > count_before
+                && self.load_with_records(store, &records).await? == LoadOutcome::Loaded
+            {
                 return Ok(true);
             }
-            donors.extend(
-                offer
-                    .has_snapshot(self.purged().unwrap_or(0))
-                    .then_some((id, member)),
-            );
+
+            if offer.has_snapshot(self.purged_index().unwrap_or(0)) {
+                snapshot_sources.push((id, member));
+            }
         }
         Ok(false)
     }
 
-    async fn load(
+    async fn load_with_records(
         &self,
         store: &Store,
-        copies: &RepairRecords,
+        records: &RepairRecords,
     ) -> Result<LoadOutcome, StorageError> {
         let _paused = self.running.repair_server.pause().await;
-        Ok(block_in_place(|| repair::load(store, &self.dir, copies))?)
+        Ok(block_in_place(|| repair::load(store, &self.dir, records))?)
     }
 
-    fn remedy(&self, store: &Store, donors: &[(u64, Member)]) -> Remedy {
-        let is_whole = block_in_place(|| has_whole_log(self.wal, store, &self.identity));
-        Remedy::choose(is_whole, !donors.is_empty())
+    fn choose_recovery(&self, store: &Store, snapshot_sources: &[(u64, Member)]) -> Remedy {
+        let is_log_complete = block_in_place(|| has_whole_log(self.wal, store, &self.identity));
+        Remedy::choose(is_log_complete, !snapshot_sources.is_empty())
     }
 
-    /// Returns a new, empty store.
+    /// Moves the damaged store to another directory, and returns a new, empty one.
     async fn set_aside(&self, store: Store) -> Result<Store, RunError> {
         self.running.repair_server.withdraw().await;
-        let aside = block_in_place(|| {
+        let new_path = block_in_place(|| {
             drop(store);
             Store::set_aside(&self.dir).map_err(StorageError::SetAside)
         })?;
-        tracing::error!(kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it from the log");
+        tracing::error!(kept_at = %new_path.display(), "the store is damaged: setting it aside and rebuilding it from the log");
+
         let store = self.open().await?;
-        repair::load_error(&store).map_or(Ok(store), |reason| {
-            Err(StorageError::StoreDamaged(reason).into())
-        })
+        match repair::load_error(&store) {
+            Some(reason) => Err(StorageError::StoreDamaged(reason).into()),
+            None => Ok(store),
+        }
     }
 
     /// Installs a snapshot. If that fails, the store is as it was.
-    async fn replace(&self, store: &Store, donors: &[(u64, Member)]) -> bool {
+    async fn replace_with_snapshot(
+        &self,
+        store: &Store,
+        snapshot_sources: &[(u64, Member)],
+    ) -> bool {
         let Running {
             repair_server,
             progress,
             ..
         } = self.running;
         progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
+
         repair_server.withdraw().await;
-        let is_replaced = fetch_from_any(store, self.network, donors, self.purged()).await;
+        let is_replaced =
+            fetch_from_any(store, self.network, snapshot_sources, self.purged_index()).await;
         repair_server.offer(self.cluster_id, store).await;
         is_replaced
     }
 
-    fn purged(&self) -> Option<u64> {
+    fn purged_index(&self) -> Option<u64> {
         self.wal.purged().map(|position| position.index)
     }
 }

@@ -11,7 +11,7 @@ use crate::{consensus::raft::closing, node::Node, runtime::blocking::run_on_dedi
 
 /// How long a task is meant to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lifetime {
+enum TaskLifetime {
     UntilShutdown,
     Finite,
 }
@@ -22,7 +22,7 @@ pub(super) fn spawn(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
 ) {
-    let task = supervised(node, name, Lifetime::UntilShutdown, Box::pin(task));
+    let task = wrap_in_supervisor(node, name, TaskLifetime::UntilShutdown, Box::pin(task));
     node.inner.background.spawn(task);
 }
 
@@ -32,7 +32,7 @@ pub(super) fn spawn_finite(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
 ) {
-    let task = supervised(node, name, Lifetime::Finite, Box::pin(task));
+    let task = wrap_in_supervisor(node, name, TaskLifetime::Finite, Box::pin(task));
     node.inner.background.spawn(task);
 }
 
@@ -42,21 +42,22 @@ pub(super) fn spawn_on_own_thread(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
 ) {
-    let task = supervised(node, name, Lifetime::UntilShutdown, Box::pin(task));
+    let task = wrap_in_supervisor(node, name, TaskLifetime::UntilShutdown, Box::pin(task));
     node.inner.background.spawn(run_on_dedicated_thread(task));
 }
 
 /// Takes a boxed task, so that tokio's code for a task is compiled once and not for each caller.
-fn supervised(
+fn wrap_in_supervisor(
     node: &Node,
     name: &'static str,
-    lifetime: Lifetime,
+    lifetime: TaskLifetime,
     task: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
     let closing = closing::shutdown_token(&node.inner.raft);
     let node = node.clone();
-    let may_end = move || lifetime == Lifetime::Finite || is_stopping_or_failed(&node);
-    Box::pin(supervise(name, task, closing, may_end))
+    Box::pin(supervise(name, task, closing, move || {
+        lifetime == TaskLifetime::Finite || is_stopping_or_failed(&node)
+    }))
 }
 
 /// Tasks also return when Raft or the store has failed, or after they have requested a restart.
@@ -84,6 +85,7 @@ async fn supervise(
         () = closing.cancelled() => return,
         () = task => {}
     }
+
     if !may_end() {
         tracing::warn!(
             task = name,
@@ -108,9 +110,9 @@ mod tests {
 
     /// Collects the field `task` of warnings.
     #[derive(Clone, Default)]
-    struct Warnings(Arc<Mutex<Vec<String>>>);
+    struct WarningCollector(Arc<Mutex<Vec<String>>>);
 
-    impl Subscriber for Warnings {
+    impl Subscriber for WarningCollector {
         fn enabled(&self, metadata: &Metadata<'_>) -> bool {
             *metadata.level() == Level::WARN
         }
@@ -135,7 +137,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_task_that_ends_early_is_logged() {
-        let warnings = Warnings::default();
+        let warnings = WarningCollector::default();
         let _guard = tracing::subscriber::set_default(warnings.clone());
         let closing = CancellationToken::new();
         supervise("early", ready(()).boxed(), closing.clone(), || false).await;

@@ -26,16 +26,26 @@ use crate::node::maintenance::backup;
 
 /// What all attempts have in common.
 #[derive(Clone, Copy)]
-pub(super) struct Context<'a> {
+pub(super) struct AttemptContext<'a> {
     pub(super) log: Option<&'a SalvagedLog>,
     /// The highest index that any store is known to have applied.
-    pub(super) reached: u64,
+    pub(super) highest_applied_index: u64,
     pub(super) scratch: &'a Path,
 }
 
+/// What an attempt has lost. The fields are compared in order, and lower is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LossRank {
+    is_partial: bool,
+    lacks_start: bool,
+    lacks_applied_record: bool,
+    missing_writes: u64,
+    affected_keys: usize,
+}
+
 /// A store onto which the log has been replayed.
-pub(crate) struct Attempt {
-    /// The index of the store; `None` if only the log was used.
+pub(crate) struct SalvageAttempt {
+    /// The path of the store's key index; `None` if only the log was used.
     pub(super) source: Option<PathBuf>,
     pub(crate) salvage: Salvage,
     pub(crate) losses: LossReport,
@@ -44,80 +54,83 @@ pub(crate) struct Attempt {
     pub(crate) stored_revision: i64,
     /// The last entry that was applied, and the members then.
     pub(crate) point: RaftPoint,
-    pub(super) replayed: u64,
-    pub(super) missing: Vec<Range<u64>>,
+    pub(super) replayed_entries: u64,
+    pub(super) missing_entries: Vec<Range<u64>>,
     /// The index of the entry that has to follow.
-    next: u64,
+    next_index: u64,
     /// Whether the store has lost the record that says what it should contain.
-    is_guessed: bool,
+    lacks_applied_record: bool,
     problems: Vec<String>,
 }
 
-impl Attempt {
-    pub(super) fn make(
+impl SalvageAttempt {
+    pub(super) fn run(
         candidate: Option<&Candidate>,
-        context: Context<'_>,
+        context: AttemptContext<'_>,
         progress: &mut Progress,
-    ) -> Result<Attempt, SalvageError> {
+    ) -> Result<SalvageAttempt, SalvageError> {
         let applied = candidate.and_then(Candidate::applied);
         let point = RaftPoint::decode(applied.map_or(&[], |applied| &applied.raft));
         let point = point.map_err(|error| SalvageError::Unusable(error.to_string()))?;
-        let salvage = Salvage::read(candidate, context.scratch, &mut |done, all| {
-            progress.advance(done, all)
+        let salvage = Salvage::read(candidate, context.scratch, &mut |done, total| {
+            progress.report_percentage(done, total)
         })?;
-        let stored_index =
-            candidate.map(|found| applied.map_or(found.durable_index, |applied| applied.index));
-        let mut attempt = Attempt {
-            source: candidate.map(|found| found.path.clone()),
+
+        let stored_index = candidate
+            .map(|candidate| applied.map_or(candidate.durable_index, |applied| applied.index));
+        let mut attempt = SalvageAttempt {
+            source: candidate.map(|candidate| candidate.path.clone()),
             stored_index: stored_index.unwrap_or(0),
             stored_revision: salvage.state().revision(),
             salvage,
             losses: LossReport::default(),
             point,
-            is_guessed: candidate.is_some() && applied.is_none(),
-            replayed: 0,
-            missing: Vec::new(),
+            lacks_applied_record: candidate.is_some() && applied.is_none(),
+            replayed_entries: 0,
+            missing_entries: Vec::new(),
             // The log of a restored cluster lacks entry 0, which stands for the backup.
-            next: stored_index.map_or(0, |index| index.saturating_add(1)),
+            next_index: stored_index.map_or(0, |index| index.saturating_add(1)),
             problems: Vec::new(),
         };
-        let log = context.log.filter(|log| !attempt.contradicts(log));
+
+        let log = context.log.filter(|log| !attempt.conflicts_with_log(log));
         if let Some(log) = log {
             attempt.replay(log, progress)?;
         }
-        attempt.conclude(log, context.reached);
+        attempt.compute_losses(log, context.highest_applied_index);
         Ok(attempt)
     }
 
     /// Whether the log has another entry than the one that the store has applied last.
-    fn contradicts(&self, log: &SalvagedLog) -> bool {
-        self.point
-            .last_applied
-            .as_ref()
-            .map(position)
-            .is_some_and(|applied| {
-                let logged = log.entries(applied.index).next().and_then(Result::ok);
-                logged.is_some_and(|entry| {
-                    entry.position.index == applied.index && entry.position != applied
-                })
-            })
+    fn conflicts_with_log(&self, log: &SalvagedLog) -> bool {
+        let Some(applied) = self.point.last_applied.as_ref().map(position) else {
+            return false;
+        };
+        let Some(Ok(entry)) = log.entries(applied.index).next() else {
+            return false;
+        };
+        entry.position.index == applied.index && entry.position != applied
     }
 
     fn replay(&mut self, log: &SalvagedLog, progress: &mut Progress) -> Result<(), SalvageError> {
-        let first = self.next;
-        let all = log.last.map_or(0, |last| last.index.saturating_sub(first));
-        progress.say(format_args!("Applying the log from entry {first}"));
-        if log.uncertain.iter().any(|range| range.end > first) {
+        let first_index = self.next_index;
+        let total = log
+            .last
+            .map_or(0, |last| last.index.saturating_sub(first_index));
+        progress.print_line(format_args!("Applying the log from entry {first_index}"));
+
+        if log.uncertain.iter().any(|range| range.end > first_index) {
             self.problems
                 .push("a later leader may have replaced some entries of the log".into());
             self.salvage.mark_log_gap();
         }
+
         // An entry that cannot be read shows as a gap.
         for entry in log
-            .entries(first)
+            .entries(first_index)
             .filter_map(|read| read.and_then(from_wal).ok())
         {
-            progress.advance(entry.log_id.index - first, all);
+            progress.report_percentage(entry.log_id.index - first_index, total);
             self.apply(entry)?;
         }
         Ok(())
@@ -125,15 +138,16 @@ impl Attempt {
 
     fn apply(&mut self, entry: Entry) -> Result<(), SalvageError> {
         let index = entry.log_id.index;
-        if self.miss_until(index) {
+        if self.record_gap_before(index) {
             self.salvage.mark_log_gap();
         }
+
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => match format::decode_command(&proposal.encoded) {
-                Ok(logged) => {
-                    if let Admission::Apply(logged) = self.point.admit(logged) {
-                        self.salvage.apply(&logged)?;
+                Ok(command) => {
+                    if let Admission::Apply(command) = self.point.admit(command) {
+                        self.salvage.apply(&command)?;
                     }
                 }
                 Err(_) => return Ok(()),
@@ -142,58 +156,74 @@ impl Attempt {
                 self.point.membership = StoredMembership::new(Some(entry.log_id), members);
             }
         }
+
         self.point.last_applied = Some(entry.log_id);
-        self.replayed += 1;
-        self.next = index + 1;
+        self.replayed_entries += 1;
+        self.next_index = index + 1;
         Ok(())
     }
 
     /// Notes the entries that are missing before an index; false if there are none.
-    fn miss_until(&mut self, index: u64) -> bool {
-        let is_gap = self.next < index;
+    fn record_gap_before(&mut self, index: u64) -> bool {
+        let is_gap = self.next_index < index;
         if is_gap {
-            self.missing.push(self.next..index);
-            self.next = index;
+            self.missing_entries.push(self.next_index..index);
+            self.next_index = index;
         }
         is_gap
     }
 
-    fn conclude(&mut self, log: Option<&SalvagedLog>, reached: u64) {
-        let last = log.and_then(|log| log.last).map_or(0, |last| last.index);
-        let lacks_end = self.miss_until(last.max(reached).saturating_add(1));
+    fn compute_losses(&mut self, log: Option<&SalvagedLog>, highest_applied_index: u64) {
+        let last_index = log.and_then(|log| log.last).map_or(0, |entry| entry.index);
+        let lacks_end =
+            self.record_gap_before(last_index.max(highest_applied_index).saturating_add(1));
+
         // With other members, a snapshot or their quorum can put the store ahead of the log.
-        let is_old = last < self.stored_index && self.point.membership.nodes().count() == 1;
-        let open_end = match log {
+        let is_log_stale =
+            last_index < self.stored_index && self.point.membership.nodes().count() == 1;
+        let tail_problem = match log {
             None => Some("there is no log for this store, so its last writes may be missing"),
-            Some(log) if !log.is_end_certain || is_old => Some("the end of the log may be missing"),
+            Some(log) if !log.is_end_certain || is_log_stale => {
+                Some("the end of the log may be missing")
+            }
             Some(_) => None,
         };
-        self.problems.extend(open_end.map(str::to_owned));
-        for gap in &self.missing {
+        self.problems.extend(tail_problem.map(str::to_owned));
+
+        for gap in &self.missing_entries {
             self.problems.push(format!(
                 "entries {} to {} of the log are missing",
                 gap.start,
                 gap.end - 1
             ));
         }
-        self.losses = self.salvage.losses(open_end.is_none() && !lacks_end);
+
+        self.losses = self.salvage.losses(tail_problem.is_none() && !lacks_end);
         self.losses.problems.append(&mut self.problems);
     }
 
     /// Ranks the attempt by what it has lost. Lower is better.
-    pub(super) fn cost(&self) -> (bool, bool, bool, u64, usize) {
+    pub(super) fn loss_rank(&self) -> LossRank {
         let losses = &self.losses;
-        let entries: u64 = self.missing.iter().map(|gap| gap.end - gap.start).sum();
+        let entries: u64 = self
+            .missing_entries
+            .iter()
+            .map(|gap| gap.end - gap.start)
+            .sum();
         // A single entry can stand for a whole backup.
-        let lacks_start =
-            self.missing.first().is_some_and(|gap| gap.start == 0) || losses.key_count == 0;
-        (
-            !losses.is_lossless(),
+        let lacks_start = self
+            .missing_entries
+            .first()
+            .is_some_and(|gap| gap.start == 0)
+            || losses.key_count == 0;
+
+        LossRank {
+            is_partial: !losses.is_lossless(),
             lacks_start,
-            self.is_guessed,
-            entries + losses.missing_records,
-            losses.lost_keys.len() + losses.doubtful_keys.len(),
-        )
+            lacks_applied_record: self.lacks_applied_record,
+            missing_writes: entries + losses.missing_records,
+            affected_keys: losses.lost_keys.len() + losses.doubtful_keys.len(),
+        }
     }
 
     /// The revision of the backup.
@@ -214,20 +244,21 @@ impl Attempt {
     }
 
     /// Writes a backup durably to an empty file. Its path is for error messages.
-    pub(crate) fn write(
+    pub(crate) fn write_backup(
         &self,
         metadata: Vec<MetadataEntry>,
         origin: &BackupOrigin,
-        (mut file, path): (&File, &Path),
+        mut file: &File,
+        path: &Path,
         progress: &mut Progress,
     ) -> Result<(), Error> {
-        progress.say("Writing the backup");
-        let unwritable = |error| Error::Write(path.to_owned(), error);
+        progress.print_line("Writing the backup");
         let compacted = self.losses.compacted;
         let last = self.point.last_applied.as_ref().map(position);
         let applied = last.map_or((0, 0), |last| (last.index, last.term));
-        let mut written = Ok(());
-        let mut bytes = 0;
+
+        let mut write_result = Ok(());
+        let mut written_bytes = 0;
         write_with_origin(
             &etcd::State {
                 compacted,
@@ -237,13 +268,16 @@ impl Attempt {
             origin,
             || self.salvage.records(compacted),
             || self.salvage.authors(compacted),
-            &mut |piece, left| {
-                bytes += piece.len() as u64;
-                progress.advance(bytes, bytes + left);
-                written = file.write_all(&piece);
-                written.is_ok()
+            &mut |chunk, remaining_bytes| {
+                written_bytes += chunk.len() as u64;
+                progress.report_percentage(written_bytes, written_bytes + remaining_bytes);
+                write_result = file.write_all(&chunk);
+                write_result.is_ok()
             },
         )?;
-        written.and_then(|()| file.sync_all()).map_err(unwritable)
+
+        write_result
+            .and_then(|()| file.sync_all())
+            .map_err(|error| Error::Write(path.to_owned(), error))
     }
 }

@@ -10,7 +10,7 @@ use super::error::Error;
 const ROOT: &str = "root";
 
 /// The leases, users and roles of the backup.
-pub(super) fn metadata(
+pub(super) fn backup_metadata(
     salvage: &Salvage,
     losses: &mut LossReport,
     without_auth: bool,
@@ -20,17 +20,19 @@ pub(super) fn metadata(
         .user(ROOT)
         .is_some_and(|user| user.roles.contains(ROOT));
     let may_be_enabled = auth.is_enabled() || has_root || salvage.has_evidence_of_auth();
+
     let mut is_enabled = auth.is_enabled() && !without_auth;
     if losses.is_metadata_doubtful {
         is_enabled = may_be_enabled && !without_auth;
         if is_enabled && !has_root {
-            return Err(Error::NoRoot);
+            return Err(Error::RootUserLost);
         }
         losses.problems.push(format!(
             "leases, users and roles may be missing or out of date; authentication is {} in the backup",
             if is_enabled { "enabled" } else { "disabled" }
         ));
     }
+
     let mut metadata = salvage.metadata();
     for entry in &mut metadata {
         if let MetadataEntry::Auth(AuthMetadata::Settings(settings)) = entry {

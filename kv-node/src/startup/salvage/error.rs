@@ -8,9 +8,9 @@ use kv_store::internals::salvage::SalvageError;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{} exists already: specify another file with --to", .0.display())]
-    Exists(PathBuf),
+    OutputExists(PathBuf),
     #[error("{} is in a directory that must not change: specify a file elsewhere with --to", .0.display())]
-    Inside(PathBuf),
+    OutputInsideSource(PathBuf),
     #[error(
         "{} has neither a store nor a log: specify the --data-dir of a node (with --shared-data-dir, its node-N), or a store.damaged-N",
         .0.display()
@@ -20,12 +20,12 @@ pub enum Error {
         "{} contains an unfinished restore: run `quorate snapshot restore` or `quorate recover` again until it succeeds",
         .0.display()
     )]
-    Unfinished(PathBuf),
+    UnfinishedRestore(PathBuf),
     #[error(
         "its node has not loaded the backup {} yet: start the node, or use that file like any other backup",
         .0.display()
     )]
-    NotLoaded(PathBuf),
+    BackupNotLoaded(PathBuf),
     #[error("{} is in use by another process: stop its node first", .0.display())]
     InUse(PathBuf),
     #[error("cannot read {}", .0.display())]
@@ -48,10 +48,10 @@ pub enum Error {
     #[error("cannot read the store, or write temporary files")]
     Store(#[from] SalvageError),
     #[error("no key can be salvaged: use another member's directory, or a backup\n{}", .0.join("\n"))]
-    Nothing(Vec<String>),
+    NoSalvageableKeys(Vec<String>),
     #[error(
         "authentication may have been enabled, but the root user is lost, so nobody could manage the restored cluster. \
          --without-auth writes a backup whose cluster lets everybody read and write all keys"
     )]
-    NoRoot,
+    RootUserLost,
 }

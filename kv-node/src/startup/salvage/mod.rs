@@ -3,7 +3,7 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `site` | finds and locks the stores and the log |
+//! | `source` | finds and locks the stores and the log |
 //! | `attempt` | applies the log to one state of a store |
 //! | `search` | chooses the attempt that loses least |
 //! | `auth` | enables authentication in the backup if damage may have hidden that it was enabled |
@@ -18,7 +18,7 @@ pub(super) mod progress;
 mod report;
 pub(super) mod scratch;
 pub(super) mod search;
-pub(super) mod site;
+pub(super) mod source;
 
 use std::{
     fs::{self, File},
@@ -30,10 +30,13 @@ use std::{
 use kv_backup::internals::BackupOrigin;
 use kv_process::{errln, private};
 
-use self::{error::Error, progress::Progress, report::Report, scratch::Scratch, site::Site};
+use self::{
+    error::Error, progress::Progress, report::SalvageReport, scratch::ScratchDir,
+    source::SalvageSource,
+};
 
 /// The exit code if the backup was written, but lacks something.
-const PARTIAL: u8 = 3;
+const EXIT_CODE_PARTIAL: u8 = 3;
 
 /// Arguments of `salvage`.
 #[derive(Debug, Clone, clap::Args)]
@@ -55,11 +58,11 @@ pub struct Args {
     without_auth: bool,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", default_value = "simple")]
-    write_out: Format,
+    write_out: OutputFormat,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Format {
+enum OutputFormat {
     Simple,
     Json,
 }
@@ -70,8 +73,8 @@ enum Format {
 /// If no backup was written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     salvage(args).map_err(|error| match error {
-        Error::NoData(_) | Error::Nothing(_) => {
-            site::pending_restore(&args.data_dir).unwrap_or(error)
+        Error::NoData(_) | Error::NoSalvageableKeys(_) => {
+            source::pending_restore_error(&args.data_dir).unwrap_or(error)
         }
         error => error,
     })
@@ -79,67 +82,73 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
 fn salvage(args: &Args) -> Result<ExitCode, Error> {
     private::keep_all();
-    let unwritable = |error| Error::Write(args.to.clone(), error);
+    let write_error = |error| Error::Write(args.to.clone(), error);
     if args.to.symlink_metadata().is_ok() {
-        return Err(Error::Exists(args.to.clone()));
+        return Err(Error::OutputExists(args.to.clone()));
     }
-    let site = Site::lock(&args.data_dir, args.wal_dir.as_deref())?;
-    let folder = folder_of(&args.to).map_err(unwritable)?;
-    if site.contains(&folder) {
-        return Err(Error::Inside(args.to.clone()));
+
+    let source = SalvageSource::lock(&args.data_dir, args.wal_dir.as_deref())?;
+    let output_dir = canonical_parent(&args.to).map_err(write_error)?;
+    if source.contains(&output_dir) {
+        return Err(Error::OutputInsideSource(args.to.clone()));
     }
-    let scratch = Scratch::create(&folder).map_err(unwritable)?;
-    let mut progress = Progress::shown();
-    let log = site.read_log(&mut progress)?;
-    let mut best = search::best(&site, log.as_ref(), scratch.path(), &mut progress)?;
+
+    let scratch = ScratchDir::create(&output_dir).map_err(write_error)?;
+    let mut progress = Progress::visible();
+    let log = source.read_log(&mut progress)?;
+    let mut best = search::find_best_attempt(&source, log.as_ref(), scratch.path(), &mut progress)?;
     if let Some(problem) = best.origin().incomplete {
         best.losses.problems.push(problem);
         best.losses.has_unknown_keys = true;
     }
     if !best.losses.is_lossless() && best.losses.key_count == 0 {
-        return Err(Error::Nothing(best.losses.problems));
+        return Err(Error::NoSalvageableKeys(best.losses.problems));
     }
-    let metadata = auth::metadata(&best.salvage, &mut best.losses, args.without_auth)?;
-    let report = Report::of(&best, &args.to);
-    let logged = site
+
+    let metadata = auth::backup_metadata(&best.salvage, &mut best.losses, args.without_auth)?;
+    let report = SalvageReport::new(&best, &args.to);
+    let identity_lineage = source
         .identity
         .as_ref()
         .and_then(|identity| identity.terms.as_ref()?.lineage);
     let origin = BackupOrigin {
-        lineage_id: best.origin().lineage_id.or(logged),
-        incomplete: report.mark(),
+        lineage_id: best.origin().lineage_id.or(identity_lineage),
+        incomplete: report.incomplete_reason(),
         ..best.origin()
     };
-    let ready = scratch.path().join("backup");
-    let file = File::create_new(&ready).map_err(unwritable)?;
-    best.write(metadata, &origin, (&file, ready.as_path()), &mut progress)?;
-    publish(&ready, &args.to, &folder).map_err(unwritable)?;
-    let printed = match args.write_out {
-        Format::Simple => report.print(),
-        Format::Json => report.print_json(),
+
+    let temp_path = scratch.path().join("backup");
+    let file = File::create_new(&temp_path).map_err(write_error)?;
+    best.write_backup(metadata, &origin, &file, &temp_path, &mut progress)?;
+    move_into_place(&temp_path, &args.to, &output_dir).map_err(write_error)?;
+
+    let print_result = match args.write_out {
+        OutputFormat::Simple => report.print(),
+        OutputFormat::Json => report.print_json(),
     };
     // The exit code is about the backup, which exists now.
-    if let Err(error) = printed {
+    if let Err(error) = print_result {
         errln!("the backup was written, but its report cannot be printed: {error}");
     }
+
     Ok(if best.losses.is_lossless() {
         ExitCode::SUCCESS
     } else {
-        PARTIAL.into()
+        EXIT_CODE_PARTIAL.into()
     })
 }
 
-fn folder_of(file: &Path) -> io::Result<PathBuf> {
+fn canonical_parent(file: &Path) -> io::Result<PathBuf> {
     let file = std::path::absolute(file)?;
     file.parent().unwrap_or(&file).canonicalize()
 }
 
-/// Moves the finished backup to `to`, unless that path has been created meanwhile.
-fn publish(ready: &Path, to: &Path, folder: &Path) -> io::Result<()> {
-    match fs::hard_link(ready, to) {
+/// Moves the finished backup to `target`, unless that path has been created meanwhile.
+fn move_into_place(temp_path: &Path, target: &Path, output_dir: &Path) -> io::Result<()> {
+    match fs::hard_link(temp_path, target) {
         // Some file systems have no links.
-        Err(_) if to.symlink_metadata().is_err() => fs::rename(ready, to)?,
-        linked => linked?,
+        Err(_) if target.symlink_metadata().is_err() => fs::rename(temp_path, target)?,
+        result => result?,
     }
-    File::open(folder)?.sync_all()
+    File::open(output_dir)?.sync_all()
 }

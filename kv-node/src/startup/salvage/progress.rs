@@ -7,32 +7,42 @@ use std::{
 
 use kv_process::{errln, plain::Plain};
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Has the time of its last line, unless it is hidden.
-pub(crate) struct Progress(Option<Instant>);
+/// Prints the current step and its percentage.
+pub(crate) struct Progress {
+    /// `None` if the output is hidden.
+    last_printed_at: Option<Instant>,
+}
 
 impl Progress {
-    pub(crate) fn shown() -> Progress {
-        Progress(Some(Instant::now()))
+    pub(crate) fn visible() -> Progress {
+        Progress {
+            last_printed_at: Some(Instant::now()),
+        }
     }
 
     pub(crate) fn hidden() -> Progress {
-        Progress(None)
+        Progress {
+            last_printed_at: None,
+        }
     }
 
-    pub(super) fn say(&mut self, line: impl Display) {
-        if let Some(last) = &mut self.0 {
+    pub(super) fn print_line(&mut self, line: impl Display) {
+        if let Some(last) = &mut self.last_printed_at {
             errln!("{}", Plain(line));
             *last = Instant::now();
         }
     }
 
-    pub(super) fn advance(&mut self, done: u64, all: u64) {
-        if self.0.is_some_and(|last| last.elapsed() >= INTERVAL) {
-            self.say(format_args!(
+    pub(super) fn report_percentage(&mut self, done: u64, total: u64) {
+        if self
+            .last_printed_at
+            .is_some_and(|last| last.elapsed() >= REPORT_INTERVAL)
+        {
+            self.print_line(format_args!(
                 "  {} %",
-                done.saturating_mul(100) / all.max(1)
+                done.saturating_mul(100) / total.max(1)
             ));
         }
     }

@@ -12,53 +12,57 @@ use kv_process::{
 };
 use serde::{Serialize, Serializer};
 
-use super::attempt::Attempt;
+use super::attempt::SalvageAttempt;
 
 /// The result of a salvage. The serialized fields are the output of `-w json`.
 #[derive(Serialize)]
-pub(super) struct Report<'a> {
+pub(super) struct SalvageReport<'a> {
     #[serde(skip)]
     file: &'a Path,
     #[serde(skip)]
     is_standby: bool,
+    /// Whether nothing is lost.
     whole: bool,
     revision: i64,
     keys: usize,
     source: Option<String>,
     replayed_entries: u64,
-    #[serde(serialize_with = "in_base64")]
+    #[serde(serialize_with = "serialize_base64")]
     lost: &'a [Bytes],
-    #[serde(serialize_with = "in_base64")]
+    /// Keys that are in the backup, but may be out of date or deleted.
+    #[serde(serialize_with = "serialize_base64")]
     doubtful: &'a [Bytes],
+    /// Whether further keys are lost, whose names are unknown.
     unnamed_keys: bool,
-    unknown_revisions: Vec<Span<i64>>,
-    missing_entries: Vec<Span<u64>>,
+    unknown_revisions: Vec<InclusiveRange<i64>>,
+    missing_entries: Vec<InclusiveRange<u64>>,
     problems: &'a [String],
     members: usize,
 }
 
 #[derive(Serialize)]
-struct Span<T> {
+struct InclusiveRange<T> {
     first: T,
     last: T,
 }
 
-fn in_base64<S: Serializer>(keys: &[Bytes], serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_base64<S: Serializer>(keys: &[Bytes], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(keys.iter().map(|key| BASE64_STANDARD.encode(key)))
 }
 
-impl<'a> Report<'a> {
-    pub(super) fn of(attempt: &'a Attempt, file: &'a Path) -> Report<'a> {
+impl<'a> SalvageReport<'a> {
+    pub(super) fn new(attempt: &'a SalvageAttempt, file: &'a Path) -> SalvageReport<'a> {
         let losses = &attempt.losses;
-        let revisions = losses.unknown_revisions.iter().map(|range| Span {
+        let revisions = losses.unknown_revisions.iter().map(|range| InclusiveRange {
             first: *range.start(),
             last: *range.end(),
         });
-        let entries = attempt.missing.iter().map(|range| Span {
+        let entries = attempt.missing_entries.iter().map(|range| InclusiveRange {
             first: range.start,
             last: range.end - 1,
         });
-        Report {
+
+        SalvageReport {
             file,
             is_standby: attempt.origin().is_standby,
             whole: losses.is_lossless(),
@@ -68,7 +72,7 @@ impl<'a> Report<'a> {
                 .source
                 .as_ref()
                 .map(|path| path.display().to_string()),
-            replayed_entries: attempt.replayed,
+            replayed_entries: attempt.replayed_entries,
             lost: &losses.lost_keys,
             doubtful: &losses.doubtful_keys,
             unnamed_keys: losses.has_unknown_keys,
@@ -80,13 +84,13 @@ impl<'a> Report<'a> {
     }
 
     /// What the backup itself says about its losses, if it has any.
-    pub(super) fn mark(&self) -> Option<String> {
-        (!self.whole).then(|| {
-            format!(
-                "`quorate salvage` wrote it with losses; {}",
-                self.losses().join("; ")
-            )
-        })
+    pub(super) fn incomplete_reason(&self) -> Option<String> {
+        if self.whole {
+            return None;
+        }
+
+        let details = self.loss_lines().join("; ");
+        Some(format!("`quorate salvage` wrote it with losses; {details}"))
     }
 
     pub(super) fn print_json(&self) -> io::Result<()> {
@@ -96,33 +100,39 @@ impl<'a> Report<'a> {
     /// The summary comes last, because the lists can be long.
     pub(super) fn print(&self) -> io::Result<()> {
         for (label, keys) in [("doubtful", self.doubtful), ("lost", self.lost)] {
-            keys.iter()
-                .try_for_each(|key| print(format!("{label:8}  {}\n", Quoted(key))))?;
+            for key in keys {
+                print(format!("{label:8}  {}\n", QuotedKey(key)))?;
+            }
         }
-        self.summary()
-            .iter()
-            .try_for_each(|line| print(format!("{}\n", Plain(line))))
+
+        for line in &self.summary_lines() {
+            print(format!("{}\n", Plain(line)))?;
+        }
+        Ok(())
     }
 
-    fn summary(&self) -> Vec<String> {
+    fn summary_lines(&self) -> Vec<String> {
         let keys = count(self.keys, "key");
         let mut lines = vec![format!(
             "Saved {keys} at revision {} in {}.",
             self.revision,
             self.file.display()
         )];
+
         if self.whole {
             lines.push("The backup is complete: it has everything that this member had.".into());
         } else {
             lines.push("The backup is partial:".into());
-            lines.extend(self.losses().iter().map(|loss| format!("  - {loss}")));
+            lines.extend(self.loss_lines().iter().map(|loss| format!("  - {loss}")));
         }
+
         if self.members > 1 {
             lines.push("Other members may have later writes, and the last ones here may never have been acknowledged.".into());
         }
         if self.is_standby {
             lines.push("Its cluster was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones.".into());
         }
+
         let flags = if self.whole {
             ""
         } else {
@@ -135,7 +145,7 @@ impl<'a> Report<'a> {
         lines
     }
 
-    fn losses(&self) -> Vec<String> {
+    fn loss_lines(&self) -> Vec<String> {
         let mut lines = vec![
             format!(
                 "lost (not in the backup): {}{}",
@@ -151,7 +161,8 @@ impl<'a> Report<'a> {
                 count(self.doubtful.len(), "key")
             ),
         ];
-        for Span { first, last } in &self.unknown_revisions {
+
+        for InclusiveRange { first, last } in &self.unknown_revisions {
             let revisions = if first == last {
                 format!("revision {first}")
             } else {
@@ -161,15 +172,16 @@ impl<'a> Report<'a> {
                 "it is not known which keys were written in {revisions}"
             ));
         }
+
         lines.extend_from_slice(self.problems);
         lines
     }
 }
 
 /// Displays a key unambiguously on one line.
-struct Quoted<'a>(&'a [u8]);
+struct QuotedKey<'a>(&'a [u8]);
 
-impl fmt::Display for Quoted<'_> {
+impl fmt::Display for QuotedKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("\"")?;
         for chunk in self.0.utf8_chunks() {
@@ -185,8 +197,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_stays_text() {
+    fn quoted_key_escapes_control_characters_and_invalid_utf8() {
         let key = ["ä\n\x1b[2J\u{202e}\"\\".as_bytes(), b"\xff"].concat();
-        assert_eq!(Quoted(&key).to_string(), r#""ä\n\x1b[2J\u202e\"\\\xff""#);
+        assert_eq!(QuotedKey(&key).to_string(), r#""ä\n\x1b[2J\u202e\"\\\xff""#);
     }
 }

@@ -9,14 +9,14 @@ use std::{
 
 use kv_process::errln;
 
-/// Only this user can read it, and it is removed when this is dropped.
-pub(crate) struct Scratch(PathBuf);
+/// A temporary directory that only this user can read. It is removed on drop.
+pub(crate) struct ScratchDir(PathBuf);
 
-impl Scratch {
-    pub(crate) fn create(parent: &Path) -> io::Result<Scratch> {
+impl ScratchDir {
+    pub(crate) fn create(parent: &Path) -> io::Result<ScratchDir> {
         let path = parent.join(format!("quorate-salvage-{:08x}", rand::random::<u32>()));
         DirBuilder::new().mode(0o700).create(&path)?;
-        Ok(Scratch(path))
+        Ok(ScratchDir(path))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -24,7 +24,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             errln!(

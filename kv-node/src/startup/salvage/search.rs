@@ -7,90 +7,96 @@ use kv_store::internals::salvage::{Candidate, CandidateSearch, SalvageError};
 use kv_wal::internals::SalvagedLog;
 
 use super::{
-    attempt::{Attempt, Context},
+    attempt::{AttemptContext, SalvageAttempt},
     error::Error,
     progress::Progress,
-    site::Site,
+    source::SalvageSource,
 };
 use crate::data_dir::is_out_of_space;
 
-struct Search<'a> {
-    context: Context<'a>,
+struct AttemptSearch<'a> {
+    context: AttemptContext<'a>,
     /// A directory that was emptied for a new member can keep the damaged stores of another
     /// cluster.
     cluster_id: Option<u64>,
-    best: Option<Attempt>,
+    best: Option<SalvageAttempt>,
     failures: Vec<String>,
 }
 
-/// The best state that can be recovered from a site.
-pub(crate) fn best(
-    site: &Site,
+/// The best state that can be recovered from the stores and the log.
+pub(crate) fn find_best_attempt(
+    source: &SalvageSource,
     log: Option<&SalvagedLog>,
-    scratch: &Path,
+    scratch_dir: &Path,
     progress: &mut Progress,
-) -> Result<Attempt, Error> {
-    search(site, log, scratch, progress).map_err(|error| match error {
+) -> Result<SalvageAttempt, Error> {
+    try_candidates(source, log, scratch_dir, progress).map_err(|error| match error {
         // Only the temporary files are written.
         Error::Store(SalvageError::Io(error)) if is_out_of_space(&error) => {
-            Error::Write(scratch.to_owned(), error)
+            Error::Write(scratch_dir.to_owned(), error)
         }
         error => error,
     })
 }
 
-fn search(
-    site: &Site,
+fn try_candidates(
+    source: &SalvageSource,
     log: Option<&SalvagedLog>,
-    scratch: &Path,
+    scratch_dir: &Path,
     progress: &mut Progress,
-) -> Result<Attempt, Error> {
+) -> Result<SalvageAttempt, Error> {
     let mut remains = CandidateSearch::default();
-    let mut search = Search {
-        context: Context {
+    let mut search = AttemptSearch {
+        context: AttemptContext {
             log,
-            reached: 0,
-            scratch,
+            highest_applied_index: 0,
+            scratch: scratch_dir,
         },
-        cluster_id: site
+        cluster_id: source
             .identity
             .as_ref()
             .and_then(|identity| identity.cluster_id),
         best: None,
         failures: Vec::new(),
     };
+
     // The first copy of an index is the manifest, so sled only sees damaged files if it must.
-    for copies in [1, usize::MAX] {
+    for copies_max in [1, usize::MAX] {
         if search.is_done() {
             break;
         }
-        let known = remains.candidates.len();
-        for store in &site.stores {
-            progress.say(format_args!("Looking for indexes in {}", store.display()));
-            search.add_candidates(store, copies, &mut remains)?;
+
+        let known_count = remains.candidates.len();
+        for store in &source.stores {
+            progress.print_line(format_args!("Looking for indexes in {}", store.display()));
+            search.add_candidates(store, copies_max, &mut remains)?;
         }
-        let mut new: Vec<_> = remains.candidates[known..]
+
+        let mut new_candidates: Vec<_> = remains.candidates[known_count..]
             .iter()
-            .filter(|found| !found.is_empty())
+            .filter(|candidate| !candidate.is_empty())
             .collect();
-        new.sort_by_key(|found| Reverse(applied_index(found)));
-        for candidate in new {
-            search.attempt(Some(candidate), progress)?;
+        new_candidates.sort_by_key(|candidate| Reverse(applied_index(candidate)));
+        for candidate in new_candidates {
+            search.try_candidate(Some(candidate), progress)?;
         }
     }
+
     // An operator who names a store does not want another cluster's log in its place.
-    if !(site.is_store
+    let is_foreign_store = source.is_store
         && remains
             .candidates
             .iter()
-            .any(|found| search.is_foreign(found)))
-    {
-        search.attempt(None, progress)?;
+            .any(|candidate| search.is_from_other_cluster(candidate));
+    if !is_foreign_store {
+        search.try_candidate(None, progress)?;
     }
+
     let mut failures = [remains.failures, search.failures].concat();
     let Some(mut best) = search.best else {
-        return Err(Error::Nothing(failures));
+        return Err(Error::NoSalvageableKeys(failures));
     };
+
     if !best.losses.is_lossless() {
         if remains.candidates.iter().all(Candidate::is_empty) {
             failures.push(
@@ -108,14 +114,14 @@ fn applied_index(candidate: &Candidate) -> u64 {
     candidate.applied().map_or(0, |applied| applied.index)
 }
 
-impl Search<'_> {
+impl AttemptSearch<'_> {
     fn is_done(&self) -> bool {
         self.best
             .as_ref()
             .is_some_and(|best| best.losses.is_lossless())
     }
 
-    fn is_foreign(&self, candidate: &Candidate) -> bool {
+    fn is_from_other_cluster(&self, candidate: &Candidate) -> bool {
         candidate
             .cluster_id()
             .is_some_and(|id| Some(id) != self.cluster_id)
@@ -125,27 +131,31 @@ impl Search<'_> {
     fn add_candidates(
         &mut self,
         store: &Path,
-        copies: usize,
+        copies_max: usize,
         remains: &mut CandidateSearch,
     ) -> Result<(), SalvageError> {
-        let durable_index = remains.search(store, copies, self.context.scratch)?;
-        let own = || {
+        let durable_index = remains.search(store, copies_max, self.context.scratch)?;
+        let store_candidates = || {
             remains
                 .candidates
                 .iter()
-                .filter(|found| found.path.starts_with(store))
+                .filter(|candidate| candidate.path.starts_with(store))
         };
+
         self.cluster_id = self
             .cluster_id
-            .or_else(|| own().find_map(Candidate::cluster_id));
-        if !own().any(|found| self.is_foreign(found)) {
-            let reached = own().map(applied_index).fold(durable_index, u64::max);
-            self.context.reached = self.context.reached.max(reached);
+            .or_else(|| store_candidates().find_map(Candidate::cluster_id));
+        if !store_candidates().any(|candidate| self.is_from_other_cluster(candidate)) {
+            let highest_index = store_candidates()
+                .map(applied_index)
+                .fold(durable_index, u64::max);
+            self.context.highest_applied_index =
+                self.context.highest_applied_index.max(highest_index);
         }
         Ok(())
     }
 
-    fn attempt(
+    fn try_candidate(
         &mut self,
         candidate: Option<&Candidate>,
         progress: &mut Progress,
@@ -153,26 +163,29 @@ impl Search<'_> {
         if self.is_done() {
             return Ok(());
         }
-        let name = candidate.map_or("the log alone".into(), |found| {
-            found.path.display().to_string()
+
+        let name = candidate.map_or("the log alone".into(), |candidate| {
+            candidate.path.display().to_string()
         });
-        if candidate.is_some_and(|found| self.is_foreign(found)) {
+        if candidate.is_some_and(|candidate| self.is_from_other_cluster(candidate)) {
             let failure = format!(
                 "{name} belongs to another cluster: to salvage that, move its store elsewhere"
             );
-            progress.say(&failure);
+            progress.print_line(&failure);
             self.failures.push(failure);
             return Ok(());
         }
-        progress.say(format_args!("Trying {name}"));
-        match Attempt::make(candidate, self.context, progress) {
-            Ok(new) => {
-                self.best = self
+
+        progress.print_line(format_args!("Trying {name}"));
+        match SalvageAttempt::run(candidate, self.context, progress) {
+            Ok(result) => {
+                let is_better = self
                     .best
-                    .take()
-                    .into_iter()
-                    .chain([new])
-                    .min_by_key(Attempt::cost)
+                    .as_ref()
+                    .is_none_or(|current| result.loss_rank() < current.loss_rank());
+                if is_better {
+                    self.best = Some(result);
+                }
             }
             Err(SalvageError::Unusable(reason)) => self.failures.push(format!("{name}: {reason}")),
             Err(error) => return Err(error),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_node::{Env, Node, Running, internals::rejoins_after};
+use kv_node::{Env, Node, Running, internals::prepare_rejoin};
 use kv_process::words::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -112,7 +112,7 @@ async fn start(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Nod
         Err(error) if may_rejoin => error,
         Err(error) => return Err(Exit::Error(with_causes(&error))),
     };
-    Err(match rejoins_after(running, &error, env).await {
+    Err(match prepare_rejoin(running, &error, env).await {
         Ok(true) => Exit::Restart("it joins as a new member".to_owned()),
         Ok(false) => Exit::Error(with_causes(&error)),
         Err(later) => Exit::Error(with_causes(&later)),

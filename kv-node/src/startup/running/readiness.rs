@@ -14,8 +14,8 @@ use crate::{
     node::{Node, archiver::empty_cluster},
 };
 
-/// Waits for that, and then lets `service` answer all requests to `port`.
-pub(super) async fn open(
+/// Waits until the node is ready, and then lets `service` answer all requests to `port`.
+pub(super) async fn admit_clients_when_ready(
     node: Node,
     client_urls: Vec<String>,
     archive: Option<Archive>,
@@ -24,7 +24,7 @@ pub(super) async fn open(
     admission: StartupAdmission,
 ) {
     let inner = &node.inner;
-    let mut metrics = RoleWatcher::new(&inner.raft);
+    let mut role_changes = RoleWatcher::new(&inner.raft);
     loop {
         if !inner
             .read_index
@@ -36,10 +36,11 @@ pub(super) async fn open(
         if is_full_member(&inner.raft, &client_urls) {
             break;
         }
-        if metrics.changed().await.is_err() {
+        if role_changes.changed().await.is_err() {
             return;
         }
     }
+
     inner.peer_logs.mark_caught_up();
     if let Some(archive) = &archive {
         empty_cluster::wait_until_allowed(&node, archive).await;
@@ -53,26 +54,33 @@ pub(super) async fn open(
     tracing::info!("caught up: ready for clients (ready to serve client requests)");
 }
 
+/// Whether the committed membership lists this node with its client URLs, and as a voter if it is
+/// meant to be one.
 fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.committed_membership_config.membership();
     let id = raft.node_id();
+
     // While the promotion is in progress, the former voters still need a quorum among themselves.
-    let votes = membership
+    let is_voter = membership
         .get_joint_config()
         .iter()
         .all(|voters| voters.contains(id));
-    membership.get_node(id).is_some_and(|own| {
-        let is_former_self = |voter| {
-            let other = membership.get_node(&voter);
-            other.is_some_and(|other| other.shares_url(&own.peer_urls))
-        };
-        let awaits_vote = match own.role {
-            MemberRole::Voter => true,
-            MemberRole::Joined => membership.voter_ids().any(is_former_self),
-            MemberRole::Learner => false,
-        };
-        own.is_started() && own.client_urls == client_urls && (votes || !awaits_vote)
-    })
+    let Some(local_member) = membership.get_node(id) else {
+        return false;
+    };
+
+    let must_be_voter = match local_member.role {
+        MemberRole::Voter => true,
+        // A node that has lost its disk replaces the voter that has the same peer URL.
+        MemberRole::Joined => membership.voter_ids().any(|voter_id| {
+            let voter = membership.get_node(&voter_id);
+            voter.is_some_and(|voter| voter.shares_url(&local_member.peer_urls))
+        }),
+        MemberRole::Learner => false,
+    };
+    local_member.is_started()
+        && local_member.client_urls == client_urls
+        && (is_voter || !must_be_voter)
 }

@@ -4,23 +4,23 @@
 use http::{Method, StatusCode};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
-const REQUESTS: &str = "quorate_web_http_requests_total";
+const REQUESTS_TOTAL: &str = "quorate_web_http_requests_total";
 
 /// Counts requests. Every label has few values: routes are patterns, not paths.
-pub(crate) struct Meter {
+pub(crate) struct RequestMetrics {
     recorder: PrometheusRecorder,
 }
 
-impl Meter {
-    pub(crate) fn new() -> Meter {
+impl RequestMetrics {
+    pub(crate) fn new() -> RequestMetrics {
         let recorder = PrometheusBuilder::new().build_recorder();
         metrics::with_local_recorder(&recorder, || {
-            metrics::describe_counter!(REQUESTS, "Requests by route, method and status.");
+            metrics::describe_counter!(REQUESTS_TOTAL, "Requests by route, method and status.");
         });
-        Meter { recorder }
+        RequestMetrics { recorder }
     }
 
-    pub(crate) fn count(&self, route: &str, method: &Method, status: StatusCode) {
+    pub(crate) fn record_request(&self, route: &str, method: &Method, status: StatusCode) {
         let method = match *method {
             Method::GET => "GET",
             Method::HEAD => "HEAD",
@@ -32,8 +32,9 @@ impl Meter {
             ("method", method.to_owned()),
             ("status", status.as_str().to_owned()),
         ];
+
         metrics::with_local_recorder(&self.recorder, || {
-            metrics::counter!(REQUESTS, &labels).increment(1)
+            metrics::counter!(REQUESTS_TOTAL, &labels).increment(1)
         });
     }
 

@@ -41,8 +41,9 @@ const SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
 ];
 
 /// Sets the security headers on every response, and disables caching for everything but the assets.
-pub(crate) async fn security_headers(request: Request, next: Next) -> Response {
+pub(crate) async fn set_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
+
     let headers = response.headers_mut();
     for (name, value) in SECURITY_HEADERS {
         headers.insert(name, value);
@@ -55,35 +56,45 @@ pub(crate) async fn security_headers(request: Request, next: Next) -> Response {
 
 /// Rejects changes that a browser requests for a page of another origin. There is nothing to steal,
 /// but other sites must not register names on behalf of their visitors.
-pub(crate) async fn own_pages_only(
+pub(crate) async fn reject_cross_origin_writes(
     State(app): State<Arc<App>>,
     request: Request,
     next: Next,
 ) -> Response {
     if !request.method().is_safe() && origin::is_another(request.uri(), request.headers()) {
-        return app.answer_problem(request.uri(), &Problem::CrossSite);
+        return app.problem_response(request.uri(), &Problem::CrossSite);
     }
     next.run(request).await
 }
 
 /// Limits the number of concurrent requests.
-pub(crate) async fn bound(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    match app.slots.try_acquire() {
-        Ok(_slot) => next.run(request).await,
+pub(crate) async fn limit_concurrency(
+    State(app): State<Arc<App>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match app.request_permits.try_acquire() {
+        Ok(_permit) => next.run(request).await,
         Err(_) if request.method() == Method::POST && request.uri().path() == "/names" => {
             pages::reject_as_busy(&app, request).await
         }
-        Err(_) => app.answer_problem(request.uri(), &Problem::Busy),
+        Err(_) => app.problem_response(request.uri(), &Problem::Busy),
     }
 }
 
 /// Counts requests by route, method and status, and logs server errors.
-pub(crate) async fn count(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+pub(crate) async fn record_metrics(
+    State(app): State<Arc<App>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
     let method = request.method().clone();
     let response = next.run(request).await;
+
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
-    app.meter.count(route, &method, response.status());
+    app.request_metrics
+        .record_request(route, &method, response.status());
     if response.status().is_server_error() {
         tracing::warn!(route, %method, status = response.status().as_u16(), "request failed");
     }
