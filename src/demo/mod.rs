@@ -25,7 +25,7 @@ use http::StatusCode;
 use kv_client::{Credentials, LoginArgs};
 use kv_process::{errln, outln, private};
 use kv_tls::ClientTls;
-use quorate_chaos::internals::remove_left_guests;
+use quorate_chaos::internals::remove_leftover_guests;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
@@ -463,7 +463,7 @@ impl Demo {
             .map(|node| plan::store_url(node.client, None))
             .collect();
         if let Err(error) =
-            remove_left_guests(self.data.path(), &urls, self.launcher.login.clone()).await
+            remove_leftover_guests(self.data.path(), &urls, self.launcher.login.clone()).await
         {
             errln!("warning: cannot clean up after `quorate chaos`: {error:#}");
         }

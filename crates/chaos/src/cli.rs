@@ -15,40 +15,42 @@ use quorate_checkers::history::{self, Record};
 use quorate_checkers::{Check, Fault as CheckedFault, Settings, Verdict};
 
 use crate::{
-    abilities::{Abilities, Cutting},
-    cluster::{Build, Cluster, Plan, Software, is_in_memory, set_credentials, this_program},
-    fault::Injected,
-    kind::{FaultOptions, Kind},
+    capabilities::{Capabilities, PartitionSupport},
+    cluster::{
+        Build, Cluster, ClusterConfig, Software, current_binary, is_in_memory, set_credentials,
+    },
+    fault::InjectedFault,
     minio::Minio,
-    partition::{RING_NODES_MIN, Shape},
-    report::{self, Conclusion, RunInfo, Summary},
+    partition::{PartitionShape, RING_NODES_MIN},
+    report::{self, Conclusion, RunInfo, RunSummary},
     restore,
-    run::{self, Length, Schedule},
+    run::{self, RunLength, Schedule},
     sandbox,
-    steadiness::Steadiness,
-    visitors::{self, Figures, SiteHistory},
-    workload::{Load, Mix, OPERATIONS_DURING_FAULT_MIN, is_of_keys},
+    scenario::{FaultOptions, Scenario},
+    stability::StabilityStats,
+    visitors::{self, SiteHistory, VisitorStats},
+    workload::{LoadConfig, OPERATIONS_DURING_FAULT_MIN, RequestMix, is_key_operation},
 };
 
 /// Exit code of an inconclusive run.
-const UNDECIDED: u8 = 2;
+const UNDECIDED_EXIT_CODE: u8 = 2;
 /// Minimum number of answered operations per fault. A run with fewer is inconclusive.
 const OPERATIONS_PER_FAULT_MIN: u64 = 100;
 /// Log entries between two purges during upgrades, so few that an empty node needs a snapshot.
 const UPGRADE_SNAPSHOT_COUNT: u64 = 200;
 /// Default duration of the fault `busy`, in seconds.
-const BUSY_S: u64 = 40;
+const BUSY_DEFAULT_S: u64 = 40;
 /// The parent directory of runs without `--out`.
-const FOLDER: &str = "quorate-chaos";
+const RUNS_DIR: &str = "quorate-chaos";
 /// Precedes the reason why a run does not begin on the user's cluster.
-const UNTOUCHED: &str = "no fault was injected";
+const NO_FAULT_INJECTED: &str = "no fault was injected";
 
 /// Arguments of `quorate chaos`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The fault to inject
     #[arg(value_enum, required_unless_present = "again")]
-    fault: Option<Kind>,
+    fault: Option<Scenario>,
     /// Check the history of an earlier run again, in its directory, instead of starting a new run
     #[arg(long, value_name = "DIR", exclusive = true)]
     again: Option<PathBuf>,
@@ -64,7 +66,7 @@ pub struct Args {
     seed: Option<u64>,
     /// For partitions: how the nodes are cut off from each other; by default any shape
     #[arg(long, value_enum)]
-    shape: Option<Shape>,
+    shape: Option<PartitionShape>,
     /// Number of nodes [default: 3, or 5 for a ring]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=7))]
     nodes: Option<u16>,
@@ -131,135 +133,128 @@ pub struct Args {
 /// after the current fault; the faults up to then are still checked. If the run cannot be
 /// completed, prints the error and returns the exit code of an inconclusive run.
 pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> LocalBoxFuture<'_, ExitCode> {
-    Box::pin(conclude(args, shutdown))
+    Box::pin(run_to_exit_code(args, shutdown))
 }
 
-async fn conclude(args: Args, shutdown: BoxFuture<'_, ()>) -> ExitCode {
+async fn run_to_exit_code(args: Args, shutdown: BoxFuture<'_, ()>) -> ExitCode {
     let conclusion = match (&args.again, args.fault) {
-        (Some(dir), _) => check_again(dir),
+        (Some(dir), _) => recheck_history(dir),
         (None, Some(fault)) => try_run(fault, &args, shutdown).await,
         (None, None) => unreachable!("clap requires one of them"),
     };
+
     match conclusion {
         Ok(conclusion) => ExitCode::from(conclusion.exit_code()),
         Err(error) => {
             errln!("error: {error:#}\nUNDECIDED: the run could not be completed.");
-            ExitCode::from(UNDECIDED)
+            ExitCode::from(UNDECIDED_EXIT_CODE)
         }
     }
 }
 
 /// Checks the history of an earlier run.
-fn check_again(dir: &Path) -> anyhow::Result<Conclusion> {
+fn recheck_history(dir: &Path) -> anyhow::Result<Conclusion> {
     let open = |name: &str| {
         let path = dir.join(name);
         File::open(&path).with_context(|| format!("cannot open {}", path.display()))
     };
-    let settings: Settings = serde_json::from_reader(BufReader::new(open(report::SETTINGS)?))
-        .with_context(|| format!("cannot parse {}", report::SETTINGS))?;
-    let history = history::read(BufReader::new(open(report::HISTORY)?))?;
-    let outside_writes = report::read_if_present(dir, report::OUTSIDE_WRITES)?.unwrap_or_default();
-    let mut checked = quorate_checkers::internals::check(&history, &settings, &outside_writes);
 
-    match report::read_if_present::<SiteHistory>(dir, report::VISITORS)? {
+    let settings: Settings = serde_json::from_reader(BufReader::new(open(report::SETTINGS_FILE)?))
+        .with_context(|| format!("cannot parse {}", report::SETTINGS_FILE))?;
+    let history = history::read(BufReader::new(open(report::HISTORY_FILE)?))?;
+    let outside_writes =
+        report::read_if_present(dir, report::OUTSIDE_WRITES_FILE)?.unwrap_or_default();
+    let mut history_report =
+        quorate_checkers::internals::check(&history, &settings, &outside_writes);
+
+    match report::read_if_present::<SiteHistory>(dir, report::VISITORS_FILE)? {
         Some(site) => {
-            outln!("{}", Figures::new(&site, &[]));
-            checked.checks.splice(..0, visitors::check(&site));
+            outln!("{}", VisitorStats::new(&site, &[]));
+            history_report.checks.splice(..0, visitors::check(&site));
         }
         None => outln!("The form was not tested: the run had no visitors."),
     }
-    outln!("{checked}");
-    Ok(Conclusion::of(&checked.checks))
+
+    outln!("{history_report}");
+    Ok(Conclusion::from_checks(&history_report.checks))
 }
 
 async fn try_run(
-    fault: Kind,
+    fault: Scenario,
     args: &Args,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<Conclusion> {
     ensure!(
-        args.etcd.is_none() || fault == Kind::Busy,
+        args.etcd.is_none() || fault == Scenario::Busy,
         "--etcd can only be used with the busy fault"
     );
-    let (abilities, left_out) = abilities(fault, args)?;
-    if abilities.cutting == Cutting::Packets || abilities.disks {
+
+    let (capabilities, skip_reasons) = choose_capabilities(fault, args)?;
+    if capabilities.partitioning == PartitionSupport::Packets || capabilities.disks {
         sandbox::enter()?;
     }
-    for reason in left_out {
+    for reason in skip_reasons {
         outln!("skipping some faults: {reason}");
     }
+
     let started = chrono::Utc::now();
     let seed = args.seed.unwrap_or_else(rand::random);
-    let dir = folder(args, started)?;
-    let mut cluster = cluster(args, abilities, &dir).await?;
+    let dir = create_run_dir(args, started)?;
+    let mut cluster = set_up_cluster(args, capabilities, &dir).await?;
     set_up_frontend(&mut cluster, fault, args, &dir)
         .await
-        .context(UNTOUCHED)?;
-    let abilities = with_frontend(abilities, fault, &cluster)?;
+        .context(NO_FAULT_INJECTED)?;
+    let capabilities = add_frontend_capabilities(capabilities, fault, &cluster)?;
+
     let name = fault.name();
     let nodes = cluster.nodes().len();
     outln!("{name} on {nodes} nodes, seed {seed}, in {}", dir.display());
-    let schedule = Schedule {
-        kind: fault,
-        abilities,
-        options: FaultOptions {
-            shape: args.shape,
-            spinning: args.spinning,
-            busy_ms: 1_000 * args.seconds.unwrap_or(BUSY_S),
-        },
-        length: length(fault, args),
-        pause: Duration::from_millis(args.pause),
-        seed,
-        checks_diagnosis: args.diagnosis,
-    };
-    let (clients, mix) = match fault {
-        Kind::Busy => (64, Mix::Writes),
-        Kind::LoseCluster => (12, Mix::WithoutSets),
-        _ => (12, Mix::Everything),
-    };
-    let load = Load {
-        clients: args.clients.unwrap_or(clients),
-        ops_per_s: args.rate,
-        mix,
-        seed,
-    };
+
+    let schedule = build_schedule(fault, args, capabilities, seed);
+    let load = build_load(fault, args, seed);
+
     let mut shutdown = pin!(shutdown);
-    let demo_ended = cluster.demo_ended();
+    let demo_ended = cluster.wait_for_demo_exit();
     let run = tokio::select! {
         run = run::run(&mut cluster, &schedule, load, shutdown.as_mut()) => run?,
         () = demo_ended => bail!("the demo was stopped"),
     };
-    let strangers = !cluster.is_own();
+
+    let is_user_cluster = !cluster.is_temporary();
     let prefix = run.recorder.prefix();
-    if strangers && let Err(error) = cluster.delete_load(prefix).await {
+    if is_user_cluster && let Err(error) = cluster.delete_workload_keys(prefix).await {
         errln!("Could not delete the keys of this run, {prefix}…, from the cluster: {error:#}");
     }
-    let without_site = cluster.frontend().absent;
-    cluster.end().await?;
+    let no_form_reason = cluster.frontend().no_form_reason;
+    cluster.shut_down().await?;
+
     let history = run.recorder.into_history();
-    let mut steadiness = Vec::from_iter(Steadiness::of("Quorate", &run.faults, &history));
+    let mut stability = Vec::from_iter(StabilityStats::from_run("Quorate", &run.faults, &history));
     if let Some(etcd) = &args.etcd
         && !run.interrupted
     {
-        match beside(etcd, args, &dir, &schedule, load, shutdown).await {
-            Ok(figures) => steadiness.push(figures),
+        match measure_etcd(etcd, args, &dir, &schedule, load, shutdown).await {
+            Ok(stats) => stability.push(stats),
             Err(error) => errln!("The comparison with etcd failed: {error:#}"),
         }
     }
+
     outln!("checking {} operations …", history.len());
     let settings = Settings {
-        older_release: args.fault == Some(Kind::Upgrade),
-        ..settings(&run.faults, strangers || run.site.is_some())
+        older_release: args.fault == Some(Scenario::Upgrade),
+        ..checker_settings(&run.faults, is_user_cluster || run.site.is_some())
     };
-    let checked = quorate_checkers::internals::check(&history, &settings, &run.outside_writes);
-    let mut own_checks = run.site.as_ref().map(visitors::check).unwrap_or_default();
-    own_checks.extend(run.checks);
-    own_checks.push(coverage(&run.faults, &history, run.interrupted));
-    own_checks.extend(
+    let history_report =
+        quorate_checkers::internals::check(&history, &settings, &run.outside_writes);
+    let mut harness_checks = run.site.as_ref().map(visitors::check).unwrap_or_default();
+    harness_checks.extend(run.checks);
+    harness_checks.push(check_load_coverage(&run.faults, &history, run.interrupted));
+    harness_checks.extend(
         run.loss
             .map(|loss| loss.check(&history, Duration::from_millis(args.lack))),
     );
-    own_checks.extend(steadiness.first().map(steady));
+    harness_checks.extend(stability.first().map(check_no_elections));
+
     let info = RunInfo {
         title: format!("quorate chaos {name}"),
         started,
@@ -267,48 +262,83 @@ async fn try_run(
         nodes,
         load_ended_ns: run.load_ended_ns,
         faults: run.faults,
-        reigns: run.reigns,
-        steadiness,
-        own_checks,
+        leader_periods: run.leader_periods,
+        stability,
+        harness_checks,
         site: run.site,
-        without_site,
+        no_form_reason,
     };
-    let summary = Summary::new(info, &history, checked);
+    let summary = RunSummary::new(info, &history, history_report);
+
     report::write(&dir, &summary, &settings, &history, &run.outside_writes)?;
-    tidy_up(args, &dir)?;
+    remove_node_data(args, &dir)?;
     summary.print();
     outln!("Report: {}", dir.join("report.html").display());
     Ok(summary.conclusion())
 }
 
+fn build_schedule(fault: Scenario, args: &Args, capabilities: Capabilities, seed: u64) -> Schedule {
+    Schedule {
+        scenario: fault,
+        capabilities,
+        options: FaultOptions {
+            shape: args.shape,
+            spinning: args.spinning,
+            busy_ms: 1_000 * args.seconds.unwrap_or(BUSY_DEFAULT_S),
+        },
+        length: run_length(fault, args),
+        pause: Duration::from_millis(args.pause),
+        seed,
+        checks_diagnosis: args.diagnosis,
+    }
+}
+
+fn build_load(fault: Scenario, args: &Args, seed: u64) -> LoadConfig {
+    let (default_clients, mix) = match fault {
+        Scenario::Busy => (64, RequestMix::Writes),
+        Scenario::LoseCluster => (12, RequestMix::WithoutSets),
+        _ => (12, RequestMix::Everything),
+    };
+
+    LoadConfig {
+        clients: args.clients.unwrap_or(default_clients),
+        ops_per_s: args.rate,
+        mix,
+        seed,
+    }
+}
+
 /// Runs the same schedule and load on etcd. The history is only measured, not checked.
-async fn beside(
+async fn measure_etcd(
     etcd: &Path,
     args: &Args,
     dir: &Path,
     schedule: &Schedule,
-    load: Load,
+    load: LoadConfig,
     shutdown: impl Future<Output = ()>,
-) -> anyhow::Result<Steadiness> {
+) -> anyhow::Result<StabilityStats> {
     outln!("repeating the run with {}", etcd.display());
     let dir = dir.join("etcd");
-    make_data_dir(&dir)?;
-    let plan = Plan {
-        nodes: nodes(args)?,
+    create_data_dir(&dir)?;
+
+    let config = ClusterConfig {
+        nodes: node_count(args)?,
         dir: dir.clone(),
-        abilities: schedule.abilities,
+        capabilities: schedule.capabilities,
         binary: etcd.to_owned(),
         software: Software::Etcd,
         nice: args.nice,
         snapshot_count: None,
         archive: None,
     };
-    let mut cluster = Cluster::start(plan).await.context("etcd did not start")?;
+    let mut cluster = Cluster::start(config).await.context("etcd did not start")?;
+
     let run = run::run(&mut cluster, schedule, load, shutdown).await?;
-    cluster.end().await?;
-    tidy_up(args, &dir)?;
+    cluster.shut_down().await?;
+    remove_node_data(args, &dir)?;
+
     let history = run.recorder.into_history();
-    Steadiness::of("etcd", &run.faults, &history).with_context(|| {
+    StabilityStats::from_run("etcd", &run.faults, &history).with_context(|| {
         let violation = run
             .checks
             .into_iter()
@@ -321,7 +351,7 @@ async fn beside(
 }
 
 /// Removes the nodes' data after a run, unless `--keep-data` is set.
-fn tidy_up(args: &Args, dir: &Path) -> anyhow::Result<()> {
+fn remove_node_data(args: &Args, dir: &Path) -> anyhow::Result<()> {
     let data = dir.join("data");
     if args.keep_data {
         return Ok(());
@@ -330,16 +360,25 @@ fn tidy_up(args: &Args, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Starts or finds the cluster for the faults, and waits until it serves requests.
-async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Result<Cluster> {
+async fn set_up_cluster(
+    args: &Args,
+    capabilities: Capabilities,
+    dir: &Path,
+) -> anyhow::Result<Cluster> {
     if args.compose || args.demo.is_some() {
         set_credentials(args.login.credentials()?);
     }
     if args.compose {
-        return Cluster::compose().await.context(UNTOUCHED);
+        return Cluster::attach_to_compose()
+            .await
+            .context(NO_FAULT_INJECTED);
     }
     if let Some(data) = &args.demo {
-        return Cluster::demo(data, dir).await.context(UNTOUCHED);
+        return Cluster::attach_to_demo(data, dir)
+            .await
+            .context(NO_FAULT_INJECTED);
     }
+
     if is_in_memory(dir)? {
         ensure!(
             args.allow_ram,
@@ -348,32 +387,31 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
         );
         outln!("The data is in memory (--allow-ram), so this run does not test disks.");
     }
-    let is_upgrade = args.fault == Some(Kind::Upgrade);
+
+    let is_upgrade = args.fault == Some(Scenario::Upgrade);
     ensure!(
         !is_upgrade || args.binary.is_some(),
         "an upgrade needs a build to start with: specify it with --binary"
     );
-    let archive = match args
-        .minio
-        .as_ref()
-        .filter(|_| args.fault == Some(Kind::LoseCluster))
-    {
-        Some(minio) => {
+
+    let archive = match &args.minio {
+        Some(minio) if args.fault == Some(Scenario::LoseCluster) => {
             Some(Minio::start(minio, &dir.join("data/minio"), &dir.join("minio.log")).await?)
         }
-        None => None,
+        _ => None,
     };
-    let plan = Plan {
+
+    let config = ClusterConfig {
         archive,
-        nodes: nodes(args)?,
+        nodes: node_count(args)?,
         dir: dir.to_owned(),
-        abilities,
-        binary: args.binary.clone().map_or_else(this_program, Ok)?,
+        capabilities,
+        binary: args.binary.clone().map_or_else(current_binary, Ok)?,
         software: Software::Quorate,
         nice: args.nice,
         snapshot_count: is_upgrade.then_some(UPGRADE_SNAPSHOT_COUNT),
     };
-    Cluster::start(plan)
+    Cluster::start(config)
         .await
         .context("the cluster did not start")
 }
@@ -381,106 +419,122 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
 /// Includes the balancer and the web apps in the run, or records why it has none.
 async fn set_up_frontend(
     cluster: &mut Cluster,
-    fault: Kind,
+    fault: Scenario,
     args: &Args,
     dir: &Path,
 ) -> anyhow::Result<()> {
     match fault {
         _ if args.nodes_only => cluster.omit_frontend("--nodes-only is set"),
-        Kind::Busy => cluster.omit_frontend("busy measures only the nodes"),
-        Kind::LoseCluster => {
+        Scenario::Busy => cluster.omit_frontend("busy measures only the nodes"),
+        Scenario::LoseCluster => {
             cluster.omit_frontend("lose-cluster is expected to lose the latest writes")
         }
-        Kind::Upgrade => cluster.include_frontend(Build::This, dir).await?,
-        _ => cluster.include_frontend(Build::First, dir).await?,
+        Scenario::Upgrade => cluster.include_frontend(Build::Current, dir).await?,
+        _ => cluster.include_frontend(Build::Initial, dir).await?,
     }
     Ok(())
 }
 
-/// Adds the cluster's balancer and web apps to its abilities, and checks that they suffice for the
-/// fault.
-fn with_frontend(
-    abilities: Abilities,
-    fault: Kind,
+/// Adds the cluster's balancer and web apps to its capabilities, and checks that they suffice for
+/// the fault.
+fn add_frontend_capabilities(
+    capabilities: Capabilities,
+    fault: Scenario,
     cluster: &Cluster,
-) -> anyhow::Result<Abilities> {
+) -> anyhow::Result<Capabilities> {
     let frontend = cluster.frontend();
-    let abilities = Abilities {
+    let capabilities = Capabilities {
         balancer: frontend.client_url.is_some(),
         web_apps: cluster.web_app_names().len(),
-        ..abilities
+        ..capabilities
     };
 
     let reason = frontend
-        .absent
+        .no_form_reason
         .as_deref()
         .unwrap_or("the cluster has only one web app");
     ensure!(
-        abilities.cover(fault.needs()),
+        capabilities.includes(fault.required_capabilities()),
         "{} is not possible: {reason}",
         fault.name()
     );
-    if fault == Kind::Soak && !abilities.cover(Kind::KillWebapp.needs()) {
+    if fault == Scenario::Soak
+        && !capabilities.includes(Scenario::KillWebapp.required_capabilities())
+    {
         outln!("skipping some faults: {reason}");
     }
-    Ok(abilities)
+    Ok(capabilities)
 }
 
-/// The abilities that the cluster should have: those that the fault needs, or for a soak, all that
-/// are possible. Also returns why the others are not possible.
-fn abilities(fault: Kind, args: &Args) -> anyhow::Result<(Abilities, Vec<String>)> {
+/// The capabilities that the cluster should have: those that the fault needs, or for a soak, all
+/// that are possible. Also returns why the others are not possible.
+fn choose_capabilities(
+    fault: Scenario,
+    args: &Args,
+) -> anyhow::Result<(Capabilities, Vec<String>)> {
     // Whether there are a balancer and web apps is known only once the cluster runs.
-    let needs = Abilities {
+    let required = Capabilities {
         balancer: false,
         web_apps: 0,
-        ..fault.needs()
+        ..fault.required_capabilities()
     };
+
     if args.compose {
-        let containers = Abilities {
-            cutting: Cutting::Nodes,
+        let containers = Capabilities {
+            partitioning: PartitionSupport::Nodes,
             members: true,
-            ..Abilities::default()
+            ..Capabilities::default()
         };
         ensure!(
-            containers.cover(needs),
+            containers.includes(required),
             "{} is not supported with --compose",
             fault.name()
         );
         return Ok((containers, Vec::new()));
     }
+
     if args.demo.is_some() {
-        let demo = Abilities {
+        let demo = Capabilities {
             members: true,
-            ..Abilities::default()
+            ..Capabilities::default()
         };
         ensure!(
-            demo.cover(needs),
+            demo.includes(required),
             "{} is not supported with --demo",
             fault.name()
         );
         return Ok((demo, Vec::new()));
     }
-    let (possible, refusals) = sandbox::abilities();
-    if fault == Kind::Soak {
-        return Ok((possible, refusals));
+
+    let (possible, skip_reasons) = sandbox::detect_capabilities();
+    if fault == Scenario::Soak {
+        return Ok((possible, skip_reasons));
     }
-    ensure!(possible.cover(needs), "{}", refusals.join("; "));
-    let cutting = match needs.cutting {
-        Cutting::Nothing => Cutting::Nothing,
-        Cutting::Nodes | Cutting::Packets => Cutting::Packets,
+
+    ensure!(possible.includes(required), "{}", skip_reasons.join("; "));
+    let partitioning = match required.partitioning {
+        PartitionSupport::Unsupported => PartitionSupport::Unsupported,
+        PartitionSupport::Nodes | PartitionSupport::Packets => PartitionSupport::Packets,
     };
-    Ok((Abilities { cutting, ..needs }, Vec::new()))
+    Ok((
+        Capabilities {
+            partitioning,
+            ..required
+        },
+        Vec::new(),
+    ))
 }
 
-fn nodes(args: &Args) -> anyhow::Result<u16> {
-    let is_ring = args.shape == Some(Shape::Ring);
+fn node_count(args: &Args) -> anyhow::Result<u16> {
+    let is_ring = args.shape == Some(PartitionShape::Ring);
     let nodes = args.nodes.unwrap_or(if is_ring { 5 } else { 3 });
+
     ensure!(
         !is_ring || usize::from(nodes) >= RING_NODES_MIN,
         "a ring needs at least {RING_NODES_MIN} nodes: use --nodes 5"
     );
     ensure!(
-        args.fault != Some(Kind::RestoreDisks) || nodes >= restore::NODES_MIN,
+        args.fault != Some(Scenario::RestoreDisks) || nodes >= restore::NODES_MIN,
         "restore-disks needs at least {} nodes: use --nodes 3",
         restore::NODES_MIN
     );
@@ -488,19 +542,20 @@ fn nodes(args: &Args) -> anyhow::Result<u16> {
 }
 
 /// Creates the directory of the run.
-fn folder(args: &Args, started: chrono::DateTime<chrono::Utc>) -> anyhow::Result<PathBuf> {
+fn create_run_dir(args: &Args, started: chrono::DateTime<chrono::Utc>) -> anyhow::Result<PathBuf> {
     let dir = args.out.clone().unwrap_or_else(|| {
         let name = format!("{}-{}", started.format("%Y%m%d-%H%M%S"), std::process::id());
-        Path::new(FOLDER).join(name)
+        Path::new(RUNS_DIR).join(name)
     });
-    make_data_dir(&dir)?;
+    create_data_dir(&dir)?;
     dir.canonicalize()
         .with_context(|| format!("cannot find {}", dir.display()))
 }
 
-fn make_data_dir(dir: &Path) -> anyhow::Result<()> {
+fn create_data_dir(dir: &Path) -> anyhow::Result<()> {
     let data = dir.join("data");
     std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
+
     let is_empty = std::fs::read_dir(&data)?.next().is_none();
     ensure!(
         is_empty,
@@ -510,41 +565,43 @@ fn make_data_dir(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn length(fault: Kind, args: &Args) -> Length {
+fn run_length(fault: Scenario, args: &Args) -> RunLength {
     match (args.seconds, fault) {
-        (_, Kind::Upgrade | Kind::Busy) => Length::Rounds(1),
-        (Some(seconds), _) => Length::Time(Duration::from_secs(seconds)),
-        (None, Kind::Soak) => Length::Time(Duration::from_secs(60)),
-        (None, _) => Length::Rounds(args.rounds),
+        (_, Scenario::Upgrade | Scenario::Busy) => RunLength::Rounds(1),
+        (Some(seconds), _) => RunLength::Time(Duration::from_secs(seconds)),
+        (None, Scenario::Soak) => RunLength::Time(Duration::from_secs(60)),
+        (None, _) => RunLength::Rounds(args.rounds),
     }
 }
 
-fn settings(faults: &[Injected], strangers: bool) -> Settings {
-    let checked = |fault: &Injected| CheckedFault {
-        what: fault.words.clone(),
+fn checker_settings(faults: &[InjectedFault], has_other_writers: bool) -> Settings {
+    let fault_periods = faults.iter().map(|fault| CheckedFault {
+        what: fault.description.clone(),
         start_ns: fault.start_ns,
         end_ns: fault.end_ns,
-    };
+    });
+
     Settings {
         operations_min: OPERATIONS_PER_FAULT_MIN * faults.len().max(1) as u64,
-        faults: faults.iter().map(checked).collect(),
-        strangers,
+        faults: fault_periods.collect(),
+        strangers: has_other_writers,
         ..Settings::default()
     }
 }
 
 /// Checks that the cluster kept its leader, because no node failed.
-fn steady(figures: &Steadiness) -> Check {
-    let elections = figures.elections;
+fn check_no_elections(stats: &StabilityStats) -> Check {
+    let elections = stats.elections;
     let verdict = match elections.terms {
         0 => Verdict::Ok,
         _ => Verdict::Violation {
             explanation: format!(
                 "{elections} in {:.0} s, although no node had failed",
-                figures.seconds
+                stats.seconds
             ),
         },
     };
+
     Check {
         checker: "there was no election while the machine was busy".to_owned(),
         checked: 1,
@@ -555,34 +612,42 @@ fn steady(figures: &Steadiness) -> Check {
 
 /// Checks that the run is meaningful: at least one fault, and enough operations on keys during each
 /// fault.
-fn coverage(faults: &[Injected], history: &[Record], interrupted: bool) -> Check {
-    let idle = faults.iter().find_map(|fault| {
-        let span = fault.start_ns..fault.end_ns;
-        let asked = history.iter().filter(|record| span.contains(&record.start_ns) && is_of_keys(&record.request));
-        let asked = asked.count();
-        let words = &fault.words;
-        (asked < OPERATIONS_DURING_FAULT_MIN).then(|| {
-            format!(
-                "only {asked} operations on keys started during \"{words}\"; the minimum is {OPERATIONS_DURING_FAULT_MIN}"
-            )
-        })
-    });
-    let none = faults
-        .is_empty()
-        .then(|| "no fault was injected".to_owned());
-    let verdict = match none.or(idle) {
-        Some(why) => Verdict::Undecided { why },
-        None => Verdict::Ok,
-    };
-    let what = if interrupted {
+fn check_load_coverage(faults: &[InjectedFault], history: &[Record], interrupted: bool) -> Check {
+    let verdict = load_coverage_verdict(faults, history);
+    let description = if interrupted {
         "there was enough load during every fault until the run was interrupted"
     } else {
         "there was enough load during every fault"
     };
+
     Check {
-        checker: what.to_owned(),
+        checker: description.to_owned(),
         checked: faults.len() as u64,
         of: "faults".to_owned(),
         verdict,
     }
+}
+
+fn load_coverage_verdict(faults: &[InjectedFault], history: &[Record]) -> Verdict {
+    if faults.is_empty() {
+        return Verdict::Undecided {
+            why: "no fault was injected".to_owned(),
+        };
+    }
+
+    for fault in faults {
+        let span = fault.start_ns..fault.end_ns;
+        let operations = history
+            .iter()
+            .filter(|record| span.contains(&record.start_ns) && is_key_operation(&record.request))
+            .count();
+        if operations < OPERATIONS_DURING_FAULT_MIN {
+            let why = format!(
+                "only {operations} operations on keys started during \"{}\"; the minimum is {OPERATIONS_DURING_FAULT_MIN}",
+                fault.description
+            );
+            return Verdict::Undecided { why };
+        }
+    }
+    Verdict::Ok
 }

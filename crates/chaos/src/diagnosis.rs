@@ -8,22 +8,21 @@ use anyhow::{Context, ensure};
 use futures::future::join_all;
 use kv_client::internals::{ClusterReport, cluster_report};
 use kv_process::words::list;
-use kv_proto::diagnosis::Finding;
 use quorate_checkers::Check;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cluster::{Endpoint, config};
-use crate::fault::{FaultKind, Injected, StatusFinding};
-use crate::finding::finding;
+use crate::cluster::{Endpoint, client_config};
+use crate::fault::{FaultKind, InjectedFault, StatusFinding};
+use crate::harness_check::check_from_result;
 use crate::workload::Recorder;
 
 /// The status must report a lasting fault within this time, and clear the finding as quickly after
 /// the fault has ended.
-pub(crate) const WITHIN: Duration = Duration::from_secs(15);
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const DETECTION_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-const BROKEN: &[&str] = &[
+const BROKEN_LINK_CODES: &[&str] = &[
     "link-broken",
     "member-unreachable",
     "peer-port-closed",
@@ -31,40 +30,44 @@ const BROKEN: &[&str] = &[
 ];
 
 /// Asks every node for its findings, at intervals.
-pub(crate) struct Diagnoses {
+pub(crate) struct StatusPoller {
     /// The findings of the latest polling round.
     latest: watch::Receiver<Vec<StatusFinding>>,
     task: JoinHandle<Vec<StatusFinding>>,
 }
 
-impl Diagnoses {
+impl StatusPoller {
     pub(crate) fn start(
         endpoints: watch::Receiver<Vec<Endpoint>>,
         recorder: &Recorder,
-    ) -> Diagnoses {
+    ) -> StatusPoller {
         let (sender, latest) = watch::channel(Vec::new());
-        let task = tokio::spawn(record(endpoints, recorder.clone(), sender));
-        Diagnoses { latest, task }
+        let task = tokio::spawn(poll_findings(endpoints, recorder.clone(), sender));
+        StatusPoller { latest, task }
     }
 
     /// Waits until no node has a finding, except for the warnings that the finished `faults` leave
     /// behind.
-    pub(crate) async fn until_none(&self, faults: &[Injected]) -> anyhow::Result<()> {
-        let first_left = |findings: &[StatusFinding]| {
-            let left = findings
+    pub(crate) async fn wait_until_cleared(&self, faults: &[InjectedFault]) -> anyhow::Result<()> {
+        let first_remaining = |findings: &[StatusFinding]| {
+            let remaining = findings
                 .iter()
-                .find(|said| !is_about_injected_damage(said, faults));
-            left.map(|said| said.text.clone())
+                .find(|finding| !is_about_injected_damage(finding, faults));
+            remaining.map(|finding| finding.text.clone())
         };
+
         let mut latest = self.latest.clone();
-        let cleared = latest.wait_for(|findings| first_left(findings).is_none());
-        let is_over = tokio::time::timeout(WITHIN, cleared).await.is_ok();
-        let left = first_left(&latest.borrow());
+        let cleared = latest.wait_for(|findings| first_remaining(findings).is_none());
+        let is_cleared = tokio::time::timeout(DETECTION_TIMEOUT, cleared)
+            .await
+            .is_ok();
+
+        let remaining = first_remaining(&latest.borrow());
         ensure!(
-            is_over,
+            is_cleared,
             "{} s after the fault, the status still says: {}",
-            WITHIN.as_secs(),
-            left.unwrap_or_default()
+            DETECTION_TIMEOUT.as_secs(),
+            remaining.unwrap_or_default()
         );
         Ok(())
     }
@@ -76,71 +79,71 @@ impl Diagnoses {
     }
 }
 
-async fn record(
+async fn poll_findings(
     endpoints: watch::Receiver<Vec<Endpoint>>,
     recorder: Recorder,
     latest: watch::Sender<Vec<StatusFinding>>,
 ) -> Vec<StatusFinding> {
-    let mut all = Vec::new();
+    let mut all_findings = Vec::new();
     loop {
-        let asked: Vec<_> = endpoints
+        let requests: Vec<_> = endpoints
             .borrow()
             .iter()
-            .map(|it| ask(it.url.clone(), &recorder))
+            .map(|endpoint| fetch_findings(endpoint.url.clone(), &recorder))
             .collect();
-        let round = async { tokio::join!(join_all(asked), tokio::time::sleep(INTERVAL)).0 };
+        let round = async { tokio::join!(join_all(requests), tokio::time::sleep(POLL_INTERVAL)).0 };
         let mut round: Vec<StatusFinding> = tokio::select! {
             round = round => round.into_iter().flatten().flatten().collect(),
-            () = latest.closed() => return all,
+            () = latest.closed() => return all_findings,
         };
-        round.sort_by_key(|said| said.at_ns);
-        all.extend(round.iter().cloned());
+
+        round.sort_by_key(|finding| finding.at_ns);
+        all_findings.extend(round.iter().cloned());
         latest.send_replace(round);
     }
 }
 
-async fn ask(url: String, recorder: &Recorder) -> Option<Vec<StatusFinding>> {
-    let mut config = config([&url]);
-    config.dial_timeout = INTERVAL;
-    config.request_timeout = 3 * INTERVAL;
+async fn fetch_findings(url: String, recorder: &Recorder) -> Option<Vec<StatusFinding>> {
+    let mut config = client_config([&url]);
+    config.dial_timeout = POLL_INTERVAL;
+    config.request_timeout = 3 * POLL_INTERVAL;
     let ClusterReport {
         cluster, findings, ..
     } = cluster_report(&kv_client::Client::new(config).ok()?)
         .await
         .ok()?;
-    let names = |ids: &[String]| {
+
+    let member_names = |ids: &[String]| {
         let members = cluster
             .members
             .iter()
             .filter(|member| ids.contains(&member.id));
         members.map(|member| member.name.clone()).collect()
     };
-    let said = |found: &Finding| StatusFinding {
-        at_ns: recorder.now_ns(),
-        code: found.code.clone(),
-        text: found.problem.text.clone(),
-        culprits: names(&found.culprits),
-        suspects: names(&found.suspects),
-    };
+
     // The workload causes `never-compacted` even without a fault.
-    Some(
-        findings
-            .iter()
-            .filter(|found| found.code != "never-compacted")
-            .map(said)
-            .collect(),
-    )
+    let relevant = findings
+        .iter()
+        .filter(|finding| finding.code != "never-compacted")
+        .map(|finding| StatusFinding {
+            at_ns: recorder.now_ns(),
+            code: finding.code.clone(),
+            text: finding.problem.text.clone(),
+            culprits: member_names(&finding.culprits),
+            suspects: member_names(&finding.suspects),
+        });
+    Some(relevant.collect())
 }
 
 /// Attaches to each fault the first occurrence of each finding reported during it.
-pub(crate) fn assign(faults: &mut [Injected], all: &[StatusFinding]) {
+pub(crate) fn attach_findings(faults: &mut [InjectedFault], findings: &[StatusFinding]) {
     for fault in faults {
         let mut seen = BTreeSet::new();
-        let during = all
+        let during = findings
             .iter()
-            .filter(|said| (fault.start_ns..=fault.end_ns).contains(&said.at_ns));
+            .filter(|finding| (fault.start_ns..=fault.end_ns).contains(&finding.at_ns));
         fault.diagnosis = during
-            .filter(|said| seen.insert((&said.code, &said.culprits, &said.suspects)))
+            .filter(|finding| seen.insert((&finding.code, &finding.culprits, &finding.suspects)))
             .cloned()
             .collect();
     }
@@ -148,14 +151,14 @@ pub(crate) fn assign(faults: &mut [Injected], all: &[StatusFinding]) {
 
 /// The finding codes that identify a fault, and the affected nodes (empty if all are affected).
 /// `None` for transient or harmless faults.
-fn expected(what: &FaultKind) -> Option<(&'static [&'static str], Vec<&String>)> {
-    Some(match what {
+fn expected_diagnosis(kind: &FaultKind) -> Option<(&'static [&'static str], Vec<&String>)> {
+    Some(match kind {
         FaultKind::Kill(victim) => (&["member-down", "member-unreachable"], vec![&victim.node]),
         FaultKind::Pause(victim) => (&["member-hangs"], vec![&victim.node]),
-        FaultKind::Disconnect(victim) => (BROKEN, vec![&victim.node]),
-        FaultKind::Partition { silences, .. } => (
-            BROKEN,
-            silences.iter().flat_map(|(from, to)| [from, to]).collect(),
+        FaultKind::Disconnect(victim) => (BROKEN_LINK_CODES, vec![&victim.node]),
+        FaultKind::Partition { cut_links, .. } => (
+            BROKEN_LINK_CODES,
+            cut_links.iter().flat_map(|(from, to)| [from, to]).collect(),
         ),
         FaultKind::Loss { .. } => (&["link-loses-packets"], Vec::new()),
         FaultKind::Clock {
@@ -174,106 +177,114 @@ fn expected(what: &FaultKind) -> Option<(&'static [&'static str], Vec<&String>)>
 }
 
 /// Whether there is something that the status must say about this fault, if it lasts.
-pub(crate) fn has_diagnosis(what: &FaultKind) -> bool {
-    expected(what).is_some()
+pub(crate) fn has_diagnosis(kind: &FaultKind) -> bool {
+    expected_diagnosis(kind).is_some()
 }
 
 /// Whether the status must not blame this node. In a partition, that holds only for nodes that
 /// still reach a majority.
-fn is_healthy(name: &String, what: &FaultKind, nodes: usize, at: &[&String]) -> bool {
-    match what {
-        FaultKind::Partition { silences, .. } => {
-            let others = silences
+fn is_healthy(name: &String, kind: &FaultKind, nodes: usize, affected: &[&String]) -> bool {
+    match kind {
+        FaultKind::Partition { cut_links, .. } => {
+            let cut_peers = cut_links
                 .iter()
                 .filter(|(from, to)| from == name || to == name);
-            let others: BTreeSet<_> = others
+            let cut_peers: BTreeSet<_> = cut_peers
                 .map(|(from, to)| if from == name { to } else { from })
                 .collect();
-            nodes - others.len() > nodes / 2
+            nodes - cut_peers.len() > nodes / 2
         }
-        _ => !at.is_empty() && !at.contains(&name),
+        _ => !affected.is_empty() && !affected.contains(&name),
     }
 }
 
 /// Whether a finding reports a disk error of a node whose files one of the `faults` has damaged
 /// before. That warning is correct, and lasts for an hour after the repair.
-fn is_about_injected_damage(said: &StatusFinding, faults: &[Injected]) -> bool {
-    let explains_it = |fault: &Injected| match &fault.fault.what {
+fn is_about_injected_damage(finding: &StatusFinding, faults: &[InjectedFault]) -> bool {
+    if finding.code != "disk-error" {
+        return false;
+    }
+
+    faults.iter().any(|injected| match &injected.fault.kind {
         FaultKind::Corrupt { victim, .. } => {
-            fault.start_ns <= said.at_ns && said.culprits == [victim.node.as_str()]
+            injected.start_ns <= finding.at_ns && finding.culprits == [victim.node.as_str()]
         }
         _ => false,
-    };
-    said.code == "disk-error" && faults.iter().any(explains_it)
+    })
 }
 
 /// Checks the findings during `fault`, which is one of `all` faults of the run.
-fn judge(fault: &Injected, all: &[Injected], nodes: usize) -> anyhow::Result<()> {
-    let Some((codes, at)) = expected(&fault.fault.what) else {
+fn check_fault_findings(
+    fault: &InjectedFault,
+    all: &[InjectedFault],
+    nodes: usize,
+) -> anyhow::Result<()> {
+    let Some((codes, affected)) = expected_diagnosis(&fault.fault.kind) else {
         return Ok(());
     };
-    let names_it = |said: &&StatusFinding| {
-        let mut named = said.culprits.iter().chain(&said.suspects);
-        let is_there = match fault.fault.what {
+
+    // The status must report the fault in time.
+    let first_match = fault.diagnosis.iter().find(|finding| {
+        let mut named = finding.culprits.iter().chain(&finding.suspects);
+        let names_affected_nodes = match fault.fault.kind {
             FaultKind::Partition { .. } | FaultKind::Loss { .. } => {
-                named.all(|name| at.is_empty() || at.contains(&name))
+                named.all(|name| affected.is_empty() || affected.contains(&name))
             }
-            _ => said.culprits.iter().eq(at.iter().copied()),
+            _ => finding.culprits.iter().eq(affected.iter().copied()),
         };
-        codes.contains(&&*said.code) && is_there
-    };
-    let first = fault.diagnosis.iter().find(names_it);
-    let after = Duration::from_nanos(
-        first
-            .with_context(|| format!("it finds no {}", codes.join(" or ")))?
-            .at_ns
-            - fault.start_ns,
-    );
+        codes.contains(&&*finding.code) && names_affected_nodes
+    });
+    let first_match = first_match.with_context(|| format!("it finds no {}", codes.join(" or ")))?;
+    let delay = Duration::from_nanos(first_match.at_ns - fault.start_ns);
     ensure!(
-        after <= WITHIN,
+        delay <= DETECTION_TIMEOUT,
         "it names the fault only after {:.1} s",
-        after.as_secs_f64()
+        delay.as_secs_f64()
     );
-    for said in fault
+
+    // It must not blame a healthy node.
+    for finding in fault
         .diagnosis
         .iter()
-        .filter(|said| !is_about_injected_damage(said, all))
+        .filter(|finding| !is_about_injected_damage(finding, all))
     {
-        let healthy = said
+        let healthy = finding
             .culprits
             .iter()
-            .filter(|name| is_healthy(name, &fault.fault.what, nodes, &at));
+            .filter(|name| is_healthy(name, &fault.fault.kind, nodes, &affected));
         let healthy: Vec<&String> = healthy.collect();
         ensure!(
             healthy.is_empty(),
             "it blames {}: {}",
             list(&healthy),
-            said.text
+            finding.text
         );
     }
     Ok(())
 }
 
-/// Checks the findings against the injected faults. `ended` says whether the findings were cleared
-/// after each fault.
-pub(crate) fn check(faults: &[Injected], nodes: usize, ended: anyhow::Result<()>) -> Check {
-    let judged =
-        |fault: &Injected| judge(fault, faults, nodes).with_context(|| fault.words.clone());
-    finding(
+/// Checks the findings against the injected faults. `cleared` says whether the findings were
+/// cleared after each fault.
+pub(crate) fn check(faults: &[InjectedFault], nodes: usize, cleared: anyhow::Result<()>) -> Check {
+    let diagnosed = faults.iter().try_for_each(|fault| {
+        check_fault_findings(fault, faults, nodes).with_context(|| fault.description.clone())
+    });
+
+    check_from_result(
         "the status names each fault in time, blames no healthy node, and has no finding without a fault",
         faults
             .iter()
-            .filter(|fault| has_diagnosis(&fault.fault.what))
+            .filter(|fault| has_diagnosis(&fault.fault.kind))
             .count(),
         "faults",
-        faults.iter().try_for_each(judged).and(ended),
+        diagnosed.and(cleared),
     )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Part;
+    use crate::cluster::DataPart;
     use crate::fault::{Fault, Victim};
 
     const SECOND_NS: u64 = 1_000_000_000;
@@ -285,13 +296,13 @@ mod tests {
         }
     }
 
-    fn injected(what: FaultKind, second: u64) -> Injected {
-        Injected {
+    fn injected(kind: FaultKind, second: u64) -> InjectedFault {
+        InjectedFault {
             fault: Fault {
-                what,
+                kind,
                 hold_ms: 20_000,
             },
-            words: String::new(),
+            description: String::new(),
             start_ns: second * SECOND_NS,
             end_ns: u64::MAX,
             elections: None,
@@ -301,32 +312,36 @@ mod tests {
 
     /// The violation in a pause of n1, if any. Each finding has its second, its code and its
     /// culprit.
-    fn verdict_beside(others: &[Injected], findings: &[(u64, &str, &str)]) -> String {
-        let said = |(second, code, culprit): &(u64, &str, &str)| StatusFinding {
-            at_ns: second * SECOND_NS,
-            code: (*code).to_owned(),
-            text: String::new(),
-            culprits: vec![(*culprit).to_owned()],
-            suspects: Vec::new(),
-        };
+    fn pause_violation(other_faults: &[InjectedFault], findings: &[(u64, &str, &str)]) -> String {
+        let diagnosis = findings
+            .iter()
+            .map(|(second, code, culprit)| StatusFinding {
+                at_ns: second * SECOND_NS,
+                code: (*code).to_owned(),
+                text: String::new(),
+                culprits: vec![(*culprit).to_owned()],
+                suspects: Vec::new(),
+            });
         let mut pause = injected(FaultKind::Pause(victim("n1")), 0);
-        pause.diagnosis = findings.iter().map(said).collect();
-        let violation = judge(&pause, others, 3).err();
+        pause.diagnosis = diagnosis.collect();
+
+        let violation = check_fault_findings(&pause, other_faults, 3).err();
         violation.map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]
-    fn only_a_damaged_node_may_keep_a_warning_and_only_about_its_disk() {
+    fn disk_error_is_tolerated_only_for_a_previously_corrupted_node() {
         let verdict = |damaged_at, code, culprit| {
             let damage = FaultKind::Corrupt {
                 victim: victim("n2"),
-                part: Part::Log,
+                part: DataPart::Log,
                 bits: 1,
                 seed: 0,
             };
             let findings = [(9, "member-hangs", "n1"), (9, code, culprit)];
-            verdict_beside(&[injected(damage, damaged_at)], &findings)
+            pause_violation(&[injected(damage, damaged_at)], &findings)
         };
+
         assert_eq!(verdict(0, "disk-error", "n2"), "");
         assert_eq!(verdict(0, "disk-error", "n3"), "it blames n3: ");
         assert_eq!(verdict(0, "store-damaged", "n2"), "it blames n2: ");
@@ -334,8 +349,9 @@ mod tests {
     }
 
     #[test]
-    fn a_diagnosis_must_be_right_and_in_time() {
-        let verdict = |findings: &[(u64, &str, &str)]| verdict_beside(&[], findings);
+    fn wrong_or_late_diagnosis_is_a_violation() {
+        let verdict = |findings: &[(u64, &str, &str)]| pause_violation(&[], findings);
+
         assert_eq!(verdict(&[(9, "member-hangs", "n1")]), "");
         assert_eq!(
             verdict(&[(9, "member-hangs", "n2"), (9, "disk-slow", "n1")]),

@@ -10,17 +10,17 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Build, Cluster, Part, metrics::Elections};
-use crate::restore::Restore;
-use crate::upgrade::{self, Features};
+use crate::cluster::{Build, Cluster, DataPart, metrics::ElectionCounts};
+use crate::restore::RestorePlan;
+use crate::upgrade::{self, FeatureChecks};
 
 /// Interval between the jumps of a wall clock that goes back and forth.
-const STROBE: Duration = Duration::from_secs(2);
+const STROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Interval between checks for an interruption by the user.
-const INTERRUPT_POLL: Duration = Duration::from_secs(1);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between progress messages during long faults.
-const PROGRESS: Duration = Duration::from_secs(15);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could
 /// cost the quorum.
 const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
@@ -35,7 +35,7 @@ pub(crate) struct Victim {
 }
 
 /// What the choice of a fault depends on.
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     /// All nodes.
     pub(crate) nodes: Vec<String>,
     /// The leader.
@@ -49,7 +49,7 @@ pub(crate) struct View {
 pub(crate) struct Fault {
     /// The kind of fault, with its parameters.
     #[serde(flatten)]
-    pub(crate) what: FaultKind,
+    pub(crate) kind: FaultKind,
     /// The duration in milliseconds.
     pub(crate) hold_ms: u64,
 }
@@ -79,7 +79,8 @@ pub(crate) enum FaultKind {
         /// A description of the partition.
         shape: String,
         /// Pairs of nodes. Packets from the first to the second one are dropped.
-        silences: Vec<(String, String)>,
+        #[serde(rename = "silences")]
+        cut_links: Vec<(String, String)>,
     },
     /// A node is disconnected from all others and from clients.
     Disconnect(Victim),
@@ -113,14 +114,14 @@ pub(crate) enum FaultKind {
         /// The affected node.
         victim: Victim,
         /// The damaged part of the data.
-        part: Part,
+        part: DataPart,
         /// The number of flipped bits.
         bits: u32,
         /// The seed that determines which bits are flipped.
         seed: u64,
     },
     /// A majority of the nodes returns with earlier copies of their disks.
-    RestoreDisks(Restore),
+    RestoreDisks(RestorePlan),
     /// Other programs keep the processors and the nodes' disk busy.
     Busy {
         /// Number of spinning threads per processor.
@@ -164,18 +165,19 @@ pub(crate) enum FaultKind {
 
 /// An injected fault.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Injected {
+pub(crate) struct InjectedFault {
     /// The fault.
     pub(crate) fault: Fault,
     /// A description of the fault and its result.
-    pub(crate) words: String,
+    #[serde(rename = "words")]
+    pub(crate) description: String,
     /// When the fault was injected, in nanoseconds since the run began.
     pub(crate) start_ns: u64,
     /// When the fault was undone and every node served requests again.
     pub(crate) end_ns: u64,
     /// The elections during a fault that should not cause any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) elections: Option<Elections>,
+    pub(crate) elections: Option<ElectionCounts>,
     /// What `quorate status` said meanwhile.
     pub(crate) diagnosis: Vec<StatusFinding>,
 }
@@ -197,13 +199,13 @@ pub(crate) struct FaultEffects {
     /// What happened, as text.
     pub(crate) note: Option<String>,
     /// The elections during a fault that should not cause any.
-    pub(crate) elections: Option<Elections>,
+    pub(crate) elections: Option<ElectionCounts>,
 }
 
 impl Fault {
     /// A few words for the chart in the report.
     pub(crate) fn label(&self) -> String {
-        match &self.what {
+        match &self.kind {
             FaultKind::Kill(victim) => format!("kill {}", victim.node),
             FaultKind::Pause(victim) => format!("freeze {}", victim.node),
             FaultKind::AddNode => "add nodes".to_owned(),
@@ -234,8 +236,8 @@ impl Fault {
 
     /// Adapts this fault to a user's cluster of `nodes` nodes, none of which may be removed. A
     /// guest is removed instead, and is the leader in every second round.
-    pub(crate) fn sparing_members(self, nodes: usize, round: usize) -> Fault {
-        let what = match self.what {
+    pub(crate) fn adapt_to_user_cluster(self, nodes: usize, round: usize) -> Fault {
+        let kind = match self.kind {
             FaultKind::AddNode | FaultKind::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => {
                 FaultKind::AddLearner
             }
@@ -243,9 +245,9 @@ impl Fault {
                 node: "guest".to_owned(),
                 leads: round % 2 == 1,
             }),
-            what => what,
+            kind => kind,
         };
-        Fault { what, ..self }
+        Fault { kind, ..self }
     }
 
     /// Injects the fault, undoes it, and waits until every server is ready again. The fault `Busy`
@@ -254,13 +256,14 @@ impl Fault {
         &self,
         cluster: &mut Cluster,
         interrupted: &Cell<bool>,
-        features: Option<&mut Features>,
+        features: Option<&mut FeatureChecks>,
     ) -> anyhow::Result<FaultEffects> {
-        let hold = Duration::from_millis(self.hold_ms);
+        let duration = Duration::from_millis(self.hold_ms);
         let mut effects = FaultEffects::default();
-        match &self.what {
+
+        match &self.kind {
             FaultKind::Kill(victim) => {
-                let seconds = kill_and_restart(cluster, &victim.node, hold)
+                let seconds = kill_and_restart(cluster, &victim.node, duration)
                     .await?
                     .as_secs_f64();
                 effects.note = Some(format!(
@@ -269,36 +272,38 @@ impl Fault {
             }
             FaultKind::Pause(victim) => {
                 cluster.set_paused(&victim.node, true)?;
-                tokio::time::sleep(hold).await;
+                tokio::time::sleep(duration).await;
                 cluster.set_paused(&victim.node, false)?;
             }
             FaultKind::AddLearner => {
                 cluster.add_guest(false).await?;
-                tokio::time::sleep(hold).await;
-                cluster.remove_guest().await?;
+                tokio::time::sleep(duration).await;
+                cluster.remove_guests().await?;
             }
             FaultKind::RemoveGuest(victim) => {
-                remove_voting_guest(cluster, victim.leads, hold).await?
+                add_and_remove_voting_guest(cluster, victim.leads, duration).await?
             }
-            FaultKind::AddNode => effects.note = Some(add_and_remove_voters(cluster, hold).await?),
+            FaultKind::AddNode => {
+                effects.note = Some(add_and_remove_voters(cluster, duration).await?)
+            }
             FaultKind::RemoveNode(victim) => {
                 cluster.remove_node(&victim.node).await?;
-                tokio::time::sleep(hold).await;
-                cluster.add_node(Build::First).await?;
+                tokio::time::sleep(duration).await;
+                cluster.add_node(Build::Initial).await?;
             }
-            FaultKind::Partition { silences, .. } => {
-                cluster.drop_packets(silences, 0)?;
-                tokio::time::sleep(hold).await;
+            FaultKind::Partition { cut_links, .. } => {
+                cluster.drop_packets(cut_links, 0)?;
+                tokio::time::sleep(duration).await;
                 cluster.drop_packets(&[], 0)?;
             }
             FaultKind::Disconnect(victim) => {
                 cluster.disconnect(&victim.node)?;
-                tokio::time::sleep(hold).await;
+                tokio::time::sleep(duration).await;
                 cluster.reconnect(&victim.node)?;
             }
             FaultKind::Loss { percent } => {
                 cluster.drop_packets(&[], *percent)?;
-                tokio::time::sleep(hold).await;
+                tokio::time::sleep(duration).await;
                 cluster.drop_packets(&[], 0)?;
             }
             FaultKind::Clock {
@@ -306,24 +311,20 @@ impl Fault {
                 offset_s,
                 strobe,
             } => {
-                move_clock(cluster, &victim.node, *offset_s, *strobe, hold).await?;
+                move_clock(cluster, &victim.node, *offset_s, *strobe, duration).await?;
             }
             FaultKind::SlowDisk {
                 victim,
                 frozen_ms,
                 thawed_ms,
             } => {
-                let over = Instant::now() + hold;
-                while Instant::now() < over {
-                    cluster
-                        .freeze_disk(&victim.node, Duration::from_millis(*frozen_ms))
-                        .await?;
-                    tokio::time::sleep(Duration::from_millis(*thawed_ms)).await;
-                }
+                let frozen = Duration::from_millis(*frozen_ms);
+                let thawed = Duration::from_millis(*thawed_ms);
+                slow_down_disk(cluster, &victim.node, frozen, thawed, duration).await?;
             }
             FaultKind::FullDisk(victim) => {
                 cluster.set_disk_full(&victim.node, true)?;
-                tokio::time::sleep(hold).await;
+                tokio::time::sleep(duration).await;
                 cluster.set_disk_full(&victim.node, false)?;
             }
             FaultKind::Corrupt {
@@ -334,79 +335,108 @@ impl Fault {
             } => {
                 cluster.kill(&victim.node).await?;
                 let mut rng = StdRng::seed_from_u64(*seed);
-                let flipped = cluster.damage(&victim.node, *part, *bits, &mut rng)?;
-                tokio::time::sleep(hold).await;
-                let after = cluster.start_damaged(&victim.node).await?;
-                effects.note = Some(format!("{after} (flipped: {flipped})"));
+                let flipped = cluster.corrupt_files(&victim.node, *part, *bits, &mut rng)?;
+                tokio::time::sleep(duration).await;
+
+                let outcome = cluster.start_corrupted(&victim.node).await?;
+                effects.note = Some(format!("{outcome} (flipped: {flipped})"));
             }
-            FaultKind::RestoreDisks(restore) => restore.run(cluster, hold).await?,
+            FaultKind::RestoreDisks(restore) => restore.run(cluster, duration).await?,
             FaultKind::Busy { spinning, writing } => {
-                let neighbours = cluster.crowd(*spinning, *writing)?;
-                let elections = watch_elections(cluster, hold, interrupted).await?;
-                neighbours.end().await?;
+                let neighbours = cluster.start_noisy_neighbours(*spinning, *writing)?;
+                let elections = count_elections(cluster, duration, interrupted).await?;
+                neighbours.shut_down().await?;
+
                 effects.elections = Some(elections);
-                let early = if interrupted.get() {
+                let suffix = if interrupted.get() {
                     " (interrupted)"
                 } else {
                     ""
                 };
-                effects.note = Some(format!("{elections}{early}"));
+                effects.note = Some(format!("{elections}{suffix}"));
             }
             FaultKind::PauseArchive { leader } => {
-                pause_archive(cluster, leader.as_ref(), hold).await?
+                pause_archive(cluster, leader.as_ref(), duration).await?
             }
             FaultKind::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
-            FaultKind::RollingRestart => {
-                for node in cluster.names() {
-                    cluster.terminate(&node).await?;
-                    cluster.start_node(&node)?;
-                    cluster.serves().await?;
-                    tokio::time::sleep(hold).await;
-                }
+            FaultKind::RollingRestart => restart_each_node(cluster, duration).await?,
+            FaultKind::Upgrade { order } => {
+                upgrade::run(cluster, order, duration, features).await?
             }
-            FaultKind::Upgrade { order } => upgrade::run(cluster, order, hold, features).await?,
             FaultKind::KillWebApp { web_app } => {
-                cluster.servers()?.kill_web_app(web_app, hold).await?
+                cluster.servers()?.kill_web_app(web_app, duration).await?
             }
             FaultKind::PauseWebApp { web_app } => {
-                cluster.servers()?.pause_web_app(web_app, hold).await?
+                cluster.servers()?.pause_web_app(web_app, duration).await?
             }
-            FaultKind::AddWebApp => cluster.servers()?.add_web_app(hold).await?,
+            FaultKind::AddWebApp => cluster.servers()?.add_web_app(duration).await?,
             FaultKind::RemoveWebApp { web_app } => {
-                cluster.servers()?.remove_web_app(web_app, hold).await?
+                cluster.servers()?.remove_web_app(web_app, duration).await?
             }
-            FaultKind::KillBalancer => cluster.servers()?.kill_balancer(hold).await?,
-            FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(hold).await?,
+            FaultKind::KillBalancer => cluster.servers()?.kill_balancer(duration).await?,
+            FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(duration).await?,
         }
-        cluster.is_whole().await?;
-        cluster.frontend_serves().await?;
+
+        cluster.wait_until_healthy().await?;
+        cluster.wait_for_frontend().await?;
         Ok(effects)
     }
 }
 
-/// Takes at least `hold`. Returns the time from the kill until all nodes were seen to serve
+/// Takes at least `duration`. Returns the time from the kill until all nodes were seen to serve
 /// requests.
 async fn kill_and_restart(
     cluster: &mut Cluster,
     node: &str,
-    hold: Duration,
+    duration: Duration,
 ) -> anyhow::Result<Duration> {
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     cluster.kill(node).await?;
     // A demo chooses the time of the restart itself, so waiting here would falsify the measurement.
     if !cluster.is_demo() {
-        tokio::time::sleep(hold).await;
+        tokio::time::sleep(duration).await;
     }
+
     cluster.start_node(node)?;
-    cluster.serves().await?;
-    let outage = killed.elapsed();
-    tokio::time::sleep(hold.saturating_sub(outage)).await;
+    cluster.wait_until_serving().await?;
+
+    let outage = killed_at.elapsed();
+    tokio::time::sleep(duration.saturating_sub(outage)).await;
     Ok(outage)
+}
+
+/// Alternately blocks and allows a node's disk writes, for at least `duration`.
+async fn slow_down_disk(
+    cluster: &mut Cluster,
+    node: &str,
+    frozen: Duration,
+    thawed: Duration,
+    duration: Duration,
+) -> anyhow::Result<()> {
+    let deadline = Instant::now() + duration;
+    while Instant::now() < deadline {
+        cluster.freeze_disk(node, frozen).await?;
+        tokio::time::sleep(thawed).await;
+    }
+    Ok(())
+}
+
+async fn restart_each_node(cluster: &mut Cluster, pause: Duration) -> anyhow::Result<()> {
+    for node in cluster.node_names() {
+        cluster.terminate(&node).await?;
+        cluster.start_node(&node)?;
+        cluster.wait_until_serving().await?;
+        tokio::time::sleep(pause).await;
+    }
+    Ok(())
 }
 
 /// Adds two voters and removes them, and checks the member list after both steps. Returns the
 /// numbers of voters as text.
-async fn add_and_remove_voters(cluster: &mut Cluster, hold: Duration) -> anyhow::Result<String> {
+async fn add_and_remove_voters(
+    cluster: &mut Cluster,
+    duration: Duration,
+) -> anyhow::Result<String> {
     let before = cluster.voters().await?;
     let added = [add_voter(cluster).await?, add_voter(cluster).await?];
     let during = cluster.voters().await?;
@@ -418,14 +448,14 @@ async fn add_and_remove_voters(cluster: &mut Cluster, hold: Duration) -> anyhow:
         "after {added:?} were added to {before:?}, the voters are {during:?}"
     );
 
-    tokio::time::sleep(hold).await;
+    tokio::time::sleep(duration).await;
 
-    if cluster.is_own() {
+    if cluster.is_temporary() {
         for name in &added {
             cluster.remove_node(name).await?;
         }
     } else {
-        cluster.remove_guest().await?;
+        cluster.remove_guests().await?;
     }
     // There can be more voters than before, because autopilot may have promoted a learner of the
     // user's cluster.
@@ -444,34 +474,35 @@ async fn add_and_remove_voters(cluster: &mut Cluster, hold: Duration) -> anyhow:
 }
 
 async fn add_voter(cluster: &mut Cluster) -> anyhow::Result<String> {
-    if !cluster.is_own() {
+    if !cluster.is_temporary() {
         return cluster.add_guest(true).await;
     }
-    let name = cluster.add_node(Build::First).await?;
-    cluster.is_whole().await?;
+    let name = cluster.add_node(Build::Initial).await?;
+    cluster.wait_until_healthy().await?;
     Ok(name)
 }
 
-async fn remove_voting_guest(
+async fn add_and_remove_voting_guest(
     cluster: &mut Cluster,
-    leads: bool,
-    hold: Duration,
+    make_leader: bool,
+    duration: Duration,
 ) -> anyhow::Result<()> {
     let name = cluster.add_guest(true).await?;
-    if leads {
-        cluster.hand_over_to(&name).await?;
+    if make_leader {
+        cluster.transfer_leadership(&name).await?;
     }
-    tokio::time::sleep(hold).await;
-    cluster.remove_guest().await
+    tokio::time::sleep(duration).await;
+    cluster.remove_guests().await
 }
 
 async fn pause_archive(
     cluster: &mut Cluster,
     leader: Option<&Victim>,
-    hold: Duration,
+    duration: Duration,
 ) -> anyhow::Result<()> {
     cluster.archive()?.set_paused(true)?;
-    tokio::time::sleep(hold / 2).await;
+    tokio::time::sleep(duration / 2).await;
+
     let victim = match leader {
         Some(leader) => leader.node.clone(),
         None => {
@@ -480,32 +511,36 @@ async fn pause_archive(
         }
     };
     cluster.kill(&victim).await?;
-    tokio::time::sleep(hold / 2).await;
+    tokio::time::sleep(duration / 2).await;
+
     cluster.archive()?.set_paused(false)?;
     cluster.start_node(&victim)
 }
 
-/// Counts the elections during `hold`, and regularly prints the number.
-async fn watch_elections(
+/// Counts the elections during `duration`, and regularly prints the number.
+async fn count_elections(
     cluster: &mut Cluster,
-    hold: Duration,
+    duration: Duration,
     interrupted: &Cell<bool>,
-) -> anyhow::Result<Elections> {
+) -> anyhow::Result<ElectionCounts> {
     let before = cluster.elections().await?;
-    let began = Instant::now();
-    let mut last_report = began;
-    while began.elapsed() < hold && !interrupted.get() {
-        tokio::time::sleep(INTERRUPT_POLL.min(hold.saturating_sub(began.elapsed()))).await;
+    let started = Instant::now();
+    let mut last_report = started;
+
+    while started.elapsed() < duration && !interrupted.get() {
+        tokio::time::sleep(INTERRUPT_POLL_INTERVAL.min(duration.saturating_sub(started.elapsed())))
+            .await;
         cluster.check_alive()?;
-        if last_report.elapsed() >= PROGRESS {
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
             let elections = cluster.elections().await?.since(before);
             outln!(
                 "           {elections} after {:.0} s",
-                began.elapsed().as_secs_f64()
+                started.elapsed().as_secs_f64()
             );
         }
     }
+
     Ok(cluster.elections().await?.since(before))
 }
 
@@ -514,16 +549,22 @@ async fn move_clock(
     node: &str,
     offset_s: i64,
     strobe: bool,
-    hold: Duration,
+    duration: Duration,
 ) -> anyhow::Result<()> {
-    let over = Instant::now() + hold;
-    let mut moved = true;
-    while Instant::now() < over {
-        cluster.set_clock(node, if moved { offset_s } else { 0 })?;
-        let left = over.saturating_duration_since(Instant::now());
-        tokio::time::sleep(if strobe { STROBE.min(left) } else { left }).await;
-        moved = !moved;
+    let deadline = Instant::now() + duration;
+    let mut is_shifted = true;
+    while Instant::now() < deadline {
+        cluster.set_clock(node, if is_shifted { offset_s } else { 0 })?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        tokio::time::sleep(if strobe {
+            STROBE_INTERVAL.min(remaining)
+        } else {
+            remaining
+        })
+        .await;
+        is_shifted = !is_shifted;
     }
+
     cluster.set_clock(node, 0)
 }
 
@@ -541,7 +582,7 @@ impl fmt::Display for Victim {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = format!("{:.1} s", Duration::from_millis(self.hold_ms).as_secs_f64());
-        match &self.what {
+        match &self.kind {
             FaultKind::Kill(victim) => write!(f, "{victim} killed"),
             FaultKind::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
             FaultKind::AddNode => write!(f, "two nodes added and removed again"),
@@ -571,12 +612,15 @@ impl fmt::Display for Fault {
                 offset_s,
                 strobe,
             } => {
-                let how = if *strobe {
+                let movement = if *strobe {
                     "moved back and forth"
                 } else {
                     "moved"
                 };
-                write!(f, "clock of {victim} {how} by {offset_s:+} s for {seconds}")
+                write!(
+                    f,
+                    "clock of {victim} {movement} by {offset_s:+} s for {seconds}"
+                )
             }
             FaultKind::SlowDisk {
                 victim,
@@ -592,8 +636,8 @@ impl fmt::Display for Fault {
                 victim, part, bits, ..
             } => {
                 let part = match part {
-                    Part::Log => "log",
-                    Part::Store => "store",
+                    DataPart::Log => "log",
+                    DataPart::Store => "store",
                 };
                 write!(f, "{victim} killed and {bits} bits of its {part} flipped")
             }

@@ -8,25 +8,25 @@ use kv_proto::etcdserverpb::{Member, RangeRequest};
 use quorate_checkers::Check;
 
 use crate::cluster::Cluster;
-use crate::finding::finding;
+use crate::harness_check::check_from_result;
 
 /// Timeout for all nodes to reach the same revision without new writes.
-const AGREE_WITHIN: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The members of the cluster.
-pub(crate) async fn members(cluster: &Cluster) -> anyhow::Result<Vec<Member>> {
+pub(crate) async fn list_members(cluster: &Cluster) -> anyhow::Result<Vec<Member>> {
     cluster.members().await.context("cannot list the members")
 }
 
 /// The names of the members, with learners marked.
-fn names(members: &[Member]) -> Vec<String> {
-    let name = |member: &Member| {
-        let mark = if member.is_learner { " (learner)" } else { "" };
-        format!("{}{mark}", member.name)
-    };
-    let mut names: Vec<String> = members.iter().map(name).collect();
+fn member_names(members: &[Member]) -> Vec<String> {
+    let mut names = Vec::new();
+    for member in members {
+        let suffix = if member.is_learner { " (learner)" } else { "" };
+        names.push(format!("{}{suffix}", member.name));
+    }
     names.sort();
     names
 }
@@ -34,7 +34,7 @@ fn names(members: &[Member]) -> Vec<String> {
 /// Whether the user's cluster is as large as before, and survives as many failures. Nothing more is
 /// promised there: containers can swap their data, and autopilot promotes a spare learner when
 /// another node comes or goes.
-fn is_as_strong(before: &[Member], now: &[Member]) -> bool {
+fn keeps_size_and_fault_tolerance(before: &[Member], now: &[Member]) -> bool {
     let tolerance = |members: &[Member]| {
         let voters = members.iter().filter(|member| !member.is_learner).count();
         voters.saturating_sub(1) / 2
@@ -44,16 +44,17 @@ fn is_as_strong(before: &[Member], now: &[Member]) -> bool {
 
 /// Checks the members and the hashes.
 pub(crate) async fn check(cluster: &Cluster, before: &[Member]) -> [Check; 2] {
-    let members = members_are(cluster, before).await;
-    let hashes = hashes_agree(cluster).await;
+    let members = check_members_unchanged(cluster, before).await;
+    let hashes = check_hashes_match(cluster).await;
+
     [
-        finding(
+        check_from_result(
             "the members are the same as before",
             before.len(),
             "members",
             members,
         ),
-        finding(
+        check_from_result(
             "all nodes have the same data (HashKV)",
             cluster.nodes().len(),
             "nodes",
@@ -62,108 +63,126 @@ pub(crate) async fn check(cluster: &Cluster, before: &[Member]) -> [Check; 2] {
     ]
 }
 
-async fn members_are(cluster: &Cluster, before: &[Member]) -> anyhow::Result<()> {
+async fn check_members_unchanged(cluster: &Cluster, before: &[Member]) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        let now = members(cluster).await;
+        let now = list_members(cluster).await;
         match now {
-            Ok(now) if names(&now) == names(before) => return Ok(()),
-            Ok(now) if !cluster.is_own() && is_as_strong(before, &now) => return Ok(()),
+            Ok(now) if member_names(&now) == member_names(before) => return Ok(()),
+            Ok(now) if !cluster.is_temporary() && keeps_size_and_fault_tolerance(before, &now) => {
+                return Ok(());
+            }
             Ok(now) => ensure!(
-                started.elapsed() < AGREE_WITHIN,
+                started.elapsed() < CONVERGENCE_TIMEOUT,
                 "they were {:?} before the run and are {:?} now",
-                names(before),
-                names(&now)
+                member_names(before),
+                member_names(&now)
             ),
-            Err(error) => ensure!(started.elapsed() < AGREE_WITHIN, "{error:#}"),
+            Err(error) => ensure!(started.elapsed() < CONVERGENCE_TIMEOUT, "{error:#}"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Waits until all nodes are at the same revision, and compares their hashes.
-async fn hashes_agree(cluster: &Cluster) -> anyhow::Result<()> {
+async fn check_hashes_match(cluster: &Cluster) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        match hashes(cluster, 0).await {
-            Ok(hashes) if agree(&hashes, |hash| hash.1) => {
-                if agree(&hashes, |hash| hash.2) {
+        match fetch_hashes(cluster, 0).await {
+            Ok(hashes) if are_all_equal(&hashes, |node| node.revision) => {
+                if are_all_equal(&hashes, |node| node.hash) {
                     return Ok(());
                 }
-                let place = match first_difference(cluster, hashes[0].1).await {
-                    Ok(place) => place,
+
+                let difference = match describe_first_difference(cluster, hashes[0].revision).await
+                {
+                    Ok(difference) => difference,
                     Err(error) => format!("the first difference could not be found: {error:#}"),
                 };
                 bail!(
-                    "the hashes at the same revision differ: {}; {place}",
-                    words(&hashes)
+                    "the hashes at the same revision differ: {}; {difference}",
+                    describe_hashes(&hashes)
                 )
             }
-            Ok(hashes) if started.elapsed() > AGREE_WITHIN => {
+            Ok(hashes) if started.elapsed() > CONVERGENCE_TIMEOUT => {
                 bail!(
                     "the nodes did not reach the same revision: {}",
-                    words(&hashes)
+                    describe_hashes(&hashes)
                 )
             }
-            Err(error) if started.elapsed() > AGREE_WITHIN => return Err(error),
-            Ok(_) | Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(error) if started.elapsed() > CONVERGENCE_TIMEOUT => return Err(error),
+            Ok(_) | Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }
 
-/// The name, revision and hash of a node.
-type Hash = (String, i64, u32);
+/// The hash of a node's data up to a revision.
+struct NodeHash {
+    name: String,
+    revision: i64,
+    hash: u32,
+}
 
-fn agree<T: PartialEq>(hashes: &[Hash], of: impl Fn(&Hash) -> T) -> bool {
-    hashes.windows(2).all(|pair| of(&pair[0]) == of(&pair[1]))
+fn are_all_equal<T: PartialEq>(hashes: &[NodeHash], field: impl Fn(&NodeHash) -> T) -> bool {
+    hashes
+        .windows(2)
+        .all(|pair| field(&pair[0]) == field(&pair[1]))
 }
 
 /// The hashes of all nodes up to a revision, or of all data if `revision` is 0. The revision in the
 /// result is the hashed one. The one in the response header can be newer, because leases still
 /// expire.
-async fn hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<Hash>> {
+async fn fetch_hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<NodeHash>> {
     let mut hashes = Vec::new();
     for node in cluster.nodes() {
-        let answer = node.hash_kv(revision).await?;
-        hashes.push((node.name.clone(), answer.hash_revision, answer.hash));
+        let response = node.hash_kv(revision).await?;
+        hashes.push(NodeHash {
+            name: node.name.clone(),
+            revision: response.hash_revision,
+            hash: response.hash,
+        });
     }
     Ok(hashes)
 }
 
 /// Finds the first revision at which the nodes differ, and describes the keys that each node has
 /// there. They must differ at `last`.
-async fn first_difference(cluster: &Cluster, last: i64) -> anyhow::Result<String> {
-    let mut equal = 0;
-    let mut differs = last;
-    while differs - equal > 1 {
-        let middle = equal + (differs - equal) / 2;
+async fn describe_first_difference(cluster: &Cluster, last: i64) -> anyhow::Result<String> {
+    let mut last_equal = 0;
+    let mut first_different = last;
+    while first_different - last_equal > 1 {
+        let middle = last_equal + (first_different - last_equal) / 2;
         // Compacted revisions return an error, and the nodes may agree up to there.
-        match hashes(cluster, middle).await {
-            Ok(hashes) if !agree(&hashes, |hash| hash.2) => differs = middle,
-            Ok(_) | Err(_) => equal = middle,
+        match fetch_hashes(cluster, middle).await {
+            Ok(hashes) if !are_all_equal(&hashes, |node| node.hash) => first_different = middle,
+            Ok(_) | Err(_) => last_equal = middle,
         }
     }
-    let mut there = format!("the first difference is at revision {differs}");
+
+    let mut description = format!("the first difference is at revision {first_different}");
     for node in cluster.nodes() {
         let range = RangeRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
-            revision: differs,
-            min_mod_revision: differs,
+            revision: first_different,
+            min_mod_revision: first_different,
             serializable: true,
             ..RangeRequest::default()
         };
-        let found = node.client.range(range).await?.kvs;
-        there += &format!("; {} has {found:?}", node.name);
+        let kvs = node.client.range(range).await?.kvs;
+        description += &format!("; {} has {kvs:?}", node.name);
     }
-    Ok(there)
+    Ok(description)
 }
 
-fn words(hashes: &[Hash]) -> String {
-    let each = hashes
-        .iter()
-        .map(|(name, revision, hash)| format!("{name} {hash:08x} at revision {revision}"));
-    each.collect::<Vec<_>>().join(", ")
+fn describe_hashes(hashes: &[NodeHash]) -> String {
+    let descriptions = hashes.iter().map(|node| {
+        format!(
+            "{} {:08x} at revision {}",
+            node.name, node.hash, node.revision
+        )
+    });
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -171,18 +190,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promoted_learner_is_no_loss_but_a_missing_vote_is() {
+    fn promoted_learner_is_accepted_but_lost_voter_is_not() {
         let cluster = |voters: usize, learners: usize| -> Vec<Member> {
-            let member = |at| Member {
-                is_learner: at >= voters,
-                ..Member::default()
-            };
-            (0..voters + learners).map(member).collect()
+            (0..voters + learners)
+                .map(|index| Member {
+                    is_learner: index >= voters,
+                    ..Member::default()
+                })
+                .collect()
         };
-        assert!(is_as_strong(&cluster(3, 1), &cluster(4, 0)));
-        assert!(is_as_strong(&cluster(4, 0), &cluster(3, 1)));
-        assert!(!is_as_strong(&cluster(3, 0), &cluster(2, 1)));
-        assert!(!is_as_strong(&cluster(3, 0), &cluster(3, 1)));
-        assert!(!is_as_strong(&cluster(3, 1), &cluster(3, 0)));
+
+        assert!(keeps_size_and_fault_tolerance(
+            &cluster(3, 1),
+            &cluster(4, 0)
+        ));
+        assert!(keeps_size_and_fault_tolerance(
+            &cluster(4, 0),
+            &cluster(3, 1)
+        ));
+        assert!(!keeps_size_and_fault_tolerance(
+            &cluster(3, 0),
+            &cluster(2, 1)
+        ));
+        assert!(!keeps_size_and_fault_tolerance(
+            &cluster(3, 0),
+            &cluster(3, 1)
+        ));
+        assert!(!keeps_size_and_fault_tolerance(
+            &cluster(3, 1),
+            &cluster(3, 0)
+        ));
     }
 }

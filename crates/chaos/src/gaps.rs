@@ -13,23 +13,23 @@ use serde::Serialize;
 const PAUSE_MIN: Duration = Duration::from_millis(150);
 /// A pause that still lasts is reported from this length on, so that a busy machine causes no
 /// flicker.
-const LASTING_MIN: Duration = Duration::from_millis(300);
+const ONGOING_PAUSE_MIN: Duration = Duration::from_millis(300);
 /// For this time, a shorter pause does not replace the latest one, which the console may not have
 /// seen yet.
-const KEPT_FOR: Duration = Duration::from_millis(1500);
+const PAUSE_RETENTION: Duration = Duration::from_millis(1500);
 
 /// A time without an acknowledged write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Gap {
+pub(crate) struct WriteGap {
     /// The last acknowledgement before the gap, in nanoseconds since the run began.
     pub(crate) from_ns: u64,
     /// The first acknowledgement after the gap, in nanoseconds since the run began.
     pub(crate) to_ns: u64,
 }
 
-impl Gap {
+impl WriteGap {
     /// The length in milliseconds.
-    pub(crate) fn ms(self) -> f64 {
+    pub(crate) fn duration_ms(self) -> f64 {
         (self.to_ns - self.from_ns) as f64 / 1e6
     }
 }
@@ -50,62 +50,67 @@ pub(crate) struct PauseDetector(Arc<Mutex<PauseState>>);
 
 #[derive(Default)]
 struct PauseState {
-    latest: Option<Instant>,
+    last_write: Option<Instant>,
     /// The latest pause that has ended.
     pause: Option<Pause>,
-    pause_ended: Option<Instant>,
+    pause_ended_at: Option<Instant>,
 }
 
 impl PauseState {
     /// The time since the latest write, if it is at least `min`.
-    fn silence(&self, now: Instant, min: Duration) -> Option<Duration> {
+    fn time_without_write(&self, now: Instant, min: Duration) -> Option<Duration> {
         // Clients may arrive here in another order than that of their times. The difference is then
         // zero.
-        let since = now.saturating_duration_since(self.latest?);
-        (since >= min).then_some(since)
+        let elapsed = now.saturating_duration_since(self.last_write?);
+        (elapsed >= min).then_some(elapsed)
     }
 
     /// Whether a pause of more than this length has just ended.
     fn follows_longer_pause(&self, now: Instant, length: Duration) -> bool {
-        let is_recent = self.pause_ended.is_some_and(|ended| now < ended + KEPT_FOR);
+        let is_recent = self
+            .pause_ended_at
+            .is_some_and(|ended| now < ended + PAUSE_RETENTION);
         is_recent && self.pause.is_some_and(|pause| pause.ms > whole_ms(length))
     }
 }
 
 impl PauseDetector {
-    /// Takes a record that ended at this time.
-    pub(crate) fn note(&self, record: &Record, ended: Instant) {
+    /// Observes a record that ended at this time.
+    pub(crate) fn observe(&self, record: &Record, ended: Instant) {
         if is_acknowledged_write(record) {
-            self.note_write(ended);
+            self.record_write(ended);
         }
     }
 
-    /// Notes a write that was acknowledged at this time.
-    pub(crate) fn note_write(&self, now: Instant) {
+    /// Records a write that was acknowledged at this time.
+    pub(crate) fn record_write(&self, now: Instant) {
         let mut state = self.0.lock();
-        if let Some(since) = state.silence(now, PAUSE_MIN)
-            && !state.follows_longer_pause(now, since)
+        if let Some(elapsed) = state.time_without_write(now, PAUSE_MIN)
+            && !state.follows_longer_pause(now, elapsed)
         {
-            state.pause_ended = Some(now);
+            state.pause_ended_at = Some(now);
             let ended_at = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
             state.pause = Some(Pause {
-                ms: whole_ms(since),
+                ms: whole_ms(elapsed),
                 ended_at_unix_ms: Some(whole_ms(ended_at)),
             });
         }
-        state.latest = state.latest.max(Some(now));
+
+        state.last_write = state.last_write.max(Some(now));
     }
 
     /// The pause that lasts at this time, or else the latest one.
-    pub(crate) fn pause(&self, now: Instant) -> Option<Pause> {
+    pub(crate) fn latest_pause(&self, now: Instant) -> Option<Pause> {
         let state = self.0.lock();
-        let lasting = state.silence(now, LASTING_MIN).map(|since| Pause {
-            ms: whole_ms(since),
-            ended_at_unix_ms: None,
-        });
-        lasting.or(state.pause)
+        let ongoing = state
+            .time_without_write(now, ONGOING_PAUSE_MIN)
+            .map(|elapsed| Pause {
+                ms: whole_ms(elapsed),
+                ended_at_unix_ms: None,
+            });
+        ongoing.or(state.pause)
     }
 }
 
@@ -115,10 +120,11 @@ fn whole_ms(time: Duration) -> u64 {
 
 /// Whether a record is an acknowledged write.
 fn is_acknowledged_write(record: &Record) -> bool {
-    let Some(answer) = record.answer() else {
+    let Some(response) = record.answer() else {
         return false;
     };
-    match (&record.request, &answer.reply) {
+
+    match (&record.request, &response.reply) {
         (Request::Put { .. } | Request::SetAdd { .. }, _) => true,
         (_, Reply::Delete { deleted }) => *deleted > 0,
         (_, Reply::CompareAndSet { succeeded }) => *succeeded,
@@ -142,7 +148,7 @@ pub(crate) fn acknowledged_writes(history: &[Record]) -> impl Iterator<Item = &R
 }
 
 /// The times at which writes were acknowledged, in order.
-pub(crate) fn acknowledgements(history: &[Record]) -> Vec<u64> {
+pub(crate) fn acknowledgement_times(history: &[Record]) -> Vec<u64> {
     let mut times: Vec<u64> = acknowledged_writes(history)
         .map(|record| record.end_ns)
         .collect();
@@ -152,24 +158,37 @@ pub(crate) fn acknowledgements(history: &[Record]) -> Vec<u64> {
 
 /// The longest gap for each fault, given the start times of all faults. Acknowledgements after the
 /// end of the load are ignored, because clients are not expected to write then.
-pub(crate) fn around(begun: &[u64], acknowledged: &[u64], load_ended_ns: u64) -> Vec<Option<Gap>> {
-    let ends = begun.iter().skip(1).copied().chain([load_ended_ns]);
-    begun
+pub(crate) fn longest_per_fault(
+    fault_starts_ns: &[u64],
+    acknowledged: &[u64],
+    load_ended_ns: u64,
+) -> Vec<Option<WriteGap>> {
+    let ends = fault_starts_ns
+        .iter()
+        .skip(1)
+        .copied()
+        .chain([load_ended_ns]);
+    fault_starts_ns
         .iter()
         .zip(ends)
-        .map(|(from_ns, to_ns)| longest(acknowledged, *from_ns, to_ns))
+        .map(|(from_ns, to_ns)| longest_in_period(acknowledged, *from_ns, to_ns))
         .collect()
 }
 
 /// The longest gap that ends in a period; `None` if no write was acknowledged in it.
-pub(crate) fn longest(acknowledged: &[u64], from_ns: u64, to_ns: u64) -> Option<Gap> {
+pub(crate) fn longest_in_period(
+    acknowledged: &[u64],
+    from_ns: u64,
+    to_ns: u64,
+) -> Option<WriteGap> {
     let first = acknowledged
         .partition_point(|time| *time <= from_ns)
         .saturating_sub(1);
+
     acknowledged[first..]
         .windows(2)
         .take_while(|pair| pair[1] <= to_ns)
-        .map(|pair| Gap {
+        .map(|pair| WriteGap {
             from_ns: pair[0],
             to_ns: pair[1],
         })
@@ -177,8 +196,8 @@ pub(crate) fn longest(acknowledged: &[u64], from_ns: u64, to_ns: u64) -> Option<
 }
 
 /// The median and the maximum.
-pub(crate) fn median_and_max(figures: &[f64]) -> Option<(f64, f64)> {
-    let mut sorted = figures.to_vec();
+pub(crate) fn median_and_max(values: &[f64]) -> Option<(f64, f64)> {
+    let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let largest = *sorted.last()?;
     Some((sorted[(sorted.len() - 1) / 2], largest))
@@ -191,7 +210,10 @@ mod tests {
     #[test]
     fn a_gap_counts_from_the_last_write_before_the_fault() {
         let acknowledged = [10, 20, 30, 90, 100, 300];
-        let gap = |from, to| longest(&acknowledged, from, to).map(|gap| (gap.from_ns, gap.to_ns));
+        let gap = |from, to| {
+            longest_in_period(&acknowledged, from, to).map(|gap| (gap.from_ns, gap.to_ns))
+        };
+
         assert_eq!(gap(35, 100), Some((30, 90)));
         assert_eq!(
             gap(95, 299),
@@ -208,29 +230,35 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_after_the_load_ends_no_gap() {
+    fn writes_after_the_load_ended_are_ignored() {
         let acknowledged = [10, 20, 30, 90, 100, 9_000];
-        let ms = |begun: &[u64]| {
-            let gaps = around(begun, &acknowledged, 120);
+        let gap_lengths = |fault_starts_ns: &[u64]| {
+            let gaps = longest_per_fault(fault_starts_ns, &acknowledged, 120);
             gaps.iter()
                 .map(|gap| gap.map(|gap| gap.to_ns - gap.from_ns))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(ms(&[15, 35, 95]), [Some(10), Some(60), Some(10)]);
-        assert_eq!(ms(&[110]), [None]);
-        assert_eq!(ms(&[]), []);
+
+        assert_eq!(gap_lengths(&[15, 35, 95]), [Some(10), Some(60), Some(10)]);
+        assert_eq!(gap_lengths(&[110]), [None]);
+        assert_eq!(gap_lengths(&[]), []);
     }
 
     #[test]
-    fn a_pause_is_longer_than_usual_and_lasts_until_the_next_write() {
+    fn long_gap_is_reported_as_a_pause_until_the_next_write() {
         let pauses = PauseDetector::default();
-        let began = Instant::now();
-        let at = |at_ms| began + Duration::from_millis(at_ms);
+        let started = Instant::now();
+        let at = |at_ms| started + Duration::from_millis(at_ms);
         let pause_after = |at_ms| {
-            pauses.note_write(at(at_ms));
-            pauses.pause(at(at_ms)).map(|pause| pause.ms)
+            pauses.record_write(at(at_ms));
+            pauses.latest_pause(at(at_ms)).map(|pause| pause.ms)
         };
-        assert_eq!(pauses.pause(at(900)), None, "nothing was written yet");
+
+        assert_eq!(
+            pauses.latest_pause(at(900)),
+            None,
+            "nothing was written yet"
+        );
         assert_eq!(pause_after(1_100), None, "the first write");
         assert_eq!(pause_after(1_200), None);
         assert_eq!(pause_after(1_700), Some(500));
@@ -240,25 +268,32 @@ mod tests {
             "an earlier write that is noted later"
         );
         assert_eq!(pause_after(1_800), Some(500), "the latest pause stays");
-        let lasting = pauses.pause(at(13_800)).unwrap();
-        assert_eq!((lasting.ms, lasting.ended_at_unix_ms), (12_000, None));
+
+        let ongoing = pauses.latest_pause(at(13_800)).unwrap();
+        assert_eq!((ongoing.ms, ongoing.ended_at_unix_ms), (12_000, None));
         assert_eq!(pause_after(14_800), Some(13_000));
-        assert!(pauses.pause(at(14_900)).unwrap().ended_at_unix_ms.is_some());
+        assert!(
+            pauses
+                .latest_pause(at(14_900))
+                .unwrap()
+                .ended_at_unix_ms
+                .is_some()
+        );
     }
 
     #[test]
     fn a_quick_election_is_a_pause_and_a_shorter_gap_does_not_hide_it() {
         let pauses = PauseDetector::default();
-        let began = Instant::now();
+        let started = Instant::now();
         for (at_ms, expected) in [(0, None), (210, Some(210)), (370, Some(210))] {
-            let now = began + Duration::from_millis(at_ms);
-            pauses.note_write(now);
-            assert_eq!(pauses.pause(now).map(|pause| pause.ms), expected);
+            let now = started + Duration::from_millis(at_ms);
+            pauses.record_write(now);
+            assert_eq!(pauses.latest_pause(now).map(|pause| pause.ms), expected);
         }
     }
 
     #[test]
-    fn the_middle_of_an_even_number_is_the_lower_one() {
+    fn median_of_an_even_count_is_the_lower_value() {
         assert_eq!(median_and_max(&[]), None);
         assert_eq!(median_and_max(&[3.0, 1.0, 4.0, 2.0]), Some((2.0, 4.0)));
     }

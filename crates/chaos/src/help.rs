@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Command, ValueEnum};
 
-use crate::kind::Kind;
+use crate::scenario::Scenario;
 
 const EXIT_CODES: &str = "Exit code: 0 if all checks passed, 1 if a guarantee was violated, 2 if the run was inconclusive.\n\
                           `quorate chaos --help` lists the other faults.";
@@ -16,10 +16,14 @@ pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
     let wants_help = arguments
         .iter()
         .any(|word| word == "--help" || word == "-h");
+    if !wants_help {
+        return command;
+    }
+
     let fault = arguments
         .first()
-        .and_then(|word| Kind::from_str(word.to_str()?, false).ok());
-    let Some(fault) = fault.filter(|_| wants_help) else {
+        .and_then(|word| Scenario::from_str(word.to_str()?, false).ok());
+    let Some(fault) = fault else {
         return command;
     };
 
@@ -31,7 +35,7 @@ pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
         .override_usage(format!("quorate chaos {} [OPTIONS]", fault.name()))
         .after_help(EXIT_CODES)
         .mut_args(|flag| {
-            if applies(flag.get_id().as_str(), fault) {
+            if applies_to_fault(flag.get_id().as_str(), fault) {
                 flag
             } else {
                 flag.hide(true)
@@ -40,13 +44,13 @@ pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
 }
 
 /// Whether the argument with this ID has any effect on a fault.
-fn applies(id: &str, fault: Kind) -> bool {
+fn applies_to_fault(id: &str, fault: Scenario) -> bool {
     match id {
         "fault" | "again" => false,
-        "shape" => matches!(fault, Kind::Partition | Kind::Soak),
-        "spinning" | "etcd" => fault == Kind::Busy,
-        "minio" | "lack" => fault == Kind::LoseCluster,
-        "nodes_only" => !fault.needs().balancer,
+        "shape" => matches!(fault, Scenario::Partition | Scenario::Soak),
+        "spinning" | "etcd" => fault == Scenario::Busy,
+        "minio" | "lack" => fault == Scenario::LoseCluster,
+        "nodes_only" => !fault.required_capabilities().balancer,
         _ => true,
     }
 }

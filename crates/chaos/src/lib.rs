@@ -8,19 +8,18 @@
 // `print!` and `eprint!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-mod abilities;
+mod capabilities;
 pub mod cli;
 mod cluster;
+mod cluster_loss;
 mod diagnosis;
 mod fault;
 mod final_state;
-mod finding;
 mod gaps;
+mod harness_check;
 mod help;
-mod kind;
-mod loss;
+mod leader_observer;
 pub mod minio;
-mod observer;
 mod outside_writes;
 mod partition;
 pub mod proof;
@@ -28,7 +27,8 @@ mod report;
 mod restore;
 mod run;
 mod sandbox;
-mod steadiness;
+mod scenario;
+mod stability;
 mod upgrade;
 mod visitors;
 mod workload;
@@ -38,7 +38,7 @@ mod workload;
 pub mod internals {
     use tokio::sync::watch;
 
-    pub use crate::cluster::guest_list::remove_left_guests;
+    pub use crate::cluster::guest_list::remove_leftover_guests;
     pub use crate::help::with_fault_help;
     pub use crate::proof::disturbance::Disturbance;
     use crate::proof::{Proof, run_rounds};

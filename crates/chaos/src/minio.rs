@@ -10,9 +10,9 @@ use tokio::net::TcpStream;
 
 const BUCKET: &str = "quorate";
 const USER: &str = "quorate";
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between readiness checks.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running server with one bucket. It is killed when this is dropped.
 pub struct Minio {
@@ -29,15 +29,16 @@ impl Minio {
     pub async fn start(binary: &Path, dir: &Path, log: &Path) -> anyhow::Result<Minio> {
         let address = format!("127.0.0.1:{}", kv_process::ports::reserve(1)?);
         let password = format!("{:032x}", rand::random::<u128>());
-        let below = |name: &str| dir.join(name).display().to_string();
+
+        let subdir = |name: &str| dir.join(name).display().to_string();
         let arguments = [
             "server",
             "--quiet",
             "--address",
             &address,
             "--certs-dir",
-            &below("certs"),
-            &below("objects"),
+            &subdir("certs"),
+            &subdir("objects"),
         ];
         let environment = [
             ("MINIO_ROOT_USER", USER),
@@ -46,11 +47,12 @@ impl Minio {
             ("MINIO_UPDATE", "off"),
             ("MINIO_BROWSER", "off"),
         ];
+
         let program = Program {
             prefix: ENDS_WITH_US.map(str::to_owned).into(),
             binary: binary.to_owned(),
             arguments: arguments.map(str::to_owned).into(),
-            environment: owned(environment),
+            environment: to_owned_pairs(environment),
         };
         let mut process = Restartable {
             program,
@@ -58,18 +60,20 @@ impl Minio {
             running: None,
         };
         process.start()?;
+
         let started = Instant::now();
         while !is_ready(&address).await.unwrap_or(false) {
             if let Some(status) = process.exit_status()? {
                 bail!("MinIO exited ({status}); its log is {}", log.display());
             }
             ensure!(
-                started.elapsed() < READY_WITHIN,
+                started.elapsed() < READY_TIMEOUT,
                 "MinIO is not ready; its log is {}",
                 log.display()
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         // On a single drive, a bucket is a directory. The API for that would need a signature.
         std::fs::create_dir(dir.join("objects").join(BUCKET)).context("cannot create a bucket")?;
         Ok(Minio {
@@ -87,7 +91,7 @@ impl Minio {
     /// The variables with which a program reaches this server, and looks for no other.
     pub fn variables(&self) -> Vec<(String, String)> {
         let endpoint = format!("http://{}", self.address);
-        owned([
+        to_owned_pairs([
             ("AWS_ENDPOINT_URL", &endpoint),
             // This variable takes precedence, if the user has set it.
             ("AWS_ENDPOINT_URL_S3", &endpoint),
@@ -117,7 +121,7 @@ impl Minio {
     }
 }
 
-fn owned<const N: usize>(variables: [(&str, &str); N]) -> Vec<(String, String)> {
+fn to_owned_pairs<const N: usize>(variables: [(&str, &str); N]) -> Vec<(String, String)> {
     variables
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into()
@@ -125,10 +129,10 @@ fn owned<const N: usize>(variables: [(&str, &str); N]) -> Vec<(String, String)> 
 
 async fn is_ready(address: &str) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
-    let mut status = [0; 12];
+    let mut status = [0; "HTTP/1.0 200".len()];
     stream
         .write_all(b"GET /minio/health/cluster HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
         .await?;
-    tokio::time::timeout(READY_WITHIN, stream.read_exact(&mut status)).await??;
+    tokio::time::timeout(READY_TIMEOUT, stream.read_exact(&mut status)).await??;
     Ok(status.ends_with(b" 200"))
 }

@@ -10,7 +10,7 @@ use quorate_checkers::internals::OutsideWrites;
 use tokio::sync::watch;
 
 use crate::cluster::{Endpoint, retry};
-use crate::workload::client_of;
+use crate::workload::workload_client;
 
 /// Records the writes to keys without this prefix, until the future is dropped.
 pub(crate) async fn record(
@@ -22,8 +22,8 @@ pub(crate) async fn record(
         let nodes = endpoints.borrow_and_update().clone();
         tokio::select! {
             Ok(()) = endpoints.changed() => {}
-            ended = follow(&nodes, prefix, writes) => {
-                if let Err(error) = ended {
+            result = watch_writes(&nodes, prefix, writes) => {
+                if let Err(error) = result {
                     errln!("The watch on the web apps' writes ended at revision {}: {error:#}", writes.through);
                 }
                 return std::future::pending().await;
@@ -32,25 +32,26 @@ pub(crate) async fn record(
     }
 }
 
-async fn follow(
+async fn watch_writes(
     nodes: &[Endpoint],
     prefix: &str,
     writes: &mut OutsideWrites,
 ) -> anyhow::Result<()> {
-    let is_first = writes.through == 0;
+    let is_first_watch = writes.through == 0;
     let all_keys = WatchCreateRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
-        start_revision: if is_first {
+        start_revision: if is_first_watch {
             0
         } else {
             writes.through.cast_signed() + 1
         },
         ..WatchCreateRequest::default()
     };
-    let client = client_of(nodes)?;
+
+    let client = workload_client(nodes)?;
     let mut watch = retry(|| async { Ok(client.watch(all_keys.clone()).await?) }).await?;
-    if is_first {
+    if is_first_watch {
         writes.after = watch.created_revision().cast_unsigned();
         writes.through = writes.after;
     }

@@ -5,14 +5,14 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use crate::fault::{FaultKind, View};
+use crate::fault::{ClusterView, FaultKind};
 
 /// Minimum number of nodes for a ring. With fewer, all nodes are neighbours.
 pub(crate) const RING_NODES_MIN: usize = 4;
 
 /// The shape of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Shape {
+pub(crate) enum PartitionShape {
     /// The leader, alone or in a minority, cut off from all others
     Symmetric,
     /// The others do not hear the leader, or it does not hear them
@@ -23,20 +23,28 @@ pub(crate) enum Shape {
     Ring,
 }
 
-impl Shape {
+impl PartitionShape {
     /// A random shape that is possible with this number of nodes.
-    pub(crate) fn any(nodes: usize, rng: &mut StdRng) -> Shape {
-        let shapes = [Shape::Symmetric, Shape::OneWay, Shape::Bridge, Shape::Ring];
-        let fits = if nodes < RING_NODES_MIN {
+    pub(crate) fn choose(nodes: usize, rng: &mut StdRng) -> PartitionShape {
+        let shapes = [
+            PartitionShape::Symmetric,
+            PartitionShape::OneWay,
+            PartitionShape::Bridge,
+            PartitionShape::Ring,
+        ];
+        let possible = if nodes < RING_NODES_MIN {
             &shapes[..3]
         } else {
             &shapes[..]
         };
-        fits.choose(rng).copied().unwrap_or(Shape::Symmetric)
+        possible
+            .choose(rng)
+            .copied()
+            .unwrap_or(PartitionShape::Symmetric)
     }
 
     /// A partition of this shape.
-    pub(crate) fn between(self, view: &View, rng: &mut StdRng) -> FaultKind {
+    pub(crate) fn build_fault(self, view: &ClusterView, rng: &mut StdRng) -> FaultKind {
         let mut others: Vec<String> = view
             .nodes
             .iter()
@@ -46,67 +54,73 @@ impl Shape {
         others.shuffle(rng);
         let leader = view.leader.clone();
         let minority = (view.nodes.len() - 1) / 2;
-        let (words, silences) = match self {
-            Shape::Symmetric => {
-                let with_it = rng.random_range(1..=minority.max(1)) - 1;
-                let apart: Vec<String> = others.drain(..with_it).chain([leader]).collect();
+
+        let (description, cut_links) = match self {
+            PartitionShape::Symmetric => {
+                let isolated_followers = rng.random_range(1..=minority.max(1)) - 1;
+                let isolated: Vec<String> =
+                    others.drain(..isolated_followers).chain([leader]).collect();
                 (
-                    format!("{} isolated from the others", list(&apart)),
-                    both_ways(&apart, &others),
+                    format!("{} isolated from the others", list(&isolated)),
+                    two_way_links(&isolated, &others),
                 )
             }
-            Shape::OneWay if rng.random() => {
-                let words = format!("packets from {leader} (leader) to the others lost");
-                (words, one_way(&[leader], &others))
+            PartitionShape::OneWay if rng.random() => {
+                let description = format!("packets from {leader} (leader) to the others lost");
+                (description, one_way_links(&[leader], &others))
             }
-            Shape::OneWay => {
-                let words = format!("packets from the others to {leader} (leader) lost");
-                (words, one_way(&others, &[leader]))
+            PartitionShape::OneWay => {
+                let description = format!("packets from the others to {leader} (leader) lost");
+                (description, one_way_links(&others, &[leader]))
             }
-            Shape::Bridge => {
+            PartitionShape::Bridge => {
                 let bridge = others.pop().unwrap_or_default();
-                let apart: Vec<String> = others.drain(..minority - 1).chain([leader]).collect();
-                let words = format!(
+                let isolated: Vec<String> = others.drain(..minority - 1).chain([leader]).collect();
+                let description = format!(
                     "{} isolated from {}, with {bridge} connected to both,",
-                    list(&apart),
+                    list(&isolated),
                     list(&others)
                 );
-                (words, both_ways(&apart, &others))
+                (description, two_way_links(&isolated, &others))
             }
-            Shape::Ring => {
+            PartitionShape::Ring => {
                 let ring: Vec<String> = others.into_iter().chain([leader]).collect();
                 (
                     format!("nodes only connected in a ring of {}", ring.join(", ")),
-                    apart_in_ring(&ring),
+                    non_adjacent_links(&ring),
                 )
             }
         };
+
         FaultKind::Partition {
-            shape: words,
-            silences,
+            shape: description,
+            cut_links,
         }
     }
 }
 
-fn one_way(from: &[String], to: &[String]) -> Vec<(String, String)> {
+fn one_way_links(from: &[String], to: &[String]) -> Vec<(String, String)> {
     let pairs = from
         .iter()
         .flat_map(|from| to.iter().map(move |to| (from.clone(), to.clone())));
     pairs.collect()
 }
 
-fn both_ways(some: &[String], others: &[String]) -> Vec<(String, String)> {
-    [one_way(some, others), one_way(others, some)].concat()
+fn two_way_links(group: &[String], others: &[String]) -> Vec<(String, String)> {
+    [one_way_links(group, others), one_way_links(others, group)].concat()
 }
 
 /// All pairs of nodes that are not neighbours.
-fn apart_in_ring(ring: &[String]) -> Vec<(String, String)> {
+fn non_adjacent_links(ring: &[String]) -> Vec<(String, String)> {
     let count = ring.len();
-    let is_apart = |a: usize, b: usize| a != b && (a + 1) % count != b && (b + 1) % count != a;
     let mut pairs = Vec::new();
     for (a, from) in ring.iter().enumerate() {
-        let apart = ring.iter().enumerate().filter(|(b, _)| is_apart(a, *b));
-        pairs.extend(apart.map(|(_, to)| (from.clone(), to.clone())));
+        for (b, to) in ring.iter().enumerate() {
+            let is_adjacent = (a + 1) % count == b || (b + 1) % count == a;
+            if a != b && !is_adjacent {
+                pairs.push((from.clone(), to.clone()));
+            }
+        }
     }
     pairs
 }
@@ -119,72 +133,81 @@ mod tests {
 
     use super::*;
 
-    fn silences(shape: Shape, nodes: usize, seed: u64) -> BTreeSet<(String, String)> {
-        let view = View {
+    fn choose_cut_links(
+        shape: PartitionShape,
+        nodes: usize,
+        seed: u64,
+    ) -> BTreeSet<(String, String)> {
+        let view = ClusterView {
             web_apps: Vec::new(),
             nodes: (1..=nodes).map(|i| format!("n{i}")).collect(),
             leader: "n1".to_owned(),
         };
-        match shape.between(&view, &mut StdRng::seed_from_u64(seed)) {
-            FaultKind::Partition { silences, .. } => silences.into_iter().collect(),
+        match shape.build_fault(&view, &mut StdRng::seed_from_u64(seed)) {
+            FaultKind::Partition { cut_links, .. } => cut_links.into_iter().collect(),
             other => panic!("{other:?}"),
         }
     }
 
     /// The number of nodes with which a node can communicate in both directions.
-    fn connected(silences: &BTreeSet<(String, String)>, nodes: usize, node: &str) -> usize {
+    fn connected_peer_count(
+        cut_links: &BTreeSet<(String, String)>,
+        nodes: usize,
+        node: &str,
+    ) -> usize {
         let others = (1..=nodes)
             .map(|i| format!("n{i}"))
             .filter(|other| other != node);
-        let silent = |from: &str, to: &str| silences.contains(&(from.to_owned(), to.to_owned()));
+        let is_cut = |from: &str, to: &str| cut_links.contains(&(from.to_owned(), to.to_owned()));
         others
-            .filter(|other| !silent(node, other) && !silent(other, node))
+            .filter(|other| !is_cut(node, other) && !is_cut(other, node))
             .count()
     }
 
     #[test]
-    fn the_side_of_the_leader_is_no_majority() {
+    fn symmetric_partition_leaves_the_leader_in_a_minority() {
         for seed in 0..50 {
             for nodes in 3..=7 {
-                let silences = silences(Shape::Symmetric, nodes, seed);
-                let side = connected(&silences, nodes, "n1") + 1;
+                let cut_links = choose_cut_links(PartitionShape::Symmetric, nodes, seed);
+                let side = connected_peer_count(&cut_links, nodes, "n1") + 1;
                 assert!(side * 2 < nodes, "{side} of {nodes}");
-                assert_eq!(silences.len(), 2 * side * (nodes - side));
+                assert_eq!(cut_links.len(), 2 * side * (nodes - side));
             }
         }
     }
 
     #[test]
-    fn a_bridge_is_connected_to_all_and_everybody_to_it() {
+    fn bridge_partition_has_one_fully_connected_node() {
         for seed in 0..50 {
             for nodes in 3..=7 {
-                let silences = silences(Shape::Bridge, nodes, seed);
-                let whole = (1..=nodes)
-                    .filter(|i| connected(&silences, nodes, &format!("n{i}")) == nodes - 1);
-                assert_eq!(whole.count(), 1, "{silences:?}");
+                let cut_links = choose_cut_links(PartitionShape::Bridge, nodes, seed);
+                let fully_connected = (1..=nodes).filter(|i| {
+                    connected_peer_count(&cut_links, nodes, &format!("n{i}")) == nodes - 1
+                });
+                assert_eq!(fully_connected.count(), 1, "{cut_links:?}");
             }
         }
     }
 
     #[test]
-    fn in_a_ring_everybody_has_two_neighbours() {
+    fn ring_partition_leaves_each_node_two_neighbours() {
         for nodes in RING_NODES_MIN..=7 {
-            let silences = silences(Shape::Ring, nodes, 1);
+            let cut_links = choose_cut_links(PartitionShape::Ring, nodes, 1);
             for i in 1..=nodes {
-                assert_eq!(connected(&silences, nodes, &format!("n{i}")), 2);
+                assert_eq!(connected_peer_count(&cut_links, nodes, &format!("n{i}")), 2);
             }
         }
     }
 
     #[test]
-    fn one_way_is_one_way() {
+    fn one_way_partition_keeps_the_reverse_links() {
         for seed in 0..10 {
-            let silences = silences(Shape::OneWay, 3, seed);
-            assert_eq!(silences.len(), 2);
+            let cut_links = choose_cut_links(PartitionShape::OneWay, 3, seed);
+            assert_eq!(cut_links.len(), 2);
             assert!(
-                silences
+                cut_links
                     .iter()
-                    .all(|(from, to)| !silences.contains(&(to.clone(), from.clone())))
+                    .all(|(from, to)| !cut_links.contains(&(to.clone(), from.clone())))
             );
         }
     }

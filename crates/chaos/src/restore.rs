@@ -19,7 +19,7 @@ pub(crate) const NODES_MIN: u16 = 3;
 
 /// The roles of the nodes in one fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Restore {
+pub(crate) struct RestorePlan {
     /// The follower that keeps its disk.
     intact: String,
     /// Whether it is restarted before the others return.
@@ -32,9 +32,9 @@ pub(crate) struct Restore {
     emptied: Option<String>,
 }
 
-impl Restore {
+impl RestorePlan {
     /// Chooses the roles among at least [`NODES_MIN`] nodes.
-    pub(crate) fn choose(nodes: &[String], leader: &str, rng: &mut StdRng) -> Restore {
+    pub(crate) fn choose(nodes: &[String], leader: &str, rng: &mut StdRng) -> RestorePlan {
         let mut followers: Vec<String> = nodes
             .iter()
             .filter(|node| *node != leader)
@@ -43,13 +43,15 @@ impl Restore {
         followers.shuffle(rng);
         let intact = followers.pop().unwrap_or_default();
         followers.truncate((nodes.len() - 1) / 2);
+
         let mut order: Vec<String> = nodes
             .iter()
             .filter(|node| **node != intact)
             .cloned()
             .collect();
         order.shuffle(rng);
-        Restore {
+
+        RestorePlan {
             intact,
             restarts: rng.random(),
             emptied: followers
@@ -61,48 +63,62 @@ impl Restore {
         }
     }
 
-    /// Injects the fault. `hold` is the time between its steps.
-    pub(crate) async fn run(&self, cluster: &mut Cluster, hold: Duration) -> anyhow::Result<()> {
+    /// Injects the fault. `step_interval` is the time between its steps.
+    pub(crate) async fn run(
+        &self,
+        cluster: &mut Cluster,
+        step_interval: Duration,
+    ) -> anyhow::Result<()> {
         let term = cluster.term_as_follower(&self.intact).await?;
         for node in &self.order {
             cluster.copy_disk(node).await?;
         }
-        tokio::time::sleep(hold).await;
-        self.kill(cluster, hold).await?;
+        tokio::time::sleep(step_interval).await;
+        self.kill_all_but_intact(cluster, step_interval).await?;
+
         // A running member remembers what the others have promised it as a leader or in an
         // election. They would then exit as older copies, and leave no quorum.
-        let knows_promises =
+        let may_remember_promises =
             term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
-        if self.restarts || knows_promises {
+        if self.restarts || may_remember_promises {
             cluster.terminate(&self.intact).await?;
             cluster.start_node(&self.intact)?;
+            // Only waits until the node responds again.
             cluster.term_as_follower(&self.intact).await?;
         }
+
         for node in &self.order {
             cluster.restore_disk(node)?;
         }
         for node in &self.order {
             if self.emptied.as_ref() == Some(node) {
-                cluster.start_emptied(node).await?;
+                cluster.check_start_fails_without_data(node).await?;
             } else {
                 cluster.start_node(node)?;
             }
-            tokio::time::sleep(hold / 2).await;
+            tokio::time::sleep(step_interval / 2).await;
         }
+
         match &self.emptied {
-            Some(node) => cluster.replace_once_led(node).await,
+            Some(node) => cluster.replace_when_others_serve(node).await,
             None => Ok(()),
         }
     }
 
-    async fn kill(&self, cluster: &mut Cluster, hold: Duration) -> anyhow::Result<()> {
+    async fn kill_all_but_intact(
+        &self,
+        cluster: &mut Cluster,
+        step_interval: Duration,
+    ) -> anyhow::Result<()> {
         for node in &self.killed_first {
             cluster.kill(node).await?;
         }
+
         // The intact follower may lack writes that were acknowledged while it was not needed for a
         // quorum.
-        cluster.until_serving(&self.intact).await?;
-        tokio::time::sleep(hold).await;
+        cluster.wait_until_node_serves(&self.intact).await?;
+        tokio::time::sleep(step_interval).await;
+
         for node in self
             .order
             .iter()
@@ -114,16 +130,17 @@ impl Restore {
     }
 }
 
-impl fmt::Display for Restore {
+impl fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let disk = |node: &String| {
+        let mut disks = Vec::new();
+        for node in &self.order {
             if self.emptied.as_ref() == Some(node) {
-                format!("{node} with an empty disk")
+                disks.push(format!("{node} with an empty disk"));
             } else {
-                format!("{node} with an earlier copy of its disk")
+                disks.push(format!("{node} with an earlier copy of its disk"));
             }
-        };
-        let disks: Vec<String> = self.order.iter().map(disk).collect();
+        }
+
         write!(
             f,
             "all nodes but {} killed, then started: {}",
@@ -144,7 +161,7 @@ mod tests {
         for size in usize::from(NODES_MIN)..=7 {
             let nodes: Vec<String> = (1..=size).map(|number| format!("n{number}")).collect();
             for seed in 0..20 {
-                let restore = Restore::choose(&nodes, "n2", &mut StdRng::seed_from_u64(seed));
+                let restore = RestorePlan::choose(&nodes, "n2", &mut StdRng::seed_from_u64(seed));
                 assert_eq!(size - restore.killed_first.len(), size / 2 + 1);
                 assert_eq!(restore.order.len(), size - 1);
                 assert!(

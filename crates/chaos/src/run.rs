@@ -10,19 +10,19 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::{
-    abilities::Abilities,
+    capabilities::Capabilities,
     cluster::Cluster,
-    diagnosis::{self, Diagnoses},
-    fault::{Fault, Injected, View},
+    cluster_loss::{self, ClusterLoss},
+    diagnosis::{self, StatusPoller},
+    fault::{ClusterView, Fault, InjectedFault},
     final_state,
-    finding::{Obstacle, finding},
-    kind::{FaultOptions, Kind},
-    loss::{self, Loss},
-    observer::{LeaderPeriod, Observer},
+    harness_check::{HarnessError, check_from_result},
+    leader_observer::{LeaderObserver, LeaderPeriod},
     outside_writes,
-    upgrade::Features,
+    scenario::{FaultOptions, Scenario},
+    upgrade::FeatureChecks,
     visitors::{SiteHistory, Visitors},
-    workload::{self, Load, Recorder, Workload},
+    workload::{self, LoadConfig, Recorder, Workload},
 };
 
 /// Load without faults at the beginning of a run.
@@ -30,11 +30,11 @@ const WARM_UP: Duration = Duration::from_secs(1);
 
 /// If the diagnosis is checked, a fault lasts this much longer than the status may take to report
 /// it.
-const BEYOND_DIAGNOSIS: Duration = Duration::from_secs(2);
+const DIAGNOSIS_MARGIN: Duration = Duration::from_secs(2);
 
 /// When the faults end.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Length {
+pub(crate) enum RunLength {
     /// After this many faults.
     Rounds(u32),
     /// After the fault during which this time elapses.
@@ -45,13 +45,13 @@ pub(crate) enum Length {
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
     /// The kind of faults.
-    pub(crate) kind: Kind,
-    /// The abilities of the cluster.
-    pub(crate) abilities: Abilities,
+    pub(crate) scenario: Scenario,
+    /// The capabilities of the cluster.
+    pub(crate) capabilities: Capabilities,
     /// Options for some kinds of faults.
     pub(crate) options: FaultOptions,
     /// When the faults end.
-    pub(crate) length: Length,
+    pub(crate) length: RunLength,
     /// The time without faults after each fault.
     pub(crate) pause: Duration,
     /// The seed of all random choices.
@@ -61,7 +61,7 @@ pub(crate) struct Schedule {
 }
 
 /// The results of a run.
-pub(crate) struct Run {
+pub(crate) struct RunResults {
     /// The history.
     pub(crate) recorder: Recorder,
     /// What visitors observed, if the cluster has a balancer and web apps.
@@ -71,17 +71,17 @@ pub(crate) struct Run {
     /// When the clients were stopped, in nanoseconds since the run began.
     pub(crate) load_ended_ns: u64,
     /// All injected faults.
-    pub(crate) faults: Vec<Injected>,
+    pub(crate) faults: Vec<InjectedFault>,
     /// The leaders during the run.
-    pub(crate) reigns: Vec<LeaderPeriod>,
+    pub(crate) leader_periods: Vec<LeaderPeriod>,
     /// The results of checks on the cluster itself.
     pub(crate) checks: Vec<Check>,
     /// What was left after the loss of the cluster, if the run ended with one.
-    pub(crate) loss: Option<Loss>,
+    pub(crate) loss: Option<ClusterLoss>,
     /// Whether the user ended the run early.
     pub(crate) interrupted: bool,
-    /// Whether an [`Obstacle`] ended the run.
-    is_obstructed: bool,
+    /// Whether a [`HarnessError`] ended the run.
+    has_harness_error: bool,
 }
 
 /// Runs a schedule. If the cluster does not recover, that is a violation in the results and not an
@@ -92,13 +92,13 @@ pub(crate) struct Run {
 pub(crate) async fn run(
     cluster: &mut Cluster,
     schedule: &Schedule,
-    load: Load,
+    load: LoadConfig,
     shutdown: impl Future<Output = ()>,
-) -> anyhow::Result<Run> {
+) -> anyhow::Result<RunResults> {
     let recorder = Recorder::new();
-    let before = final_state::members(cluster).await?;
-    let mut features = match schedule.kind {
-        Kind::Upgrade => Features::start(cluster, &recorder).await?,
+    let initial_members = final_state::list_members(cluster).await?;
+    let mut feature_checks = match schedule.scenario {
+        Scenario::Upgrade => FeatureChecks::start(cluster, &recorder).await?,
         _ => None,
     };
     let form_url = cluster.frontend().form_url;
@@ -107,14 +107,14 @@ pub(crate) async fn run(
         .transpose()?;
 
     let mut outside = OutsideWrites::default();
-    let records_outside = visitors.is_some() && cluster.is_own();
+    let records_outside = visitors.is_some() && cluster.is_temporary();
     let recording = outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut outside);
     let injecting = inject_under_load(
         cluster,
         schedule,
         load,
         recorder.clone(),
-        features.as_mut(),
+        feature_checks.as_mut(),
         visitors.as_ref(),
         shutdown,
     );
@@ -128,17 +128,17 @@ pub(crate) async fn run(
         Some(visitors) => Some(visitors.finish(cluster).await?),
         None => None,
     };
-    let mut run = Run {
+    let mut run = RunResults {
         site,
         outside_writes: outside,
         ..outcome?
     };
 
-    if !run.is_obstructed {
+    if !run.has_harness_error {
         run.checks
-            .extend(final_state::check(cluster, &before).await);
-        if let Some(features) = features {
-            run.checks.extend(features.finish(cluster).await?);
+            .extend(final_state::check(cluster, &initial_members).await);
+        if let Some(feature_checks) = feature_checks {
+            run.checks.extend(feature_checks.finish(cluster).await?);
         }
     }
     Ok(run)
@@ -148,94 +148,102 @@ pub(crate) async fn run(
 async fn inject_under_load(
     cluster: &mut Cluster,
     schedule: &Schedule,
-    load: Load,
+    load: LoadConfig,
     recorder: Recorder,
-    features: Option<&mut Features>,
+    feature_checks: Option<&mut FeatureChecks>,
     visitors: Option<&Visitors>,
     shutdown: impl Future<Output = ()>,
-) -> anyhow::Result<Run> {
+) -> anyhow::Result<RunResults> {
     let balancer = cluster.frontend().client_url;
-    let observer = Observer::start(cluster.endpoints(), &recorder);
+    let observer = LeaderObserver::start(cluster.endpoints(), &recorder);
     let workload = Workload::start(load, &cluster.endpoints(), balancer.as_deref(), &recorder);
     // Polling the status makes the nodes measure their requests, which would distort the figures of
     // a busy machine.
-    let diagnoses =
-        (schedule.kind != Kind::Busy).then(|| Diagnoses::start(cluster.endpoints(), &recorder));
+    let status_poller = (schedule.scenario != Scenario::Busy)
+        .then(|| StatusPoller::start(cluster.endpoints(), &recorder));
     let mut no_findings = NoFindingsCheck {
-        diagnoses: diagnoses.as_ref().filter(|_| schedule.checks_diagnosis),
+        status_poller: status_poller.as_ref().filter(|_| schedule.checks_diagnosis),
         verdict: Ok(()),
     };
 
     let mut faults = Vec::new();
     let interrupted = Cell::new(false);
-    let asked_to_end = async {
+    let shutdown_requested = async {
         shutdown.await;
         interrupted.set(true);
         outln!("Stopping after the current fault.");
         std::future::pending::<()>().await;
     };
-    let came_back = tokio::select! {
-        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features, &mut faults, &mut no_findings) => outcome,
-        () = asked_to_end => Ok(()),
+    let recovery = tokio::select! {
+        outcome = inject_faults(cluster, schedule, &recorder, &interrupted, feature_checks, &mut faults, &mut no_findings) => outcome,
+        () = shutdown_requested => Ok(()),
     };
 
-    let is_obstructed = came_back.as_ref().is_err_and(anyhow::Error::is::<Obstacle>);
-    let mut checks = vec![finding(
+    let has_harness_error = recovery
+        .as_ref()
+        .is_err_and(anyhow::Error::is::<HarnessError>);
+    let mut checks = vec![check_from_result(
         "every node recovered after every fault",
         faults.len(),
         "faults",
-        came_back,
+        recovery,
     )];
-    let ended = no_findings.verdict;
-    if let Some(diagnoses) = diagnoses {
-        diagnosis::assign(&mut faults, &diagnoses.stop().await?);
+
+    let findings_cleared = no_findings.verdict;
+    if let Some(status_poller) = status_poller {
+        diagnosis::attach_findings(&mut faults, &status_poller.stop().await?);
     }
-    if schedule.checks_diagnosis && !is_obstructed {
-        checks.push(diagnosis::check(&faults, cluster.nodes().len(), ended));
+    if schedule.checks_diagnosis && !has_harness_error {
+        checks.push(diagnosis::check(
+            &faults,
+            cluster.nodes().len(),
+            findings_cleared,
+        ));
     }
 
-    let (load_ended_ns, loss) = if is_obstructed {
-        (give_up(cluster, workload, &recorder).await?, None)
-    } else if schedule.kind == Kind::LoseCluster {
-        let lost = loss::lose(cluster, workload, &recorder, &mut faults).await;
-        let loss = lost.as_ref().ok().copied();
-        checks.push(finding(
+    let (load_ended_ns, loss) = if has_harness_error {
+        (abort_run(cluster, workload, &recorder).await?, None)
+    } else if schedule.scenario == Scenario::LoseCluster {
+        let loss_result =
+            cluster_loss::destroy_and_restore(cluster, workload, &recorder, &mut faults).await;
+        let loss = loss_result.as_ref().ok().copied();
+        checks.push(check_from_result(
             "the cluster can be restored from the archive",
             1,
             "cluster",
-            lost.map(drop),
+            loss_result.map(drop),
         ));
         (loss.map_or(recorder.now_ns(), |loss| loss.at_ns), loss)
     } else {
         (
-            heal(cluster, workload, visitors, &recorder, &mut checks).await?,
+            heal_and_stop_workload(cluster, workload, visitors, &recorder, &mut checks).await?,
             None,
         )
     };
-    let reigns = observer.stop().await?;
+    let leader_periods = observer.stop().await?;
 
-    Ok(Run {
+    Ok(RunResults {
         recorder,
         site: None,
         outside_writes: OutsideWrites::default(),
         load_ended_ns,
         faults,
-        reigns,
+        leader_periods,
         checks,
         loss,
         interrupted: interrupted.get(),
-        is_obstructed,
+        has_harness_error,
     })
 }
 
-/// Ends a run whose fault has met an [`Obstacle`]. The history still counts, but the cluster is not
-/// to blame for the state that it is left in. Returns when the clients were stopped.
-async fn give_up(
+/// Ends a run whose fault has met a [`HarnessError`]. The history still counts, but the cluster is
+/// not to blame for the state that it is left in. Returns when the clients were stopped.
+async fn abort_run(
     cluster: &mut Cluster,
     workload: Workload,
     recorder: &Recorder,
 ) -> anyhow::Result<u64> {
-    if let Err(error) = cluster.undo_all().and(cluster.remove_guest().await) {
+    if let Err(error) = cluster.undo_all_faults().and(cluster.remove_guests().await) {
         errln!("Could not undo the fault: {error:#}");
     }
     let load_ended_ns = recorder.now_ns();
@@ -245,7 +253,7 @@ async fn give_up(
 
 /// Undoes all faults, and ends the workload with a read of what must not be lost. Returns when the
 /// clients were stopped.
-async fn heal(
+async fn heal_and_stop_workload(
     cluster: &mut Cluster,
     mut workload: Workload,
     visitors: Option<&Visitors>,
@@ -253,99 +261,112 @@ async fn heal(
     checks: &mut Vec<Check>,
 ) -> anyhow::Result<u64> {
     let healed = async {
-        cluster.undo_all()?;
-        cluster.remove_guest().await?;
-        cluster.serves().await
+        cluster.undo_all_faults()?;
+        cluster.remove_guests().await?;
+        cluster.wait_until_serving().await
     };
     let healed = healed.await;
-    if let Some(visitors) = visitors.filter(|_| healed.is_ok()) {
-        let routed = cluster.frontend_serves().await;
-        if routed.is_ok() {
-            visitors.wind_down();
+
+    if let Some(visitors) = visitors
+        && healed.is_ok()
+    {
+        let frontend_ready = cluster.wait_for_frontend().await;
+        if frontend_ready.is_ok() {
+            visitors.begin_shutdown();
         }
         let web_apps = cluster.web_app_names().len();
-        checks.push(finding(
+        checks.push(check_from_result(
             "the balancer uses every web app at the end",
             web_apps,
             "web apps",
-            routed,
+            frontend_ready,
         ));
     }
 
     let load_ended_ns = recorder.now_ns();
-    workload.stop_asking().await?;
-    checks.push(finding(
+    workload.stop_requests().await?;
+    checks.push(check_from_result(
         "every node serves requests at the end",
         cluster.nodes().len(),
         "nodes",
         healed,
     ));
+
     let endpoints = cluster.endpoints().borrow().clone();
     let read = workload::read_sets(&endpoints, recorder).await;
-    checks.push(finding(
+    checks.push(check_from_result(
         "all sets can be read at the end",
         1,
         "cluster",
         read,
     ));
+
     workload.stop().await?;
     Ok(load_ended_ns)
 }
 
 /// Checks that there is no finding between the faults.
 struct NoFindingsCheck<'a> {
-    diagnoses: Option<&'a Diagnoses>,
+    status_poller: Option<&'a StatusPoller>,
     verdict: anyhow::Result<()>,
 }
 
 impl NoFindingsCheck<'_> {
-    async fn wait(&mut self, faults: &[Injected]) {
-        if let Some(diagnoses) = self.diagnoses.filter(|_| self.verdict.is_ok()) {
-            self.verdict = diagnoses.until_none(faults).await;
+    async fn wait(&mut self, faults: &[InjectedFault]) {
+        if let Some(status_poller) = self.status_poller
+            && self.verdict.is_ok()
+        {
+            self.verdict = status_poller.wait_until_cleared(faults).await;
         }
     }
 }
 
-async fn faults_in_turn(
+async fn inject_faults(
     cluster: &mut Cluster,
     schedule: &Schedule,
     recorder: &Recorder,
     interrupted: &Cell<bool>,
-    mut features: Option<&mut Features>,
-    faults: &mut Vec<Injected>,
+    mut feature_checks: Option<&mut FeatureChecks>,
+    faults: &mut Vec<InjectedFault>,
     no_findings: &mut NoFindingsCheck<'_>,
 ) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(schedule.seed);
-    let began = Instant::now();
+    let started = Instant::now();
     tokio::time::sleep(WARM_UP).await;
+
     loop {
         no_findings.wait(faults).await;
         match schedule.length {
-            Length::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
-            Length::Time(time) if began.elapsed() >= time => return Ok(()),
-            Length::Rounds(_) | Length::Time(_) if interrupted.get() => return Ok(()),
-            Length::Rounds(_) | Length::Time(_) => {}
+            RunLength::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
+            RunLength::Time(time) if started.elapsed() >= time => return Ok(()),
+            RunLength::Rounds(_) | RunLength::Time(_) if interrupted.get() => return Ok(()),
+            RunLength::Rounds(_) | RunLength::Time(_) => {}
         }
-        let view = View {
-            nodes: cluster.names(),
+
+        let view = ClusterView {
+            nodes: cluster.node_names(),
             web_apps: cluster.web_app_names(),
             leader: cluster.leader().await?,
         };
-        let mut fault = schedule
-            .kind
-            .decide(&view, schedule.abilities, schedule.options, &mut rng);
-        if !cluster.is_own() {
-            fault = fault.sparing_members(view.nodes.len(), faults.len());
+        let mut fault = schedule.scenario.choose_fault(
+            &view,
+            schedule.capabilities,
+            schedule.options,
+            &mut rng,
+        );
+        if !cluster.is_temporary() {
+            fault = fault.adapt_to_user_cluster(view.nodes.len(), faults.len());
         }
-        if schedule.checks_diagnosis && diagnosis::has_diagnosis(&fault.what) {
-            fault.hold_ms = (diagnosis::WITHIN + BEYOND_DIAGNOSIS).as_millis() as u64;
+        if schedule.checks_diagnosis && diagnosis::has_diagnosis(&fault.kind) {
+            fault.hold_ms = (diagnosis::DETECTION_TIMEOUT + DIAGNOSIS_MARGIN).as_millis() as u64;
         }
-        one(
+
+        inject_fault(
             cluster,
             fault,
             recorder,
             interrupted,
-            features.as_deref_mut(),
+            feature_checks.as_deref_mut(),
             faults,
         )
         .await?;
@@ -353,36 +374,38 @@ async fn faults_in_turn(
     }
 }
 
-async fn one(
+async fn inject_fault(
     cluster: &mut Cluster,
     fault: Fault,
     recorder: &Recorder,
     interrupted: &Cell<bool>,
-    features: Option<&mut Features>,
-    faults: &mut Vec<Injected>,
+    feature_checks: Option<&mut FeatureChecks>,
+    faults: &mut Vec<InjectedFault>,
 ) -> anyhow::Result<()> {
-    let words = fault.to_string();
-    outln!("{:>7.1} s  {words}", recorder.now_ns() as f64 / 1e9);
+    let description = fault.to_string();
+    outln!("{:>7.1} s  {description}", recorder.now_ns() as f64 / 1e9);
+
     let start_ns = recorder.now_ns();
     // Added before the fault is injected, so that the report also shows a fault that fails.
-    faults.push(Injected {
+    faults.push(InjectedFault {
         fault: fault.clone(),
-        words,
+        description,
         start_ns,
         end_ns: start_ns,
         elections: None,
         diagnosis: Vec::new(),
     });
-    let done = fault.run(cluster, interrupted, features).await;
+
+    let result = fault.run(cluster, interrupted, feature_checks).await;
     if let Some(last) = faults.last_mut() {
         last.end_ns = recorder.now_ns();
-        if let Ok(effects) = &done {
+        if let Ok(effects) = &result {
             last.elections = effects.elections;
             if let Some(note) = &effects.note {
                 outln!("           {note}");
-                last.words += &format!(": {note}");
+                last.description += &format!(": {note}");
             }
         }
     }
-    done.map(drop)
+    result.map(drop)
 }

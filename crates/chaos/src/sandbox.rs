@@ -10,54 +10,62 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 
 use crate::{
-    abilities::{Abilities, Cutting},
-    cluster::{clock_library, run_line},
+    capabilities::{Capabilities, PartitionSupport},
+    cluster::{find_libfaketime, run_line},
 };
 
 /// Environment variable that is set inside the sandbox: `root` or `user`, depending on who started
 /// the run.
-const INSIDE: &str = "QUORATE_CHAOS_SANDBOX";
+const SANDBOX_VARIABLE: &str = "QUORATE_CHAOS_SANDBOX";
 
-/// The abilities that a new cluster can have on this machine, and why the others are missing.
-pub(crate) fn abilities() -> (Abilities, Vec<String>) {
-    let found = [network(), disks(), clock_library().map(drop)];
-    let abilities = Abilities {
-        cutting: if found[0].is_ok() {
-            Cutting::Packets
+/// The capabilities that a new cluster can have on this machine, and why the others are missing.
+pub(crate) fn detect_capabilities() -> (Capabilities, Vec<String>) {
+    let network_support = check_network_support();
+    let disk_support = check_disk_support();
+    let clock_support = find_libfaketime().map(drop);
+
+    let capabilities = Capabilities {
+        partitioning: if network_support.is_ok() {
+            PartitionSupport::Packets
         } else {
-            Cutting::Nothing
+            PartitionSupport::Unsupported
         },
-        disks: found[1].is_ok(),
-        clocks: found[2].is_ok(),
+        disks: disk_support.is_ok(),
+        clocks: clock_support.is_ok(),
         files: true,
         members: true,
-        ..Abilities::default()
+        ..Capabilities::default()
     };
-    let refusals = found
+
+    let reasons = [network_support, disk_support, clock_support]
         .into_iter()
         .filter_map(Result::err)
         .map(|error| format!("{error:#}"));
-    (abilities, refusals.collect())
+    (capabilities, reasons.collect())
 }
 
-fn network() -> anyhow::Result<()> {
-    let what = "cutting connections requires namespaces and the Debian packages iproute2, nftables and util-linux";
-    if !is_inside() {
-        let mut unshare = unshare();
+fn check_network_support() -> anyhow::Result<()> {
+    let requirement = "cutting connections requires namespaces and the Debian packages iproute2, nftables and util-linux";
+    if !is_in_sandbox() {
+        let mut unshare = unshare_command();
         let status = unshare
             .arg("true")
             .stderr(Stdio::null())
             .status()
-            .context(what)?;
-        ensure!(status.success(), "{what}: `unshare` is not permitted");
+            .context(requirement)?;
+        ensure!(
+            status.success(),
+            "{requirement}: `unshare` is not permitted"
+        );
     }
+
     for tool in ["ip -V", "nft --version", "nsenter --version"] {
-        run_line(tool).context(what)?;
+        run_line(tool).context(requirement)?;
     }
     Ok(())
 }
 
-fn disks() -> anyhow::Result<()> {
+fn check_disk_support() -> anyhow::Result<()> {
     ensure!(is_root(), "disk faults require root");
     for tool in ["ip -V", "mkfs.ext4 -V", "fsfreeze --version"] {
         run_line(tool).context(
@@ -73,21 +81,22 @@ fn disks() -> anyhow::Result<()> {
 /// # Errors
 /// If a command fails, for example because `unshare` is not installed.
 pub(crate) fn enter() -> anyhow::Result<()> {
-    if is_inside() {
+    if is_in_sandbox() {
         run_line("ip link set lo up")?;
         // `ip netns` stores names of network namespaces in /run. This hides those of the host.
         run_line("mount -t tmpfs quorate-chaos /run")?;
         return Ok(());
     }
-    let error = unshare()
+
+    let error = unshare_command()
         .arg(std::env::current_exe().context("cannot find the path of this binary")?)
         .args(std::env::args_os().skip(1))
-        .env(INSIDE, if is_root() { "root" } else { "user" })
+        .env(SANDBOX_VARIABLE, if is_root() { "root" } else { "user" })
         .exec();
     Err(error).context("cannot run unshare")
 }
 
-fn unshare() -> Command {
+fn unshare_command() -> Command {
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--propagation", "private"]);
     if !is_root() {
@@ -97,15 +106,15 @@ fn unshare() -> Command {
     command
 }
 
-fn is_inside() -> bool {
-    std::env::var_os(INSIDE).is_some()
+fn is_in_sandbox() -> bool {
+    std::env::var_os(SANDBOX_VARIABLE).is_some()
 }
 
 /// Whether the run was started by root. In a user namespace, the effective user ID is not enough to
 /// tell.
 fn is_root() -> bool {
-    std::env::var(INSIDE).map_or_else(
-        |_| rustix::process::geteuid().is_root(),
-        |who| who == "root",
-    )
+    match std::env::var(SANDBOX_VARIABLE) {
+        Ok(started_by) => started_by == "root",
+        Err(_) => rustix::process::geteuid().is_root(),
+    }
 }

@@ -6,23 +6,30 @@ use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
 use tokio::process::Command;
 
-use super::{Cluster, Home, PAUSE, SERVES_WITHIN, State, own::ARCHIVE, this_program};
+use super::{
+    Cluster, Deployment, RETRY_INTERVAL, RunState, SERVING_TIMEOUT, current_binary,
+    temporary::ARCHIVE_NAME,
+};
 use crate::minio::Minio;
+
+/// An archive that lags by less than this has caught up.
+const HEALTHY_LAG_MS: u64 = 500;
 
 impl Cluster {
     /// The server of the archive.
     pub(crate) fn archive(&self) -> anyhow::Result<&Minio> {
-        match &self.home {
-            Home::Own(site) => site.archive(),
-            Home::Compose(_) | Home::Demo(_) => None,
+        match &self.deployment {
+            Deployment::Temporary(launcher) => launcher.archive(),
+            Deployment::Compose(_) | Deployment::Demo(_) => None,
         }
         .context("the cluster has no archive")
     }
 
     /// Waits until the leader says that the archive can be restored and has caught up.
-    pub(crate) async fn archive_is_healthy(&self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_for_healthy_archive(&self) -> anyhow::Result<()> {
         let client = self.client()?;
         let started = Instant::now();
+
         loop {
             let report = client
                 .cluster_with_copies()
@@ -32,14 +39,14 @@ impl Cluster {
                 Ok(Some(archive))
                     if archive.backup_unix_ms.is_some()
                         && archive.error.is_none()
-                        && archive.lag_ms < 500 =>
+                        && archive.lag_ms < HEALTHY_LAG_MS =>
                 {
                     return Ok(());
                 }
-                report if started.elapsed() > SERVES_WITHIN => {
+                report if started.elapsed() > SERVING_TIMEOUT => {
                     bail!("the archive does not catch up: {report:?}")
                 }
-                _ => tokio::time::sleep(PAUSE).await,
+                _ => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -47,10 +54,10 @@ impl Cluster {
     /// Kills all nodes at once, and deletes their data.
     pub(crate) async fn destroy(&mut self) -> anyhow::Result<()> {
         try_join_all(self.nodes.iter_mut().map(|node| async move {
-            node.state = State::Down;
-            let own = node.own()?;
-            own.process.kill().await?;
-            anyhow::Ok(std::fs::remove_dir_all(&own.data_dir)?)
+            node.state = RunState::Down;
+            let local = node.as_local_mut()?;
+            local.process.kill().await?;
+            anyhow::Ok(std::fs::remove_dir_all(&local.data_dir)?)
         }))
         .await
         .map(drop)
@@ -59,10 +66,10 @@ impl Cluster {
     /// Restores every node from the archive as an operator would, and starts it. Returns the
     /// restored revision.
     pub(crate) async fn restore(&mut self) -> anyhow::Result<u64> {
-        let url = self.archive()?.url(ARCHIVE);
+        let url = self.archive()?.url(ARCHIVE_NAME);
         let variables = self.archive()?.variables();
-        let quorate = async |arguments: &[&str]| {
-            let output = Command::new(this_program()?)
+        let run_quorate = async |arguments: &[&str]| {
+            let output = Command::new(current_binary()?)
                 .args(arguments)
                 .envs(variables.clone())
                 .output()
@@ -75,27 +82,40 @@ impl Cluster {
             );
             Ok(output.stdout)
         };
-        let listed: serde_json::Value =
-            serde_json::from_slice(&quorate(&["archive", "list", &url, "-w", "json"]).await?)?;
-        let spans = listed["timelines"][0]["spans"]
+
+        let listing: serde_json::Value =
+            serde_json::from_slice(&run_quorate(&["archive", "list", &url, "-w", "json"]).await?)?;
+        let spans = listing["timelines"][0]["spans"]
             .as_array()
             .map(Vec::as_slice);
-        let (Some([span]), true) = (spans, listed["timelines"][1].is_null()) else {
-            bail!("the archive has a gap, or several timelines: {listed}");
+        let has_one_timeline = listing["timelines"][1].is_null();
+        let (Some([span]), true) = (spans, has_one_timeline) else {
+            bail!("the archive has a gap, or several timelines: {listing}");
         };
         let revision = span["last"]["revision"]
             .as_u64()
             .context("the archive lists no revision")?;
+
         // An upload may still have been on its way, so that the newest point would not be the same
         // for all.
-        let to = revision.to_string();
+        let target = revision.to_string();
         for node in &mut self.nodes {
-            let dir = node.own()?.data_dir.display().to_string();
-            quorate(&["snapshot", "restore", &url, "--to", &to, "--data-dir", &dir]).await?;
+            let dir = node.as_local_mut()?.data_dir.display().to_string();
+            run_quorate(&[
+                "snapshot",
+                "restore",
+                &url,
+                "--to",
+                &target,
+                "--data-dir",
+                &dir,
+            ])
+            .await?;
         }
-        for name in self.names() {
+
+        for name in self.node_names() {
             self.start_node(&name)?;
         }
-        self.serves().await.map(|()| revision)
+        self.wait_until_serving().await.map(|()| revision)
     }
 }

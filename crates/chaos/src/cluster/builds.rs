@@ -4,23 +4,23 @@
 use anyhow::{Context, bail, ensure};
 use tokio::process::Command;
 
-use super::{Build, Cluster, Home, Site, this_program};
+use super::{Build, Cluster, Deployment, NodeLauncher, current_binary};
 
 impl Cluster {
     /// Restarts a node with this program and its existing data, and waits until every node serves
     /// requests.
     pub(crate) async fn upgrade(&mut self, name: &str) -> anyhow::Result<()> {
         self.terminate(name).await?;
-        self.node(name)?.own()?.process.program.binary = this_program()?;
+        self.node_mut(name)?.as_local_mut()?.process.program.binary = current_binary()?;
         self.start_node(name)?;
-        self.serves().await
+        self.wait_until_serving().await
     }
 
     /// Starts a second cluster of the first build, which follows this one.
     pub(crate) async fn start_standby(&self) -> anyhow::Result<Cluster> {
-        let mut site = self.site()?.for_standby(self.client_urls())?;
-        let nodes = site.first_nodes()?;
-        let standby = Cluster::of(nodes, Home::Own(Box::new(site))).await;
+        let mut launcher = self.node_launcher()?.for_standby(self.client_urls())?;
+        let nodes = launcher.start_initial_nodes()?;
+        let standby = Cluster::from_nodes(nodes, Deployment::Temporary(Box::new(launcher))).await;
         standby.context("the standby did not start")
     }
 
@@ -35,11 +35,16 @@ impl Cluster {
     }
 
     /// Runs a command of a build, and returns its standard output.
-    pub(crate) async fn quorate(&self, build: Build, arguments: &[&str]) -> anyhow::Result<String> {
-        let mut command = Command::new(self.site()?.binary(build)?);
+    pub(crate) async fn run_quorate(
+        &self,
+        build: Build,
+        arguments: &[&str],
+    ) -> anyhow::Result<String> {
+        let mut command = Command::new(self.node_launcher()?.binary(build)?);
         // Ctrl-C in the terminal must not end the command halfway: the current fault is completed
         // first.
         let output = command.args(arguments).process_group(0).output().await?;
+
         ensure!(
             output.status.success(),
             "quorate {}: {}",
@@ -49,10 +54,12 @@ impl Cluster {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    fn site(&self) -> anyhow::Result<&Site> {
-        match &self.home {
-            Home::Own(site) => Ok(site),
-            Home::Compose(_) | Home::Demo(_) => bail!("this is only supported for a new cluster"),
+    fn node_launcher(&self) -> anyhow::Result<&NodeLauncher> {
+        match &self.deployment {
+            Deployment::Temporary(launcher) => Ok(launcher),
+            Deployment::Compose(_) | Deployment::Demo(_) => {
+                bail!("this is only supported for a new cluster")
+            }
         }
     }
 }

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 
 /// Paths of the library in Debian's package `libfaketime`, by architecture.
-const LIBRARIES: [&str; 4] = [
+const LIBRARY_PATHS: [&str; 4] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
     "/usr/lib/faketime/libfaketime.so.1",
     "/usr/lib64/faketime/libfaketime.so.1",
 ];
 /// The maximum time in seconds until a node notices a change.
-const NOTICED_AFTER_S: u32 = 1;
+const OFFSET_CACHE_S: u32 = 1;
 
 /// The library, if it is installed.
-pub(crate) fn library() -> anyhow::Result<PathBuf> {
-    match LIBRARIES
+pub(crate) fn find_libfaketime() -> anyhow::Result<PathBuf> {
+    match LIBRARY_PATHS
         .iter()
         .map(Path::new)
         .find(|library| library.exists())
@@ -29,14 +29,14 @@ pub(crate) fn library() -> anyhow::Result<PathBuf> {
 
 /// A node's clock.
 #[derive(Debug)]
-pub(crate) struct Clock {
-    file: PathBuf,
+pub(crate) struct FakeClock {
+    offset_file: PathBuf,
 }
 
-impl Clock {
+impl FakeClock {
     /// Creates a clock without offset, controlled by this file.
-    pub(crate) fn new(file: PathBuf) -> anyhow::Result<Clock> {
-        let clock = Clock { file };
+    pub(crate) fn new(offset_file: PathBuf) -> anyhow::Result<FakeClock> {
+        let clock = FakeClock { offset_file };
         clock.set_offset(0)?;
         Ok(clock)
     }
@@ -44,22 +44,25 @@ impl Clock {
     /// Sets the offset in seconds.
     pub(crate) fn set_offset(&self, seconds: i64) -> anyhow::Result<()> {
         // Replaces the file atomically, because the node can read it at any moment.
-        let new = self.file.with_extension("new");
-        std::fs::write(&new, format!("{seconds:+}s\n"))
-            .with_context(|| format!("cannot write {}", new.display()))?;
-        std::fs::rename(&new, &self.file)
-            .with_context(|| format!("cannot write {}", self.file.display()))
+        let temp_file = self.offset_file.with_extension("new");
+        std::fs::write(&temp_file, format!("{seconds:+}s\n"))
+            .with_context(|| format!("cannot write {}", temp_file.display()))?;
+        std::fs::rename(&temp_file, &self.offset_file)
+            .with_context(|| format!("cannot write {}", self.offset_file.display()))
     }
 
     /// The environment variables that make a process use this clock.
     pub(crate) fn environment(&self) -> anyhow::Result<Vec<(String, String)>> {
-        let set = |name: &str, value: String| (name.to_owned(), value);
+        let variable = |name: &str, value: String| (name.to_owned(), value);
         Ok(vec![
-            set("LD_PRELOAD", library()?.display().to_string()),
-            set("FAKETIME_TIMESTAMP_FILE", self.file.display().to_string()),
-            set("FAKETIME_CACHE_DURATION", NOTICED_AFTER_S.to_string()),
-            set("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-            set("FAKETIME_DONT_RESET", "1".to_owned()),
+            variable("LD_PRELOAD", find_libfaketime()?.display().to_string()),
+            variable(
+                "FAKETIME_TIMESTAMP_FILE",
+                self.offset_file.display().to_string(),
+            ),
+            variable("FAKETIME_CACHE_DURATION", OFFSET_CACHE_S.to_string()),
+            variable("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            variable("FAKETIME_DONT_RESET", "1".to_owned()),
         ])
     }
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use crate::finding::Obstacle;
+use crate::harness_check::HarnessError;
 
 /// Runs a program, waits until it exits, and returns its standard output.
 ///
@@ -18,10 +18,11 @@ pub(crate) fn run(line: &[&str]) -> anyhow::Result<String> {
         // Ctrl-C in the terminal must not end it halfway: the current fault is completed first.
         .process_group(0)
         .output()
-        .with_context(|| Obstacle(format!("cannot run {program}: is it installed?")))?;
+        .with_context(|| HarnessError(format!("cannot run {program}: is it installed?")))?;
+
     ensure!(
         output.status.success(),
-        Obstacle(format!(
+        HarnessError(format!(
             "`{}` failed with {}: {}",
             line.join(" "),
             output.status,
@@ -41,17 +42,20 @@ mod tests {
     use quorate_checkers::Verdict;
 
     use super::*;
-    use crate::finding::finding;
+    use crate::harness_check::check_from_result;
 
     #[test]
-    fn a_tool_that_fails_is_no_violation() {
-        let verdict =
-            |found: anyhow::Result<()>| finding("", 1, "", found.context("cannot stop n1")).verdict;
+    fn failing_tool_is_undecided_instead_of_a_violation() {
+        let verdict = |outcome: anyhow::Result<()>| {
+            check_from_result("", 1, "", outcome.context("cannot stop n1")).verdict
+        };
+
         for tool in ["false", "/no/such/tool"] {
-            let found = verdict(run(&[tool]).map(drop));
-            assert!(matches!(found, Verdict::Undecided { .. }), "{found:?}");
+            let outcome = verdict(run(&[tool]).map(drop));
+            assert!(matches!(outcome, Verdict::Undecided { .. }), "{outcome:?}");
         }
-        let found = verdict(Err(anyhow::anyhow!("it exited with code 1")));
-        assert!(matches!(found, Verdict::Violation { .. }), "{found:?}");
+
+        let outcome = verdict(Err(anyhow::anyhow!("it exited with code 1")));
+        assert!(matches!(outcome, Verdict::Violation { .. }), "{outcome:?}");
     }
 }

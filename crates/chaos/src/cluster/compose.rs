@@ -13,12 +13,12 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 
 use super::command::run;
-use super::container::{Container, SERVICE};
-use super::node::{Body, Node, State, status_client};
-use crate::finding::Obstacle;
+use super::container::{Container, NODE_SERVICE};
+use super::node::{Node, NodeRuntime, RunState, status_client};
+use crate::harness_check::HarnessError;
 
 /// Timeout for a connection to a container. The kernel accepts it, however busy the node is.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The Compose service of the balancer.
 pub(super) const BALANCER_SERVICE: &str = "loadbalancer";
@@ -27,39 +27,39 @@ pub(super) const WEB_SERVICE: &str = "webapp";
 
 /// A Compose project.
 #[derive(Clone)]
-pub(crate) struct Project {
-    compose: Vec<String>,
+pub(crate) struct ComposeProject {
+    /// `docker compose` or `docker-compose`, split into words.
+    command: Vec<String>,
 }
 
-impl Project {
+impl ComposeProject {
     /// The project in the current directory.
-    pub(crate) fn here() -> anyhow::Result<Project> {
-        let known = [vec!["docker", "compose"], vec!["docker-compose"]];
-        let answers =
-            |compose: &Vec<&str>| run(&[compose.as_slice(), &["version"]].concat()).is_ok();
-        let compose = known.into_iter().find(answers);
-        let compose =
-            compose.context("neither `docker compose` nor `docker-compose` is installed")?;
-        Ok(Project {
-            compose: compose.into_iter().map(str::to_owned).collect(),
+    pub(crate) fn in_current_dir() -> anyhow::Result<ComposeProject> {
+        let compose = [vec!["docker", "compose"], vec!["docker-compose"]]
+            .into_iter()
+            .find(|candidate| run(&[candidate.as_slice(), &["version"]].concat()).is_ok())
+            .context("neither `docker compose` nor `docker-compose` is installed")?;
+
+        Ok(ComposeProject {
+            command: compose.into_iter().map(str::to_owned).collect(),
         })
     }
 
-    fn compose(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let line: Vec<&str> = self.compose.iter().map(String::as_str).collect();
+    fn run_compose(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let line: Vec<&str> = self.command.iter().map(String::as_str).collect();
         run(&[line.as_slice(), arguments].concat())
     }
 
     /// The services that the project defines, whether or not they have containers.
     pub(super) fn services(&self) -> anyhow::Result<BTreeSet<String>> {
-        let listed = self.compose(&["config", "--services"])?;
-        Ok(listed.lines().map(str::to_owned).collect())
+        let output = self.run_compose(&["config", "--services"])?;
+        Ok(output.lines().map(str::to_owned).collect())
     }
 
     /// The containers of a service, running or not, without those of `docker compose run`.
     fn containers(&self, service: &str) -> anyhow::Result<Vec<Container>> {
         let mut containers = Vec::new();
-        for id in self.compose(&["ps", "--all", "-q", service])?.lines() {
+        for id in self.run_compose(&["ps", "--all", "-q", service])?.lines() {
             let container = Container::new(id);
             if container.inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)?
                 != "True"
@@ -71,27 +71,29 @@ impl Project {
     }
 
     /// The containers of a service. It is an error if there are none, or if one does not run.
-    pub(crate) fn all_running(&self, service: &str) -> anyhow::Result<Vec<Container>> {
+    pub(crate) fn running_containers(&self, service: &str) -> anyhow::Result<Vec<Container>> {
         let containers = self.containers(service)?;
-        let none =
+        let message =
             format!("no {service} is running: start the cluster here with `docker compose up -d`");
-        ensure!(!containers.is_empty(), Obstacle(none));
+        ensure!(!containers.is_empty(), HarnessError(message));
+
         containers.iter().try_for_each(Container::check_running)?;
         Ok(containers)
     }
 
     /// Starts a node in a new container.
-    pub(crate) fn add(&self) -> anyhow::Result<Node> {
-        node(self.scale_up(SERVICE)?)
+    pub(crate) fn add_node(&self) -> anyhow::Result<Node> {
+        node_from_container(self.scale_up(NODE_SERVICE)?)
     }
 
     /// Starts one more container of a service.
     pub(super) fn scale_up(&self, service: &str) -> anyhow::Result<Container> {
         // Compose would start a stopped container again, or the new one would continue with its
         // data.
-        let before = self.all_running(service)?;
+        let before = self.running_containers(service)?;
+
         let scale = format!("{service}={}", before.len() + 1);
-        self.compose(&[
+        self.run_compose(&[
             "up",
             "-d",
             "--no-build",
@@ -102,21 +104,26 @@ impl Project {
             &scale,
             service,
         ])?;
-        let is_new = |container: &Container| before.iter().all(|known| known.id != container.id);
-        let new = self.containers(service)?.into_iter().find(is_new);
-        new.context(Obstacle(format!("Compose did not start another {service}")))
+
+        let added = self
+            .containers(service)?
+            .into_iter()
+            .find(|container| before.iter().all(|existing| existing.id != container.id));
+        added.context(HarnessError(format!(
+            "Compose did not start another {service}"
+        )))
     }
 }
 
 /// A node that runs in a container.
-pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
+pub(crate) fn node_from_container(container: Container) -> anyhow::Result<Node> {
     let client_url = container.client_url()?;
     Ok(Node {
         name: container.instance_name()?,
         client: status_client(&client_url)?,
         client_url,
-        body: Body::Container(container),
-        state: State::Up,
+        runtime: NodeRuntime::Container(container),
+        state: RunState::Up,
     })
 }
 
@@ -128,9 +135,10 @@ pub(crate) async fn check_reachable(nodes: &[Node]) -> anyhow::Result<()> {
         .map(|node| node.client_url.trim_start_matches("http://"))
         .collect();
     let attempts: Vec<_> = addresses.iter().copied().map(TcpStream::connect).collect();
+
     ensure!(
-        any_answers(attempts, CONNECT_WITHIN).await,
-        Obstacle(format!(
+        is_any_reachable(attempts, CONNECT_TIMEOUT).await,
+        HarnessError(format!(
             "this host cannot reach the containers at {}, as is usual with Docker Desktop: use --demo instead of --compose, \
              or run this on the Linux host of Docker Engine",
             addresses.join(", ")
@@ -141,15 +149,16 @@ pub(crate) async fn check_reachable(nodes: &[Node]) -> anyhow::Result<()> {
 
 /// Whether any attempt to connect gets an answer in time. A refusal is one, from a container whose
 /// node does not listen yet.
-async fn any_answers<T>(
+async fn is_any_reachable<T>(
     attempts: Vec<impl Future<Output = io::Result<T>>>,
-    within: Duration,
+    timeout: Duration,
 ) -> bool {
-    let mut limited = Vec::new();
+    let mut timed_attempts = Vec::new();
     for attempt in attempts {
-        limited.push(tokio::time::timeout(within, attempt));
+        timed_attempts.push(tokio::time::timeout(timeout, attempt));
     }
-    let outcomes = join_all(limited).await;
+
+    let outcomes = join_all(timed_attempts).await;
     outcomes.into_iter().flatten().any(|outcome| match outcome {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -164,18 +173,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_an_answer_shows_a_route_to_the_containers() {
-        let fails = |kind: io::ErrorKind| ready(io::Result::<()>::Err(kind.into()));
-        let within = Duration::ZERO;
-        assert!(any_answers(vec![fails(HostUnreachable), ready(Ok(()))], within).await);
-        assert!(any_answers(vec![fails(ConnectionRefused)], within).await);
+    async fn only_accepted_or_refused_connection_counts_as_reachable() {
+        let fail_with = |kind: io::ErrorKind| ready(io::Result::<()>::Err(kind.into()));
+        let timeout = Duration::ZERO;
+
+        assert!(is_any_reachable(vec![fail_with(HostUnreachable), ready(Ok(()))], timeout).await);
+        assert!(is_any_reachable(vec![fail_with(ConnectionRefused)], timeout).await);
         assert!(
-            !any_answers(
-                vec![fails(HostUnreachable), fails(NetworkUnreachable)],
-                within
+            !is_any_reachable(
+                vec![fail_with(HostUnreachable), fail_with(NetworkUnreachable)],
+                timeout
             )
             .await
         );
-        assert!(!any_answers(vec![pending::<io::Result<()>>()], within).await);
+        assert!(!is_any_reachable(vec![pending::<io::Result<()>>()], timeout).await);
     }
 }

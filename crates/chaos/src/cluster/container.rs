@@ -6,27 +6,27 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use super::command::run;
-use crate::finding::Obstacle;
+use crate::harness_check::HarnessError;
 
 /// The Compose service of the nodes.
-pub(super) const SERVICE: &str = "kv-node";
+pub(super) const NODE_SERVICE: &str = "kv-node";
 /// The client port in a container.
 const CLIENT_PORT: u16 = 2379;
 /// Pause between two checks whether a container has stopped.
-const EXIT_POLL: Duration = Duration::from_millis(100);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The container of a node, balancer or web app.
 pub(crate) struct Container {
     pub(super) id: String,
     /// The networks that the container was disconnected from.
-    left: Vec<String>,
+    disconnected_networks: Vec<String>,
 }
 
 impl Container {
     pub(super) fn new(id: &str) -> Container {
         Container {
             id: id.to_owned(),
-            left: Vec::new(),
+            disconnected_networks: Vec::new(),
         }
     }
 
@@ -48,9 +48,10 @@ impl Container {
             "paused" => "unpause",
             _ => "start",
         };
+
         let name = self.inspect("{{.Name}}")?;
         let name = name.trim_start_matches('/');
-        Err(Obstacle(format!(
+        Err(HarnessError(format!(
             "{name} is not running ({status}): run `docker {verb} {name}` first"
         ))
         .into())
@@ -62,15 +63,15 @@ impl Container {
     }
 
     /// Waits until the container has stopped by itself.
-    pub(crate) async fn wait(&self, within: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn wait_for_exit(&self, timeout: Duration) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.inspect("{{.State.Running}}")? == "true" {
             ensure!(
-                started.elapsed() < within,
+                started.elapsed() < timeout,
                 "it is still running after {} s",
-                within.as_secs()
+                timeout.as_secs()
             );
-            tokio::time::sleep(EXIT_POLL).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -106,16 +107,16 @@ impl Container {
     }
 
     /// Sends SIGTERM and waits until the container has stopped.
-    pub(crate) fn terminate(&self, within_s: u64) -> anyhow::Result<()> {
-        run(&["docker", "stop", "-t", &within_s.to_string(), &self.id])?;
+    pub(crate) fn terminate(&self, timeout_s: u64) -> anyhow::Result<()> {
+        run(&["docker", "stop", "-t", &timeout_s.to_string(), &self.id])?;
         let code = run(&["docker", "wait", &self.id])?;
         ensure!(code == "0", "it exited with code {code} after SIGTERM");
         Ok(())
     }
 
     /// Stops the container with SIGTERM, and starts it again at once.
-    pub(super) fn restart(&self, within_s: u64) -> anyhow::Result<()> {
-        run(&["docker", "restart", "-t", &within_s.to_string(), &self.id]).map(drop)
+    pub(super) fn restart(&self, timeout_s: u64) -> anyhow::Result<()> {
+        run(&["docker", "restart", "-t", &timeout_s.to_string(), &self.id]).map(drop)
     }
 
     /// Starts a container that has stopped.
@@ -125,8 +126,8 @@ impl Container {
 
     /// Pauses or resumes the container.
     pub(crate) fn set_paused(&self, paused: bool) -> anyhow::Result<()> {
-        let what = if paused { "pause" } else { "unpause" };
-        run(&["docker", what, &self.id]).map(drop)
+        let subcommand = if paused { "pause" } else { "unpause" };
+        run(&["docker", subcommand, &self.id]).map(drop)
     }
 
     /// Removes the container. Its data stays in the shared volume, where the next one can use it.
@@ -140,7 +141,7 @@ impl Container {
             self.inspect("{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}")?;
         for network in networks.split_whitespace() {
             run(&["docker", "network", "disconnect", network, &self.id])?;
-            self.left.push(network.to_owned());
+            self.disconnected_networks.push(network.to_owned());
         }
         Ok(())
     }
@@ -148,13 +149,19 @@ impl Container {
     /// Reconnects the container to its networks, with the alias that other nodes look up. Returns
     /// whether it had been disconnected.
     pub(crate) fn reconnect(&mut self) -> anyhow::Result<bool> {
-        let left = std::mem::take(&mut self.left);
-        for network in &left {
+        let networks = std::mem::take(&mut self.disconnected_networks);
+        for network in &networks {
             run(&[
-                "docker", "network", "connect", "--alias", SERVICE, network, &self.id,
+                "docker",
+                "network",
+                "connect",
+                "--alias",
+                NODE_SERVICE,
+                network,
+                &self.id,
             ])?;
         }
-        Ok(!left.is_empty())
+        Ok(!networks.is_empty())
     }
 }
 
@@ -166,6 +173,7 @@ fn published_address(bindings: &serde_json::Value, port: u16) -> Option<SocketAd
         .parse()
         .ok()
         .filter(|port| *port != 0)?;
+
     let ip = binding["HostIp"].as_str()?.parse::<IpAddr>().ok();
     let ip = ip.filter(|ip| !ip.is_unspecified());
     Some(SocketAddr::new(
@@ -189,8 +197,8 @@ mod tests {
             ("127.0.0.1", "81-89", None),
         ] {
             let bindings = serde_json::json!({ "8080/tcp": [{ "HostIp": ip, "HostPort": port }] });
-            let found = published_address(&bindings, 8080).map(|address| address.to_string());
-            assert_eq!(found.as_deref(), expected, "{bindings}");
+            let actual = published_address(&bindings, 8080).map(|address| address.to_string());
+            assert_eq!(actual.as_deref(), expected, "{bindings}");
             assert_eq!(published_address(&bindings, 2379), None);
         }
     }

@@ -11,13 +11,13 @@ use anyhow::{Context, bail, ensure};
 use kv_process::child::{Program, Restartable};
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 
-use super::demo_child::{Child, DemoNode, running};
+use super::demo_child::{DemoChild, running_nodes};
 use super::guest_list;
-use super::node::{Body, Node, Own, State, status_client};
-use super::own::this_program;
+use super::node::{LocalNode, Node, NodeRuntime, RunState, status_client};
+use super::temporary::current_binary;
 
 /// Pause between two checks whether the demo still runs.
-const END_POLL: Duration = Duration::from_millis(200);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The number of nodes that a fault adds at most.
 const GUESTS_MAX: u16 = 2;
@@ -27,113 +27,117 @@ pub(crate) struct Demo {
     /// The demo's data directory.
     pub(crate) dir: PathBuf,
     /// The directory of the run, for the data and logs of guests.
-    out: PathBuf,
+    run_dir: PathBuf,
     /// The first of the ports for guests, each of which has two.
-    port: u16,
-    process: sysinfo::Pid,
+    first_guest_port: u16,
+    pid: sysinfo::Pid,
     shared_flags: Vec<String>,
 }
 
-fn no_demo(dir: &Path) -> String {
+fn no_demo_message(dir: &Path) -> String {
     format!(
         "no demo is running in {}: start it with `quorate demo`, or specify its data directory with --demo=DIR",
         dir.display()
     )
 }
 
-/// The demo whose data is in `dir`, and its nodes, all of which must run. `out` is the directory of
-/// the run.
-pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> {
-    let dir = dir.canonicalize().with_context(|| no_demo(dir))?;
-    let mut found = running();
-    found.retain(|node| node.data_dir.parent() == Some(&dir));
-    if found.is_empty() {
-        bail!(no_demo(&dir));
+/// The demo whose data is in `dir`, and its nodes, all of which must run. `run_dir` is the
+/// directory of the run.
+pub(crate) fn find(dir: &Path, run_dir: &Path) -> anyhow::Result<(Demo, Vec<Node>)> {
+    let dir = dir.canonicalize().with_context(|| no_demo_message(dir))?;
+    let mut demo_nodes = running_nodes();
+    demo_nodes.retain(|node| node.data_dir.parent() == Some(&dir));
+    if demo_nodes.is_empty() {
+        bail!(no_demo_message(&dir));
     }
-    found.sort_by(|one, other| one.name.cmp(&other.name));
+    demo_nodes.sort_by(|a, b| a.name.cmp(&b.name));
+
     ensure!(
-        found
+        demo_nodes
             .iter()
             .all(|node| node.client_url.starts_with("http:")),
         "the demo in {} runs with --tls: restart it without --tls to inject faults",
         dir.display()
     );
-    let has_data = |name: &String| dir.join(name).join("identity.json").exists();
+
+    // Every node that has a data directory must be running.
     for name in (1..)
         .map(|number| format!("n{number}"))
-        .take_while(has_data)
+        .take_while(|name| dir.join(name).join("identity.json").exists())
     {
         ensure!(
-            found.iter().any(|node| node.name == name),
+            demo_nodes.iter().any(|node| node.name == name),
             "{name} is not running: if you killed it in the console, start it there first"
         );
     }
-    let first = sysinfo::Pid::from_u32(found[0].pid.as_raw_pid().cast_unsigned());
+
+    let first_pid = sysinfo::Pid::from_u32(demo_nodes[0].pid.as_raw_pid().cast_unsigned());
     let demo = Demo {
-        process: inspect(first, sysinfo::Process::parent)
+        pid: process_property(first_pid, sysinfo::Process::parent)
             .flatten()
-            .with_context(|| no_demo(&dir))?,
-        shared_flags: found[0].shared_flags.clone(),
-        port: kv_process::ports::reserve(2 * GUESTS_MAX)?,
-        out: out.to_owned(),
+            .with_context(|| no_demo_message(&dir))?,
+        shared_flags: demo_nodes[0].shared_flags.clone(),
+        first_guest_port: kv_process::ports::reserve(2 * GUESTS_MAX)?,
+        run_dir: run_dir.to_owned(),
         dir,
     };
-    let node = |found: DemoNode| {
-        Ok(Node {
-            client: status_client(&found.client_url)?,
-            client_url: found.client_url,
-            name: found.name,
-            body: Body::Demo(Child::Node(found.data_dir)),
-            state: State::Up,
-        })
-    };
-    Ok((
-        demo,
-        found.into_iter().map(node).collect::<anyhow::Result<_>>()?,
-    ))
+
+    let mut nodes = Vec::new();
+    for node in demo_nodes {
+        nodes.push(Node {
+            client: status_client(&node.client_url)?,
+            client_url: node.client_url,
+            name: node.name,
+            runtime: NodeRuntime::Demo(DemoChild::Node(node.data_dir)),
+            state: RunState::Up,
+        });
+    }
+    Ok((demo, nodes))
 }
 
 /// A property of a process, if that exists.
-fn inspect<T>(pid: sysinfo::Pid, property: fn(&sysinfo::Process) -> T) -> Option<T> {
+fn process_property<T>(pid: sysinfo::Pid, property: fn(&sysinfo::Process) -> T) -> Option<T> {
     let mut system = System::new();
-    let nothing = ProcessRefreshKind::nothing().without_tasks();
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, nothing);
+    let refresh_kind = ProcessRefreshKind::nothing().without_tasks();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, refresh_kind);
     system.process(pid).map(property)
 }
 
 impl Demo {
     /// Completes when the demo has ended.
-    pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<> {
-        let process = self.process;
+    pub(crate) fn wait_for_exit(&self) -> impl Future<Output = ()> + use<> {
+        let pid = self.pid;
         async move {
-            while inspect(process, sysinfo::Process::status)
+            while process_property(pid, sysinfo::Process::status)
                 .is_some_and(|status| status != ProcessStatus::Zombie)
             {
-                tokio::time::sleep(END_POLL).await;
+                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
         }
     }
 
     /// The balancer or the web app with this name.
-    pub(super) fn server(&self, name: &'static str) -> Child {
-        Child::Server {
-            demo: self.process,
+    pub(super) fn server(&self, name: &'static str) -> DemoChild {
+        DemoChild::Server {
+            demo: self.pid,
             name,
         }
     }
 
-    /// Starts a node that joins the members with these peer URLs. `guests` is the number of guests
-    /// that are running.
-    pub(crate) fn add(&self, peers: &[String], guests: u16) -> anyhow::Result<Node> {
+    /// Starts a node that joins the members with these peer URLs. `guest_count` is the number of
+    /// guests that are running.
+    pub(crate) fn start_guest(&self, peers: &[String], guest_count: u16) -> anyhow::Result<Node> {
         assert!(
-            guests < GUESTS_MAX,
+            guest_count < GUESTS_MAX,
             "no ports are reserved for another guest"
         );
-        let port = self.port + 2 * guests;
-        let name = guest_list::add(&self.dir)?;
+
+        let port = self.first_guest_port + 2 * guest_count;
+        let name = guest_list::register(&self.dir)?;
         let [client_url, peer_url] =
             [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
-        let data_dir = self.out.join("data").join(&name);
+        let data_dir = self.run_dir.join("data").join(&name);
+
         let mut arguments = vec![
             "node".to_owned(),
             format!("--name={name}"),
@@ -149,17 +153,19 @@ impl Demo {
             "--leave-on-terminate".to_owned(),
         ];
         arguments.extend_from_slice(&self.shared_flags);
+
         let mut process = Restartable {
             program: Program {
-                binary: this_program()?,
+                binary: current_binary()?,
                 arguments,
                 ..Program::default()
             },
-            log: self.out.join(format!("{name}.log")),
+            log: self.run_dir.join(format!("{name}.log")),
             running: None,
         };
         process.start()?;
-        let own = Own {
+
+        let local = LocalNode {
             number: 0,
             peer_url,
             data_dir,
@@ -171,8 +177,8 @@ impl Demo {
             client: status_client(&client_url)?,
             client_url,
             name,
-            body: Body::Process(Box::new(own)),
-            state: State::Up,
+            runtime: NodeRuntime::Process(Box::new(local)),
+            state: RunState::Up,
         })
     }
 }

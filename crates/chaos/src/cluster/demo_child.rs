@@ -7,17 +7,17 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
-use crate::finding::Obstacle;
+use crate::harness_check::HarnessError;
 
 /// Pause between two checks whether a process has exited. There is no portable way to wait for a
 /// process that is not a child.
-const EXIT_POLL: Duration = Duration::from_millis(2);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The name of the demo's balancer.
 pub(super) const BALANCER: &str = "balancer";
 
 /// A child of the demo. Its process changes with every restart.
-pub(crate) enum Child {
+pub(crate) enum DemoChild {
     /// The node with this data directory.
     Node(PathBuf),
     /// The balancer or a web app.
@@ -28,7 +28,7 @@ pub(crate) enum Child {
 }
 
 /// A process on this machine.
-struct Process {
+struct ProcessInfo {
     pid: Pid,
     parent: Option<sysinfo::Pid>,
     arguments: Vec<String>,
@@ -45,64 +45,69 @@ pub(super) struct DemoNode {
     pub(super) shared_flags: Vec<String>,
 }
 
-impl Child {
+impl DemoChild {
     /// Sends SIGKILL and waits until the process has exited.
-    pub(crate) async fn kill(&self, within: Duration) -> anyhow::Result<()> {
-        self.end(Signal::KILL, within).await
+    pub(crate) async fn kill(&self, timeout: Duration) -> anyhow::Result<()> {
+        self.signal_and_wait(Signal::KILL, timeout).await
     }
 
     /// Sends SIGTERM and waits until the process has exited.
-    pub(crate) async fn terminate(&self, within: Duration) -> anyhow::Result<()> {
-        self.end(Signal::TERM, within).await
+    pub(crate) async fn terminate(&self, timeout: Duration) -> anyhow::Result<()> {
+        self.signal_and_wait(Signal::TERM, timeout).await
     }
 
     /// Stops or continues the process (SIGSTOP, SIGCONT).
     pub(crate) fn set_paused(&self, paused: bool) -> anyhow::Result<()> {
         let signal = if paused { Signal::STOP } else { Signal::CONT };
-        kill_process(self.process()?.pid, signal).context("cannot signal a process of the demo")
+        kill_process(self.find_process()?.pid, signal)
+            .context("cannot signal a process of the demo")
     }
 
-    async fn end(&self, signal: Signal, within: Duration) -> anyhow::Result<()> {
-        let process = self.process()?.pid;
-        kill_process(process, signal).context("cannot signal a process of the demo")?;
+    async fn signal_and_wait(&self, signal: Signal, timeout: Duration) -> anyhow::Result<()> {
+        let pid = self.find_process()?.pid;
+        kill_process(pid, signal).context("cannot signal a process of the demo")?;
+
         let exit = async {
-            while test_kill_process(process).is_ok() {
-                tokio::time::sleep(EXIT_POLL).await;
+            while test_kill_process(pid).is_ok() {
+                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
         };
-        let ended = tokio::time::timeout(within, exit).await.is_ok();
-        ensure!(ended, "it is still running after {} s", within.as_secs());
+        let has_exited = tokio::time::timeout(timeout, exit).await.is_ok();
+        ensure!(
+            has_exited,
+            "it is still running after {} s",
+            timeout.as_secs()
+        );
         Ok(())
     }
 
     /// The command line of the current process.
     pub(super) fn arguments(&self) -> anyhow::Result<Vec<String>> {
-        Ok(self.process()?.arguments)
+        Ok(self.find_process()?.arguments)
     }
 
-    fn process(&self) -> anyhow::Result<Process> {
-        let found = processes()
+    fn find_process(&self) -> anyhow::Result<ProcessInfo> {
+        let found = list_processes()
             .into_iter()
-            .find(|process| self.runs_as(process));
+            .find(|process| self.matches_process(process));
         found.with_context(|| {
-            Obstacle(match self {
-                Child::Node(dir) => format!(
+            HarnessError(match self {
+                DemoChild::Node(dir) => format!(
                     "no node is running with the data directory {}",
                     dir.display()
                 ),
-                Child::Server { name, .. } => {
+                DemoChild::Server { name, .. } => {
                     format!("{name} is not running: see the output of the demo")
                 }
             })
         })
     }
 
-    fn runs_as(&self, process: &Process) -> bool {
+    fn matches_process(&self, process: &ProcessInfo) -> bool {
         match self {
-            Child::Node(dir) => {
-                found(process.pid, &process.arguments).is_some_and(|node| node.data_dir == *dir)
-            }
-            Child::Server { demo, name } => {
+            DemoChild::Node(dir) => parse_node_arguments(process.pid, &process.arguments)
+                .is_some_and(|node| node.data_dir == *dir),
+            DemoChild::Server { demo, name } => {
                 process.parent == Some(*demo)
                     && server_name(&process.arguments).as_deref() == Some(name)
             }
@@ -110,19 +115,19 @@ impl Child {
     }
 }
 
-fn processes() -> Vec<Process> {
+fn list_processes() -> Vec<ProcessInfo> {
     let mut system = System::new();
-    let arguments = ProcessRefreshKind::nothing()
+    let refresh_kind = ProcessRefreshKind::nothing()
         .without_tasks()
         .with_cmd(UpdateKind::Always);
-    system.refresh_processes_specifics(ProcessesToUpdate::All, true, arguments);
+    system.refresh_processes_specifics(ProcessesToUpdate::All, true, refresh_kind);
 
     let processes = system.processes().iter().filter_map(|(pid, process)| {
         let arguments = process
             .cmd()
             .iter()
             .map(|word| word.to_str().map(str::to_owned));
-        Some(Process {
+        Some(ProcessInfo {
             pid: Pid::from_raw(pid.as_u32().cast_signed())?,
             parent: process.parent(),
             arguments: arguments.collect::<Option<_>>()?,
@@ -132,10 +137,10 @@ fn processes() -> Vec<Process> {
 }
 
 /// All nodes running on this machine.
-pub(super) fn running() -> Vec<DemoNode> {
-    let processes = processes().into_iter();
+pub(super) fn running_nodes() -> Vec<DemoNode> {
+    let processes = list_processes().into_iter();
     processes
-        .filter_map(|process| found(process.pid, &process.arguments))
+        .filter_map(|process| parse_node_arguments(process.pid, &process.arguments))
         .collect()
 }
 
@@ -156,10 +161,11 @@ fn server_name(arguments: &[String]) -> Option<String> {
     }
 }
 
-fn found(pid: Pid, arguments: &[String]) -> Option<DemoNode> {
+fn parse_node_arguments(pid: Pid, arguments: &[String]) -> Option<DemoNode> {
     if arguments.get(1)? != "node" {
         return None;
     }
+
     let shared_flags = arguments
         .iter()
         .filter(|word| *word == "--demo" || word.starts_with("--archive"));
@@ -179,8 +185,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_known_by_its_arguments() {
-        let line = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
+    fn node_settings_are_parsed_from_its_arguments() {
+        let to_arguments =
+            |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
         let pid = Pid::from_raw(7).unwrap();
         let words = [
             "quorate",
@@ -192,14 +199,16 @@ mod tests {
             "--advertise-client-urls",
             "http://127.0.0.1:12379",
         ];
-        let node = found(pid, &line(&words)).unwrap();
+
+        let node = parse_node_arguments(pid, &to_arguments(&words)).unwrap();
         assert_eq!(
             (node.name.as_str(), node.client_url.as_str()),
             ("n1", "http://127.0.0.1:12379")
         );
         assert_eq!(node.data_dir, Path::new("/data/n1"));
-        assert!(found(pid, &line(&words[..5])).is_none());
-        assert!(found(pid, &line(&["quorate", "web"])).is_none());
-        assert!(found(pid, &[]).is_none());
+
+        assert!(parse_node_arguments(pid, &to_arguments(&words[..5])).is_none());
+        assert!(parse_node_arguments(pid, &to_arguments(&["quorate", "web"])).is_none());
+        assert!(parse_node_arguments(pid, &[]).is_none());
     }
 }

@@ -13,27 +13,29 @@ use kv_process::errln;
 use super::command::run;
 
 /// Size of a disk. It must be enough for the log segments, the store, and the data of a run.
-const SIZE: &str = "2G";
+const DISK_SIZE: &str = "2G";
 
 /// A mounted disk.
 #[derive(Debug)]
 pub(crate) struct Disk {
     /// The mount point.
-    mounted_at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Disk {
-    /// Creates a disk in the file `at` + `.img`, and mounts it at `at`.
-    pub(crate) fn mount(at: &Path) -> anyhow::Result<Disk> {
-        std::fs::create_dir_all(at).with_context(|| format!("cannot create {}", at.display()))?;
-        let image = at.with_extension("img");
+    /// Creates a disk in the file `mount_point` + `.img`, and mounts it at `mount_point`.
+    pub(crate) fn mount(mount_point: &Path) -> anyhow::Result<Disk> {
+        std::fs::create_dir_all(mount_point)
+            .with_context(|| format!("cannot create {}", mount_point.display()))?;
+        let image = mount_point.with_extension("img");
         if image.exists() {
             std::fs::remove_file(&image)
                 .with_context(|| format!("cannot remove {}", image.display()))?;
         }
+
         let image = image.display().to_string();
-        let at_text = at.display().to_string();
-        run(&["truncate", "-s", SIZE, &image])?;
+        let mount_path = mount_point.display().to_string();
+        run(&["truncate", "-s", DISK_SIZE, &image])?;
         run(&[
             "mkfs.ext4",
             "-q",
@@ -42,52 +44,60 @@ impl Disk {
             "lazy_itable_init=1,lazy_journal_init=1",
             &image,
         ])?;
-        run(&["mount", "-o", "loop", &image, &at_text])?;
+        run(&["mount", "-o", "loop", &image, &mount_path])?;
+
         Ok(Disk {
-            mounted_at: at.to_owned(),
+            mount_point: mount_point.to_owned(),
         })
     }
 
     /// Fills up the disk, or frees the space again.
     pub(crate) fn set_full(&self, full: bool) -> anyhow::Result<()> {
-        let ballast = self.mounted_at.join("ballast");
+        let filler_path = self.mount_point.join("ballast");
         if !full {
-            return match std::fs::remove_file(&ballast) {
+            return match std::fs::remove_file(&filler_path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(error).with_context(|| format!("cannot remove {}", ballast.display()))
+                    Err(error).with_context(|| format!("cannot remove {}", filler_path.display()))
                 }
                 _ => Ok(()),
             };
         }
-        let file = std::fs::File::create(&ballast)
+
+        let file = std::fs::File::create(&filler_path)
             .context("cannot create the file that fills the disk")?;
         let mut length = 0;
         // Allocates smaller and smaller pieces until no block is free.
-        for piece in [64 << 20, 1 << 20, 64 << 10, 4 << 10] {
-            while rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), length, piece)
-                .is_ok()
+        for chunk_bytes in [64 << 20, 1 << 20, 64 << 10, 4 << 10] {
+            while rustix::fs::fallocate(
+                &file,
+                rustix::fs::FallocateFlags::empty(),
+                length,
+                chunk_bytes,
+            )
+            .is_ok()
             {
-                length += piece;
+                length += chunk_bytes;
             }
         }
         Ok(())
     }
 
-    /// Blocks all writes for `time`. A separate process ends this, so that the disk does not stay
-    /// frozen if this process is killed.
-    pub(crate) async fn freeze(&self, time: Duration) -> anyhow::Result<()> {
+    /// Blocks all writes for `duration`. A separate process ends this, so that the disk does not
+    /// stay frozen if this process is killed.
+    pub(crate) async fn freeze(&self, duration: Duration) -> anyhow::Result<()> {
         let script = "fsfreeze --freeze \"$1\" && sleep \"$2\"; fsfreeze --unfreeze \"$1\"";
         let status = tokio::process::Command::new("sh")
             .args(["-c", script, "freeze"])
-            .arg(&self.mounted_at)
-            .arg(time.as_secs_f64().to_string())
+            .arg(&self.mount_point)
+            .arg(duration.as_secs_f64().to_string())
             .status()
             .await
             .context("cannot run sh")?;
+
         ensure!(
             status.success(),
             "cannot freeze {}",
-            self.mounted_at.display()
+            self.mount_point.display()
         );
         Ok(())
     }
@@ -97,7 +107,7 @@ impl Drop for Disk {
     fn drop(&mut self) {
         // The end of the namespace also unmounts the disk, but this frees the space earlier. The
         // unmount is lazy because a process may still be exiting.
-        if let Err(error) = run(&["umount", "--lazy", &self.mounted_at.display().to_string()]) {
+        if let Err(error) = run(&["umount", "--lazy", &self.mount_point.display().to_string()]) {
             errln!("{error:#}");
         }
     }

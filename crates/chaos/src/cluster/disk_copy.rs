@@ -6,34 +6,37 @@ use std::{fs, io};
 
 use anyhow::{Context, bail, ensure};
 
-use super::{Build, Cluster, PAUSE, SERVES_WITHIN, State};
+use super::{Build, Cluster, RETRY_INTERVAL, RunState, SERVING_TIMEOUT};
 
 impl Cluster {
     /// Copies the data directory of a running node, as a snapshot of its disk would.
     pub(crate) async fn copy_disk(&mut self, name: &str) -> anyhow::Result<()> {
-        let dir = self.node(name)?.own()?.data_dir.clone();
+        let dir = self.node_mut(name)?.as_local_mut()?.data_dir.clone();
         self.set_paused(name, true)?;
         // The signal takes a moment to stop all threads.
-        tokio::time::sleep(PAUSE).await;
-        let copied = tokio::task::spawn_blocking(move || copy_dir(&dir, &copy_of(&dir))).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        let result = tokio::task::spawn_blocking(move || copy_dir(&dir, &copy_path(&dir))).await;
         self.set_paused(name, false)?;
-        copied?.with_context(|| format!("cannot copy the data of {name}"))
+        result?.with_context(|| format!("cannot copy the data of {name}"))
     }
 
     /// Replaces the data directory of a stopped node with its copy.
     pub(crate) fn restore_disk(&mut self, name: &str) -> anyhow::Result<()> {
-        let dir = &self.node(name)?.own()?.data_dir;
-        let restored = fs::remove_dir_all(dir).and_then(|()| fs::rename(copy_of(dir), dir));
-        restored.with_context(|| format!("cannot restore the data of {name}"))
+        let dir = &self.node_mut(name)?.as_local_mut()?.data_dir;
+        let result = fs::remove_dir_all(dir).and_then(|()| fs::rename(copy_path(dir), dir));
+        result.with_context(|| format!("cannot restore the data of {name}"))
     }
 
-    /// Starts a stopped founder without its data, and waits until it has exited, as it must while
-    /// another member remembers it.
-    pub(crate) async fn start_emptied(&mut self, name: &str) -> anyhow::Result<()> {
-        let own = self.node(name)?.own()?;
-        // Only a founder would get its old ID again. A node that was added later would wait for a
-        // leader to admit it.
-        if own
+    /// Starts a stopped initial member without its data, and waits until it has exited, as it must
+    /// while another member remembers it.
+    pub(crate) async fn check_start_fails_without_data(
+        &mut self,
+        name: &str,
+    ) -> anyhow::Result<()> {
+        let local = self.node_mut(name)?.as_local_mut()?;
+        // Only an initial member would get its old ID again. A node that was added later would wait
+        // for a leader to admit it.
+        if local
             .process
             .program
             .arguments
@@ -42,10 +45,12 @@ impl Cluster {
         {
             return Ok(());
         }
-        fs::remove_dir_all(&own.data_dir)
+
+        fs::remove_dir_all(&local.data_dir)
             .with_context(|| format!("cannot delete the data of {name}"))?;
-        own.process.start()?;
-        let status = own.process.wait(SERVES_WITHIN).await;
+        local.process.start()?;
+
+        let status = local.process.wait(SERVING_TIMEOUT).await;
         let status = status
             .with_context(|| format!("{name} keeps running under its ID without its data"))?;
         ensure!(
@@ -56,28 +61,33 @@ impl Cluster {
     }
 
     /// Waits until all running nodes serve requests, and replaces a stopped one with an empty node.
-    pub(crate) async fn replace_once_led(&mut self, name: &str) -> anyhow::Result<()> {
-        for other in self.names() {
-            if self.node(&other)?.state == State::Up {
-                self.until_serving(&other).await?;
+    pub(crate) async fn replace_when_others_serve(&mut self, name: &str) -> anyhow::Result<()> {
+        for other in self.node_names() {
+            if self.node_mut(&other)?.state == RunState::Up {
+                self.wait_until_node_serves(&other).await?;
             }
         }
+
         self.remove_node(name).await?;
-        self.add_node(Build::First).await.map(drop)
+        self.add_node(Build::Initial).await.map(drop)
     }
 
     /// Waits until a node serves linearizable reads. It then has all writes that were acknowledged
     /// before.
-    pub(crate) async fn until_serving(&mut self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_node_serves(&mut self, name: &str) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             self.check_alive()?;
-            match self.node(name)?.serves(started.elapsed(), false).await {
+            match self
+                .node_mut(name)?
+                .check_serving(started.elapsed(), false)
+                .await
+            {
                 Ok(()) => return Ok(()),
-                Err(refusal) if started.elapsed() > SERVES_WITHIN => {
-                    bail!("a node serves no requests: {refusal}")
+                Err(error) if started.elapsed() > SERVING_TIMEOUT => {
+                    bail!("a node serves no requests: {error}")
                 }
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -87,28 +97,30 @@ impl Cluster {
         let started = Instant::now();
         loop {
             self.check_alive()?;
-            if let Some(status) = self.node(name)?.status().await {
-                let leads = status
+            if let Some(status) = self.node_mut(name)?.status().await {
+                let is_leader = status
                     .header
                     .is_some_and(|header| header.member_id == status.leader);
-                return Ok((!leads).then_some(status.raft_term));
+                return Ok((!is_leader).then_some(status.raft_term));
             }
+
             ensure!(
-                started.elapsed() < SERVES_WITHIN,
+                started.elapsed() < SERVING_TIMEOUT,
                 "{name} does not report its status"
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-fn copy_of(dir: &Path) -> PathBuf {
+fn copy_path(dir: &Path) -> PathBuf {
     dir.with_extension("copy")
 }
 
 fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     fs::set_permissions(to, fs::metadata(from)?.permissions())?;
+
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());

@@ -6,24 +6,25 @@
 
 use anyhow::{Context, bail, ensure};
 
-use super::change::{change_members, remove_member};
-use super::{Body, Cluster, Guest, Home, State, guest_list};
-use crate::finding::Obstacle;
+use super::member_change::{remove_member, retry_member_change};
+use super::{Cluster, Deployment, GuestNode, NodeRuntime, RunState, guest_list};
+use crate::harness_check::HarnessError;
 
 impl Cluster {
     /// Checks that each member is one of the nodes. With a member that is down, a fault could cost
     /// the quorum.
-    pub(crate) async fn check_members_run(&self) -> anyhow::Result<()> {
+    pub(crate) async fn check_all_members_running(&self) -> anyhow::Result<()> {
         let client = self.client()?;
-        let mut ids = Vec::new();
+        let mut running_ids = Vec::new();
         for node in &self.nodes {
             let status = client.status(&node.client_url).await;
             let status = status.with_context(|| format!("{} does not respond", node.name))?;
-            ids.extend(status.header.map(|header| header.member_id));
+            running_ids.extend(status.header.map(|header| header.member_id));
         }
+
         for member in self.members().await? {
             ensure!(
-                ids.contains(&member.id),
+                running_ids.contains(&member.id),
                 "the member {:?} is not among the running nodes: start it, or remove it with `quorate member remove {:x}`",
                 member.name,
                 member.id
@@ -35,43 +36,48 @@ impl Cluster {
     /// Starts a guest, and waits until it serves requests. Returns its name.
     pub(crate) async fn add_guest(&mut self, is_voter: bool) -> anyhow::Result<String> {
         let members = self.members().await?;
-        let earlier: Vec<u64> = members.iter().map(|member| member.id).collect();
+        let prior_member_ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let peers: Vec<String> = members
             .into_iter()
             .flat_map(|member| member.peer_ur_ls)
             .collect();
-        let node = match &self.home {
-            Home::Compose(project) => project.add(),
-            Home::Demo(demo) => demo.add(&peers, self.guests.len() as u16),
-            Home::Own(_) => bail!("a cluster of our own has no guests"),
+
+        let node = match &self.deployment {
+            Deployment::Compose(project) => project.add_node(),
+            Deployment::Demo(demo) => demo.start_guest(&peers, self.guests.len() as u16),
+            Deployment::Temporary(_) => bail!("a cluster of our own has no guests"),
         };
-        let node = node.context(Obstacle("cannot start another node".to_owned()))?;
+        let node = node.context(HarnessError("cannot start another node".to_owned()))?;
         let name = node.name.clone();
-        self.guests.push(Guest {
+        self.guests.push(GuestNode {
             name: name.clone(),
-            earlier: earlier.clone(),
+            prior_member_ids: prior_member_ids.clone(),
         });
         self.nodes.push(node);
-        if let Err(error) = self.serves().await {
-            if self.node(&name)?.state == State::Down {
+
+        if let Err(error) = self.wait_until_serving().await {
+            if self.node_mut(&name)?.state == RunState::Down {
                 return Err(error);
             }
             // The user's cluster may have any amount of data, and a learner gets it only as fast as
             // the load allows.
-            return Err(error.context(Obstacle(format!(
+            return Err(error.context(HarnessError(format!(
                 "{name} has not caught up; try a lower --rate"
             ))));
         }
+
         let mut members = self.members().await?.into_iter();
-        let new = members.find(|member| member.name == name && !earlier.contains(&member.id));
-        let new =
-            new.with_context(|| Obstacle(format!("{name} has not joined as a new member")))?;
+        let new_member =
+            members.find(|member| member.name == name && !prior_member_ids.contains(&member.id));
+        let new_member = new_member
+            .with_context(|| HarnessError(format!("{name} has not joined as a new member")))?;
         if is_voter {
-            self.promote(new.id).await?;
+            self.promote(new_member.id).await?;
         }
+
         // Publish the guest's endpoint only now, because clients would slow it down while it
         // catches up.
-        self.publish();
+        self.publish_endpoints();
         Ok(name)
     }
 
@@ -80,7 +86,7 @@ impl Cluster {
     /// an overloaded machine.
     async fn promote(&self, id: u64) -> anyhow::Result<()> {
         let client = self.client()?;
-        change_members(|| async {
+        retry_member_change(|| async {
             if self
                 .members()
                 .await?
@@ -92,34 +98,41 @@ impl Cluster {
             Ok(())
         })
         .await
-        .context(Obstacle(
+        .context(HarnessError(
             "cannot make the new member a voter; try a lower --rate".to_owned(),
         ))
     }
 
     /// Removes the guests and the web app that the run has added, if there are any.
-    pub(crate) async fn remove_guest(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn remove_guests(&mut self) -> anyhow::Result<()> {
         // A guest that cannot be removed must not keep the other one in the user's cluster.
         let mut outcome = Ok(());
         for guest in self.guests.clone().into_iter().rev() {
             outcome = outcome.and(self.remove_one_guest(guest).await);
         }
+
         if let Some(servers) = &mut self.servers {
-            outcome = outcome.and(servers.remove_added().await);
+            outcome = outcome.and(servers.remove_added_web_app().await);
         }
         outcome
     }
 
-    async fn remove_one_guest(&mut self, Guest { name, earlier }: Guest) -> anyhow::Result<()> {
-        if let Body::Container(container) = &self.node(&name)?.body {
+    async fn remove_one_guest(&mut self, guest: GuestNode) -> anyhow::Result<()> {
+        let GuestNode {
+            name,
+            prior_member_ids,
+        } = guest;
+        if let NodeRuntime::Container(container) = &self.node_mut(&name)?.runtime {
             // After a restart, the guest would join as yet another member.
             container.disable_restarts()?;
         }
-        remove_member(&self.client()?, &name, &earlier).await?;
+
+        remove_member(&self.client()?, &name, &prior_member_ids).await?;
         self.guests.retain(|guest| guest.name != name);
-        self.discard(&name).await?;
-        if let Home::Demo(demo) = &self.home {
-            guest_list::forget(&demo.dir, &name)?;
+        self.clean_up_removed_node(&name).await?;
+
+        if let Deployment::Demo(demo) = &self.deployment {
+            guest_list::unregister(&demo.dir, &name)?;
         }
         Ok(())
     }

@@ -10,28 +10,28 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use kv_client::{Client, Config, Credentials};
 
-use super::change::remove_member;
+use super::member_change::remove_member;
 
 /// The demo regards files with this prefix as its own.
 const FILE_PREFIX: &str = "demo.";
 const NAME_PREFIX: &str = "guest-";
 
-fn file(dir: &Path, name: &str) -> PathBuf {
+fn marker_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{FILE_PREFIX}{name}"))
 }
 
 /// Records a new guest before it joins, and returns its name.
-pub(super) fn add(dir: &Path) -> anyhow::Result<String> {
+pub(super) fn register(dir: &Path) -> anyhow::Result<String> {
     let name = format!("{NAME_PREFIX}{:04x}", rand::random::<u16>());
-    let file = file(dir, &name);
+    let file = marker_path(dir, &name);
     kv_process::private::create_new(&file)
         .with_context(|| format!("cannot create {}", file.display()))?;
     Ok(name)
 }
 
 /// Forgets a guest that is no member any more.
-pub(super) fn forget(dir: &Path, name: &str) -> anyhow::Result<()> {
-    let file = file(dir, name);
+pub(super) fn unregister(dir: &Path, name: &str) -> anyhow::Result<()> {
+    let file = marker_path(dir, name);
     fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
 }
 
@@ -40,7 +40,7 @@ pub(super) fn forget(dir: &Path, name: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the directory cannot be read, or the cluster refuses.
-pub async fn remove_left_guests(
+pub async fn remove_leftover_guests(
     dir: &Path,
     urls: &[String],
     credentials: Option<Credentials>,
@@ -53,12 +53,13 @@ pub async fn remove_left_guests(
         let Some(name) = name.filter(|name| name.starts_with(NAME_PREFIX)) else {
             continue;
         };
+
         let client = Client::new(Config {
             credentials: credentials.clone(),
             ..Config::new(urls)
         })?;
         remove_member(&client, name, &[]).await?;
-        forget(dir, name)?;
+        unregister(dir, name)?;
     }
     Ok(())
 }

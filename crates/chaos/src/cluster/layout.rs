@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 
-use super::network::{self, Network, Silence};
+use super::network::{self, CutLink, Network};
 use kv_process::ports;
 
 /// The addresses of nodes by their number, starting at 1.
-pub(crate) enum Layout {
+pub(crate) enum NetworkLayout {
     /// All nodes on the loopback address, with two ports each.
     Loopback {
         /// The first port of node 1.
@@ -18,68 +18,68 @@ pub(crate) enum Layout {
     Namespaces(Network),
 }
 
-impl Layout {
+impl NetworkLayout {
     /// The maximum number of nodes, including those added later.
     pub(crate) const NODES_MAX: u16 = 16;
 
     /// A layout with free ports of the loopback address.
-    pub(crate) fn loopback() -> anyhow::Result<Layout> {
-        let first_port = ports::reserve(2 * Layout::NODES_MAX)?;
-        Ok(Layout::Loopback { first_port })
+    pub(crate) fn loopback() -> anyhow::Result<NetworkLayout> {
+        let first_port = ports::reserve(2 * NetworkLayout::NODES_MAX)?;
+        Ok(NetworkLayout::Loopback { first_port })
     }
 
     /// A layout with namespaces. The process must be in a sandbox.
-    pub(crate) fn namespaces() -> anyhow::Result<Layout> {
-        Ok(Layout::Namespaces(Network::new()?))
+    pub(crate) fn namespaces() -> anyhow::Result<NetworkLayout> {
+        Ok(NetworkLayout::Namespaces(Network::new()?))
     }
 
     /// The client URL of a node.
     pub(crate) fn client_url(&self, number: u16) -> String {
         match self {
-            Layout::Loopback { first_port } => {
+            NetworkLayout::Loopback { first_port } => {
                 format!("http://127.0.0.1:{}", first_port + 2 * (number - 1))
             }
-            Layout::Namespaces(_) => format!("http://{}:2379", network::address(number)),
+            NetworkLayout::Namespaces(_) => format!("http://{}:2379", network::address(number)),
         }
     }
 
     /// The peer URL of a node.
     pub(crate) fn peer_url(&self, number: u16) -> String {
         match self {
-            Layout::Loopback { first_port } => {
+            NetworkLayout::Loopback { first_port } => {
                 format!("http://127.0.0.1:{}", first_port + 2 * number - 1)
             }
-            Layout::Namespaces(_) => format!("http://{}:2380", network::address(number)),
+            NetworkLayout::Namespaces(_) => format!("http://{}:2380", network::address(number)),
         }
     }
 
     /// Creates the network of a node.
-    pub(crate) fn plug_in(&mut self, number: u16) -> anyhow::Result<()> {
+    pub(crate) fn attach_node(&mut self, number: u16) -> anyhow::Result<()> {
         match self {
-            Layout::Loopback { .. } => Ok(()),
-            Layout::Namespaces(network) => network.plug_in(number),
+            NetworkLayout::Loopback { .. } => Ok(()),
+            NetworkLayout::Namespaces(network) => network.attach_node(number),
         }
     }
 
     /// The command prefix that runs a node in its network.
-    pub(crate) fn prefix(&self, number: u16) -> Vec<String> {
+    pub(crate) fn command_prefix(&self, number: u16) -> Vec<String> {
         match self {
-            Layout::Loopback { .. } => Vec::new(),
-            Layout::Namespaces(_) => network::prefix(number),
+            NetworkLayout::Loopback { .. } => Vec::new(),
+            NetworkLayout::Namespaces(_) => network::command_prefix(number),
         }
     }
 
     /// From now on drops these packets and `loss_percent` of all others. This replaces the previous
     /// rules.
-    pub(crate) fn drop_only(
+    pub(crate) fn set_drop_rules(
         &self,
-        silences: &BTreeSet<Silence>,
+        cut_links: &BTreeSet<CutLink>,
         loss_percent: u8,
     ) -> anyhow::Result<()> {
         match self {
-            Layout::Loopback { .. } if silences.is_empty() && loss_percent == 0 => Ok(()),
-            Layout::Loopback { .. } => bail!("cutting connections requires namespaces"),
-            Layout::Namespaces(network) => network.drop_only(silences, loss_percent),
+            NetworkLayout::Loopback { .. } if cut_links.is_empty() && loss_percent == 0 => Ok(()),
+            NetworkLayout::Loopback { .. } => bail!("cutting connections requires namespaces"),
+            NetworkLayout::Namespaces(network) => network.set_drop_rules(cut_links, loss_percent),
         }
     }
 }

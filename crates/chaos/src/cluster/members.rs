@@ -5,31 +5,34 @@ use std::collections::BTreeSet;
 use anyhow::{Context, bail, ensure};
 use kv_proto::etcdserverpb::{Member, MemberAddRequest};
 
-use super::change::{change_members, remove_member, retry};
-use super::{Body, Build, Cluster, Home, STOP_WITHIN};
+use super::member_change::{remove_member, retry, retry_member_change};
+use super::{Build, Cluster, Deployment, NodeRuntime, STOP_TIMEOUT};
 
 impl Cluster {
-    /// Adds a member to a cluster of our own, and starts its node. The member may still be a
+    /// Adds a member to a temporary cluster, and starts its node. The member may still be a
     /// learner afterwards. Returns its name.
     pub(crate) async fn add_node(&mut self, build: Build) -> anyhow::Result<String> {
-        let Home::Own(site) = &mut self.home else {
+        let Deployment::Temporary(launcher) = &mut self.deployment else {
             bail!("only temporary nodes can be added to the user's cluster");
         };
-        let mut node = site.further_node(&self.nodes, build)?;
-        self.announce(&node.own()?.peer_url.clone()).await?;
-        if let Home::Own(site) = &self.home {
-            site.start_beside(&mut node, &self.nodes)?;
+
+        let mut node = launcher.create_additional_node(&self.nodes, build)?;
+        self.add_member(&node.as_local_mut()?.peer_url.clone())
+            .await?;
+        if let Deployment::Temporary(launcher) = &self.deployment {
+            launcher.start_joining_node(&mut node, &self.nodes)?;
         }
+
         let name = node.name.clone();
         self.nodes.push(node);
-        self.publish();
+        self.publish_endpoints();
         Ok(name)
     }
 
     /// Adds a member with this peer URL, with retries.
-    async fn announce(&self, peer_url: &str) -> anyhow::Result<()> {
+    async fn add_member(&self, peer_url: &str) -> anyhow::Result<()> {
         let client = self.client()?;
-        change_members(|| async {
+        retry_member_change(|| async {
             if self
                 .members()
                 .await?
@@ -38,6 +41,7 @@ impl Cluster {
             {
                 return Ok(());
             }
+
             let request = MemberAddRequest {
                 peer_ur_ls: vec![peer_url.to_owned()],
                 is_learner: false,
@@ -48,75 +52,83 @@ impl Cluster {
         .with_context(|| format!("cannot add the member at {peer_url}"))
     }
 
-    /// Removes a member from a cluster of our own, with its node and its data.
+    /// Removes a member from a temporary cluster, with its node and its data.
     pub(crate) async fn remove_node(&mut self, name: &str) -> anyhow::Result<()> {
         ensure!(
-            self.is_own(),
+            self.is_temporary(),
             "only temporary nodes can be removed from the user's cluster"
         );
         remove_member(&self.client()?, name, &[]).await?;
-        self.discard(name).await
+        self.clean_up_removed_node(name).await
     }
 
     /// Waits until the node of a removed member has stopped, and deletes what is left of it.
-    pub(super) async fn discard(&mut self, name: &str) -> anyhow::Result<()> {
+    pub(super) async fn clean_up_removed_node(&mut self, name: &str) -> anyhow::Result<()> {
         let index = self.nodes.iter().position(|node| node.name == name);
         let mut node = self
             .nodes
             .remove(index.with_context(|| format!("there is no node {name}"))?);
-        self.publish();
-        let still_runs = || format!("{name} did not stop after it was removed from the cluster");
-        match &mut node.body {
-            Body::Process(own) => {
-                if own.process.running.is_some() {
-                    own.process
-                        .wait(STOP_WITHIN)
+        self.publish_endpoints();
+
+        let still_running_message =
+            || format!("{name} did not stop after it was removed from the cluster");
+        match &mut node.runtime {
+            NodeRuntime::Process(local) => {
+                if local.process.running.is_some() {
+                    local
+                        .process
+                        .wait(STOP_TIMEOUT)
                         .await
-                        .with_context(still_runs)?;
+                        .with_context(still_running_message)?;
                 }
-                std::fs::remove_dir_all(&own.data_dir)
-                    .with_context(|| format!("cannot remove {}", own.data_dir.display()))
+                std::fs::remove_dir_all(&local.data_dir)
+                    .with_context(|| format!("cannot remove {}", local.data_dir.display()))
             }
-            Body::Container(container) => {
+            NodeRuntime::Container(container) => {
                 // Wait until the node has marked its data as removed. Otherwise the next container
                 // would try to continue with that data.
-                let stopped = container.wait(STOP_WITHIN).await;
+                let stopped = container.wait_for_exit(STOP_TIMEOUT).await;
                 container.remove()?;
-                stopped.with_context(still_runs)
+                stopped.with_context(still_running_message)
             }
-            Body::Demo(_) => Ok(()),
+            NodeRuntime::Demo(_) => Ok(()),
         }
     }
 
     /// Transfers the leadership to a node.
-    pub(crate) async fn hand_over_to(&self, name: &str) -> anyhow::Result<()> {
-        change_members(|| async {
+    pub(crate) async fn transfer_leadership(&self, name: &str) -> anyhow::Result<()> {
+        retry_member_change(|| async {
             let leader = self.leader().await?;
             if leader == name {
                 return Ok(());
             }
-            let find = |name: &str| self.nodes.iter().find(|node| node.name == name);
-            let (from, to) = find(&leader).zip(find(name)).context("no such node")?;
+
+            let find_node = |name: &str| self.nodes.iter().find(|node| node.name == name);
+            let from = find_node(&leader).context("no such node")?;
+            let to = find_node(name).context("no such node")?;
             let status = to.status().await.context("it does not respond")?;
             let id = status
                 .header
                 .context("a response without a header")?
                 .member_id;
+
             from.client.move_leader(&from.client_url, id).await?;
+            // Only the next attempt can confirm the transfer.
             bail!("{leader} is still the leader")
         })
         .await
         .with_context(|| format!("cannot transfer the leadership to {name}"))
     }
 
-    /// Waits until every node serves requests and, in a cluster of our own, is a voter. So each
+    /// Waits until every node serves requests and, in a temporary cluster, is a voter. So each
     /// fault hits a healthy cluster.
-    pub(crate) async fn is_whole(&mut self) -> anyhow::Result<()> {
-        self.serves().await?;
-        if !self.is_own() {
+    pub(crate) async fn wait_until_healthy(&mut self) -> anyhow::Result<()> {
+        self.wait_until_serving().await?;
+        if !self.is_temporary() {
             return Ok(());
         }
-        change_members(|| async {
+
+        retry_member_change(|| async {
             let members = self.members().await?;
             let learners = members.iter().filter(|member| member.is_learner).count();
             ensure!(

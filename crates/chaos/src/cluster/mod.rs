@@ -5,28 +5,28 @@
 
 mod archive;
 mod builds;
-mod change;
 mod clock;
 mod command;
 mod compose;
 mod container;
-mod damage;
+mod corruption;
 mod demo;
 mod demo_child;
 mod disk;
 mod disk_copy;
 mod faults;
 mod frontend;
+mod frontend_access;
 mod guest;
 pub(crate) mod guest_list;
 mod layout;
+mod member_change;
 mod members;
 pub(crate) mod metrics;
-mod neighbours;
 mod network;
 mod node;
-mod own;
-mod with_frontend;
+mod noisy_neighbours;
+mod temporary;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -37,54 +37,54 @@ use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::sync::watch;
 
-pub(crate) use change::retry;
-pub(crate) use clock::library as clock_library;
+pub(crate) use clock::find_libfaketime;
 pub(crate) use command::run_line;
-use compose::Project;
-pub(crate) use damage::Part;
+use compose::ComposeProject;
+pub(crate) use corruption::DataPart;
 pub(crate) use frontend::Frontend;
-use frontend::Servers;
-use node::Body;
-pub(crate) use node::{Node, State, config, set_credentials, status_client};
-use own::Site;
-pub(crate) use own::{Build, Plan, Software, this_program};
+use frontend::FrontendServers;
+pub(crate) use member_change::retry;
+use node::NodeRuntime;
+pub(crate) use node::{Node, RunState, client_config, set_credentials, status_client};
+use temporary::NodeLauncher;
+pub(crate) use temporary::{Build, ClusterConfig, Software, current_binary};
 
 /// The prefix of all keys written by the load.
 pub(crate) const LOAD_PREFIX: &str = "chaos/";
 /// Timeout until every node serves requests. After a fault, a node may need a snapshot first.
-const SERVES_WITHIN: Duration = Duration::from_secs(60);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a node to stop after SIGTERM or its removal.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running cluster.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
-    home: Home,
-    guests: Vec<Guest>,
+    deployment: Deployment,
+    guests: Vec<GuestNode>,
     /// The balancer and the web apps, if the run includes them.
-    servers: Option<Servers>,
+    servers: Option<FrontendServers>,
     frontend: Frontend,
     endpoints: watch::Sender<Vec<Endpoint>>,
 }
 
 /// Who runs the nodes.
-enum Home {
+enum Deployment {
     /// This process.
-    Own(Box<Site>),
+    Temporary(Box<NodeLauncher>),
     /// Docker Compose.
-    Compose(Project),
+    Compose(ComposeProject),
     /// `quorate demo`.
     Demo(demo::Demo),
 }
 
 /// A node that this run has added to the user's cluster.
 #[derive(Clone)]
-struct Guest {
+struct GuestNode {
     name: String,
     /// The IDs of the members before it was started.
-    earlier: Vec<u64>,
+    prior_member_ids: Vec<u64>,
 }
 
 /// The address of a node for clients.
@@ -97,76 +97,81 @@ pub(crate) struct Endpoint {
 }
 
 impl Cluster {
-    /// Starts a cluster of our own, and waits until every node serves requests.
-    pub(crate) async fn start(plan: Plan) -> anyhow::Result<Cluster> {
-        let mut site = Site::new(plan)?;
-        let nodes = site.first_nodes()?;
-        Cluster::of(nodes, Home::Own(Box::new(site))).await
+    /// Starts a temporary cluster, and waits until every node serves requests.
+    pub(crate) async fn start(cluster_config: ClusterConfig) -> anyhow::Result<Cluster> {
+        let mut launcher = NodeLauncher::new(cluster_config)?;
+        let nodes = launcher.start_initial_nodes()?;
+        Cluster::from_nodes(nodes, Deployment::Temporary(Box::new(launcher))).await
     }
 
     /// Uses the cluster that Docker Compose runs in the current directory.
-    pub(crate) async fn compose() -> anyhow::Result<Cluster> {
-        let project = Project::here()?;
+    pub(crate) async fn attach_to_compose() -> anyhow::Result<Cluster> {
+        let project = ComposeProject::in_current_dir()?;
         let nodes = project
-            .all_running(container::SERVICE)?
+            .running_containers(container::NODE_SERVICE)?
             .into_iter()
-            .map(compose::node);
+            .map(compose::node_from_container);
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
+
         compose::check_reachable(&nodes).await?;
-        Cluster::of(nodes, Home::Compose(project)).await
+        Cluster::from_nodes(nodes, Deployment::Compose(project)).await
     }
 
-    /// Uses the cluster that `quorate demo` runs with this data directory. `out` is the directory
-    /// of the run.
-    pub(crate) async fn demo(dir: &Path, out: &Path) -> anyhow::Result<Cluster> {
-        let (demo, nodes) = demo::find(dir, out)?;
-        Cluster::of(nodes, Home::Demo(demo)).await
+    /// Uses the cluster that `quorate demo` runs with this data directory. `run_dir` is the
+    /// directory of the run.
+    pub(crate) async fn attach_to_demo(dir: &Path, run_dir: &Path) -> anyhow::Result<Cluster> {
+        let (demo, nodes) = demo::find(dir, run_dir)?;
+        Cluster::from_nodes(nodes, Deployment::Demo(demo)).await
     }
 
     /// Completes if this is the cluster of a demo, and the demo ends.
-    pub(crate) fn demo_ended(&self) -> impl Future<Output = ()> + use<> {
-        match &self.home {
-            Home::Demo(demo) => Either::Left(demo.ended()),
-            Home::Own(_) | Home::Compose(_) => Either::Right(std::future::pending()),
+    pub(crate) fn wait_for_demo_exit(&self) -> impl Future<Output = ()> + use<> {
+        match &self.deployment {
+            Deployment::Demo(demo) => Either::Left(demo.wait_for_exit()),
+            Deployment::Temporary(_) | Deployment::Compose(_) => {
+                Either::Right(std::future::pending())
+            }
         }
     }
 
-    async fn of(nodes: Vec<Node>, home: Home) -> anyhow::Result<Cluster> {
+    async fn from_nodes(nodes: Vec<Node>, deployment: Deployment) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster {
             nodes,
-            home,
+            deployment,
             guests: Vec::new(),
             servers: None,
-            frontend: Frontend::none("the cluster has no balancer"),
+            frontend: Frontend::absent("the cluster has no balancer"),
             endpoints: watch::Sender::new(Vec::new()),
         };
-        cluster.publish();
-        cluster.serves().await?;
-        if !cluster.is_own() {
-            cluster.check_members_run().await?;
+        cluster.publish_endpoints();
+
+        cluster.wait_until_serving().await?;
+        if !cluster.is_temporary() {
+            cluster.check_all_members_running().await?;
         }
         Ok(cluster)
     }
 
-    /// Whether this is a cluster of our own, which contains no other keys and whose nodes keep
+    /// Whether this is a temporary cluster, which contains no other keys and whose nodes keep
     /// their names.
-    pub(crate) fn is_own(&self) -> bool {
-        matches!(self.home, Home::Own(_))
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(self.deployment, Deployment::Temporary(_))
     }
 
     /// Whether this is the cluster of a demo, which restarts its nodes itself.
     pub(crate) fn is_demo(&self) -> bool {
-        matches!(self.home, Home::Demo(_))
+        matches!(self.deployment, Deployment::Demo(_))
     }
 
     /// Kills the processes that the run has started.
-    pub(crate) async fn end(mut self) -> anyhow::Result<()> {
+    pub(crate) async fn shut_down(mut self) -> anyhow::Result<()> {
         if let Some(servers) = &mut self.servers {
-            servers.end().await?;
+            servers.shut_down().await?;
         }
+
         for node in &mut self.nodes {
-            if let Body::Process(own) = &mut node.body {
-                own.process.kill().await?;
+            if let NodeRuntime::Process(local) = &mut node.runtime {
+                local.process.kill().await?;
             }
         }
         Ok(())
@@ -184,25 +189,25 @@ impl Cluster {
 
     /// A client with all nodes as endpoints.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        let mut config = config(self.nodes.iter().map(|node| &node.client_url));
-        config.request_timeout = change::CHANGE_WITHIN / 3;
+        let mut config = client_config(self.nodes.iter().map(|node| &node.client_url));
+        config.request_timeout = member_change::MEMBER_CHANGE_TIMEOUT / 3;
         Ok(Client::new(config)?)
     }
 
     /// Deletes the keys of one run. Others below [`LOAD_PREFIX`] may belong to the user, or to the
     /// checker of the console.
-    pub(crate) async fn delete_load(&self, prefix: &str) -> anyhow::Result<()> {
-        let all = DeleteRangeRequest {
+    pub(crate) async fn delete_workload_keys(&self, prefix: &str) -> anyhow::Result<()> {
+        let request = DeleteRangeRequest {
             key: prefix.to_owned().into(),
             range_end: prefix_end(prefix.as_bytes()),
             ..DeleteRangeRequest::default()
         };
-        self.client()?.delete_range(all).await?;
+        self.client()?.delete_range(request).await?;
         Ok(())
     }
 
     /// Names of all nodes.
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub(crate) fn node_names(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
@@ -211,7 +216,7 @@ impl Cluster {
         let started = Instant::now();
         loop {
             let mut leader = None;
-            for node in self.nodes.iter().filter(|node| node.state == State::Up) {
+            for node in self.nodes.iter().filter(|node| node.state == RunState::Up) {
                 if let Some(status) = node.status().await
                     && status
                         .header
@@ -223,10 +228,11 @@ impl Cluster {
                     leader = Some((status.raft_term, node.name.clone()));
                 }
             }
+
             match leader {
                 Some((_, name)) => return Ok(name),
-                None if started.elapsed() > SERVES_WITHIN => bail!("there is no leader"),
-                None => tokio::time::sleep(PAUSE).await,
+                None if started.elapsed() > SERVING_TIMEOUT => bail!("there is no leader"),
+                None => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -235,24 +241,26 @@ impl Cluster {
     ///
     /// # Errors
     /// If a node exited unexpectedly, or does not serve reads in time.
-    pub(crate) async fn serves(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_serving(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
-        let is_standby = matches!(&self.home, Home::Own(site) if site.is_standby());
+        let is_standby =
+            matches!(&self.deployment, Deployment::Temporary(launcher) if launcher.is_standby());
+
         for index in 0..self.nodes.len() {
             loop {
                 self.check_alive()?;
                 match self.nodes[index]
-                    .serves(started.elapsed(), is_standby)
+                    .check_serving(started.elapsed(), is_standby)
                     .await
                 {
                     Ok(()) => break,
-                    Err(refusal) if started.elapsed() > SERVES_WITHIN => {
+                    Err(error) if started.elapsed() > SERVING_TIMEOUT => {
                         bail!(
-                            "not all nodes serve requests after {} s; last error: {refusal}",
-                            SERVES_WITHIN.as_secs()
+                            "not all nodes serve requests after {} s; last error: {error}",
+                            SERVING_TIMEOUT.as_secs()
                         )
                     }
-                    Err(_) => tokio::time::sleep(PAUSE).await,
+                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
                 }
             }
         }
@@ -262,11 +270,11 @@ impl Cluster {
     /// Returns an error if a node exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> anyhow::Result<()> {
         for node in &mut self.nodes {
-            if let Body::Process(own) = &mut node.body
-                && let Some(status) = own.process.exit_status()?
+            if let NodeRuntime::Process(local) = &mut node.runtime
+                && let Some(status) = local.process.exit_status()?
             {
-                node.state = State::Down;
-                let log = own.process.log.display();
+                node.state = RunState::Down;
+                let log = local.process.log.display();
                 bail!(
                     "{} exited unexpectedly ({status}); its log is {log}",
                     node.name
@@ -276,18 +284,17 @@ impl Cluster {
         Ok(())
     }
 
-    fn node(&mut self, name: &str) -> anyhow::Result<&mut Node> {
+    fn node_mut(&mut self, name: &str) -> anyhow::Result<&mut Node> {
         let node = self.nodes.iter_mut().find(|node| node.name == name);
         node.with_context(|| format!("there is no node {name}"))
     }
 
-    fn publish(&self) {
-        let endpoint = |node: &Node| Endpoint {
+    fn publish_endpoints(&self) {
+        let endpoints = self.nodes.iter().map(|node| Endpoint {
             name: node.name.clone(),
             url: node.client_url.clone(),
-        };
-        self.endpoints
-            .send_replace(self.nodes.iter().map(endpoint).collect());
+        });
+        self.endpoints.send_replace(endpoints.collect());
     }
 }
 
@@ -296,6 +303,7 @@ impl Cluster {
 pub(crate) fn is_in_memory(path: &Path) -> anyhow::Result<bool> {
     const TMPFS_MAGIC: u64 = 0x0102_1994;
     const RAMFS_MAGIC: u64 = 0x8584_58f6;
+
     let file_system =
         rustix::fs::statfs(path).with_context(|| format!("cannot examine {}", path.display()))?;
     Ok([TMPFS_MAGIC, RAMFS_MAGIC].contains(&file_system.f_type.cast_unsigned()))

@@ -13,10 +13,10 @@ use anyhow::{Context, ensure};
 use super::command::run_line;
 
 /// The address number of the bridge, which the clients in this process use.
-const OWN: u16 = 254;
+const BRIDGE_HOST_NUMBER: u16 = 254;
 
 /// Packets from the first node to the second one are dropped.
-pub(crate) type Silence = (u16, u16);
+pub(crate) type CutLink = (u16, u16);
 
 /// The bridge and the nodes connected to it.
 pub(crate) struct Network {
@@ -34,7 +34,7 @@ fn namespace(node: u16) -> String {
 }
 
 /// The command prefix that runs a command in a node's namespace.
-pub(crate) fn prefix(node: u16) -> Vec<String> {
+pub(crate) fn command_prefix(node: u16) -> Vec<String> {
     vec![
         "nsenter".to_owned(),
         format!("--net=/run/netns/{}", namespace(node)),
@@ -45,7 +45,10 @@ impl Network {
     /// Creates the bridge, without nodes.
     pub(crate) fn new() -> anyhow::Result<Network> {
         run_line("ip link add quorate type bridge")?;
-        run_line(&format!("ip address add {}/24 dev quorate", address(OWN)))?;
+        run_line(&format!(
+            "ip address add {}/24 dev quorate",
+            address(BRIDGE_HOST_NUMBER)
+        ))?;
         run_line("ip link set quorate up")?;
         Ok(Network {
             nodes: BTreeSet::new(),
@@ -53,71 +56,76 @@ impl Network {
     }
 
     /// Creates a node's namespace if it does not exist.
-    pub(crate) fn plug_in(&mut self, node: u16) -> anyhow::Result<()> {
+    pub(crate) fn attach_node(&mut self, node: u16) -> anyhow::Result<()> {
         if !self.nodes.insert(node) {
             return Ok(());
         }
+
         let name = namespace(node);
         let address = address(node);
-        let inside = prefix(node).join(" ");
+        let nsenter = command_prefix(node).join(" ");
+
         run_line(&format!("ip netns add {name}"))?;
         run_line(&format!(
             "ip link add port{node} type veth peer name eth0 netns {name}"
         ))?;
         run_line(&format!("ip link set port{node} master quorate up"))?;
-        run_line(&format!("{inside} ip address add {address}/24 dev eth0"))?;
-        run_line(&format!("{inside} ip link set eth0 up"))?;
-        run_line(&format!("{inside} ip link set lo up"))?;
+        run_line(&format!("{nsenter} ip address add {address}/24 dev eth0"))?;
+        run_line(&format!("{nsenter} ip link set eth0 up"))?;
+        run_line(&format!("{nsenter} ip link set lo up"))?;
         Ok(())
     }
 
     /// From now on drops these packets, and `loss_percent` of all others between nodes. This
     /// replaces the previous rules.
-    pub(crate) fn drop_only(
+    pub(crate) fn set_drop_rules(
         &self,
-        silences: &BTreeSet<Silence>,
+        cut_links: &BTreeSet<CutLink>,
         loss_percent: u8,
     ) -> anyhow::Result<()> {
         for node in &self.nodes {
-            let unheard = silences
+            let blocked_senders = cut_links
                 .iter()
                 .filter(|(_, to)| to == node)
                 .map(|(from, _)| *from);
-            let mut rules: Vec<String> = unheard
+            let mut rules: Vec<String> = blocked_senders
                 .map(|from| format!("ip saddr {} drop", address(from)))
                 .collect();
             if loss_percent > 0 {
-                let others = format!("ip saddr != {}", address(OWN));
+                let from_nodes = format!("ip saddr != {}", address(BRIDGE_HOST_NUMBER));
                 rules.push(format!(
-                    "{others} numgen random mod 100 < {loss_percent} drop"
+                    "{from_nodes} numgen random mod 100 < {loss_percent} drop"
                 ));
             }
-            self.filter(*node, &rules)?;
+
+            self.install_rules(*node, &rules)?;
         }
         Ok(())
     }
 
-    fn filter(&self, node: u16, rules: &[String]) -> anyhow::Result<()> {
+    fn install_rules(&self, node: u16, rules: &[String]) -> anyhow::Result<()> {
         // The table is declared first so that deleting it cannot fail.
-        let text = format!(
+        let ruleset = format!(
             "table inet chaos\ndelete table inet chaos\ntable inet chaos {{\nchain input {{\n\
              type filter hook input priority 0\n{}\n}}\n}}\n",
             rules.join("\n")
         );
-        let inside = prefix(node);
-        let mut nft = Command::new(&inside[0])
-            .args(&inside[1..])
+
+        let nsenter = command_prefix(node);
+        let mut nft = Command::new(&nsenter[0])
+            .args(&nsenter[1..])
             .args(["nft", "-f", "-"])
             .stdin(Stdio::piped())
             .spawn()
             .context("cannot run nsenter")?;
         let mut input = nft.stdin.take().context("nft has no input")?;
         input
-            .write_all(text.as_bytes())
+            .write_all(ruleset.as_bytes())
             .context("cannot write to nft")?;
         drop(input);
+
         let status = nft.wait().context("cannot wait for nft")?;
-        ensure!(status.success(), "nft failed with {status} on:\n{text}");
+        ensure!(status.success(), "nft failed with {status} on:\n{ruleset}");
         Ok(())
     }
 }

@@ -9,22 +9,22 @@ use kv_client::{Client, Config, Credentials};
 use kv_process::child::Restartable;
 use kv_proto::etcdserverpb::{HashKvResponse, RangeRequest, StatusResponse};
 
-use super::clock::Clock;
+use super::clock::FakeClock;
 use super::container::Container;
-use super::demo_child::Child;
+use super::demo_child::DemoChild;
 use super::disk::Disk;
 
 /// Timeout for requests about a node's state.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Request timeout once a node has failed to answer quickly. On an overloaded machine, it may be
 /// slow without having failed.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a hash, for which a node reads its whole store.
-const HASH_WITHIN: Duration = Duration::from_secs(120);
+const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The intended state of a node, balancer or web app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum RunState {
     /// Running.
     Up,
     /// Stopped by SIGSTOP.
@@ -34,17 +34,17 @@ pub(crate) enum State {
 }
 
 /// How a node runs.
-pub(crate) enum Body {
+pub(crate) enum NodeRuntime {
     /// A child process.
-    Process(Box<Own>),
+    Process(Box<LocalNode>),
     /// A container of Docker Compose.
     Container(Container),
     /// A process of `quorate demo`.
-    Demo(Child),
+    Demo(DemoChild),
 }
 
 /// A child process and its resources.
-pub(crate) struct Own {
+pub(crate) struct LocalNode {
     /// The number of the node, starting at 1. It determines the addresses. The guest of a demo
     /// has 0.
     pub(crate) number: u16,
@@ -55,7 +55,7 @@ pub(crate) struct Own {
     /// The disk, if the node has its own.
     pub(crate) disk: Option<Disk>,
     /// The clock, if the node has its own.
-    pub(crate) clock: Option<Clock>,
+    pub(crate) clock: Option<FakeClock>,
     /// The process.
     pub(crate) process: Restartable,
 }
@@ -67,9 +67,9 @@ pub(crate) struct Node {
     /// The client URL, `http://…`.
     pub(crate) client_url: String,
     /// The process or container.
-    pub(crate) body: Body,
+    pub(crate) runtime: NodeRuntime,
     /// The intended state.
-    pub(crate) state: State,
+    pub(crate) state: RunState,
     /// A client that only connects to this node.
     pub(crate) client: Client,
 }
@@ -90,7 +90,7 @@ pub(super) fn credentials() -> Option<Credentials> {
 }
 
 /// The configuration of a client for these endpoints.
-pub(crate) fn config<'a>(endpoints: impl IntoIterator<Item = &'a String>) -> Config {
+pub(crate) fn client_config<'a>(endpoints: impl IntoIterator<Item = &'a String>) -> Config {
     Config {
         credentials: credentials(),
         ..Config::new(endpoints)
@@ -99,11 +99,11 @@ pub(crate) fn config<'a>(endpoints: impl IntoIterator<Item = &'a String>) -> Con
 
 /// A client that queries the state of one endpoint.
 pub(crate) fn status_client(endpoint: &str) -> anyhow::Result<Client> {
-    client_with_timeout(ASK_WITHIN, endpoint)
+    client_with_timeout(STATUS_TIMEOUT, endpoint)
 }
 
 fn client_with_timeout(timeout: Duration, endpoint: &str) -> anyhow::Result<Client> {
-    let mut config = config([&endpoint.to_owned()]);
+    let mut config = client_config([&endpoint.to_owned()]);
     config.request_timeout = timeout;
     config.dial_timeout = timeout.min(SLOW_TIMEOUT);
     Ok(Client::new(config)?)
@@ -112,24 +112,26 @@ fn client_with_timeout(timeout: Duration, endpoint: &str) -> anyhow::Result<Clie
 impl Node {
     /// The hash of the node's data up to a revision, or of all data if `revision` is 0.
     pub(crate) async fn hash_kv(&self, revision: i64) -> anyhow::Result<HashKvResponse> {
-        let client = client_with_timeout(HASH_WITHIN, &self.client_url)?;
-        let answer = client.hash_kv(&self.client_url, revision).await;
-        answer.with_context(|| format!("cannot get the hash of {}", self.name))
+        let client = client_with_timeout(HASH_TIMEOUT, &self.client_url)?;
+        let response = client.hash_kv(&self.client_url, revision).await;
+        response.with_context(|| format!("cannot get the hash of {}", self.name))
     }
 
-    /// The process and resources of a node of our own.
+    /// The process and resources of a node that this process has started.
     ///
     /// # Errors
     /// If the node belongs to Docker Compose or a demo.
-    pub(crate) fn own(&mut self) -> anyhow::Result<&mut Own> {
-        match &mut self.body {
-            Body::Process(own) => Ok(own),
-            Body::Container(_) | Body::Demo(_) => bail!("this is only supported for a new cluster"),
+    pub(crate) fn as_local_mut(&mut self) -> anyhow::Result<&mut LocalNode> {
+        match &mut self.runtime {
+            NodeRuntime::Process(local) => Ok(local),
+            NodeRuntime::Container(_) | NodeRuntime::Demo(_) => {
+                bail!("this is only supported for a new cluster")
+            }
         }
     }
 
     /// A client that only connects to this node, and allows for an overloaded machine.
-    pub(crate) fn slow_client(&self) -> anyhow::Result<Client> {
+    pub(crate) fn long_timeout_client(&self) -> anyhow::Result<Client> {
         client_with_timeout(SLOW_TIMEOUT, &self.client_url)
     }
 
@@ -138,25 +140,31 @@ impl Node {
         if let Ok(status) = self.client.status(&self.client_url).await {
             return Some(status);
         }
-        let slow = self.slow_client().ok()?;
-        slow.status(&self.client_url).await.ok()
+        let client = self.long_timeout_client().ok()?;
+        client.status(&self.client_url).await.ok()
     }
 
     /// Checks that the node serves reads. Unless they are serializable, it is then connected to the
     /// quorum and up to date. `waited` is how long the caller has been trying.
-    pub(crate) async fn serves(&self, waited: Duration, serializable: bool) -> Result<(), String> {
+    pub(crate) async fn check_serving(
+        &self,
+        waited: Duration,
+        serializable: bool,
+    ) -> Result<(), String> {
         let client = if waited < SLOW_TIMEOUT {
             self.client.clone()
         } else {
-            self.slow_client().map_err(|error| error.to_string())?
+            self.long_timeout_client()
+                .map_err(|error| error.to_string())?
         };
+
         let request = RangeRequest {
             key: "chaos/ready".into(),
             serializable,
             ..RangeRequest::default()
         };
-        let answer = client.range(request).await;
-        answer
+        let response = client.range(request).await;
+        response
             .map(drop)
             .map_err(|error| format!("{}: {error}", self.name))
     }

@@ -44,7 +44,7 @@ pub(super) async fn find(
     prefix: &str,
     round: &[Record],
 ) -> Result<Option<Disturbance>, Error> {
-    if let Some(revision) = foreign_change(client, prefix).await? {
+    if let Some(revision) = find_foreign_change(client, prefix).await? {
         return Ok(Some(Disturbance::Change(revision)));
     }
 
@@ -56,7 +56,7 @@ pub(super) async fn find(
 }
 
 /// The latest revision at which another client changed a key with this prefix.
-async fn foreign_change(client: &Client, prefix: &str) -> Result<Option<i64>, Error> {
+async fn find_foreign_change(client: &Client, prefix: &str) -> Result<Option<i64>, Error> {
     let mut request = HistoryRequest::prefix(prefix.to_owned());
     request.limit = PAGE_REVISIONS;
     request.keys = 0;
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_another_client_excuses_a_change() {
+    fn only_another_client_is_a_foreign_author() {
         for (kind, address, expected) in [
             ("client", Some("127.0.0.1"), true),
             ("client", Some(CHECKER_ADDRESS), false),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use quorate_checkers::{Check, Report, Settings, Verdict, check};
+use quorate_checkers::{Report, Settings, Verdict, check};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -19,19 +19,21 @@ use self::disturbance::Disturbance;
 use crate::cluster::Endpoint;
 pub use crate::gaps::Pause;
 use crate::gaps::PauseDetector;
-use crate::workload::{self, Load, Mix, Recorder, Role, Workload, client_of};
+use crate::workload::{
+    self, LoadConfig, Recorder, RequestMix, Workload, WorkloadRole, workload_client,
+};
 
 /// Duration of a round.
-const ROUND: Duration = Duration::from_secs(8);
+const ROUND_DURATION: Duration = Duration::from_secs(8);
 /// Maximum number of rounds that wait for their checks. Without a quorum, none can finish, and no
 /// further one begins.
-const FINISHING_MAX: usize = 2;
+const FINISHING_ROUNDS_MAX: usize = 2;
 /// Interval at which the number of operations is updated.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two writes while no round can begin.
-const WRITE_PAUSE: Duration = Duration::from_millis(50);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause before another attempt to read who changed the keys of a round.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of clients, without those for watches, locks and leases.
 const CLIENTS: u32 = 3;
 /// Target rate of all clients together: visible, but too little to slow the machine down.
@@ -57,7 +59,7 @@ pub struct Proof {
 }
 
 /// How a round has ended.
-enum Round {
+enum RoundOutcome {
     Checked(Report),
     Skipped(Disturbance),
 }
@@ -74,67 +76,73 @@ pub async fn prove(
     run_rounds(nodes, proof, &watch::Sender::new(None)).await
 }
 
-/// Like [`prove`]. `disturbed` gets the reason whenever a round is skipped.
+/// Like [`prove`]. `skip_reason` gets the reason whenever a round is skipped.
 pub(crate) async fn run_rounds(
     nodes: watch::Receiver<Vec<(String, String)>>,
     proof: &watch::Sender<Proof>,
-    disturbed: &watch::Sender<Option<Disturbance>>,
+    skip_reason: &watch::Sender<Option<Disturbance>>,
 ) -> anyhow::Result<()> {
-    let publish = |round: Round| match round {
-        Round::Checked(report) => proof.send_modify(|proof| proof.add(&report)),
-        Round::Skipped(cause) => disturbed.send_modify(|latest| *latest = Some(cause)),
+    let publish = |round: RoundOutcome| match round {
+        RoundOutcome::Checked(report) => proof.send_modify(|proof| proof.add_report(&report)),
+        RoundOutcome::Skipped(cause) => skip_reason.send_modify(|latest| *latest = Some(cause)),
     };
 
     // If a pause still lasted when the load was last stopped, its end is unknown.
     proof.send_modify(|proof| {
         proof.pause = proof.pause.filter(|pause| pause.ended_at_unix_ms.is_some())
     });
-    let known = nodes.borrow().clone();
-    clean_up(&known).await;
-    let endpoints = watch::Sender::new(endpoints(&known));
+
+    let initial_nodes = nodes.borrow().clone();
+    clean_up(&initial_nodes).await;
+    let endpoints = watch::Sender::new(to_endpoints(&initial_nodes));
     let mut finishing = JoinSet::new();
     let pauses = PauseDetector::default();
+
     loop {
-        while finishing.len() >= FINISHING_MAX {
-            let client = client_of(&self::endpoints(&nodes.borrow()))?;
+        while finishing.len() >= FINISHING_ROUNDS_MAX {
+            let client = workload_client(&to_endpoints(&nodes.borrow()))?;
             tokio::select! {
-                finished = finish_one(&mut finishing, &pauses, proof) => publish(finished?),
+                finished = wait_for_finished_round(&mut finishing, &pauses, proof) => publish(finished?),
                 () = keep_writing(&client, &pauses) => {}
             }
         }
-        endpoints.send_replace(self::endpoints(&nodes.borrow()));
-        let load = Load {
+
+        endpoints.send_replace(to_endpoints(&nodes.borrow()));
+        let load = LoadConfig {
             clients: CLIENTS,
             ops_per_s: OPERATIONS_PER_S,
-            mix: Mix::Everything,
+            mix: RequestMix::Everything,
             seed: rand::random(),
         };
-        let recorder = Recorder::below(PREFIX, Role::DemoChecker, pauses.clone());
+        let recorder = Recorder::with_prefix(PREFIX, WorkloadRole::DemoChecker, pauses.clone());
         let workload = Workload::start(load, &endpoints.subscribe(), None, &recorder);
-        let before = proof.borrow().operations;
-        for _ in 0..ROUND.as_millis() / COUNT_INTERVAL.as_millis() {
+
+        let prior_operations = proof.borrow().operations;
+        for _ in 0..ROUND_DURATION.as_millis() / COUNT_INTERVAL.as_millis() {
             tokio::time::sleep(COUNT_INTERVAL).await;
             proof.send_modify(|proof| {
-                proof.operations = before + recorder.successes();
-                proof.pause = pauses.pause(Instant::now()).or(proof.pause);
+                proof.operations = prior_operations + recorder.success_count();
+                proof.pause = pauses.latest_pause(Instant::now()).or(proof.pause);
             });
             while let Some(round) = finishing.try_join_next() {
                 publish(round??);
             }
         }
-        finishing.spawn(finish(workload, recorder, endpoints.subscribe()));
+
+        finishing.spawn(finish_round(workload, recorder, endpoints.subscribe()));
     }
 }
 
 /// Waits until a round has finished. Without a quorum, that takes until there is one again.
-async fn finish_one(
-    finishing: &mut JoinSet<anyhow::Result<Round>>,
+async fn wait_for_finished_round(
+    finishing: &mut JoinSet<anyhow::Result<RoundOutcome>>,
     pauses: &PauseDetector,
     proof: &watch::Sender<Proof>,
-) -> anyhow::Result<Round> {
+) -> anyhow::Result<RoundOutcome> {
     loop {
         let finished = tokio::time::timeout(COUNT_INTERVAL, finishing.join_next()).await;
-        proof.send_modify(|proof| proof.pause = pauses.pause(Instant::now()).or(proof.pause));
+        proof
+            .send_modify(|proof| proof.pause = pauses.latest_pause(Instant::now()).or(proof.pause));
         if let Ok(Some(round)) = finished {
             return round?;
         }
@@ -150,48 +158,52 @@ async fn keep_writing(client: &Client, pauses: &PauseDetector) {
     };
     loop {
         if client.put(request.clone()).await.is_ok() {
-            pauses.note_write(Instant::now());
+            pauses.record_write(Instant::now());
         }
-        tokio::time::sleep(WRITE_PAUSE).await;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }
 
-fn endpoints(nodes: &[(String, String)]) -> Vec<Endpoint> {
-    let endpoint = |(name, url): &(String, String)| Endpoint {
-        name: name.clone(),
-        url: url.clone(),
-    };
-    nodes.iter().map(endpoint).collect()
+fn to_endpoints(nodes: &[(String, String)]) -> Vec<Endpoint> {
+    nodes
+        .iter()
+        .map(|(name, url)| Endpoint {
+            name: name.clone(),
+            url: url.clone(),
+        })
+        .collect()
 }
 
 /// Ends a round, checks it, and deletes its keys.
-async fn finish(
+async fn finish_round(
     mut workload: Workload,
     recorder: Recorder,
     endpoints: watch::Receiver<Vec<Endpoint>>,
-) -> anyhow::Result<Round> {
-    workload.stop_asking().await?;
+) -> anyhow::Result<RoundOutcome> {
+    workload.stop_requests().await?;
     // Without a quorum, nothing can be read. The round ends when there is one again.
     let nodes = endpoints.borrow().clone();
     while workload::read_sets(&nodes, &recorder).await.is_err() {}
     let recorder = workload.stop().await?;
+
     let prefix = recorder.prefix().to_owned();
-    let round = judge(&client_of(&nodes)?, recorder).await?;
+    let round = check_round(&workload_client(&nodes)?, recorder).await?;
+
     // Keys that stay do no harm.
-    let _ = delete(&nodes, prefix).await;
+    let _ = delete_prefix(&nodes, prefix).await;
     Ok(round)
 }
 
 /// Checks a round that has ended, unless another client has interfered with it.
-async fn judge(client: &Client, recorder: Recorder) -> anyhow::Result<Round> {
+async fn check_round(client: &Client, recorder: Recorder) -> anyhow::Result<RoundOutcome> {
     let prefix = recorder.prefix().to_owned();
     let history = recorder.into_history();
     loop {
         match disturbance::find(client, &prefix, &history).await {
-            Ok(Some(cause)) => return Ok(Round::Skipped(cause)),
+            Ok(Some(cause)) => return Ok(RoundOutcome::Skipped(cause)),
             Ok(None) => break,
             // The verdict waits until there is a quorum again.
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 
@@ -201,34 +213,38 @@ async fn judge(client: &Client, recorder: Recorder) -> anyhow::Result<Round> {
         ..Settings::default()
     };
     let report = tokio::task::spawn_blocking(move || check(&history, &settings)).await?;
-    Ok(Round::Checked(report))
+    Ok(RoundOutcome::Checked(report))
 }
 
 /// Deletes the keys of rounds that were not finished, now or in an earlier demo with the same data.
 /// There must be no load.
 pub async fn clean_up(nodes: &[(String, String)]) {
     // Without a quorum, the keys stay until the next call.
-    let _ = delete(&endpoints(nodes), PREFIX.to_owned()).await;
+    let _ = delete_prefix(&to_endpoints(nodes), PREFIX.to_owned()).await;
 }
 
-async fn delete(nodes: &[Endpoint], prefix: String) -> anyhow::Result<()> {
-    let all = DeleteRangeRequest {
+async fn delete_prefix(nodes: &[Endpoint], prefix: String) -> anyhow::Result<()> {
+    let request = DeleteRangeRequest {
         range_end: prefix_end(prefix.as_bytes()),
         key: prefix.into(),
         ..DeleteRangeRequest::default()
     };
-    client_of(nodes)?.delete_range(all).await?;
+    workload_client(nodes)?.delete_range(request).await?;
     Ok(())
 }
 
 impl Proof {
-    fn add(&mut self, report: &Report) {
-        let is_undecided = |check: &Check| matches!(check.verdict, Verdict::Undecided { .. });
-        if report.checks.iter().any(is_undecided) {
+    fn add_report(&mut self, report: &Report) {
+        let is_undecided = report
+            .checks
+            .iter()
+            .any(|check| matches!(check.verdict, Verdict::Undecided { .. }));
+        if is_undecided {
             self.undecided += report.operations;
         } else {
             self.checked += report.operations;
         }
+
         let violation = report.checks.iter().find_map(|check| match &check.verdict {
             Verdict::Violation { explanation } => Some(format!("{}: {explanation}", check.checker)),
             Verdict::Ok | Verdict::Undecided { .. } => None,
@@ -239,10 +255,12 @@ impl Proof {
 
 #[cfg(test)]
 mod tests {
+    use quorate_checkers::Check;
+
     use super::*;
 
     #[test]
-    fn the_first_violation_stays_and_what_is_undecided_does_not_count_as_checked() {
+    fn proof_keeps_first_violation_and_counts_undecided_operations_separately() {
         let report = |verdict| Report {
             operations: 100,
             failed: 1,
@@ -254,15 +272,17 @@ mod tests {
                 verdict,
             }],
         };
+
         let mut proof = Proof::default();
-        proof.add(&report(Verdict::Ok));
-        proof.add(&report(Verdict::Violation {
+        proof.add_report(&report(Verdict::Ok));
+        proof.add_report(&report(Verdict::Violation {
             explanation: "e7 is missing".to_owned(),
         }));
-        proof.add(&report(Verdict::Ok));
-        proof.add(&report(Verdict::Undecided {
+        proof.add_report(&report(Verdict::Ok));
+        proof.add_report(&report(Verdict::Undecided {
             why: "too many possible orders".to_owned(),
         }));
+
         assert_eq!((proof.checked, proof.undecided), (300, 100));
         assert_eq!(
             proof.violation.as_deref(),

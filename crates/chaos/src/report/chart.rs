@@ -6,18 +6,18 @@ use std::ops::Range;
 
 use quorate_checkers::history::Record;
 
-use super::Summary;
+use super::RunSummary;
 use super::escape::escape;
-use super::timeline::{Slice, Timeline};
-use crate::fault::Injected;
+use super::timeline::{TimeSlice, Timeline};
+use crate::fault::InjectedFault;
 use crate::visitors::{SiteHistory, VisitOutcome};
 
 /// The width of the time axis, unless the labels of the faults need more.
 const WIDTH_MIN: f64 = 1100.0;
 const WIDTH_PER_FAULT_MAX: f64 = 60.0;
 /// The margins beside the time axis.
-const LEFT: f64 = 60.0;
-const RIGHT: f64 = 20.0;
+const MARGIN_LEFT: f64 = 60.0;
+const MARGIN_RIGHT: f64 = 20.0;
 /// The space that text takes.
 const CHARACTER_WIDTH: f64 = 7.0;
 const LINE_HEIGHT: f64 = 14.0;
@@ -33,40 +33,41 @@ const STORE_LEGEND: &str = "<li><i class=answered></i>operations that were answe
     acknowledged write<li><i class=p50></i>median latency<li><i class=max></i>longest latency";
 
 /// The chart and its legend.
-pub(super) fn draw(summary: &Summary, history: &[Record]) -> String {
+pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
     let timeline = Timeline::new(history, summary.load_ended_ns);
     let mut chart = Chart::new(&summary.faults, timeline.end_ns);
-    chart.fault_labels(&summary.faults);
+    chart.draw_fault_labels(&summary.faults);
     let top = chart.bottom;
 
-    chart.leaders(summary);
+    chart.draw_leaders(summary);
     if let Some(site) = &summary.site {
-        chart.visits(site);
+        chart.draw_visits(site);
     }
-    chart.operations(&timeline);
+    chart.draw_operations(&timeline);
     for gap in summary.gaps.iter().flatten() {
         chart.mark_below("gap", gap.from_ns..gap.to_ns, "no write");
     }
-    chart.latencies(&timeline);
-    chart.time_axis();
+    chart.draw_latencies(&timeline);
+    chart.draw_time_axis();
 
+    // The faults are drawn last, when the height is known, but appear behind the panels.
     let panels = std::mem::take(&mut chart.svg);
     for fault in &summary.faults {
-        chart.rectangle(
+        chart.draw_rectangle(
             "fault",
             fault.start_ns..fault.end_ns,
             top..chart.bottom,
-            &fault.words,
+            &fault.description,
         );
     }
 
-    let width = LEFT + chart.width + RIGHT;
+    let width = MARGIN_LEFT + chart.width + MARGIN_RIGHT;
     format!(
-        "<div class=scroll tabindex=0><svg class=chart viewBox='0 0 {width:.0} {height:.0}' style='min-width:{least:.0}px' \
+        "<div class=scroll tabindex=0><svg class=chart viewBox='0 0 {width:.0} {height:.0}' style='min-width:{min_width:.0}px' \
          aria-label=timeline>{background}{panels}</svg></div><p class='soft {hint}'>Scroll the chart sideways to see the whole run.</p>\
          <ul class=legend><li><i class=fault></i>fault, until every server has recovered{site_legend}{STORE_LEGEND}</ul>",
         height = chart.bottom + 2.0 * LINE_HEIGHT,
-        least = width * 0.8,
+        min_width = width * 0.8,
         background = chart.svg,
         hint = if chart.width > 1.3 * WIDTH_MIN {
             ""
@@ -91,23 +92,23 @@ struct Chart {
 }
 
 /// A logarithmic axis for durations.
-struct Scale {
+struct LogScale {
     ms: Range<f64>,
     y: Range<f64>,
 }
 
-impl Scale {
+impl LogScale {
     fn y(&self, ms: f64) -> f64 {
-        let part = (ms / self.ms.start)
+        let fraction = (ms / self.ms.start)
             .log(self.ms.end / self.ms.start)
             .clamp(0.0, 1.0);
-        self.y.end - part * (self.y.end - self.y.start)
+        self.y.end - fraction * (self.y.end - self.y.start)
     }
 }
 
 impl Chart {
     /// An empty chart that is wide enough for a vertical label on each fault.
-    fn new(faults: &[Injected], end_ns: u64) -> Chart {
+    fn new(faults: &[InjectedFault], end_ns: u64) -> Chart {
         let closest_ns = faults
             .windows(2)
             .map(|pair| pair[1].start_ns - pair[0].start_ns)
@@ -116,6 +117,7 @@ impl Chart {
         let width = needed
             .min(WIDTH_PER_FAULT_MAX * faults.len() as f64)
             .max(WIDTH_MIN);
+
         Chart {
             svg: String::new(),
             end_ns,
@@ -125,7 +127,7 @@ impl Chart {
     }
 
     /// Writes the labels horizontally if they all fit, and otherwise vertically.
-    fn fault_labels(&mut self, faults: &[Injected]) {
+    fn draw_fault_labels(&mut self, faults: &[InjectedFault]) {
         let lengths = faults
             .iter()
             .map(|fault| fault.fault.label().chars().count());
@@ -133,10 +135,10 @@ impl Chart {
         let starts: Vec<f64> = faults
             .iter()
             .map(|fault| self.x(fault.start_ns))
-            .chain([LEFT + self.width])
+            .chain([MARGIN_LEFT + self.width])
             .collect();
-        let fit = starts.windows(2).all(|pair| pair[1] - pair[0] > longest);
-        let (baseline, indent, angle) = if fit {
+        let fits_horizontally = starts.windows(2).all(|pair| pair[1] - pair[0] > longest);
+        let (baseline, indent, angle) = if fits_horizontally {
             (LINE_HEIGHT, 0.0, 0)
         } else {
             (longest, 9.0, -90)
@@ -153,39 +155,48 @@ impl Chart {
         self.bottom = baseline + 6.0;
     }
 
-    fn leaders(&mut self, summary: &Summary) {
+    fn draw_leaders(&mut self, summary: &RunSummary) {
         let y = self.bottom + 8.0..self.bottom + 30.0;
         self.bottom = y.end;
-        self.text("title", 0.0, y.end - 7.0, "Leader");
+        self.draw_text("title", 0.0, y.end - 7.0, "Leader");
 
-        let mut known: Vec<&str> = Vec::new();
-        let ends = summary.reigns.iter().skip(1).map(|next| next.from_ns);
-        for (reign, to_ns) in summary.reigns.iter().zip(ends.chain([self.end_ns])) {
-            let Some(leader) = reign.leader.as_deref() else {
+        let mut seen_leaders: Vec<&str> = Vec::new();
+        let ends = summary
+            .leader_periods
+            .iter()
+            .skip(1)
+            .map(|next| next.from_ns);
+        for (period, to_ns) in summary.leader_periods.iter().zip(ends.chain([self.end_ns])) {
+            let Some(leader) = period.leader.as_deref() else {
                 continue;
             };
-            if !known.contains(&leader) {
-                known.push(leader);
+
+            if !seen_leaders.contains(&leader) {
+                seen_leaders.push(leader);
             }
-            let colour =
-                known.iter().position(|name| *name == leader).unwrap_or(0) % LEADER_COLOURS;
-            let tooltip = format!("{leader}, term {}", reign.term);
-            self.rectangle(
+            let colour = seen_leaders
+                .iter()
+                .position(|name| *name == leader)
+                .unwrap_or(0)
+                % LEADER_COLOURS;
+            let tooltip = format!("{leader}, term {}", period.term);
+            self.draw_rectangle(
                 &format!("t{colour}"),
-                reign.from_ns..to_ns,
+                period.from_ns..to_ns,
                 y.clone(),
                 &tooltip,
             );
 
-            let x = self.x(reign.from_ns) + 4.0;
+            let x = self.x(period.from_ns) + 4.0;
             if self.x(to_ns) - x > leader.len() as f64 * CHARACTER_WIDTH {
-                self.text("leader", x, y.end - 7.0, leader);
+                self.draw_text("leader", x, y.end - 7.0, leader);
             }
         }
     }
 
-    fn visits(&mut self, site: &SiteHistory) {
-        let scale = self.duration_panel("Wait from opening the form to the answer", 0..6);
+    fn draw_visits(&mut self, site: &SiteHistory) {
+        let scale = self.add_duration_panel("Wait from opening the form to the answer", 0..6);
+
         let mut answered = String::new();
         let mut errors = String::new();
         for visit in site
@@ -209,23 +220,23 @@ impl Chart {
             "<path class=visit d='{answered}'/><path class=error d='{errors}'/>"
         );
 
-        for closure in &site.closures {
-            self.mark_below("closed", closure.clone(), "closed");
+        for outage in &site.outages {
+            self.mark_below("closed", outage.clone(), "closed");
         }
     }
 
-    fn operations(&mut self, timeline: &Timeline) {
-        let y = self.panel("Operations of the store per second", 130.0);
+    fn draw_operations(&mut self, timeline: &Timeline) {
+        let y = self.add_panel("Operations of the store per second", 130.0);
         let totals = timeline
             .slices
             .iter()
             .map(|slice| slice.ok + slice.failed + slice.unknown);
         let highest = totals.max().unwrap_or(0).max(1) as f64;
-        self.grid_line(
+        self.draw_grid_line(
             y.start,
             &format!("{:.0}", highest * 1e9 / timeline.slice_ns as f64),
         );
-        self.grid_line(y.end, "0");
+        self.draw_grid_line(y.end, "0");
 
         for (index, slice) in (0..).zip(&timeline.slices) {
             let period = index * timeline.slice_ns..(index + 1) * timeline.slice_ns;
@@ -237,7 +248,7 @@ impl Chart {
             ] {
                 if count > 0 {
                     let height = (count as f64 / highest * (y.end - y.start)).max(1.0);
-                    self.rectangle(
+                    self.draw_rectangle(
                         class,
                         period.clone(),
                         bottom - height..bottom,
@@ -249,37 +260,39 @@ impl Chart {
         }
     }
 
-    fn latencies(&mut self, timeline: &Timeline) {
-        let scale = self.duration_panel("Latency of the store", -1..5);
-        self.curve("p50", timeline, |slice| scale.y(slice.p50_ms));
-        self.curve("max", timeline, |slice| scale.y(slice.max_ms));
+    fn draw_latencies(&mut self, timeline: &Timeline) {
+        let scale = self.add_duration_panel("Latency of the store", -1..5);
+        self.draw_curve("p50", timeline, |slice| scale.y(slice.p50_ms));
+        self.draw_curve("max", timeline, |slice| scale.y(slice.max_ms));
     }
 
     /// A line through all slices with answered operations.
-    fn curve(&mut self, class: &str, timeline: &Timeline, y: impl Fn(&Slice) -> f64) {
+    fn draw_curve(&mut self, class: &str, timeline: &Timeline, y: impl Fn(&TimeSlice) -> f64) {
         let mut path = String::new();
-        let mut pen = "M";
+        let mut path_command = "M";
         for (index, slice) in (0..).zip(&timeline.slices) {
             if slice.ok == 0 {
-                pen = "M";
+                path_command = "M";
                 continue;
             }
             let middle = self.x(index * timeline.slice_ns + timeline.slice_ns / 2);
-            let _ = write!(path, "{pen}{middle:.1} {:.1}", y(slice));
-            pen = "L";
+            let _ = write!(path, "{path_command}{middle:.1} {:.1}", y(slice));
+            path_command = "L";
         }
+
         let _ = write!(self.svg, "<path class={class} d='{path}'/>");
     }
 
-    fn time_axis(&mut self) {
+    fn draw_time_axis(&mut self) {
         let seconds = self.end_ns / 1_000_000_000;
         let ticks_max = self.width / (10.0 * CHARACTER_WIDTH);
         let mut steps = [1_usize, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1_800, 3_600].into_iter();
         let step = steps
             .find(|step| seconds as f64 / *step as f64 <= ticks_max)
             .unwrap_or(7_200);
+
         for second in (0..=seconds).step_by(step) {
-            self.text(
+            self.draw_text(
                 "time",
                 self.x(second * 1_000_000_000),
                 self.bottom + 20.0,
@@ -289,43 +302,44 @@ impl Chart {
     }
 
     /// Adds an empty panel, and returns its upper and lower edge.
-    fn panel(&mut self, title: &str, height: f64) -> Range<f64> {
+    fn add_panel(&mut self, title: &str, height: f64) -> Range<f64> {
         let top = self.bottom + TITLE_HEIGHT;
-        self.text("title", 0.0, top - 11.0, title);
+        self.draw_text("title", 0.0, top - 11.0, title);
         self.bottom = top + height;
         top..self.bottom
     }
 
     /// Adds a panel with a grid line for each of these powers of ten, in milliseconds.
-    fn duration_panel(&mut self, title: &str, powers: Range<i32>) -> Scale {
-        let scale = Scale {
+    fn add_duration_panel(&mut self, title: &str, powers: Range<i32>) -> LogScale {
+        let scale = LogScale {
             ms: 10_f64.powi(powers.start)..10_f64.powi(powers.end - 1),
-            y: self.panel(title, 110.0),
+            y: self.add_panel(title, 110.0),
         };
+
         for ms in powers.map(|power| 10_f64.powi(power)) {
             let label = if ms < 1e3 {
                 format!("{ms} ms")
             } else {
                 format!("{} s", ms / 1e3)
             };
-            self.grid_line(scale.y(ms), &label);
+            self.draw_grid_line(scale.y(ms), &label);
         }
         scale
     }
 
-    fn grid_line(&mut self, y: f64, label: &str) {
-        self.text("value", LEFT - 8.0, y + 4.0, label);
+    fn draw_grid_line(&mut self, y: f64, label: &str) {
+        self.draw_text("value", MARGIN_LEFT - 8.0, y + 4.0, label);
         let _ = write!(
             self.svg,
-            "<path class=line d='M{LEFT} {y:.1}h{:.1}'/>",
+            "<path class=line d='M{MARGIN_LEFT} {y:.1}h{:.1}'/>",
             self.width
         );
     }
 
     /// Marks a period below the latest panel.
-    fn mark_below(&mut self, class: &str, period: Range<u64>, what: &str) {
-        let tooltip = format!("{what} for {} ms", (period.end - period.start) / 1_000_000);
-        self.rectangle(
+    fn mark_below(&mut self, class: &str, period: Range<u64>, label: &str) {
+        let tooltip = format!("{label} for {} ms", (period.end - period.start) / 1_000_000);
+        self.draw_rectangle(
             class,
             period,
             self.bottom + 2.0..self.bottom + 7.0,
@@ -333,7 +347,7 @@ impl Chart {
         );
     }
 
-    fn rectangle(&mut self, class: &str, period: Range<u64>, y: Range<f64>, tooltip: &str) {
+    fn draw_rectangle(&mut self, class: &str, period: Range<u64>, y: Range<f64>, tooltip: &str) {
         let x = self.x(period.start);
         let width = (self.x(period.end) - x).max(1.0);
         let _ = write!(
@@ -345,7 +359,7 @@ impl Chart {
         );
     }
 
-    fn text(&mut self, class: &str, x: f64, y: f64, text: &str) {
+    fn draw_text(&mut self, class: &str, x: f64, y: f64, text: &str) {
         let _ = write!(
             self.svg,
             "<text class={class} x='{x:.1}' y='{y:.1}'>{}</text>",
@@ -353,8 +367,9 @@ impl Chart {
         );
     }
 
+    /// The horizontal position of a time.
     fn x(&self, ns: u64) -> f64 {
-        LEFT + ns.min(self.end_ns) as f64 / self.end_ns as f64 * self.width
+        MARGIN_LEFT + ns.min(self.end_ns) as f64 / self.end_ns as f64 * self.width
     }
 }
 
@@ -363,25 +378,26 @@ mod tests {
     use super::*;
     use crate::fault::{Fault, FaultKind};
 
-    const SECOND: u64 = 1_000_000_000;
+    const SECOND_NS: u64 = 1_000_000_000;
 
     #[test]
     fn every_fault_of_a_long_run_has_room_for_its_label() {
-        let faults = (0..120).map(|index| Injected {
+        let faults = (0..120).map(|index| InjectedFault {
             fault: Fault {
-                what: FaultKind::RestartBalancer,
+                kind: FaultKind::RestartBalancer,
                 hold_ms: 0,
             },
-            words: String::new(),
-            start_ns: (5 * index + index % 2) * SECOND,
-            end_ns: (5 * index + 3) * SECOND,
+            description: String::new(),
+            start_ns: (5 * index + index % 2) * SECOND_NS,
+            end_ns: (5 * index + 3) * SECOND_NS,
             elections: None,
             diagnosis: Vec::new(),
         });
         let faults: Vec<_> = faults.collect();
 
-        let mut chart = Chart::new(&faults, 600 * SECOND);
-        chart.fault_labels(&faults);
+        let mut chart = Chart::new(&faults, 600 * SECOND_NS);
+        chart.draw_fault_labels(&faults);
+
         assert_eq!(
             chart.svg.matches("rotate(-90)'>restart balancer<").count(),
             120

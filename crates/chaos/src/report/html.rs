@@ -6,9 +6,9 @@ use quorate_checkers::Verdict;
 use quorate_checkers::history::Record;
 
 use super::escape::escape;
-use super::{Conclusion, Summary, chart, checked_items, words};
-use crate::fault::{Injected, StatusFinding};
-use crate::visitors::Impact;
+use super::{Conclusion, RunSummary, chart, checked_items, label_and_detail};
+use crate::fault::InjectedFault;
+use crate::visitors::VisitorImpact;
 
 /// The style sheet. Light or dark mode follows the system's setting.
 const STYLE: &str = include_str!("style.css");
@@ -16,7 +16,7 @@ const STYLE: &str = include_str!("style.css");
 const ICON: &str = include_str!("icon.svg");
 
 /// The whole page.
-pub(super) fn page(summary: &Summary, history: &[Record]) -> String {
+pub(super) fn render_page(summary: &RunSummary, history: &[Record]) -> String {
     let mut sections = [
         section("Timeline", &chart::draw(summary, history)),
         section("Faults", &fault_table(summary)),
@@ -31,10 +31,10 @@ pub(super) fn page(summary: &Summary, history: &[Record]) -> String {
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
          <title>{title}</title><style>{STYLE}</style>\
          <header class=bar><span class=brand>{ICON} Quorate</span><code>{title}</code></header>\
-         <main>{verdict}{details}{sections}</main></html>\n",
+         <main>{verdict_section}{details_paragraph}{sections}</main></html>\n",
         title = escape(&summary.title),
-        verdict = verdict(summary),
-        details = details(summary),
+        verdict_section = verdict_section(summary),
+        details_paragraph = details_paragraph(summary),
         sections = sections.concat(),
     )
 }
@@ -43,7 +43,7 @@ fn section(heading: &str, content: &str) -> String {
     format!("<section class=card><h2>{heading}</h2>{content}</section>")
 }
 
-fn verdict(summary: &Summary) -> String {
+fn verdict_section(summary: &RunSummary) -> String {
     let class = match summary.conclusion() {
         Conclusion::Passed => "good",
         Conclusion::Violated => "bad",
@@ -56,14 +56,15 @@ fn verdict(summary: &Summary) -> String {
     )
 }
 
-fn details(summary: &Summary) -> String {
-    let Summary {
+fn details_paragraph(summary: &RunSummary) -> String {
+    let RunSummary {
         seconds,
         nodes,
         seed,
         ..
     } = summary;
     let started = summary.started.format("%Y-%m-%d %H:%M:%S UTC");
+
     let mut sentences = vec![
         format!("{started}, {seconds:.0} s, {nodes} nodes, seed {seed}"),
         summary.describe_operations(),
@@ -75,14 +76,15 @@ fn details(summary: &Summary) -> String {
     }
     sentences.extend(
         summary
-            .steadiness
+            .stability
             .iter()
-            .map(|figures| escape(&figures.to_string())),
+            .map(|stats| escape(&stats.to_string())),
     );
+
     format!("<p class=soft>{}.</p>", sentences.join(".<br>"))
 }
 
-fn fault_table(summary: &Summary) -> String {
+fn fault_table(summary: &RunSummary) -> String {
     let mut table =
         "<div class=scroll tabindex=0><table class=faults><tr><th class=n>Start<th>Fault"
             .to_owned();
@@ -96,7 +98,7 @@ fn fault_table(summary: &Summary) -> String {
             table,
             "<tr id=fault-{index}><td class=n>{:.1} s<td>{}{}<td class=n>{}<td class=n>{:.1} s<td>{}",
             fault.start_ns as f64 / 1e9,
-            escape(&fault.words),
+            escape(&fault.description),
             summary
                 .impacts()
                 .get(index)
@@ -104,47 +106,49 @@ fn fault_table(summary: &Summary) -> String {
                 .unwrap_or_default(),
             gap.map_or_else(|| "—".to_owned(), |ms| format!("{ms:.0} ms")),
             (fault.end_ns - fault.start_ns) as f64 / 1e9,
-            diagnosis(fault),
+            diagnosis_cell(fault),
         );
     }
     table + "</table></div>"
 }
 
 /// Remarks below the description of a fault, followed by the cells with its figures.
-fn impact_cells(impact: &Impact) -> String {
+fn impact_cells(impact: &VisitorImpact) -> String {
     format!(
         "<div class=soft>{}</div><td class=n>{}<td class=n>{}<td class='{}'>{}",
         escape(&impact.remarks().join("; ")),
-        impact.longest_wait(),
-        impact.closed(),
+        impact.format_longest_wait(),
+        impact.format_downtime(),
         if impact.error_pages > 0 { "n bad" } else { "n" },
         impact.error_pages,
     )
 }
 
-fn diagnosis(fault: &Injected) -> String {
-    let line = |said: &StatusFinding| {
-        let after_s = (said.at_ns - fault.start_ns) as f64 / 1e9;
-        format!(
-            "<div><b>{}</b> after {after_s:.0} s: {}</div>",
-            escape(&said.code),
-            escape(&said.text)
-        )
-    };
+fn diagnosis_cell(fault: &InjectedFault) -> String {
     if fault.diagnosis.is_empty() {
-        "—".to_owned()
-    } else {
-        fault.diagnosis.iter().map(line).collect()
+        return "—".to_owned();
     }
+
+    let mut cell = String::new();
+    for finding in &fault.diagnosis {
+        let after_s = (finding.at_ns - fault.start_ns) as f64 / 1e9;
+        let _ = write!(
+            cell,
+            "<div><b>{}</b> after {after_s:.0} s: {}</div>",
+            escape(&finding.code),
+            escape(&finding.text)
+        );
+    }
+    cell
 }
 
-fn check_table(summary: &Summary) -> String {
+fn check_table(summary: &RunSummary) -> String {
     let mut checks: Vec<_> = summary.checks.iter().collect();
     checks.sort_by_key(|check| check.verdict == Verdict::Ok);
 
     let mut table = "<table class=checks>".to_owned();
     for check in checks {
-        let (word, detail) = words(&check.verdict);
+        let (label, detail) = label_and_detail(&check.verdict);
         let class = match check.verdict {
             Verdict::Ok => "good",
             Verdict::Violation { .. } => "bad",
@@ -152,7 +156,7 @@ fn check_table(summary: &Summary) -> String {
         };
         let _ = write!(
             table,
-            "<tr><td class={class}>{word}<td>{} <span class=soft>({})</span><pre>{}</pre>",
+            "<tr><td class={class}>{label}<td>{} <span class=soft>({})</span><pre>{}</pre>",
             escape(&check.checker),
             escape(&checked_items(check)),
             escape(detail),

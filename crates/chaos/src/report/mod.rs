@@ -17,25 +17,25 @@ use quorate_checkers::{Check, Report, Settings, Verdict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::fault::Injected;
-use crate::gaps::{self, Gap};
-use crate::observer::LeaderPeriod;
-use crate::steadiness::Steadiness;
-use crate::visitors::{Figures, Impact, SiteHistory};
-use crate::workload::Counts;
+use crate::fault::InjectedFault;
+use crate::gaps::{self, WriteGap};
+use crate::leader_observer::LeaderPeriod;
+use crate::stability::StabilityStats;
+use crate::visitors::{SiteHistory, VisitorImpact, VisitorStats};
+use crate::workload::OutcomeCounts;
 
 /// The file with the history.
-pub(crate) const HISTORY: &str = "history.jsonl";
+pub(crate) const HISTORY_FILE: &str = "history.jsonl";
 /// The file with the settings of the checkers.
-pub(crate) const SETTINGS: &str = "settings.json";
+pub(crate) const SETTINGS_FILE: &str = "settings.json";
 /// The file with what visitors observed, if the run had any.
-pub(crate) const VISITORS: &str = "visitors.json";
+pub(crate) const VISITORS_FILE: &str = "visitors.json";
 /// The file with the revisions that the web apps created. Releases up to 0.1.4 do not write it.
-pub(crate) const OUTSIDE_WRITES: &str = "outside-writes.json";
+pub(crate) const OUTSIDE_WRITES_FILE: &str = "outside-writes.json";
 
 /// The results of a run.
 #[derive(Debug, Serialize)]
-pub(crate) struct Summary {
+pub(crate) struct RunSummary {
     /// The title of the run.
     pub(crate) title: String,
     /// When the run began.
@@ -47,7 +47,7 @@ pub(crate) struct Summary {
     /// The initial number of nodes.
     pub(crate) nodes: usize,
     /// The number of operations, by outcome.
-    pub(crate) operations: Counts,
+    pub(crate) operations: OutcomeCounts,
     /// The results of all checks of the cluster and the history.
     pub(crate) checks: Vec<Check>,
     /// The longest time without an acknowledged write for each fault, in milliseconds; `None` if no
@@ -56,15 +56,16 @@ pub(crate) struct Summary {
     /// The median and the maximum of these times.
     pub(crate) gap_p50_and_max_ms: Option<(f64, f64)>,
     /// The leaders during the run.
-    pub(crate) reigns: Vec<LeaderPeriod>,
+    #[serde(rename = "reigns")]
+    pub(crate) leader_periods: Vec<LeaderPeriod>,
     /// The results on a busy machine, including those of etcd for comparison.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) steadiness: Vec<Steadiness>,
+    #[serde(rename = "steadiness", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stability: Vec<StabilityStats>,
     /// What visitors experienced, if the run had any.
-    visitors: Option<Figures>,
+    visitors: Option<VisitorStats>,
     /// Why the run had no visitors.
     #[serde(skip)]
-    without_site: Option<String>,
+    no_form_reason: Option<String>,
     #[serde(skip)]
     site: Option<SiteHistory>,
     /// The number of operations that were answered through the balancer.
@@ -73,9 +74,9 @@ pub(crate) struct Summary {
     #[serde(skip)]
     load_ended_ns: u64,
     #[serde(skip)]
-    gaps: Vec<Option<Gap>>,
+    gaps: Vec<Option<WriteGap>>,
     #[serde(skip)]
-    faults: Vec<Injected>,
+    faults: Vec<InjectedFault>,
 }
 
 /// The overall result, which determines the exit code.
@@ -92,11 +93,12 @@ pub(crate) enum Conclusion {
 
 impl Conclusion {
     /// The overall result of these checks.
-    pub(crate) fn of(checks: &[Check]) -> Conclusion {
-        let any = |wanted: fn(&Verdict) -> bool| checks.iter().any(|check| wanted(&check.verdict));
-        if any(|verdict| matches!(verdict, Verdict::Violation { .. })) {
+    pub(crate) fn from_checks(checks: &[Check]) -> Conclusion {
+        let any_verdict =
+            |predicate: fn(&Verdict) -> bool| checks.iter().any(|check| predicate(&check.verdict));
+        if any_verdict(|verdict| matches!(verdict, Verdict::Violation { .. })) {
             Conclusion::Violated
-        } else if any(|verdict| matches!(verdict, Verdict::Undecided { .. })) {
+        } else if any_verdict(|verdict| matches!(verdict, Verdict::Undecided { .. })) {
             Conclusion::Undecided
         } else {
             Conclusion::Passed
@@ -113,7 +115,7 @@ impl Conclusion {
     }
 }
 
-/// The data of a run for its [`Summary`].
+/// The data of a run for its [`RunSummary`].
 pub(crate) struct RunInfo {
     pub(crate) title: String,
     pub(crate) started: chrono::DateTime<chrono::Utc>,
@@ -121,19 +123,19 @@ pub(crate) struct RunInfo {
     pub(crate) nodes: usize,
     /// When the clients stopped, in nanoseconds since the run began.
     pub(crate) load_ended_ns: u64,
-    pub(crate) faults: Vec<Injected>,
-    pub(crate) reigns: Vec<LeaderPeriod>,
-    pub(crate) steadiness: Vec<Steadiness>,
-    pub(crate) own_checks: Vec<Check>,
+    pub(crate) faults: Vec<InjectedFault>,
+    pub(crate) leader_periods: Vec<LeaderPeriod>,
+    pub(crate) stability: Vec<StabilityStats>,
+    pub(crate) harness_checks: Vec<Check>,
     pub(crate) site: Option<SiteHistory>,
     /// Why there is no `site`.
-    pub(crate) without_site: Option<String>,
+    pub(crate) no_form_reason: Option<String>,
 }
 
-impl Summary {
+impl RunSummary {
     /// Summarizes a run.
-    pub(crate) fn new(info: RunInfo, history: &[Record], report: Report) -> Summary {
-        let mut operations = Counts::default();
+    pub(crate) fn new(info: RunInfo, history: &[Record], report: Report) -> RunSummary {
+        let mut operations = OutcomeCounts::default();
         for record in history {
             operations.add(&record.outcome);
         }
@@ -142,29 +144,40 @@ impl Summary {
             .map(|record| record.end_ns)
             .max()
             .unwrap_or(0);
-        let acknowledged = gaps::acknowledgements(history);
-        let begun: Vec<u64> = info.faults.iter().map(|fault| fault.start_ns).collect();
-        let gaps = gaps::around(&begun, &acknowledged, info.load_ended_ns);
-        let gaps_ms: Vec<Option<f64>> = gaps.iter().map(|gap| gap.map(Gap::ms)).collect();
-        let known: Vec<f64> = gaps_ms.iter().flatten().copied().collect();
+
+        let acknowledged = gaps::acknowledgement_times(history);
+        let fault_starts_ns: Vec<u64> = info.faults.iter().map(|fault| fault.start_ns).collect();
+        let gaps = gaps::longest_per_fault(&fault_starts_ns, &acknowledged, info.load_ended_ns);
+        let gaps_ms: Vec<Option<f64>> = gaps
+            .iter()
+            .map(|gap| gap.map(WriteGap::duration_ms))
+            .collect();
+        let measured_gaps_ms: Vec<f64> = gaps_ms.iter().flatten().copied().collect();
         let through_balancer = history
             .iter()
             .filter(|record| record.endpoint == BALANCER_ENDPOINT);
 
-        Summary {
+        RunSummary {
             title: info.title,
             started: info.started,
             seconds: end_ns as f64 / 1e9,
             seed: info.seed,
             nodes: info.nodes,
             operations,
-            checks: info.own_checks.into_iter().chain(report.checks).collect(),
-            gap_p50_and_max_ms: gaps::median_and_max(&known),
+            checks: info
+                .harness_checks
+                .into_iter()
+                .chain(report.checks)
+                .collect(),
+            gap_p50_and_max_ms: gaps::median_and_max(&measured_gaps_ms),
             gaps_ms,
-            reigns: info.reigns,
-            steadiness: info.steadiness,
-            visitors: info.site.as_ref().map(|site| Figures::new(site, &begun)),
-            without_site: info.without_site,
+            leader_periods: info.leader_periods,
+            stability: info.stability,
+            visitors: info
+                .site
+                .as_ref()
+                .map(|site| VisitorStats::new(site, &fault_starts_ns)),
+            no_form_reason: info.no_form_reason,
             site: info.site,
             through_balancer: through_balancer.filter_map(Record::answer).count(),
             load_ended_ns: info.load_ended_ns,
@@ -175,7 +188,7 @@ impl Summary {
 
     /// The overall result.
     pub(crate) fn conclusion(&self) -> Conclusion {
-        Conclusion::of(&self.checks)
+        Conclusion::from_checks(&self.checks)
     }
 
     /// The verdict in one line.
@@ -193,22 +206,20 @@ impl Summary {
 
     /// What visitors experienced, or why there were none.
     fn headline(&self) -> String {
-        match (&self.visitors, &self.without_site) {
-            (Some(figures), _) => figures.to_string(),
+        match (&self.visitors, &self.no_form_reason) {
+            (Some(stats), _) => stats.to_string(),
             (None, Some(reason)) => format!("The form was not tested: {reason}."),
             (None, None) => "The form was not tested.".to_owned(),
         }
     }
 
     /// What visitors noticed of each fault. Empty if there were none.
-    fn impacts(&self) -> &[Impact] {
-        self.visitors
-            .as_ref()
-            .map_or(&[], |figures| &figures.faults)
+    fn impacts(&self) -> &[VisitorImpact] {
+        self.visitors.as_ref().map_or(&[], |stats| &stats.faults)
     }
 
     fn describe_operations(&self) -> String {
-        let Counts {
+        let OutcomeCounts {
             ok,
             failed,
             unknown,
@@ -217,6 +228,7 @@ impl Summary {
         let counts = format!(
             "{total} operations: {ok} answered, {failed} failed, {unknown} with an unknown outcome"
         );
+
         match self.through_balancer {
             0 => counts,
             answered => format!("{counts}; {answered} answered through the balancer"),
@@ -246,12 +258,13 @@ impl Summary {
                 "  longest time without an acknowledged write around a fault: p50 {p50:.0} ms, max {max:.0} ms"
             );
         }
-        for figures in &self.steadiness {
-            outln!("  {figures}");
+        for stats in &self.stability {
+            outln!("  {stats}");
         }
+
         for check in &self.checks {
-            let (word, detail) = words(&check.verdict);
-            outln!("  {word:<9}  {} ({})", check.checker, checked_items(check));
+            let (label, detail) = label_and_detail(&check.verdict);
+            outln!("  {label:<9}  {} ({})", check.checker, checked_items(check));
             for line in detail.lines() {
                 outln!("               {line}");
             }
@@ -271,7 +284,7 @@ fn checked_items(check: &Check) -> String {
 }
 
 /// A verdict in one word, and its explanation.
-fn words(verdict: &Verdict) -> (&'static str, &str) {
+fn label_and_detail(verdict: &Verdict) -> (&'static str, &str) {
     match verdict {
         Verdict::Ok => ("ok", ""),
         Verdict::Violation { explanation } => ("VIOLATION", explanation),
@@ -295,7 +308,7 @@ pub(crate) fn read_if_present<T: DeserializeOwned>(
 /// Writes all result files of a run.
 pub(crate) fn write(
     dir: &Path,
-    summary: &Summary,
+    summary: &RunSummary,
     settings: &Settings,
     history: &[Record],
     outside_writes: &OutsideWrites,
@@ -306,10 +319,12 @@ pub(crate) fn write(
             File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         anyhow::Ok(BufWriter::new(file))
     };
-    let mut file = create(SETTINGS)?;
+
+    let mut file = create(SETTINGS_FILE)?;
     serde_json::to_writer(&mut file, settings)?;
     file.flush()?;
-    let mut file = create(HISTORY)?;
+
+    let mut file = create(HISTORY_FILE)?;
     for record in history {
         history::write(&mut file, record)?;
     }
@@ -317,10 +332,11 @@ pub(crate) fn write(
 
     // Written as `null` without visitors, to replace the file of an earlier run in the same
     // directory.
-    let mut file = create(VISITORS)?;
+    let mut file = create(VISITORS_FILE)?;
     serde_json::to_writer(&mut file, &summary.site)?;
     file.flush()?;
-    let mut file = create(OUTSIDE_WRITES)?;
+
+    let mut file = create(OUTSIDE_WRITES_FILE)?;
     serde_json::to_writer(&mut file, outside_writes)?;
     file.flush()?;
 
@@ -330,28 +346,30 @@ pub(crate) fn write(
         file.write_all(b"\n")?;
     }
     file.flush()?;
+
     let mut file = create("verdict.json")?;
     let verdict = serde_json::json!({ "conclusion": summary.conclusion(), "summary": summary });
     serde_json::to_writer_pretty(&mut file, &verdict)?;
     file.flush()?;
+
     let mut file = create("report.html")?;
-    file.write_all(html::page(summary, history).as_bytes())?;
+    file.write_all(html::render_page(summary, history).as_bytes())?;
     Ok(file.flush()?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::finding;
+    use crate::harness_check::check_from_result;
 
     #[test]
     fn one_checked_item_is_in_the_singular() {
-        let shown = |count, noun| checked_items(&finding("", count, noun, Ok(())));
-        assert_eq!(shown(0, "faults"), "0 faults");
-        assert_eq!(shown(1, "faults"), "1 fault");
-        assert_eq!(shown(2, "faults"), "2 faults");
-        assert_eq!(shown(1, "hashes"), "1 hash");
-        assert_eq!(shown(1, "leases"), "1 lease");
-        assert_eq!(shown(1, "cluster"), "1 cluster");
+        let describe = |count, noun| checked_items(&check_from_result("", count, noun, Ok(())));
+        assert_eq!(describe(0, "faults"), "0 faults");
+        assert_eq!(describe(1, "faults"), "1 fault");
+        assert_eq!(describe(2, "faults"), "2 faults");
+        assert_eq!(describe(1, "hashes"), "1 hash");
+        assert_eq!(describe(1, "leases"), "1 lease");
+        assert_eq!(describe(1, "cluster"), "1 cluster");
     }
 }

@@ -10,7 +10,7 @@ const SLICE_NS_MIN: u64 = 100_000_000;
 
 /// The operations that ended in a slice.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Slice {
+pub(super) struct TimeSlice {
     /// Number of answered operations.
     pub(super) ok: u64,
     /// Number of failed operations.
@@ -30,31 +30,30 @@ pub(super) struct Timeline {
     /// The length of a slice.
     pub(super) slice_ns: u64,
     /// The slices.
-    pub(super) slices: Vec<Slice>,
+    pub(super) slices: Vec<TimeSlice>,
 }
 
 impl Timeline {
     /// Divides a history into slices, up to the end of the load. Watches and lock requests are
     /// omitted, because they wait intentionally.
     pub(super) fn new(history: &[Record], load_ended_ns: u64) -> Timeline {
-        let waits = |record: &&Record| {
-            !matches!(
-                record.request,
-                Request::Watch { .. } | Request::LockAcquire { .. }
-            )
-        };
         let end_ns = load_ended_ns.max(1);
         // A last slice that is shorter than the others would look like a drop in the load.
         let count = (end_ns / SLICE_NS_MIN).clamp(1, SLICES_MAX);
         let slice_ns = end_ns.div_ceil(count);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let mut slices = vec![Slice::default(); count];
+
+        let mut slices = vec![TimeSlice::default(); count];
         let mut latencies = vec![Vec::new(); count];
-        for record in history
-            .iter()
-            .filter(waits)
-            .filter(|record| record.end_ns < end_ns)
-        {
+        for record in history {
+            let is_blocking = matches!(
+                record.request,
+                Request::Watch { .. } | Request::LockAcquire { .. }
+            );
+            if is_blocking || record.end_ns >= end_ns {
+                continue;
+            }
+
             let index = usize::try_from(record.end_ns / slice_ns).unwrap_or(usize::MAX);
             let slice = &mut slices[index];
             match record.outcome {
@@ -66,12 +65,14 @@ impl Timeline {
                 Outcome::Unknown(_) => slice.unknown += 1,
             }
         }
+
         for (slice, latencies) in slices.iter_mut().zip(&latencies) {
             if let Some((p50_ms, max_ms)) = crate::gaps::median_and_max(latencies) {
                 slice.p50_ms = p50_ms;
                 slice.max_ms = max_ms;
             }
         }
+
         Timeline {
             end_ns,
             slice_ns,

@@ -6,43 +6,46 @@ use quorate_checkers::Check;
 use super::{standby, versions};
 use crate::{
     cluster::{Build, Cluster},
-    finding::finding,
+    harness_check::check_from_result,
     workload::{self, Recorder},
 };
 
 /// The features that depend on the releases of the members.
-pub(crate) struct Features {
+pub(crate) struct FeatureChecks {
     /// The standby's nodes have the same names as those of the primary.
     standby: Cluster,
     recorder: Recorder,
     /// Two builds of one release have the same number.
     versions_differ: bool,
-    undos: Results,
-    copies: Results,
-    reports: Results,
+    undo_results: AttemptResults,
+    standby_results: AttemptResults,
+    status_results: AttemptResults,
 }
 
-impl Features {
+impl FeatureChecks {
     /// Starts a standby of the first build. `None` if that is older than 0.1.2, which brought undo
     /// and standbys.
     pub(crate) async fn start(
         primary: &Cluster,
         recorder: &Recorder,
-    ) -> anyhow::Result<Option<Features>> {
-        let flags = primary.quorate(Build::First, &["node", "--help"]).await?;
-        if !flags.contains("--standby-of") {
+    ) -> anyhow::Result<Option<FeatureChecks>> {
+        let help = primary
+            .run_quorate(Build::Initial, &["node", "--help"])
+            .await?;
+        if !help.contains("--standby-of") {
             outln!(
                 "left out: undo, the standby and the versions in the status, because --binary is older than 0.1.2"
             );
             return Ok(None);
         }
-        Ok(Some(Features {
+
+        Ok(Some(FeatureChecks {
             standby: primary.start_standby().await?,
             recorder: recorder.clone(),
-            versions_differ: versions::differ(primary).await?,
-            undos: Results::default(),
-            copies: Results::default(),
-            reports: Results::default(),
+            versions_differ: versions::initial_version_differs(primary).await?,
+            undo_results: AttemptResults::default(),
+            standby_results: AttemptResults::default(),
+            status_results: AttemptResults::default(),
         }))
     }
 
@@ -64,24 +67,30 @@ impl Features {
             upgraded.join(", "),
             primary.leader().await?
         );
-        let current = if self.versions_differ {
+        let on_current_version = if self.versions_differ {
             upgraded.to_vec()
         } else {
-            primary.names()
+            primary.node_names()
         };
+
         let mut warning = None;
         for node in primary.nodes() {
-            let place = format!("{stage}, through {}", node.name);
-            let undone = workload::put_and_undo(node, &self.recorder).await;
-            self.undos.add(&place, undone);
-            let shown = versions::are_shown(primary, node, &current).await;
-            self.reports.add(&place, shown.map(|text| warning = text));
+            let context = format!("{stage}, through {}", node.name);
+            let undo_result = workload::put_and_undo(node, &self.recorder).await;
+            self.undo_results.add(&context, undo_result);
+            let status_result =
+                versions::wait_until_reported(primary, node, &on_current_version).await;
+            self.status_results
+                .add(&context, status_result.map(|text| warning = text));
         }
+
         for leader in standby_leaders {
-            let copied = standby::follows_under(leader, &self.standby, primary).await;
-            self.copies
-                .add(&format!("{stage}, {leader} leads the standby"), copied);
+            let result =
+                standby::check_replication_with_leader(leader, &self.standby, primary).await;
+            self.standby_results
+                .add(&format!("{stage}, {leader} leads the standby"), result);
         }
+
         match warning {
             Some(warning) => outln!("           {stage}; status: {warning}"),
             None => outln!("           {stage}"),
@@ -91,16 +100,17 @@ impl Features {
 
     /// Promotes the standby, and returns all results. Afterwards the primary serves no clients.
     pub(crate) async fn finish(self, primary: &Cluster) -> anyhow::Result<[Check; 4]> {
-        let promoted = standby::takes_over(&self.standby, primary).await;
-        self.standby.end().await?;
+        let promoted = standby::check_promotion(&self.standby, primary).await;
+        self.standby.shut_down().await?;
+
         Ok([
-            self.undos
-                .finding("undo works through every member at every stage", "attempts"),
-            self.reports
-                .finding("the status shows the version of every member", "reports"),
-            self.copies
-                .finding("the standby follows at every stage (HashKV)", "comparisons"),
-            finding(
+            self.undo_results
+                .into_check("undo works through every member at every stage", "attempts"),
+            self.status_results
+                .into_check("the status shows the version of every member", "reports"),
+            self.standby_results
+                .into_check("the standby follows at every stage (HashKV)", "comparisons"),
+            check_from_result(
                 "the standby takes over with the same data",
                 1,
                 "promotion",
@@ -113,15 +123,20 @@ impl Features {
 /// The attempts of one check. The upgrade continues after a failure, so that the other checks still
 /// get their results.
 #[derive(Default)]
-struct Results(Vec<anyhow::Result<()>>);
+struct AttemptResults(Vec<anyhow::Result<()>>);
 
-impl Results {
-    fn add(&mut self, place: &str, result: anyhow::Result<()>) {
+impl AttemptResults {
+    fn add(&mut self, context: &str, result: anyhow::Result<()>) {
         self.0
-            .push(result.map_err(|error| error.context(place.to_owned())));
+            .push(result.map_err(|error| error.context(context.to_owned())));
     }
 
-    fn finding(self, what: &str, of: &str) -> Check {
-        finding(what, self.0.len(), of, self.0.into_iter().collect())
+    fn into_check(self, description: &str, unit: &str) -> Check {
+        check_from_result(
+            description,
+            self.0.len(),
+            unit,
+            self.0.into_iter().collect(),
+        )
     }
 }

@@ -7,42 +7,45 @@ mod versions;
 use std::time::Duration;
 
 use crate::cluster::{Build, Cluster};
-pub(crate) use features::Features;
+pub(crate) use features::FeatureChecks;
 
 /// Replaces the nodes by this build, one after the other. While there are nodes of both builds,
 /// each build leads for a while, and sends its data to an empty node of the other build.
 pub(crate) async fn run(
     cluster: &mut Cluster,
     order: &[String],
-    hold: Duration,
-    mut features: Option<&mut Features>,
+    step_interval: Duration,
+    mut feature_checks: Option<&mut FeatureChecks>,
 ) -> anyhow::Result<()> {
     for (index, node) in order.iter().enumerate() {
         // A standby is never behind its primary in an upgrade.
-        if let Some(features) = &mut features {
-            features.upgrade_standby(node).await?;
+        if let Some(feature_checks) = &mut feature_checks {
+            feature_checks.upgrade_standby(node).await?;
         }
         cluster.upgrade(node).await?;
-        tokio::time::sleep(hold).await;
-        let Some(old) = order.get(index + 1) else {
+        tokio::time::sleep(step_interval).await;
+
+        let Some(old_node) = order.get(index + 1) else {
             break;
         };
-        for (leader, newcomer) in [(old, Build::This), (node, Build::First)] {
-            cluster.hand_over_to(leader).await?;
-            if let Some(features) = &mut features {
-                features
-                    .check(cluster, &order[..=index], &[old, node])
+        for (leader, joining_build) in [(old_node, Build::Current), (node, Build::Initial)] {
+            cluster.transfer_leadership(leader).await?;
+            if let Some(feature_checks) = &mut feature_checks {
+                feature_checks
+                    .check(cluster, &order[..=index], &[old_node, node])
                     .await?;
             }
-            tokio::time::sleep(hold).await;
-            let added = cluster.add_node(newcomer).await?;
-            cluster.is_whole().await?;
-            tokio::time::sleep(hold).await;
+            tokio::time::sleep(step_interval).await;
+
+            let added = cluster.add_node(joining_build).await?;
+            cluster.wait_until_healthy().await?;
+            tokio::time::sleep(step_interval).await;
             cluster.remove_node(&added).await?;
         }
     }
-    if let Some(features) = features {
-        features.check(cluster, order, &[&order[0]]).await?;
+
+    if let Some(feature_checks) = feature_checks {
+        feature_checks.check(cluster, order, &[&order[0]]).await?;
     }
     Ok(())
 }

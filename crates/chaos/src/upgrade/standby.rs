@@ -6,43 +6,48 @@ use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::cluster::{Build, Cluster, LOAD_PREFIX, retry};
 
 /// Makes a node the leader of the standby, which must then copy what the primary has written since.
-pub(super) async fn follows_under(
+pub(super) async fn check_replication_with_leader(
     leader: &str,
     standby: &Cluster,
     primary: &Cluster,
 ) -> anyhow::Result<()> {
-    standby.hand_over_to(leader).await?;
+    standby.transfer_leadership(leader).await?;
+
     let any_key = RangeRequest {
         key: LOAD_PREFIX.into(),
         ..RangeRequest::default()
     };
     let header = primary.client()?.range(any_key).await?.header;
     let revision = header.context("a response without a header")?.revision;
+
     // The load soon writes the next revision, which the previous leader cannot have copied.
-    have_same_data(standby, primary, revision + 1).await
+    check_same_data(standby, primary, revision + 1).await
 }
 
 /// Promotes the standby. It must have every revision of the primary, and be the only one that
 /// accepts writes.
-pub(super) async fn takes_over(standby: &Cluster, primary: &Cluster) -> anyhow::Result<()> {
+pub(super) async fn check_promotion(standby: &Cluster, primary: &Cluster) -> anyhow::Result<()> {
     let promote = ["standby", "promote", "--endpoints", &standby.client_urls()];
-    standby.quorate(Build::This, &promote).await?;
+    standby.run_quorate(Build::Current, &promote).await?;
+
     let write = PutRequest {
         key: format!("{LOAD_PREFIX}promoted").into(),
         ..PutRequest::default()
     };
-    let answer = primary.client()?.put(write.clone()).await;
+    let response = primary.client()?.put(write.clone()).await;
     ensure!(
-        answer
+        response
             .as_ref()
             .is_err_and(|error| error.to_string().contains("is a standby")),
-        "the former primary is not fenced: {answer:?}"
+        "the former primary is not fenced: {response:?}"
     );
-    let mut last = 0;
+
+    let mut last_revision = 0;
     for node in primary.nodes() {
-        last = last.max(node.hash_kv(0).await?.hash_revision);
+        last_revision = last_revision.max(node.hash_kv(0).await?.hash_revision);
     }
-    have_same_data(standby, primary, last).await?;
+    check_same_data(standby, primary, last_revision).await?;
+
     let written = standby.client()?.put(write).await;
     written
         .map(drop)
@@ -50,16 +55,20 @@ pub(super) async fn takes_over(standby: &Cluster, primary: &Cluster) -> anyhow::
 }
 
 /// Waits until all nodes of the standby have a revision, and compares the history up to there.
-async fn have_same_data(standby: &Cluster, primary: &Cluster, revision: i64) -> anyhow::Result<()> {
+async fn check_same_data(
+    standby: &Cluster,
+    primary: &Cluster,
+    revision: i64,
+) -> anyhow::Result<()> {
     let expected = retry(|| primary.nodes()[0].hash_kv(revision)).await?.hash;
     for node in standby.nodes() {
-        let answer = retry(|| node.hash_kv(revision)).await;
-        let found = answer
+        let response = retry(|| node.hash_kv(revision)).await;
+        let actual = response
             .with_context(|| format!("the standby does not reach revision {revision}"))?
             .hash;
         ensure!(
-            found == expected,
-            "at revision {revision}, the primary has the hash {expected:08x}, and {} of the standby {found:08x}",
+            actual == expected,
+            "at revision {revision}, the primary has the hash {expected:08x}, and {} of the standby {actual:08x}",
             node.name
         );
     }

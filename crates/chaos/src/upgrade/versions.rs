@@ -6,39 +6,40 @@ use kv_proto::cluster::Cluster as Report;
 use crate::cluster::{Build, Cluster, Node, retry};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const WARNING: &str = "The members run different releases";
+const MIXED_VERSIONS_WARNING: &str = "The members run different releases";
 
 /// Whether the first build has another version than this one.
-pub(super) async fn differ(cluster: &Cluster) -> anyhow::Result<bool> {
-    let line = cluster.quorate(Build::First, &["--version"]).await?;
+pub(super) async fn initial_version_differs(cluster: &Cluster) -> anyhow::Result<bool> {
+    let line = cluster.run_quorate(Build::Initial, &["--version"]).await?;
     Ok(!line.split_whitespace().any(|word| word == VERSION))
 }
 
-/// Waits until the status from a node shows this version for exactly the members in `current`,
+/// Waits until the status from a node shows this version for exactly the members in `upgraded`,
 /// because reports are a little behind. Returns the warning, which must be there as long as there
 /// are other members.
-pub(super) async fn are_shown(
+pub(super) async fn wait_until_reported(
     cluster: &Cluster,
     node: &Node,
-    current: &[String],
+    upgraded: &[String],
 ) -> anyhow::Result<Option<String>> {
     retry(|| async {
         let status = ["status", "-w", "json", "--endpoints", &node.client_url];
-        let report: Report = serde_json::from_str(&cluster.quorate(Build::This, &status).await?)?;
-        warning_in(&report, &cluster.names(), current)
+        let report: Report =
+            serde_json::from_str(&cluster.run_quorate(Build::Current, &status).await?)?;
+        check_report(&report, &cluster.node_names(), upgraded)
     })
     .await
 }
 
-fn warning_in(
+fn check_report(
     report: &Report,
     members: &[String],
-    current: &[String],
+    upgraded: &[String],
 ) -> anyhow::Result<Option<String>> {
     let mut problems = report.problems.iter().map(|problem| &problem.text);
-    let warning = problems.find(|text| text.starts_with(WARNING));
+    let warning = problems.find(|text| text.starts_with(MIXED_VERSIONS_WARNING));
     ensure!(
-        warning.is_some() == (current.len() < members.len()),
+        warning.is_some() == (upgraded.len() < members.len()),
         "the warning about different releases is {}",
         if warning.is_some() {
             "still there"
@@ -46,6 +47,7 @@ fn warning_in(
             "missing"
         }
     );
+
     for name in members {
         let member = report.members.iter().find(|member| member.name == *name);
         let node = member.and_then(|member| member.node.as_ref());
@@ -53,7 +55,7 @@ fn warning_in(
             .with_context(|| format!("{name} is shown without a version"))?
             .version;
         ensure!(
-            (version == VERSION) == current.contains(name),
+            (version == VERSION) == upgraded.contains(name),
             "{name} is shown with version {version}"
         );
         ensure!(

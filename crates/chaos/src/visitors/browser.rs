@@ -14,24 +14,24 @@ use super::page::Page;
 
 /// Timeout for a connection. The address of a stopped container does not refuse connections, but
 /// ignores them.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a connection has failed.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// Pause on "Waiting for the store", like the shortest one of the page's script.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The settings of all HTTP clients of a run.
-pub(super) fn http() -> ClientBuilder {
+pub(super) fn http_client_builder() -> ClientBuilder {
     Client::builder()
         .no_proxy()
         .redirect(redirect::Policy::none())
-        .connect_timeout(CONNECT_WITHIN)
+        .connect_timeout(CONNECT_TIMEOUT)
 }
 
 /// A browser during one visit.
 pub(super) struct Browser<'a> {
     http: &'a Client,
-    home: &'a Url,
+    home_url: &'a Url,
     pub(super) connection_failures: u32,
     pub(super) outage_pages: u32,
     /// Why the visit has not ended yet.
@@ -39,10 +39,10 @@ pub(super) struct Browser<'a> {
 }
 
 impl<'a> Browser<'a> {
-    pub(super) fn new(http: &'a Client, home: &'a Url) -> Browser<'a> {
+    pub(super) fn new(http: &'a Client, home_url: &'a Url) -> Browser<'a> {
         Browser {
             http,
-            home,
+            home_url,
             connection_failures: 0,
             outage_pages: 0,
             waiting_reason: "no response".to_owned(),
@@ -51,15 +51,16 @@ impl<'a> Browser<'a> {
 
     /// Registers a name, however long that takes.
     pub(super) async fn register(&mut self, name: &str) -> VisitOutcome {
-        let form = self.open(self.home).await;
-        let (StatusCode::OK, Some(action)) =
-            (form.status, self.resolve(form.form_action().as_deref()))
-        else {
+        let form = self.open(self.home_url).await;
+        let (StatusCode::OK, Some(action)) = (
+            form.status,
+            self.resolve_link(form.form_action().as_deref()),
+        ) else {
             return error_page("opening the form", &form);
         };
 
         let response = self.submit(action, name).await;
-        let location = self.resolve(response.location.as_deref());
+        let location = self.resolve_link(response.location.as_deref());
         match (response.status, location, response.earlier_entry()) {
             (StatusCode::SEE_OTHER, Some(location), _) => {
                 self.read_confirmation(&location, name).await
@@ -82,7 +83,7 @@ impl<'a> Browser<'a> {
 
     async fn open(&mut self, url: &Url) -> Page {
         loop {
-            if let Some(page) = self.attempt(self.http.get(url.clone())).await
+            if let Some(page) = self.try_request(self.http.get(url.clone())).await
                 && !page.is_outage()
             {
                 return page;
@@ -92,59 +93,59 @@ impl<'a> Browser<'a> {
 
     async fn submit(&mut self, mut action: Url, name: &str) -> Page {
         // Web apps up to release 0.1.4 leave the ticket to the page's script.
-        add_if_missing(
+        add_query_if_missing(
             &mut action,
             "ticket",
             &format!("{:032x}", rand::random::<u128>()),
         );
-        let origin = self.home.origin().ascii_serialization();
+        let origin = self.home_url.origin().ascii_serialization();
 
         loop {
             let request = self
                 .http
                 .post(action.clone())
                 .header(header::ORIGIN, &origin);
-            match self.attempt(request.form(&[("name", name)])).await {
+            match self.try_request(request.form(&[("name", name)])).await {
                 Some(page) if page.is_outage() => {
                     action = self
-                        .resolve(page.form_action().as_deref())
+                        .resolve_link(page.form_action().as_deref())
                         .unwrap_or(action)
                 }
                 Some(page) => return page,
-                None => add_if_missing(&mut action, "unsure", "1"),
+                None => add_query_if_missing(&mut action, "unsure", "1"),
             }
         }
     }
 
     /// Sends a request once, and pauses if it must be repeated. `None` if the connection failed.
-    async fn attempt(&mut self, request: RequestBuilder) -> Option<Page> {
+    async fn try_request(&mut self, request: RequestBuilder) -> Option<Page> {
         let response = Page::navigate(request).await;
         match &response {
             Ok(page) if page.is_outage() => {
                 self.outage_pages += 1;
                 self.waiting_reason = "the web app is waiting for the store".to_owned();
-                tokio::time::sleep(OUTAGE_PAUSE).await;
+                tokio::time::sleep(OUTAGE_RETRY_DELAY).await;
             }
             Ok(_) => {}
             Err(error) => {
                 self.connection_failures += 1;
                 self.waiting_reason = with_causes(error);
-                tokio::time::sleep(RECONNECT_PAUSE).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         }
         response.ok()
     }
 
     /// The target of a link, unless it leaves the site.
-    fn resolve(&self, link: Option<&str>) -> Option<Url> {
-        self.home
+    fn resolve_link(&self, link: Option<&str>) -> Option<Url> {
+        self.home_url
             .join(link?)
             .ok()
-            .filter(|url| url.origin() == self.home.origin())
+            .filter(|url| url.origin() == self.home_url.origin())
     }
 }
 
-fn add_if_missing(url: &mut Url, parameter: &str, value: &str) {
+fn add_query_if_missing(url: &mut Url, parameter: &str, value: &str) {
     if !url.query_pairs().any(|(name, _)| name == parameter) {
         url.query_pairs_mut().append_pair(parameter, value);
     }

@@ -12,11 +12,12 @@ pub(crate) struct SiteHistory {
     /// The updates of each live list, in the order of their arrival.
     pub(super) lists: Vec<Vec<ListUpdate>>,
     /// The periods in which the site was closed.
-    pub(crate) closures: Vec<Range<u64>>,
+    #[serde(rename = "closures")]
+    pub(crate) outages: Vec<Range<u64>>,
     /// `None` if the store could not be read at the end.
     pub(super) stored: Option<StoredNames>,
     /// `None` if the web apps were never all healthy for long enough at the end.
-    pub(super) shares: Option<Vec<Shares>>,
+    pub(super) shares: Option<Vec<RequestShares>>,
     /// Whether the run was abandoned without waiting for the site to recover.
     pub(super) is_abandoned: bool,
 }
@@ -40,7 +41,7 @@ impl Visit {
     }
 
     /// Whether the site told this visitor that the registration succeeded.
-    pub(super) fn has_won(&self) -> bool {
+    pub(super) fn was_accepted(&self) -> bool {
         matches!(
             self.outcome,
             VisitOutcome::Confirmed(_) | VisitOutcome::ConfirmationMissing
@@ -67,7 +68,7 @@ pub(crate) enum VisitOutcome {
 
 /// A name and its timestamp. All timestamps have the same RFC 3339 format, so they sort as text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct NameEntry {
     pub(super) name: String,
     pub(super) registered_at: String,
 }
@@ -76,7 +77,7 @@ pub(super) struct Entry {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ListUpdate {
     pub(super) revision: u64,
-    pub(super) rows: Vec<Entry>,
+    pub(super) rows: Vec<NameEntry>,
     pub(super) source: UpdateSource,
 }
 
@@ -100,7 +101,7 @@ pub(super) struct StoredNames {
     /// The entries by name.
     pub(super) names: BTreeMap<String, StoredName>,
     /// The rows of the index that orders the list. Each registration that took effect leaves one.
-    pub(super) index: Vec<Entry>,
+    pub(super) index: Vec<NameEntry>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -114,11 +115,11 @@ pub(super) struct StoredName {
 
 /// How a series of requests was distributed while all web apps were healthy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Shares {
+pub(super) struct RequestShares {
     /// The kind of request, in the plural.
     pub(super) requests: String,
     /// The number of responses by host name, including web apps without any.
     pub(super) served: BTreeMap<String, u64>,
-    /// The most turns of the same rotation that other clients can have taken meanwhile.
+    /// The maximum number of round-robin turns that other clients can have taken meanwhile.
     pub(super) other_turns: u64,
 }

@@ -12,14 +12,14 @@ use super::history::{ListUpdate, UpdateSource};
 use super::page::{self, Page};
 
 /// Pause before another attempt, as the web app requests it from browsers.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The script's timeout for loading the page.
-const LOAD_WITHIN: Duration = Duration::from_secs(10);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An open page.
 pub(super) struct LiveList {
     pub(super) http: Client,
-    pub(super) home: Url,
+    pub(super) home_url: Url,
     pub(super) updates: watch::Sender<Vec<ListUpdate>>,
 }
 
@@ -28,17 +28,17 @@ impl LiveList {
     pub(super) async fn follow(self) {
         loop {
             while self.load().await.is_err() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             while self.listen().await.is_err() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     async fn load(&self) -> anyhow::Result<()> {
-        let page = Page::fetch(self.http.get(self.home.clone()).timeout(LOAD_WITHIN)).await?;
+        let page = Page::fetch(self.http.get(self.home_url.clone()).timeout(LOAD_TIMEOUT)).await?;
         let rows = page.rows();
         let last = rows.last().filter(|_| page.has_older_names());
         let update = ListUpdate {
@@ -48,16 +48,17 @@ impl LiveList {
             },
             rows,
         };
+
         self.updates.send_modify(|updates| updates.push(update));
         Ok(())
     }
 
     /// Succeeds when the web app asks for the page to be loaded again.
     async fn listen(&self) -> anyhow::Result<()> {
-        let after = revision_of(&self.updates.borrow());
+        let after = latest_revision(&self.updates.borrow());
         let request = self
             .http
-            .get(self.home.join(&format!("/events?after={after}"))?);
+            .get(self.home_url.join(&format!("/events?after={after}"))?);
         let mut response = request
             .header(header::ACCEPT, "text/event-stream")
             .send()
@@ -69,7 +70,7 @@ impl LiveList {
             received.extend_from_slice(&chunk);
             while let Some(end) = received.windows(2).position(|pair| pair == b"\n\n") {
                 let event = String::from_utf8(received.drain(..end + 2).collect())?;
-                match field(&event, "event").as_str() {
+                match event_field(&event, "event").as_str() {
                     "missed" => return Ok(()),
                     "names" => self.add_names(&event)?,
                     _ => {}
@@ -81,8 +82,8 @@ impl LiveList {
 
     fn add_names(&self, event: &str) -> anyhow::Result<()> {
         let update = ListUpdate {
-            revision: field(event, "id").parse()?,
-            rows: page::rows(&field(event, "data")),
+            revision: event_field(event, "id").parse()?,
+            rows: page::parse_rows(&event_field(event, "data")),
             source: UpdateSource::Event,
         };
         self.updates.send_modify(|updates| updates.push(update));
@@ -91,12 +92,12 @@ impl LiveList {
 }
 
 /// The revision that a list has reached.
-pub(super) fn revision_of(updates: &[ListUpdate]) -> u64 {
+pub(super) fn latest_revision(updates: &[ListUpdate]) -> u64 {
     updates.last().map_or(0, |update| update.revision)
 }
 
 /// The value of a field of an event, with its lines joined.
-fn field(event: &str, name: &str) -> String {
+fn event_field(event: &str, name: &str) -> String {
     let values = event
         .lines()
         .filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

@@ -7,12 +7,12 @@
 
 mod browser;
 mod checks;
-mod closures;
-mod figures;
 mod history;
 mod live_list;
+mod outages;
 mod page;
 mod shares;
+mod stats;
 mod stored;
 mod visitor;
 
@@ -30,11 +30,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::cluster::{Cluster, retry};
 use crate::workload::Recorder;
 pub(crate) use checks::check;
-use closures::Probe;
-pub(crate) use figures::{Figures, Impact};
-use history::{ListUpdate, Shares, StoredNames, Visit};
+use history::{ListUpdate, RequestShares, StoredNames, Visit};
 pub(crate) use history::{SiteHistory, VisitOutcome};
 use live_list::LiveList;
+use outages::OutageProbe;
+pub(crate) use stats::{VisitorImpact, VisitorStats};
 use visitor::Visitor;
 
 const VISITORS: u32 = 4;
@@ -43,17 +43,17 @@ const LIVE_LISTS: usize = 2;
 const OPERATIONS_PER_NAME: u32 = 10;
 const NAMES_PER_S_MAX: u32 = 5;
 /// Timeout for each step at the end of a run, when all faults have been undone.
-const FINISH_WITHIN: Duration = Duration::from_secs(60);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running visitors.
 pub(crate) struct Visitors {
-    home: Url,
+    home_url: Url,
     deadline: watch::Sender<Option<Instant>>,
-    registering: JoinSet<Vec<Visit>>,
-    /// The tasks that write to `lists` and `closures`.
+    visitor_tasks: JoinSet<Vec<Visit>>,
+    /// The tasks that write to `lists` and `outages`.
     observers: JoinSet<()>,
     lists: Vec<watch::Receiver<Vec<ListUpdate>>>,
-    closures: watch::Receiver<Vec<Range<u64>>>,
+    outages: watch::Receiver<Vec<Range<u64>>>,
 }
 
 impl Visitors {
@@ -64,17 +64,17 @@ impl Visitors {
         ops_per_s: u32,
         clock: &Recorder,
     ) -> anyhow::Result<Visitors> {
-        let home = Url::parse(form_url)?;
-        let http = browser::http().build()?;
+        let home_url = Url::parse(form_url)?;
+        let http = browser::http_client_builder().build()?;
 
         let mut observers = JoinSet::new();
-        let (sender, closures) = watch::channel(Vec::new());
-        observers.spawn(Probe::new(&home)?.record(clock.clone(), sender));
+        let (sender, outages) = watch::channel(Vec::new());
+        observers.spawn(OutageProbe::new(&home_url)?.record(clock.clone(), sender));
         let mut lists = Vec::new();
         for _ in 0..LIVE_LISTS {
             let list = LiveList {
                 http: http.clone(),
-                home: home.clone(),
+                home_url: home_url.clone(),
                 updates: watch::Sender::default(),
             };
             lists.push(list.updates.subscribe());
@@ -85,33 +85,33 @@ impl Visitors {
         let spacing =
             (second * OPERATIONS_PER_NAME / ops_per_s.max(1)).max(second / NAMES_PER_S_MAX);
         let deadline = watch::Sender::new(None);
-        let mut registering = JoinSet::new();
+        let mut visitor_tasks = JoinSet::new();
         for number in 0..VISITORS {
             let visitor = Visitor {
                 number,
                 http: http.clone(),
-                home: home.clone(),
+                home_url: home_url.clone(),
                 clock: clock.clone(),
                 deadline: deadline.subscribe(),
             };
-            registering.spawn(visitor.run(Instant::now() + spacing * number, spacing * VISITORS));
+            visitor_tasks.spawn(visitor.run(Instant::now() + spacing * number, spacing * VISITORS));
         }
 
         Ok(Visitors {
-            home,
+            home_url,
             deadline,
-            registering,
+            visitor_tasks,
             observers,
             lists,
-            closures,
+            outages,
         })
     }
 
     /// Lets each visitor register a last name. Call this once all faults are undone, or the run
     /// counts as abandoned.
-    pub(crate) fn wind_down(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.deadline
-            .send_replace(Some(Instant::now() + FINISH_WITHIN));
+            .send_replace(Some(Instant::now() + FINISH_TIMEOUT));
     }
 
     /// Stops the visitors, completes their history with the final state, and removes their names.
@@ -120,7 +120,8 @@ impl Visitors {
         if is_abandoned {
             self.deadline.send_replace(Some(Instant::now()));
         }
-        let mut visits = std::mem::take(&mut self.registering)
+
+        let mut visits = std::mem::take(&mut self.visitor_tasks)
             .join_all()
             .await
             .concat();
@@ -128,7 +129,7 @@ impl Visitors {
         let names: BTreeSet<String> = visits.iter().map(|visit| visit.name.clone()).collect();
 
         let client = cluster.client()?;
-        let stored = or_warn(
+        let stored = ok_or_warn(
             "read the registered names",
             stored::read(&client, &names).await,
         );
@@ -138,7 +139,8 @@ impl Visitors {
             self.wait_for_lists(stored).await;
         }
         self.observers.shutdown().await;
-        or_warn(
+
+        ok_or_warn(
             "remove the names of this run, chaos-…",
             stored::remove(&client, &names).await,
         );
@@ -146,15 +148,16 @@ impl Visitors {
         let shares = if is_abandoned {
             None
         } else {
-            or_warn(
+            ok_or_warn(
                 "measure the shares of the web apps",
                 self.measure_shares(cluster).await,
             )
         };
+
         Ok(SiteHistory {
             visits,
-            lists: self.updates_of(&names),
-            closures: self.closures.borrow().clone(),
+            lists: self.list_updates_for(&names),
+            outages: self.outages.borrow().clone(),
             stored,
             shares,
             is_abandoned,
@@ -168,19 +171,20 @@ impl Visitors {
             .map(|name| name.revision)
             .max()
             .unwrap_or(0);
-        let deadline = Instant::now() + FINISH_WITHIN;
+
+        let deadline = Instant::now() + FINISH_TIMEOUT;
         for list in &mut self.lists {
             // The checks report a list that stays behind.
             let _ = timeout_at(
                 deadline,
-                list.wait_for(|updates| live_list::revision_of(updates) >= newest),
+                list.wait_for(|updates| live_list::latest_revision(updates) >= newest),
             )
             .await;
         }
     }
 
     /// The updates of all lists, without the names of other visitors.
-    fn updates_of(&self, names: &BTreeSet<String>) -> Vec<Vec<ListUpdate>> {
+    fn list_updates_for(&self, names: &BTreeSet<String>) -> Vec<Vec<ListUpdate>> {
         let mut lists: Vec<_> = self
             .lists
             .iter()
@@ -192,22 +196,23 @@ impl Visitors {
         lists
     }
 
-    async fn measure_shares(&self, cluster: &Cluster) -> anyhow::Result<Vec<Shares>> {
-        let http = browser::http().build()?;
+    async fn measure_shares(&self, cluster: &Cluster) -> anyhow::Result<Vec<RequestShares>> {
+        let http = browser::http_client_builder().build()?;
         let stats_url = cluster
             .stats_url()
             .context("the balancer has no statistics")?;
         let hosts = cluster.web_app_names();
+
         timeout(
-            FINISH_WITHIN,
-            retry(|| shares::measure(&http, &self.home, stats_url, &hosts)),
+            FINISH_TIMEOUT,
+            retry(|| shares::measure(&http, &self.home_url, stats_url, &hosts)),
         )
         .await?
     }
 }
 
 /// Prints why a step failed. The checks that need its result are then undecided.
-fn or_warn<T>(step: &str, result: anyhow::Result<T>) -> Option<T> {
+fn ok_or_warn<T>(step: &str, result: anyhow::Result<T>) -> Option<T> {
     result
         .inspect_err(|error| errln!("Could not {step}: {error:#}"))
         .ok()

@@ -3,10 +3,10 @@
 
 use reqwest::{RequestBuilder, StatusCode, header};
 
-use super::history::Entry;
+use super::history::NameEntry;
 
 /// How much of an unexpected page is quoted, in characters.
-const QUOTED_MAX: usize = 160;
+const QUOTED_CHARS_MAX: usize = 160;
 
 /// A complete response.
 pub(super) struct Page {
@@ -42,24 +42,24 @@ impl Page {
 
     /// The address to which the registration form is sent.
     pub(super) fn form_action(&self) -> Option<String> {
-        let form = between(&self.html, "method=\"post\"", ">")?;
-        let action = between(form, "action=\"", "\"")?;
+        let form = text_between(&self.html, "method=\"post\"", ">")?;
+        let action = text_between(form, "action=\"", "\"")?;
         Some(action.replace("&#38;", "&").replace("&amp;", "&"))
     }
 
-    pub(super) fn confirmation(&self) -> Option<Entry> {
-        entry(between(&self.html, "id=\"confirmation\"", "</p>")?)
+    pub(super) fn confirmation(&self) -> Option<NameEntry> {
+        parse_entry(text_between(&self.html, "id=\"confirmation\"", "</p>")?)
     }
 
     /// The existing entry on the page for a name that is taken.
-    pub(super) fn earlier_entry(&self) -> Option<Entry> {
-        entry(between(&self.html, "<a class=\"name\"", "</p>")?)
+    pub(super) fn earlier_entry(&self) -> Option<NameEntry> {
+        parse_entry(text_between(&self.html, "<a class=\"name\"", "</p>")?)
     }
 
     /// The host name of the web app that served the page.
     pub(super) fn host(&self) -> Option<&str> {
-        between(
-            between(&self.html, "class=\"host\"", "</p>")?,
+        text_between(
+            text_between(&self.html, "class=\"host\"", "</p>")?,
             "<strong>",
             "<",
         )
@@ -67,11 +67,13 @@ impl Page {
 
     /// The revision at which the list was read.
     pub(super) fn revision(&self) -> Option<u64> {
-        between(&self.html, "data-revision=\"", "\"")?.parse().ok()
+        text_between(&self.html, "data-revision=\"", "\"")?
+            .parse()
+            .ok()
     }
 
-    pub(super) fn rows(&self) -> Vec<Entry> {
-        rows(&self.html)
+    pub(super) fn rows(&self) -> Vec<NameEntry> {
+        parse_rows(&self.html)
     }
 
     pub(super) fn has_older_names(&self) -> bool {
@@ -83,31 +85,32 @@ impl Page {
         let content = self
             .html
             .find("<h1")
-            .map_or(&*self.html, |at| &self.html[at..]);
+            .map_or(&*self.html, |start| &self.html[start..]);
         let texts = content
             .split('<')
             .map(|part| part.split_once('>').map_or(part, |(_, text)| text));
+
         let words: Vec<&str> = texts.flat_map(str::split_whitespace).collect();
-        let text: String = words.join(" ").chars().take(QUOTED_MAX).collect();
+        let text: String = words.join(" ").chars().take(QUOTED_CHARS_MAX).collect();
         format!("{} {text:?}", self.status)
     }
 }
 
 /// The entries in the rows of a table.
-pub(super) fn rows(html: &str) -> Vec<Entry> {
+pub(super) fn parse_rows(html: &str) -> Vec<NameEntry> {
     html.split("<td class=\"name\">")
         .skip(1)
-        .filter_map(entry)
+        .filter_map(parse_entry)
         .collect()
 }
 
-fn entry(html: &str) -> Option<Entry> {
-    Some(Entry {
-        name: between(html, "<bdi>", "</bdi>")?.to_owned(),
-        registered_at: between(html, "datetime=\"", "\"")?.to_owned(),
+fn parse_entry(html: &str) -> Option<NameEntry> {
+    Some(NameEntry {
+        name: text_between(html, "<bdi>", "</bdi>")?.to_owned(),
+        registered_at: text_between(html, "datetime=\"", "\"")?.to_owned(),
     })
 }
 
-fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+fn text_between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
     Some(text.split_once(start)?.1.split_once(end)?.0)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use reqwest::{Client, RequestBuilder, Url};
 use serde::Deserialize;
 
-use super::history::Shares;
+use super::history::RequestShares;
 use super::page::Page;
 
 /// Requests of each kind per web app.
@@ -42,9 +42,9 @@ struct Backend {
 
 impl Pool {
     /// The number of backends that have been up for at least this long.
-    fn up_for(&self, ms: u128) -> usize {
+    fn count_up_for(&self, uptime_ms: u128) -> usize {
         let up = self.backends.iter().filter(|backend| backend.state == "up");
-        up.filter(|backend| u128::from(backend.since_ms) >= ms)
+        up.filter(|backend| u128::from(backend.since_ms) >= uptime_ms)
             .count()
     }
 }
@@ -55,59 +55,63 @@ impl Pool {
 /// If the series is not valid.
 pub(super) async fn measure(
     http: &Client,
-    home: &Url,
+    home_url: &Url,
     stats_url: &str,
     hosts: &[String],
-) -> anyhow::Result<Vec<Shares>> {
-    let before = web_pool(http, stats_url).await?;
-    let healthy = before.up_for(0);
+) -> anyhow::Result<Vec<RequestShares>> {
+    let before = fetch_web_pool(http, stats_url).await?;
+    let healthy = before.count_up_for(0);
     // The series is sent even if too few are up, because a web app with a half-open circuit needs a
     // request to recover.
     let expected = healthy.max(hosts.len());
 
     // Nobody else requests this path, so it has its own rotation. Its "Page not found" does not
     // depend on the store.
-    let unused_path = home.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
-    let action = home.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
+    let unused_path = home_url.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
+    let action = home_url.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
     let mut pages: BTreeMap<String, u64> = hosts.iter().map(|host| (host.clone(), 0)).collect();
     let mut forms = pages.clone();
-    let began = Instant::now();
+
+    let started = Instant::now();
     for _ in 0..ROUNDS * expected {
-        count(http.get(unused_path.clone()), &mut pages).await?;
+        send_and_count(http.get(unused_path.clone()), &mut pages).await?;
         // An empty name stores nothing, and gets a page instead of a redirect.
-        count(http.post(action.clone()).form(&[("name", "")]), &mut forms).await?;
+        send_and_count(http.post(action.clone()).form(&[("name", "")]), &mut forms).await?;
     }
-    let elapsed_ms = began.elapsed().as_millis();
+    let elapsed_ms = started.elapsed().as_millis();
 
     ensure!(
         healthy == expected,
         "only {healthy} of {expected} web apps are up"
     );
-    let after = web_pool(http, stats_url).await?;
-    let stayed_up = after.up_for(elapsed_ms) == healthy && after.up_for(0) == healthy;
+    let after = fetch_web_pool(http, stats_url).await?;
+    let stayed_up = after.count_up_for(elapsed_ms) == healthy && after.count_up_for(0) == healthy;
     ensure!(
         stayed_up && after.retries == before.retries,
         "the health of a web app changed"
     );
 
-    let others = after
+    let other_requests = after
         .requests
         .saturating_sub(before.requests + (2 * ROUNDS * healthy) as u64);
     Ok(vec![
-        Shares {
+        RequestShares {
             requests: "pages".to_owned(),
             served: pages,
-            other_turns: others.div_ceil(REQUESTS_PER_RESTART),
+            other_turns: other_requests.div_ceil(REQUESTS_PER_RESTART),
         },
-        Shares {
+        RequestShares {
             requests: "forms".to_owned(),
             served: forms,
-            other_turns: others,
+            other_turns: other_requests,
         },
     ])
 }
 
-async fn count(request: RequestBuilder, served: &mut BTreeMap<String, u64>) -> anyhow::Result<()> {
+async fn send_and_count(
+    request: RequestBuilder,
+    served: &mut BTreeMap<String, u64>,
+) -> anyhow::Result<()> {
     let page = Page::navigate(request).await?;
     let host = page
         .host()
@@ -116,7 +120,7 @@ async fn count(request: RequestBuilder, served: &mut BTreeMap<String, u64>) -> a
     Ok(())
 }
 
-async fn web_pool(http: &Client, stats_url: &str) -> anyhow::Result<Pool> {
+async fn fetch_web_pool(http: &Client, stats_url: &str) -> anyhow::Result<Pool> {
     let response = http.get(format!("{stats_url}/stats.json")).send().await?;
     let statistics: Statistics = response.error_for_status()?.json().await?;
     let mut pools = statistics.pools.into_iter();

@@ -9,14 +9,14 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnReq
 use kv_proto::mvccpb::KeyValue;
 use quorate_checkers::wire::text;
 
-use super::history::{Entry, StoredName, StoredNames};
+use super::history::{NameEntry, StoredName, StoredNames};
 use crate::cluster::retry;
 
 /// The beginning of all names that runs register. Other visitors may use it too.
 pub(super) const NAME_PREFIX: &str = "chaos-";
-const BY_NAME: &str = "names/by-name/";
-const NEWEST_FIRST: &str = "names/by-time/";
-const OLDEST_FIRST: &str = "names/by-time-asc/";
+const BY_NAME_PREFIX: &str = "names/by-name/";
+const NEWEST_FIRST_PREFIX: &str = "names/by-time/";
+const OLDEST_FIRST_PREFIX: &str = "names/by-time-asc/";
 const KEYS_PER_READ: i64 = 1_000;
 /// By default, a store allows 128 operations in a transaction. A multiple of three keeps the keys
 /// of a name together.
@@ -25,31 +25,33 @@ const DELETIONS_PER_TXN: usize = 120;
 /// The keys that hold some names, at one revision.
 struct Snapshot {
     revision: i64,
-    entries: Vec<(KeyValue, Entry)>,
-    index: Vec<(KeyValue, Entry)>,
+    entries: Vec<(KeyValue, NameEntry)>,
+    index: Vec<(KeyValue, NameEntry)>,
 }
 
 pub(super) async fn read(client: &Client, names: &BTreeSet<String>) -> anyhow::Result<StoredNames> {
-    let snapshot = retry(|| snapshot(client, names)).await?;
+    let snapshot = retry(|| read_snapshot(client, names)).await?;
+
     let mut stored = StoredNames {
         revision: snapshot.revision.cast_unsigned(),
         index: snapshot.index.into_iter().map(|(_, entry)| entry).collect(),
         ..StoredNames::default()
     };
     for (kv, entry) in snapshot.entries {
-        let found = StoredName {
+        let stored_name = StoredName {
             registered_at: entry.registered_at,
             revision: kv.create_revision.cast_unsigned(),
             version: kv.version.cast_unsigned(),
         };
-        stored.names.insert(entry.name, found);
+        stored.names.insert(entry.name, stored_name);
     }
     Ok(stored)
 }
 
 /// Removes exactly these names, and their rows in both indexes.
 pub(super) async fn remove(client: &Client, names: &BTreeSet<String>) -> anyhow::Result<()> {
-    let snapshot = retry(|| snapshot(client, names)).await?;
+    let snapshot = retry(|| read_snapshot(client, names)).await?;
+
     let mut keys = Vec::new();
     for (kv, entry) in &snapshot.entries {
         keys.push((&entry.name, text(&kv.key)));
@@ -62,7 +64,7 @@ pub(super) async fn remove(client: &Client, names: &BTreeSet<String>) -> anyhow:
 
     for batch in keys.chunks(DELETIONS_PER_TXN) {
         let txn = TxnRequest {
-            success: batch.iter().map(|(_, key)| deletion(key)).collect(),
+            success: batch.iter().map(|(_, key)| delete_op(key)).collect(),
             ..TxnRequest::default()
         };
         retry(|| async { Ok(client.txn(txn.clone()).await?) }).await?;
@@ -70,7 +72,7 @@ pub(super) async fn remove(client: &Client, names: &BTreeSet<String>) -> anyhow:
     Ok(())
 }
 
-fn deletion(key: &str) -> RequestOp {
+fn delete_op(key: &str) -> RequestOp {
     let request = DeleteRangeRequest {
         key: key.to_owned().into(),
         ..DeleteRangeRequest::default()
@@ -82,16 +84,16 @@ fn deletion(key: &str) -> RequestOp {
 
 /// The counterpart of a row in the other index, whose hexadecimal digits are inverted.
 fn oldest_first_key(newest_first_key: &str) -> Option<String> {
-    let digits = newest_first_key.strip_prefix(NEWEST_FIRST)?.chars();
+    let digits = newest_first_key.strip_prefix(NEWEST_FIRST_PREFIX)?.chars();
     let inverted: Option<String> = digits
         .map(|digit| char::from_digit(15 - digit.to_digit(16)?, 16))
         .collect();
-    Some(format!("{OLDEST_FIRST}{}", inverted?))
+    Some(format!("{OLDEST_FIRST_PREFIX}{}", inverted?))
 }
 
-async fn snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Result<Snapshot> {
+async fn read_snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Result<Snapshot> {
     let any_key = RangeRequest {
-        key: BY_NAME.into(),
+        key: BY_NAME_PREFIX.into(),
         ..RangeRequest::default()
     };
     let revision = client
@@ -101,9 +103,15 @@ async fn snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Result<S
         .context("the response has no header")?
         .revision;
 
-    let mut entries = scan(client, &format!("{BY_NAME}{NAME_PREFIX}"), revision, names).await?;
-    entries.retain(|(kv, entry)| kv.key == format!("{BY_NAME}{}", entry.name));
-    let index = scan(client, NEWEST_FIRST, revision, names).await?;
+    let mut entries = scan(
+        client,
+        &format!("{BY_NAME_PREFIX}{NAME_PREFIX}"),
+        revision,
+        names,
+    )
+    .await?;
+    entries.retain(|(kv, entry)| kv.key == format!("{BY_NAME_PREFIX}{}", entry.name));
+    let index = scan(client, NEWEST_FIRST_PREFIX, revision, names).await?;
     Ok(Snapshot {
         revision,
         entries,
@@ -117,7 +125,7 @@ async fn scan(
     prefix: &str,
     revision: i64,
     names: &BTreeSet<String>,
-) -> anyhow::Result<Vec<(KeyValue, Entry)>> {
+) -> anyhow::Result<Vec<(KeyValue, NameEntry)>> {
     let mut request = RangeRequest {
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()),
@@ -125,19 +133,21 @@ async fn scan(
         revision,
         ..RangeRequest::default()
     };
-    let mut found = Vec::new();
+
+    let mut entries = Vec::new();
     loop {
         let response = client.range(request.clone()).await?;
         for kv in &response.kvs {
-            if let Ok(entry) = serde_json::from_slice::<Entry>(&kv.value)
+            if let Ok(entry) = serde_json::from_slice::<NameEntry>(&kv.value)
                 && names.contains(&entry.name)
             {
-                found.push((kv.clone(), entry));
+                entries.push((kv.clone(), entry));
             }
         }
+
         match response.kvs.last() {
             Some(last) if response.more => request.key = [&last.key[..], &[0]].concat().into(),
-            _ => return Ok(found),
+            _ => return Ok(entries),
         }
     }
 }

@@ -20,7 +20,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4);
 pub(super) struct Visitor {
     pub(super) number: u32,
     pub(super) http: Client,
-    pub(super) home: Url,
+    pub(super) home_url: Url,
     pub(super) clock: Recorder,
     /// Set when the run ends: the time at which a visitor who is still waiting gives up.
     pub(super) deadline: watch::Receiver<Option<Instant>>,
@@ -29,8 +29,8 @@ pub(super) struct Visitor {
 impl Visitor {
     /// Registers a name in every interval. The last one begins after the deadline is set, to show
     /// that the form works in the end.
-    pub(super) async fn run(self, first: Instant, interval: Duration) -> Vec<Visit> {
-        let mut ticks = tokio::time::interval_at(first, interval);
+    pub(super) async fn run(self, first_visit_at: Instant, interval: Duration) -> Vec<Visit> {
+        let mut ticks = tokio::time::interval_at(first_visit_at, interval);
         // Keeps the visitors spread over the interval after they have all waited for the same
         // fault.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -39,9 +39,10 @@ impl Visitor {
         for round in self.number.. {
             let deadline = tokio::select! {
                 biased;
-                deadline = self.deadline() => Some(deadline),
+                deadline = self.wait_for_deadline() => Some(deadline),
                 _ = join(ticks.tick(), tokio::time::sleep(backoff(&visits))) => None,
             };
+
             if deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
                 let browsers = if round % CONTESTED_EVERY == 0 { 2 } else { 1 };
@@ -56,10 +57,10 @@ impl Visitor {
 
     async fn visit(&self, name: &str) -> Visit {
         let start_ns = self.clock.now_ns();
-        let mut browser = Browser::new(&self.http, &self.home);
+        let mut browser = Browser::new(&self.http, &self.home_url);
         let outcome = tokio::select! {
             outcome = browser.register(name) => Some(outcome),
-            () = async { tokio::time::sleep_until(self.deadline().await).await } => None,
+            () = async { tokio::time::sleep_until(self.wait_for_deadline().await).await } => None,
         };
 
         Visit {
@@ -73,7 +74,7 @@ impl Visitor {
     }
 
     /// Waits until the deadline is set.
-    async fn deadline(&self) -> Instant {
+    async fn wait_for_deadline(&self) -> Instant {
         let mut receiver = self.deadline.clone();
         let deadline = receiver
             .wait_for(Option::is_some)

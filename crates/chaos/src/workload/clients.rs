@@ -13,7 +13,7 @@ use quorate_checkers::history::{
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::{Mix, Pace, Recorder, Session};
+use super::{ClientSession, Pacer, Recorder, RequestMix};
 
 /// Duration of an epoch.
 const EPOCH: Duration = Duration::from_secs(5);
@@ -34,49 +34,63 @@ pub(crate) fn epoch_at(ns: u64) -> u64 {
 
 /// Sends requests until the workload stops.
 pub(super) async fn run(
-    mut session: Session,
+    mut session: ClientSession,
     mut rng: StdRng,
     interval: Duration,
-    mix: Mix,
+    mix: RequestMix,
 ) -> anyhow::Result<()> {
-    let mut pace = Pace::new(interval);
-    let mut seen = HashMap::new();
+    let mut pacer = Pacer::new(interval);
+    let mut last_values = HashMap::new();
     let mut epoch = 0;
+
     // Spreads the clients over an interval, because they all start at the same time.
     tokio::time::sleep(interval.mul_f64(rng.random_range(0.0..1.0))).await;
-    while !session.is_over() {
-        pace.wait().await;
-        let now = epoch_at(session.recorder.now_ns());
-        if now != epoch {
-            epoch = now;
-            seen = HashMap::new();
+
+    while !session.should_stop() {
+        pacer.wait().await;
+        let current_epoch = epoch_at(session.recorder.now_ns());
+        if current_epoch != epoch {
+            epoch = current_epoch;
+            last_values = HashMap::new();
         }
+
         match mix {
-            Mix::Everything | Mix::WithoutSets => {
-                one(&mut session, &mut rng, mix, epoch, &mut seen).await?
+            RequestMix::Everything | RequestMix::WithoutSets => {
+                run_random_operation(&mut session, &mut rng, mix, epoch, &mut last_values).await?
             }
-            Mix::Writes => drop(session.ask(addition(&session.recorder, epoch)).await?),
+            RequestMix::Writes => drop(
+                session
+                    .send_request(set_add_request(&session.recorder, epoch))
+                    .await?,
+            ),
         }
     }
     Ok(())
 }
 
-/// Runs one operation, or two for a transaction. `seen` contains the last value of each register
-/// that this client saw.
-async fn one(
-    session: &mut Session,
+/// Runs one operation, or two for a transaction. `last_values` contains the last value of each
+/// register that this client saw.
+async fn run_random_operation(
+    session: &mut ClientSession,
     rng: &mut StdRng,
-    mix: Mix,
+    mix: RequestMix,
     epoch: u64,
-    seen: &mut HashMap<String, Option<String>>,
+    last_values: &mut HashMap<String, Option<String>>,
 ) -> anyhow::Result<()> {
     let prefix = session.recorder.prefix();
     let register = format!(
         "{prefix}register/{epoch}/{}",
         rng.random_range(0..REGISTERS)
     );
-    let value = format!("v{}", session.recorder.unique());
-    let request = match rng.random_range(0..if mix == Mix::WithoutSets { 81 } else { 100 }) {
+    let value = format!("v{}", session.recorder.next_unique_id());
+
+    // Each range is the share of an operation, in percent. Those on sets come last.
+    let choices = if mix == RequestMix::WithoutSets {
+        81
+    } else {
+        100
+    };
+    let request = match rng.random_range(0..choices) {
         0..34 => Request::Read {
             keys: Keys::Key(register.clone()),
             serializable: rng.random_range(0..5) == 0,
@@ -91,48 +105,51 @@ async fn one(
             keys: Keys::Key(register.clone()),
         },
         57..69 => Request::CompareAndSet {
-            expected: seen.get(&register).cloned().flatten(),
+            expected: last_values.get(&register).cloned().flatten(),
             key: register.clone(),
             value: value.clone(),
         },
-        69..81 => return transfer(session, rng, epoch).await,
-        81..98 => addition(&session.recorder, epoch),
+        69..81 => return run_transfer(session, rng, epoch).await,
+        81..98 => set_add_request(&session.recorder, epoch),
         _ => Request::SetRead {
             set: set_name(&session.recorder, epoch),
             serializable: false,
         },
     };
-    let outcome = session.ask(request.clone()).await?;
-    note(seen, register, value, &request, &outcome);
+
+    let outcome = session.send_request(request.clone()).await?;
+    remember_value(last_values, register, value, &request, &outcome);
     Ok(())
 }
 
 /// A new element for the set of an epoch.
-fn addition(recorder: &Recorder, epoch: u64) -> Request {
+fn set_add_request(recorder: &Recorder, epoch: u64) -> Request {
     Request::SetAdd {
         set: set_name(recorder, epoch),
-        element: format!("e{}", recorder.unique()),
+        element: format!("e{}", recorder.next_unique_id()),
     }
 }
 
 /// Remembers the value of a register after an operation, if the outcome is known.
-fn note(
-    seen: &mut HashMap<String, Option<String>>,
+fn remember_value(
+    last_values: &mut HashMap<String, Option<String>>,
     register: String,
     value: String,
     request: &Request,
     outcome: &Outcome,
 ) {
-    let Outcome::Ok(answer) = outcome else { return };
-    match (&answer.reply, request) {
-        (Reply::Read(found), Request::Read { .. }) => {
-            seen.insert(register, found.first().map(|kv| kv.value.clone()));
+    let Outcome::Ok(response) = outcome else {
+        return;
+    };
+    match (&response.reply, request) {
+        (Reply::Read(kvs), Request::Read { .. }) => {
+            last_values.insert(register, kvs.first().map(|kv| kv.value.clone()));
         }
         (Reply::Put | Reply::CompareAndSet { succeeded: true }, _) => {
-            seen.insert(register, Some(value));
+            last_values.insert(register, Some(value));
         }
         (Reply::Delete { .. }, _) => {
-            seen.insert(register, None);
+            last_values.insert(register, None);
         }
         _ => {}
     }
@@ -140,11 +157,16 @@ fn note(
 
 /// Reads two keys in one transaction, and writes both in another one if neither has changed in
 /// between.
-async fn transfer(session: &mut Session, rng: &mut StdRng, epoch: u64) -> anyhow::Result<()> {
+async fn run_transfer(
+    session: &mut ClientSession,
+    rng: &mut StdRng,
+    epoch: u64,
+) -> anyhow::Result<()> {
     let first = rng.random_range(0..ACCOUNTS);
     let second = (first + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
     let prefix = session.recorder.prefix();
     let keys = [first, second].map(|account| format!("{prefix}account/{epoch}/{account}"));
+
     let read: Vec<Op> = keys
         .iter()
         .map(|key| Op::Read(Keys::Key(key.clone())))
@@ -153,15 +175,16 @@ async fn transfer(session: &mut Session, rng: &mut StdRng, epoch: u64) -> anyhow
         then: read.clone(),
         ..Txn::default()
     });
-    let Outcome::Ok(answer) = session.ask(lookup).await? else {
+    let Outcome::Ok(response) = session.send_request(lookup).await? else {
         return Ok(());
     };
-    let Reply::Txn(TxnReply { results, .. }) = answer.reply else {
+    let Reply::Txn(TxnReply { results, .. }) = response.reply else {
         return Ok(());
     };
+
     let compares = keys.iter().zip(&results).map(|(key, result)| {
         let revision = match result {
-            OpReply::Read(found) => found.first().map_or(0, |kv| kv.mod_revision),
+            OpReply::Read(kvs) => kvs.first().map_or(0, |kv| kv.mod_revision),
             OpReply::Put | OpReply::Delete(_) => 0,
         };
         Compare {
@@ -171,7 +194,7 @@ async fn transfer(session: &mut Session, rng: &mut StdRng, epoch: u64) -> anyhow
     });
     let puts = keys.iter().map(|key| Op::Put {
         key: key.clone(),
-        value: format!("v{}", session.recorder.unique()),
+        value: format!("v{}", session.recorder.next_unique_id()),
         lease: None,
     });
     let write = Request::Txn(Txn {
@@ -179,6 +202,6 @@ async fn transfer(session: &mut Session, rng: &mut StdRng, epoch: u64) -> anyhow
         then: puts.collect(),
         otherwise: read,
     });
-    session.ask(write).await?;
+    session.send_request(write).await?;
     Ok(())
 }

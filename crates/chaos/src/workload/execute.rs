@@ -9,8 +9,8 @@ use quorate_checkers::wire::{
 
 /// Executes a request, and returns its outcome.
 pub(crate) async fn execute(client: &Client, request: &Request) -> Outcome {
-    match ask(client, request).await {
-        Ok(answer) => Outcome::Ok(answer),
+    match send_request(client, request).await {
+        Ok(response) => Outcome::Ok(response),
         Err(Error::OutcomeUnknown { message }) => Outcome::Unknown(message),
         // The client library retries this like a read, but it has an effect on the lease.
         Err(Error::Timeout { message }) if matches!(request, Request::LeaseKeepAlive { .. }) => {
@@ -20,85 +20,104 @@ pub(crate) async fn execute(client: &Client, request: &Request) -> Outcome {
     }
 }
 
-async fn ask(client: &Client, request: &Request) -> Result<Answer, Error> {
+async fn send_request(client: &Client, request: &Request) -> Result<Answer, Error> {
     match request {
         Request::Read {
             keys,
             serializable,
             revision,
         } => {
-            let answer = client
+            let response = client
                 .range(range(keys, *serializable, revision.unwrap_or(0)))
                 .await?;
-            Ok(answered(answer.header, Reply::Read(key_values(answer.kvs))))
+            Ok(answer_from_header(
+                response.header,
+                Reply::Read(key_values(response.kvs)),
+            ))
         }
         Request::Put { key, value, lease } => {
-            let answer = client.put(put(key, value, *lease)).await?;
-            Ok(answered(answer.header, Reply::Put))
+            let response = client.put(put(key, value, *lease)).await?;
+            Ok(answer_from_header(response.header, Reply::Put))
         }
         Request::Delete { keys } => {
-            let answer = client.delete_range(delete(keys)).await?;
-            let deleted = answer.deleted.cast_unsigned();
-            Ok(answered(answer.header, Reply::Delete { deleted }))
+            let response = client.delete_range(delete(keys)).await?;
+            let deleted = response.deleted.cast_unsigned();
+            Ok(answer_from_header(
+                response.header,
+                Reply::Delete { deleted },
+            ))
         }
         Request::CompareAndSet {
             key,
             expected,
             value,
         } => {
-            let answer = client
+            let response = client
                 .txn(compare_and_set(key, expected.as_deref(), value))
                 .await?;
             let reply = Reply::CompareAndSet {
-                succeeded: answer.succeeded,
+                succeeded: response.succeeded,
             };
-            Ok(answered(answer.header, reply))
+            Ok(answer_from_header(response.header, reply))
         }
         Request::Txn(transaction) => {
-            let answer = client.txn(txn(transaction)).await?;
+            let response = client.txn(txn(transaction)).await?;
             let reply = TxnReply {
-                succeeded: answer.succeeded,
-                results: answer.responses.into_iter().filter_map(op_reply).collect(),
+                succeeded: response.succeeded,
+                results: response
+                    .responses
+                    .into_iter()
+                    .filter_map(op_reply)
+                    .collect(),
             };
-            Ok(answered(answer.header, Reply::Txn(reply)))
+            Ok(answer_from_header(response.header, Reply::Txn(reply)))
         }
         Request::SetAdd { set, element } => {
-            let answer = client
+            let response = client
                 .put(put(&format!("{set}{element}"), element, None))
                 .await?;
-            Ok(answered(answer.header, Reply::SetAdd))
+            Ok(answer_from_header(response.header, Reply::SetAdd))
         }
         Request::SetRead { set, serializable } => {
             let mut request = range(&Keys::Prefix(set.clone()), *serializable, 0);
             request.keys_only = true;
-            let answer = client.range(request).await?;
-            let elements = answer
+            let response = client.range(request).await?;
+            let elements = response
                 .kvs
                 .iter()
                 .map(|kv| text(&kv.key)[set.len()..].to_owned());
-            Ok(answered(answer.header, Reply::SetRead(elements.collect())))
+            Ok(answer_from_header(
+                response.header,
+                Reply::SetRead(elements.collect()),
+            ))
         }
         Request::LockRelease { key, .. } => {
-            let answer = client.delete_range(delete(&Keys::Key(key.clone()))).await?;
-            Ok(answered(answer.header, Reply::LockReleased))
+            let response = client.delete_range(delete(&Keys::Key(key.clone()))).await?;
+            Ok(answer_from_header(response.header, Reply::LockReleased))
         }
         Request::LeaseGrant { lease, ttl_s } => {
-            let answer = client.lease_grant(ttl_s.cast_signed(), *lease).await?;
-            Ok(answered(answer.header, lease_reply(answer.ttl)))
+            let response = client.lease_grant(ttl_s.cast_signed(), *lease).await?;
+            Ok(answer_from_header(
+                response.header,
+                lease_reply(response.ttl),
+            ))
         }
         Request::LeaseKeepAlive { lease } => {
-            let answer = client.lease_keep_alive_once(*lease).await?;
-            Ok(answered(answer.header, lease_reply(answer.ttl)))
+            let response = client.lease_keep_alive_once(*lease).await?;
+            Ok(answer_from_header(
+                response.header,
+                lease_reply(response.ttl),
+            ))
         }
         Request::LeaseTimeToLive { lease } => {
-            let answer = client.lease_time_to_live(*lease, false).await?;
+            let response = client.lease_time_to_live(*lease, false).await?;
             // The TTL is 0 in the last second, and -1 if the lease does not exist.
-            let ttl_s = if answer.ttl == 0 { 1 } else { answer.ttl };
-            Ok(answered(answer.header, lease_reply(ttl_s)))
+            let ttl_s = if response.ttl == 0 { 1 } else { response.ttl };
+            Ok(answer_from_header(response.header, lease_reply(ttl_s)))
         }
         Request::LeaseRevoke { lease } => {
-            let answer = client.lease_revoke(*lease).await?;
-            Ok(answered(answer.header, Reply::LeaseRevoked))
+            let response = client.lease_revoke(*lease).await?;
+            Ok(answer_from_header(response.header, Reply::LeaseRevoked))
         }
         Request::Watch { .. }
         | Request::LockAcquire { .. }
@@ -108,7 +127,7 @@ async fn ask(client: &Client, request: &Request) -> Result<Answer, Error> {
 }
 
 /// A response with the revision from its header.
-pub(crate) fn answered(header: Option<ResponseHeader>, reply: Reply) -> Answer {
+pub(crate) fn answer_from_header(header: Option<ResponseHeader>, reply: Reply) -> Answer {
     let revision = header.map_or(0, |header| header.revision);
     Answer {
         revision: revision.cast_unsigned(),

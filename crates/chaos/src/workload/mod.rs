@@ -6,7 +6,7 @@
 
 mod clients;
 mod execute;
-mod holders;
+mod locks_and_leases;
 mod recorder;
 mod role;
 mod undo;
@@ -23,22 +23,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::cluster::{Endpoint, config};
-pub(crate) use recorder::{Counts, OPERATIONS_DURING_FAULT_MIN, Recorder, is_of_keys};
-pub(crate) use role::{CHECKER_ADDRESS, Role};
+use crate::cluster::{Endpoint, client_config};
+pub(crate) use recorder::{OPERATIONS_DURING_FAULT_MIN, OutcomeCounts, Recorder, is_key_operation};
+pub(crate) use role::{CHECKER_ADDRESS, WorkloadRole};
 pub(crate) use undo::put_and_undo;
 
 /// Request timeout of a client. It is short so that clients of a stopped node recover quickly.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for reading all sets at the end.
-const READ_SETS_WITHIN: Duration = Duration::from_secs(60);
+const READ_SETS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before another attempt.
-const READ_SETS_PAUSE: Duration = Duration::from_millis(100);
+const READ_SETS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The kinds of requests that clients send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mix {
+pub(crate) enum RequestMix {
     /// All kinds of operations on keys.
     Everything,
     /// All operations except those on sets, whose check needs a cluster that has lost nothing.
@@ -49,13 +49,13 @@ pub(crate) enum Mix {
 
 /// The load on a cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Load {
+pub(crate) struct LoadConfig {
     /// Number of clients, without those for watches, locks and leases.
     pub(crate) clients: u32,
     /// Target rate of all clients together, in operations per second.
     pub(crate) ops_per_s: u32,
     /// The kinds of requests.
-    pub(crate) mix: Mix,
+    pub(crate) mix: RequestMix,
     /// The seed of all random choices.
     pub(crate) seed: u64,
 }
@@ -84,10 +84,10 @@ impl ClientGroup {
     }
 
     /// Stops the clients, each after its current operation.
-    async fn end(&mut self) -> anyhow::Result<()> {
+    async fn shut_down(&mut self) -> anyhow::Result<()> {
         self.stop.send_replace(true);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended??;
+        while let Some(result) = self.tasks.join_next().await {
+            result??;
         }
         Ok(())
     }
@@ -96,41 +96,54 @@ impl ClientGroup {
 impl Workload {
     /// Starts all clients. `balancer` is the balancer's URL for clients of the store.
     pub(crate) fn start(
-        load: Load,
+        load: LoadConfig,
         endpoints: &watch::Receiver<Vec<Endpoint>>,
         balancer: Option<&str>,
         recorder: &Recorder,
     ) -> Workload {
         let mut clients = ClientGroup::new();
-        let session = |index| {
-            Session::new(
+        let new_session = |index| {
+            ClientSession::new(
                 recorder,
                 endpoints,
-                Targets::of(index, balancer),
+                TargetNodes::for_client(index, balancer),
                 &clients.stop,
             )
         };
-        let pace = Duration::from_secs(1) * load.clients / load.ops_per_s.max(1);
+
+        let interval = Duration::from_secs(1) * load.clients / load.ops_per_s.max(1);
         for index in 0..load.clients {
-            let asking = clients::run(session(index), rng_of(load.seed, index), pace, load.mix);
-            clients.tasks.spawn(asking);
+            let key_client = clients::run(
+                new_session(index),
+                client_rng(load.seed, index),
+                interval,
+                load.mix,
+            );
+            clients.tasks.spawn(key_client);
         }
+
         for index in [0, 1] {
-            let locking = holders::lock(session(index), rng_of(load.seed, u32::MAX - index));
-            clients.tasks.spawn(locking);
+            let lock_client = locks_and_leases::run_lock_client(
+                new_session(index),
+                client_rng(load.seed, u32::MAX - index),
+            );
+            clients.tasks.spawn(lock_client);
         }
-        let leasing = holders::lease(session(1), rng_of(load.seed, u32::MAX - 2));
-        clients.tasks.spawn(leasing);
+        let lease_client =
+            locks_and_leases::run_lease_client(new_session(1), client_rng(load.seed, u32::MAX - 2));
+        clients.tasks.spawn(lease_client);
+
         let mut watchers = ClientGroup::new();
         for pinned in [None, Some(0)] {
-            let watching = watcher::run(
+            let watch_client = watcher::run(
                 recorder.clone(),
                 endpoints.clone(),
                 pinned,
                 watchers.stop.subscribe(),
             );
-            watchers.tasks.spawn(watching);
+            watchers.tasks.spawn(watch_client);
         }
+
         Workload {
             recorder: recorder.clone(),
             clients,
@@ -139,26 +152,26 @@ impl Workload {
     }
 
     /// Stops all clients except the watchers, each after its current operation.
-    pub(crate) async fn stop_asking(&mut self) -> anyhow::Result<()> {
-        self.clients.end().await
+    pub(crate) async fn stop_requests(&mut self) -> anyhow::Result<()> {
+        self.clients.shut_down().await
     }
 
     /// Stops the remaining clients.
     pub(crate) async fn stop(mut self) -> anyhow::Result<Recorder> {
-        self.clients.end().await?;
-        self.watchers.end().await?;
+        self.clients.shut_down().await?;
+        self.watchers.shut_down().await?;
         Ok(self.recorder)
     }
 }
 
 /// The random number generator of one client.
-fn rng_of(seed: u64, client: u32) -> StdRng {
+fn client_rng(seed: u64, client: u32) -> StdRng {
     StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(u64::from(client)))
 }
 
 /// The nodes that a client uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Targets {
+enum TargetNodes {
     /// All nodes, starting with this one.
     Any(usize),
     /// Only this node.
@@ -167,37 +180,37 @@ enum Targets {
     Balancer(String),
 }
 
-impl Targets {
+impl TargetNodes {
     /// Of six clients, two use a single node, and one uses the balancer.
-    fn of(client: u32, balancer: Option<&str>) -> Targets {
-        let place = client as usize;
-        match (place % 6, balancer) {
-            (2 | 5, _) => Targets::Only(place / 3),
-            (1, Some(url)) => Targets::Balancer(url.to_owned()),
-            _ => Targets::Any(place),
+    fn for_client(client: u32, balancer: Option<&str>) -> TargetNodes {
+        let index = client as usize;
+        match (index % 6, balancer) {
+            (2 | 5, _) => TargetNodes::Only(index / 3),
+            (1, Some(url)) => TargetNodes::Balancer(url.to_owned()),
+            _ => TargetNodes::Any(index),
         }
     }
 }
 
 /// The connection of a client to the cluster, which is updated when the nodes change.
-struct Session {
-    number: u32,
+struct ClientSession {
+    client_id: u32,
     recorder: Recorder,
-    targets: Targets,
+    targets: TargetNodes,
     endpoints: watch::Receiver<Vec<Endpoint>>,
     stop: watch::Receiver<bool>,
     client: Option<(Client, String)>,
 }
 
-impl Session {
+impl ClientSession {
     fn new(
         recorder: &Recorder,
         endpoints: &watch::Receiver<Vec<Endpoint>>,
-        targets: Targets,
+        targets: TargetNodes,
         stop: &watch::Sender<bool>,
-    ) -> Session {
-        Session {
-            number: recorder.client_number(),
+    ) -> ClientSession {
+        ClientSession {
+            client_id: recorder.next_client_id(),
             recorder: recorder.clone(),
             targets,
             endpoints: endpoints.clone(),
@@ -206,7 +219,7 @@ impl Session {
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn should_stop(&self) -> bool {
         *self.stop.borrow()
     }
 
@@ -218,61 +231,67 @@ impl Session {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
+
         let mut endpoints = self.endpoints.borrow_and_update().clone();
         let count = endpoints.len();
         let name = match &self.targets {
-            Targets::Balancer(url) => {
+            TargetNodes::Balancer(url) => {
                 endpoints = vec![Endpoint {
                     name: BALANCER_ENDPOINT.to_owned(),
                     url: url.clone(),
                 }];
                 BALANCER_ENDPOINT.to_owned()
             }
-            Targets::Any(first) => {
+            TargetNodes::Any(first) => {
                 endpoints.rotate_left(first % count);
                 ANY.to_owned()
             }
-            Targets::Only(one) => {
-                endpoints = vec![endpoints.swap_remove(one % count)];
+            TargetNodes::Only(index) => {
+                endpoints = vec![endpoints.swap_remove(index % count)];
                 endpoints[0].name.clone()
             }
         };
-        let client = client_of(&endpoints)?;
-        self.recorder.role().mark(&client);
+        let client = workload_client(&endpoints)?;
+        self.recorder.role().tag_client(&client);
 
-        let made = (client, name);
-        self.client = Some(made.clone());
-        Ok(made)
+        let connection = (client, name);
+        self.client = Some(connection.clone());
+        Ok(connection)
     }
 
     /// Executes a request, records it, and returns its outcome.
-    async fn ask(&mut self, request: Request) -> anyhow::Result<Outcome> {
+    async fn send_request(&mut self, request: Request) -> anyhow::Result<Outcome> {
         let (client, endpoint) = self.client()?;
         let start_ns = self.recorder.now_ns();
         let outcome = execute::execute(&client, &request).await;
-        self.recorder
-            .take(self.number, &endpoint, start_ns, request, outcome.clone());
+        self.recorder.record(
+            self.client_id,
+            &endpoint,
+            start_ns,
+            request,
+            outcome.clone(),
+        );
         Ok(outcome)
     }
 }
 
 /// A client with the timeouts of this workload.
-pub(crate) fn client_of(endpoints: &[Endpoint]) -> anyhow::Result<Client> {
-    let mut config = config(endpoints.iter().map(|endpoint| &endpoint.url));
+pub(crate) fn workload_client(endpoints: &[Endpoint]) -> anyhow::Result<Client> {
+    let mut config = client_config(endpoints.iter().map(|endpoint| &endpoint.url));
     config.request_timeout = REQUEST_TIMEOUT;
     config.dial_timeout = REQUEST_TIMEOUT / 4;
     Ok(Client::new(config)?)
 }
 
 /// Keeps a steady pace, without catching up after delays.
-struct Pace {
+struct Pacer {
     interval: Duration,
     next: Instant,
 }
 
-impl Pace {
-    fn new(interval: Duration) -> Pace {
-        Pace {
+impl Pacer {
+    fn new(interval: Duration) -> Pacer {
+        Pacer {
             interval,
             next: Instant::now(),
         }
@@ -289,9 +308,10 @@ impl Pace {
 /// # Errors
 /// If a set cannot be read, even after retries.
 pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> anyhow::Result<()> {
-    let client = client_of(endpoints)?;
-    let number = recorder.client_number();
-    let until = Instant::now() + READ_SETS_WITHIN;
+    let client = workload_client(endpoints)?;
+    let client_id = recorder.next_client_id();
+    let deadline = Instant::now() + READ_SETS_TIMEOUT;
+
     for epoch in 0..=clients::epoch_at(recorder.now_ns()) {
         let request = Request::SetRead {
             set: clients::set_name(recorder, epoch),
@@ -300,16 +320,17 @@ pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> an
         loop {
             let start_ns = recorder.now_ns();
             let outcome = execute::execute(&client, &request).await;
-            recorder.take(number, ANY, start_ns, request.clone(), outcome.clone());
+            recorder.record(client_id, ANY, start_ns, request.clone(), outcome.clone());
+
             match outcome {
                 Outcome::Ok(_) => break,
                 Outcome::Failed(error) | Outcome::Unknown(error) => {
                     anyhow::ensure!(
-                        Instant::now() < until,
+                        Instant::now() < deadline,
                         "not possible within {} s; last error: {error}",
-                        READ_SETS_WITHIN.as_secs()
+                        READ_SETS_TIMEOUT.as_secs()
                     );
-                    tokio::time::sleep(READ_SETS_PAUSE).await;
+                    tokio::time::sleep(READ_SETS_RETRY_INTERVAL).await;
                 }
             }
         }
@@ -331,17 +352,19 @@ pub(crate) async fn read_all_at(
         serializable: true,
         revision: Some(revision),
     };
-    let mut config = config(endpoints.iter().map(|endpoint| &endpoint.url));
-    config.request_timeout = READ_SETS_WITHIN;
+    let mut config = client_config(endpoints.iter().map(|endpoint| &endpoint.url));
+    config.request_timeout = READ_SETS_TIMEOUT;
+
     let start_ns = recorder.now_ns();
     let mut outcome = execute::execute(&Client::new(config)?, &request).await;
     match &mut outcome {
         // Leases may have expired since, in revisions that the history has for other writes.
-        Outcome::Ok(answer) => answer.revision = revision,
+        Outcome::Ok(response) => response.revision = revision,
         Outcome::Failed(error) | Outcome::Unknown(error) => {
             anyhow::bail!("cannot read revision {revision}: {error}")
         }
     }
-    recorder.take(recorder.client_number(), ANY, start_ns, request, outcome);
+
+    recorder.record(recorder.next_client_id(), ANY, start_ns, request, outcome);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Records the history of a run.
 
-use super::role::Role;
+use super::role::WorkloadRole;
 use crate::cluster::LOAD_PREFIX;
 use crate::gaps::PauseDetector;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) const OPERATIONS_DURING_FAULT_MIN: usize = 30;
 
 /// Whether this is an operation of the clients that keep up the load. The clients of locks and
 /// leases have their own pace, and watches last as long as the run.
-pub(crate) fn is_of_keys(request: &Request) -> bool {
+pub(crate) fn is_key_operation(request: &Request) -> bool {
     match request {
         Request::Put { lease, .. } => lease.is_none(),
         Request::Read { .. }
@@ -38,7 +38,7 @@ pub(crate) fn is_of_keys(request: &Request) -> bool {
 
 /// The number of operations by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Counts {
+pub(crate) struct OutcomeCounts {
     /// Executed and answered.
     pub(crate) ok: u64,
     /// Certainly not executed.
@@ -47,7 +47,7 @@ pub(crate) struct Counts {
     pub(crate) unknown: u64,
 }
 
-impl Counts {
+impl OutcomeCounts {
     /// The number of all operations.
     pub(crate) fn total(self) -> u64 {
         self.ok + self.failed + self.unknown
@@ -66,35 +66,39 @@ impl Counts {
 /// Collects the records of all clients, with times from the same clock. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Recorder {
-    shared: Arc<Shared>,
+    shared: Arc<RecorderState>,
 }
 
-struct Shared {
+struct RecorderState {
     prefix: String,
-    role: Role,
-    began: Instant,
+    role: WorkloadRole,
+    started: Instant,
     records: Mutex<Vec<Record>>,
-    clients: AtomicU32,
-    values: AtomicU64,
+    next_client_id: AtomicU32,
+    next_unique_id: AtomicU64,
     pauses: PauseDetector,
 }
 
 impl Recorder {
     /// Starts an empty history.
     pub(crate) fn new() -> Recorder {
-        Recorder::below(LOAD_PREFIX, Role::ChaosRun, PauseDetector::default())
+        Recorder::with_prefix(
+            LOAD_PREFIX,
+            WorkloadRole::ChaosRun,
+            PauseDetector::default(),
+        )
     }
 
     /// Starts an empty history of keys below a prefix. `pauses` learns of every acknowledged write.
-    pub(crate) fn below(prefix: &str, role: Role, pauses: PauseDetector) -> Recorder {
+    pub(crate) fn with_prefix(prefix: &str, role: WorkloadRole, pauses: PauseDetector) -> Recorder {
         Recorder {
-            shared: Arc::new(Shared {
+            shared: Arc::new(RecorderState {
                 prefix: format!("{prefix}{:08x}/", rand::random::<u32>()),
                 role,
-                began: Instant::now(),
+                started: Instant::now(),
                 records: Mutex::default(),
-                clients: AtomicU32::new(1),
-                values: AtomicU64::new(1),
+                next_client_id: AtomicU32::new(1),
+                next_unique_id: AtomicU64::new(1),
                 pauses,
             }),
         }
@@ -107,27 +111,27 @@ impl Recorder {
     }
 
     /// What the workload runs for.
-    pub(super) fn role(&self) -> Role {
+    pub(super) fn role(&self) -> WorkloadRole {
         self.shared.role
     }
 
     /// Nanoseconds since the run began.
     pub(crate) fn now_ns(&self) -> u64 {
-        u64::try_from(self.shared.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.shared.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// A new unique number for a client.
-    pub(crate) fn client_number(&self) -> u32 {
-        self.shared.clients.fetch_add(1, Ordering::Relaxed)
+    pub(crate) fn next_client_id(&self) -> u32 {
+        self.shared.next_client_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// A new unique number for a value or a watch.
-    pub(crate) fn unique(&self) -> u64 {
-        self.shared.values.fetch_add(1, Ordering::Relaxed)
+    pub(crate) fn next_unique_id(&self) -> u64 {
+        self.shared.next_unique_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Adds a record that ends now.
-    pub(crate) fn take(
+    pub(crate) fn record(
         &self,
         client: u32,
         endpoint: &str,
@@ -143,13 +147,14 @@ impl Recorder {
             request,
             outcome,
         };
-        let ended = self.shared.began + Duration::from_nanos(record.end_ns);
-        self.shared.pauses.note(&record, ended);
+
+        let ended = self.shared.started + Duration::from_nanos(record.end_ns);
+        self.shared.pauses.observe(&record, ended);
         self.shared.records.lock().push(record);
     }
 
     /// The number of operations that were certainly executed.
-    pub(crate) fn successes(&self) -> u64 {
+    pub(crate) fn success_count(&self) -> u64 {
         let records = self.shared.records.lock();
         records
             .iter()
@@ -161,7 +166,9 @@ impl Recorder {
     pub(crate) fn key_operations_since(&self, start_ns: u64) -> usize {
         let records = self.shared.records.lock();
         let recent = records.iter().filter(|record| record.start_ns >= start_ns);
-        recent.filter(|record| is_of_keys(&record.request)).count()
+        recent
+            .filter(|record| is_key_operation(&record.request))
+            .count()
     }
 
     /// All records, sorted by start time.

@@ -13,26 +13,26 @@ const CHECKER_LEASE_TAG: i64 = 0x7e57_c0de;
 
 /// What a workload runs for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum WorkloadRole {
     /// Nobody else touches its keys and leases.
     ChaosRun,
     /// The visitor may change anything.
     DemoChecker,
 }
 
-impl Role {
+impl WorkloadRole {
     /// Marks the writes of a new client.
-    pub(super) fn mark(self, client: &Client) {
-        if self == Role::DemoChecker {
+    pub(super) fn tag_client(self, client: &Client) {
+        if self == WorkloadRole::DemoChecker {
             set_forwarded_for(client, CHECKER_ADDRESS);
         }
     }
 
     /// The ID for a new lease.
-    pub(super) fn lease_id(self, rng: &mut StdRng) -> i64 {
+    pub(super) fn new_lease_id(self, rng: &mut StdRng) -> i64 {
         match self {
-            Role::ChaosRun => rng.random_range(1..i64::MAX),
-            Role::DemoChecker => (CHECKER_LEASE_TAG << 32) | i64::from(rng.random::<u32>()),
+            WorkloadRole::ChaosRun => rng.random_range(1..i64::MAX),
+            WorkloadRole::DemoChecker => (CHECKER_LEASE_TAG << 32) | i64::from(rng.random::<u32>()),
         }
     }
 }

@@ -6,31 +6,36 @@ use kv_client::{Client, Error, Rewrite};
 use quorate_checkers::history::{Answer, Keys, Outcome, Reply, Request};
 
 use super::{Recorder, execute::execute};
-use crate::{cluster::Node, finding::Obstacle};
+use crate::{cluster::Node, harness_check::HarnessError};
 
 /// Creates a key through one node, undoes that, and undoes the undo.
 pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Result<()> {
-    let client = node.slow_client()?;
-    let number = recorder.client_number();
+    let client = node.long_timeout_client()?;
+    let client_id = recorder.next_client_id();
     let record = |start_ns, request, outcome: Outcome| {
-        recorder.take(number, &node.name, start_ns, request, outcome.clone());
+        recorder.record(client_id, &node.name, start_ns, request, outcome.clone());
         match outcome {
-            Outcome::Ok(answer) => Ok(answer),
+            Outcome::Ok(response) => Ok(response),
             Outcome::Failed(error) => bail!("{error}"),
-            Outcome::Unknown(error) => bail!(Obstacle(format!("the outcome is unknown: {error}"))),
+            Outcome::Unknown(error) => {
+                bail!(HarnessError(format!("the outcome is unknown: {error}")))
+            }
         }
     };
-    let key = format!("{}undo/{number}", recorder.prefix());
+
+    let key = format!("{}undo/{client_id}", recorder.prefix());
     let put = Request::Put {
         key: key.clone(),
-        value: recorder.unique().to_string(),
+        value: recorder.next_unique_id().to_string(),
         lease: None,
     };
     let delete = Request::Delete {
         keys: Keys::Key(key),
     };
+
     let start_ns = recorder.now_ns();
     let mut revision = record(start_ns, put.clone(), execute(&client, &put).await)?.revision;
+
     for (effect, reply) in [(delete, Reply::Delete { deleted: 1 }), (put, Reply::Put)] {
         let start_ns = recorder.now_ns();
         revision = record(start_ns, effect, undo(&client, revision, reply).await?)?.revision;

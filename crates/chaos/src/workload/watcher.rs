@@ -12,54 +12,55 @@ use quorate_checkers::wire::{key_value, span, text};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Recorder, client_of};
+use super::{Recorder, workload_client};
 use crate::cluster::Endpoint;
 
 /// The watch is reopened after this time, to limit the size of a record.
-const RENEW_AFTER: Duration = Duration::from_secs(20);
+const REOPEN_INTERVAL: Duration = Duration::from_secs(20);
 /// How long the watch continues after the other clients have stopped.
-const LISTEN_ON: Duration = Duration::from_secs(2);
+const DRAIN_DURATION: Duration = Duration::from_secs(2);
 /// Pause before another attempt to open the watch.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A record of the watch in progress.
-struct Opening {
+struct PendingRecord {
     start_ns: u64,
     start_revision: Option<u64>,
     endpoint: String,
-    created: u64,
+    created_revision: u64,
     responses: Vec<WatchResponse>,
 }
 
 struct Watcher {
     recorder: Recorder,
-    number: u32,
+    client_id: u32,
     /// The number of the watch in the history.
-    watch: u64,
+    watch_id: u64,
     endpoints: watch::Receiver<Vec<Endpoint>>,
     /// The index of the only node to use; `None` to use any node.
-    pinned: Option<usize>,
+    pinned_node: Option<usize>,
     stop: watch::Receiver<bool>,
 }
 
-/// Watches all keys until `stop` is set, and for [`LISTEN_ON`] after that.
+/// Watches all keys until `stop` is set, and for [`DRAIN_DURATION`] after that.
 pub(super) async fn run(
     recorder: Recorder,
     endpoints: watch::Receiver<Vec<Endpoint>>,
-    pinned: Option<usize>,
+    pinned_node: Option<usize>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let mut watcher = Watcher {
-        number: recorder.client_number(),
-        watch: recorder.unique(),
+        client_id: recorder.next_client_id(),
+        watch_id: recorder.next_unique_id(),
         recorder,
         endpoints,
-        pinned,
+        pinned_node,
         stop,
     };
-    let mut from = None;
+
+    let mut start_revision = None;
     while !*watcher.stop.borrow() {
-        from = watcher.once(from).await?;
+        start_revision = watcher.watch_once(start_revision).await?;
     }
     Ok(())
 }
@@ -67,71 +68,80 @@ pub(super) async fn run(
 impl Watcher {
     /// Opens the watch and records it until it is reopened. Returns the revision at which it
     /// continues.
-    async fn once(&mut self, from: Option<u64>) -> anyhow::Result<Option<u64>> {
+    async fn watch_once(&mut self, start_revision: Option<u64>) -> anyhow::Result<Option<u64>> {
         let (client, endpoint) = self.client()?;
         let start_ns = self.recorder.now_ns();
         let (key, range_end) = span(&self.keys());
         let create = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
-            start_revision: from.unwrap_or(0).cast_signed(),
+            start_revision: start_revision.unwrap_or(0).cast_signed(),
             prev_kv: true,
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
+
         let mut watch = match client.watch(create).await {
             Ok(watch) => watch,
             Err(error) => {
-                let request = self.request(from);
+                let request = self.request(start_revision);
                 let outcome = Outcome::Failed(error.to_string());
                 self.recorder
-                    .take(self.number, &endpoint, start_ns, request, outcome);
-                tokio::time::sleep(PAUSE).await;
-                return Ok(from);
+                    .record(self.client_id, &endpoint, start_ns, request, outcome);
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                return Ok(start_revision);
             }
         };
-        let mut opening = Opening {
+
+        let mut pending = PendingRecord {
             start_ns,
-            start_revision: from,
+            start_revision,
             endpoint,
-            created: watch.created_revision().cast_unsigned(),
+            created_revision: watch.created_revision().cast_unsigned(),
             responses: Vec::new(),
         };
-        let end = self.follow(&mut watch, &mut opening).await;
-        let next = match end {
+        let end = self.receive_responses(&mut watch, &mut pending).await;
+
+        let next_revision = match end {
             WatchEnd::Compacted { compact_revision } => compact_revision,
             _ => watch.next_revision().cast_unsigned(),
         };
-        self.close(opening, end);
-        Ok(Some(next))
+        self.finish_record(pending, end);
+        Ok(Some(next_revision))
     }
 
-    async fn follow(&mut self, watch: &mut Watch, opening: &mut Opening) -> WatchEnd {
-        let until = Instant::now() + RENEW_AFTER;
+    async fn receive_responses(
+        &mut self,
+        watch: &mut Watch,
+        pending: &mut PendingRecord,
+    ) -> WatchEnd {
+        let reopen_at = Instant::now() + REOPEN_INTERVAL;
         let mut stop = self.stop.clone();
-        let over = async move {
+        let time_to_close = async move {
             let stop_requested = async { stop.wait_for(|stop| *stop).await.is_ok() };
-            if let Ok(true) = tokio::time::timeout_at(until, stop_requested).await {
-                tokio::time::sleep(LISTEN_ON).await;
+            if let Ok(true) = tokio::time::timeout_at(reopen_at, stop_requested).await {
+                tokio::time::sleep(DRAIN_DURATION).await;
             }
         };
-        let mut over = std::pin::pin!(over);
+        let mut time_to_close = std::pin::pin!(time_to_close);
+
         loop {
             let item = tokio::select! {
                 item = watch.next() => item,
-                () = &mut over => return WatchEnd::Closed,
+                () = &mut time_to_close => return WatchEnd::Closed,
             };
+
             let at_ns = self.recorder.now_ns();
             match item {
                 Some(Ok(WatchItem::Events { events, revision })) => {
-                    opening.responses.push(WatchResponse {
+                    pending.responses.push(WatchResponse {
                         at_ns,
                         revision: revision.cast_unsigned(),
-                        events: events.into_iter().map(event).collect(),
+                        events: events.into_iter().map(to_history_event).collect(),
                     })
                 }
                 Some(Ok(WatchItem::Progress { revision })) => {
-                    opening.responses.push(WatchResponse {
+                    pending.responses.push(WatchResponse {
                         at_ns,
                         revision: revision.cast_unsigned(),
                         events: Vec::new(),
@@ -139,18 +149,18 @@ impl Watcher {
                 }
                 Some(Ok(WatchItem::Interrupted { reason })) => {
                     let start_revision = Some(watch.next_revision().cast_unsigned());
-                    let next = Opening {
+                    let next = PendingRecord {
                         start_ns: at_ns,
                         start_revision,
-                        endpoint: opening.endpoint.clone(),
-                        created: 0,
+                        endpoint: pending.endpoint.clone(),
+                        created_revision: 0,
                         responses: Vec::new(),
                     };
-                    self.close(std::mem::replace(opening, next), WatchEnd::Broken(reason));
+                    self.finish_record(std::mem::replace(pending, next), WatchEnd::Broken(reason));
                 }
                 Some(Ok(WatchItem::Resumed { revision, endpoint })) => {
-                    opening.created = revision.cast_unsigned().saturating_sub(1);
-                    opening.endpoint = self.name_of(&endpoint);
+                    pending.created_revision = revision.cast_unsigned().saturating_sub(1);
+                    pending.endpoint = self.node_name(&endpoint);
                 }
                 Some(Ok(_)) => {}
                 Some(Err(Error::Compacted { revision })) => {
@@ -163,19 +173,20 @@ impl Watcher {
         }
     }
 
-    fn close(&self, opening: Opening, end: WatchEnd) {
-        let request = self.request(opening.start_revision);
+    fn finish_record(&self, pending: PendingRecord, end: WatchEnd) {
+        let request = self.request(pending.start_revision);
         let outcome = Outcome::Ok(Answer {
-            revision: opening.created,
+            revision: pending.created_revision,
             reply: Reply::Watch {
-                responses: opening.responses,
+                responses: pending.responses,
                 end,
             },
         });
-        self.recorder.take(
-            self.number,
-            &opening.endpoint,
-            opening.start_ns,
+
+        self.recorder.record(
+            self.client_id,
+            &pending.endpoint,
+            pending.start_ns,
             request,
             outcome,
         );
@@ -188,7 +199,7 @@ impl Watcher {
 
     fn request(&self, start_revision: Option<u64>) -> Request {
         Request::Watch {
-            watch: self.watch,
+            watch: self.watch_id,
             keys: self.keys(),
             start_revision,
             prev_kv: true,
@@ -196,7 +207,7 @@ impl Watcher {
     }
 
     /// The name of the node at `host:port`.
-    fn name_of(&self, address: &str) -> String {
+    fn node_name(&self, address: &str) -> String {
         let endpoints = self.endpoints.borrow();
         let endpoint = endpoints
             .iter()
@@ -206,20 +217,24 @@ impl Watcher {
 
     fn client(&mut self) -> anyhow::Result<(Client, String)> {
         let endpoints = self.endpoints.borrow_and_update().clone();
-        match self.pinned {
-            None => Ok((client_of(&endpoints)?, ANY.to_owned())),
-            Some(place) => {
-                let endpoint = endpoints[place % endpoints.len()].clone();
-                Ok((client_of(std::slice::from_ref(&endpoint))?, endpoint.name))
+        match self.pinned_node {
+            None => Ok((workload_client(&endpoints)?, ANY.to_owned())),
+            Some(index) => {
+                let endpoint = endpoints[index % endpoints.len()].clone();
+                Ok((
+                    workload_client(std::slice::from_ref(&endpoint))?,
+                    endpoint.name,
+                ))
             }
         }
     }
 }
 
-fn event(event: mvccpb::Event) -> Event {
+fn to_history_event(event: mvccpb::Event) -> Event {
     let deleted = event.r#type() == EventType::Delete;
     let kv = event.kv.unwrap_or_default();
     let prev = event.prev_kv.map(key_value);
+
     if deleted {
         Event::Delete {
             key: text(&kv.key),

@@ -1,4 +1,4 @@
-//! The faults of the balancer and the web apps. Each lasts at least for `hold`, and is undone
+//! The faults of the balancer and the web apps. Each lasts at least for `duration`, and is undone
 //! before it returns.
 
 use std::time::Duration;
@@ -6,28 +6,36 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tokio::time::sleep;
 
-use super::launcher::Urls;
-use super::server::{Runner, WebApp};
-use super::servers::{Scaling, Servers};
+use super::launcher::BalancerUrls;
+use super::server::{ServerRuntime, WebApp};
+use super::servers::{FrontendServers, ScalingMethod};
 use crate::cluster::compose::WEB_SERVICE;
-use crate::cluster::node::State;
-use crate::finding::Obstacle;
+use crate::cluster::node::RunState;
+use crate::harness_check::HarnessError;
 
 /// The name of a web app that is added as a process.
-const ADDED: &str = "web-added";
+const ADDED_WEB_APP_NAME: &str = "web-added";
 
-impl Servers {
-    pub(crate) async fn kill_web_app(&mut self, name: &str, hold: Duration) -> anyhow::Result<()> {
-        let web_app = self.web_app(name)?;
+impl FrontendServers {
+    pub(crate) async fn kill_web_app(
+        &mut self,
+        name: &str,
+        duration: Duration,
+    ) -> anyhow::Result<()> {
+        let web_app = self.web_app_mut(name)?;
         web_app.server.kill().await?;
-        sleep(hold).await;
+        sleep(duration).await;
         web_app.resume()
     }
 
-    pub(crate) async fn pause_web_app(&mut self, name: &str, hold: Duration) -> anyhow::Result<()> {
-        let web_app = self.web_app(name)?;
+    pub(crate) async fn pause_web_app(
+        &mut self,
+        name: &str,
+        duration: Duration,
+    ) -> anyhow::Result<()> {
+        let web_app = self.web_app_mut(name)?;
         web_app.server.set_paused(true)?;
-        sleep(hold).await;
+        sleep(duration).await;
         web_app.resume()
     }
 
@@ -35,84 +43,88 @@ impl Servers {
     pub(crate) async fn remove_web_app(
         &mut self,
         name: &str,
-        hold: Duration,
+        duration: Duration,
     ) -> anyhow::Result<()> {
-        let web_app = self.web_app(name)?;
+        let web_app = self.web_app_mut(name)?;
         web_app.server.terminate().await?;
 
         if !web_app.server.restarts_automatically() {
             let address = web_app.address.clone();
-            self.until_unused(&address).await?;
+            self.wait_until_unused(&address).await?;
         }
-        sleep(hold).await;
+        sleep(duration).await;
         self.resume()
     }
 
     /// Starts another web app, lets it serve visitors, and removes it.
-    pub(crate) async fn add_web_app(&mut self, hold: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn add_web_app(&mut self, duration: Duration) -> anyhow::Result<()> {
         let added = match &self.scaling {
-            Scaling::Process(launcher, port) => launcher.web_app(ADDED, *port, &self.urls)?,
-            Scaling::Compose(project) => WebApp::in_container(project.scale_up(WEB_SERVICE)?)?,
+            ScalingMethod::Process(launcher, port) => {
+                launcher.start_web_app(ADDED_WEB_APP_NAME, *port, &self.urls)?
+            }
+            ScalingMethod::Compose(project) => {
+                WebApp::from_container(project.scale_up(WEB_SERVICE)?)?
+            }
         };
-        self.added = Some(added);
-        self.until_ready().await?;
+        self.added_web_app = Some(added);
+        self.wait_until_ready().await?;
 
-        sleep(hold).await;
-        self.remove_added().await
+        sleep(duration).await;
+        self.remove_added_web_app().await
     }
 
     /// Removes the web app that the run has added, if there is one.
-    pub(crate) async fn remove_added(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn remove_added_web_app(&mut self) -> anyhow::Result<()> {
         let Some(WebApp {
             mut server,
             address,
-        }) = self.added.take()
+        }) = self.added_web_app.take()
         else {
             return Ok(());
         };
 
         let stopped = match server.state {
-            State::Down => Ok(()),
-            State::Up | State::Paused => server.terminate().await,
+            RunState::Down => Ok(()),
+            RunState::Up | RunState::Paused => server.terminate().await,
         };
-        if let Runner::Container(container) = &server.runner {
+        if let ServerRuntime::Container(container) = &server.runtime {
             container.remove()?;
         }
         stopped?;
-        self.until_unused(&address).await
+        self.wait_until_unused(&address).await
     }
 
-    pub(crate) async fn kill_balancer(&mut self, hold: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn kill_balancer(&mut self, duration: Duration) -> anyhow::Result<()> {
         self.balancer.kill().await?;
-        sleep(hold).await;
+        sleep(duration).await;
         self.balancer.start()?;
         self.check_balancer_address()?;
 
         // The return of the clients is part of the fault.
-        sleep(hold).await;
+        sleep(duration).await;
         Ok(())
     }
 
     /// Stops the balancer with SIGTERM, and starts it as soon as it has exited.
-    pub(crate) async fn restart_balancer(&mut self, hold: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn restart_balancer(&mut self, duration: Duration) -> anyhow::Result<()> {
         self.balancer.restart().await?;
         self.check_balancer_address()?;
-        sleep(hold).await;
+        sleep(duration).await;
         Ok(())
     }
 
     fn check_balancer_address(&self) -> anyhow::Result<()> {
-        if let Runner::Container(container) = &self.balancer.runner {
-            let moved = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";
+        if let ServerRuntime::Container(container) = &self.balancer.runtime {
+            let message = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";
             ensure!(
-                Urls::of(container)? == self.urls,
-                Obstacle(moved.to_owned())
+                BalancerUrls::from_container(container)? == self.urls,
+                HarnessError(message.to_owned())
             );
         }
         Ok(())
     }
 
-    fn web_app(&mut self, name: &str) -> anyhow::Result<&mut WebApp> {
+    fn web_app_mut(&mut self, name: &str) -> anyhow::Result<&mut WebApp> {
         let web_app = self
             .web_apps
             .iter_mut()

@@ -5,21 +5,21 @@ use std::path::PathBuf;
 use kv_process::child::{Program, Restartable};
 use kv_process::ports;
 
-use super::server::{Runner, Server, WebApp};
+use super::server::{Server, ServerRuntime, WebApp};
 use crate::cluster::container::Container;
 use crate::cluster::node::credentials;
 
 /// The URLs of a balancer's listeners.
 #[derive(PartialEq, Eq)]
-pub(super) struct Urls {
+pub(super) struct BalancerUrls {
     pub(super) client: String,
     pub(super) http: String,
     pub(super) stats: String,
 }
 
-impl Urls {
-    pub(super) fn of(container: &Container) -> anyhow::Result<Urls> {
-        Ok(Urls {
+impl BalancerUrls {
+    pub(super) fn from_container(container: &Container) -> anyhow::Result<BalancerUrls> {
+        Ok(BalancerUrls {
             client: container.url(2379)?,
             http: container.url(8080)?,
             stats: container.url(8404)?,
@@ -28,17 +28,17 @@ impl Urls {
 }
 
 /// What the servers that a run starts have in common.
-pub(super) struct Launcher {
+pub(super) struct ServerLauncher {
     pub(super) binary: PathBuf,
     pub(super) log_dir: PathBuf,
 }
 
-impl Launcher {
+impl ServerLauncher {
     /// Starts a balancer for the nodes with these client URLs, which are separated by commas.
-    pub(super) fn balancer(&self, seeds: &str) -> anyhow::Result<(Server, Urls)> {
-        let first = ports::reserve(3)?;
+    pub(super) fn start_balancer(&self, seeds: &str) -> anyhow::Result<(Server, BalancerUrls)> {
+        let first_port = ports::reserve(3)?;
         let [client, http, stats] =
-            [first, first + 1, first + 2].map(|port| format!("127.0.0.1:{port}"));
+            [first_port, first_port + 1, first_port + 2].map(|port| format!("127.0.0.1:{port}"));
         let flags = [
             ["--listen-client", &client],
             ["--listen-http", &http],
@@ -55,7 +55,7 @@ impl Launcher {
             [client, http, stats].map(|address| format!("http://{address}"));
         Ok((
             server,
-            Urls {
+            BalancerUrls {
                 client,
                 http,
                 stats,
@@ -64,7 +64,12 @@ impl Launcher {
     }
 
     /// Starts a web app, which reaches the store through the balancer.
-    pub(super) fn web_app(&self, name: &str, port: u16, balancer: &Urls) -> anyhow::Result<WebApp> {
+    pub(super) fn start_web_app(
+        &self,
+        name: &str,
+        port: u16,
+        balancer: &BalancerUrls,
+    ) -> anyhow::Result<WebApp> {
         let address = format!("127.0.0.1:{port}");
         let flags = [
             ["--listen", &address],
@@ -98,6 +103,6 @@ impl Launcher {
             running: None,
         };
         process.start()?;
-        Ok(Server::new(name, Runner::Process(Box::new(process))))
+        Ok(Server::new(name, ServerRuntime::Process(Box::new(process))))
     }
 }

@@ -7,7 +7,7 @@ mod server;
 mod servers;
 mod setup;
 
-pub(crate) use servers::Servers;
+pub(crate) use servers::FrontendServers;
 
 /// Where clients and visitors reach the balancer. The URLs stay the same during a run.
 #[derive(Debug, Clone)]
@@ -17,25 +17,25 @@ pub(crate) struct Frontend {
     /// The URL of the form, if there are web apps as well.
     pub(crate) form_url: Option<String>,
     /// Why there is no form.
-    pub(crate) absent: Option<String>,
+    pub(crate) no_form_reason: Option<String>,
 }
 
 impl Frontend {
     /// For a run that has no balancer, for this reason.
-    pub(super) fn none(reason: &str) -> Frontend {
+    pub(super) fn absent(reason: &str) -> Frontend {
         Frontend {
             client_url: None,
             form_url: None,
-            absent: Some(reason.to_owned()),
+            no_form_reason: Some(reason.to_owned()),
         }
     }
 
-    pub(super) fn of(servers: &Servers) -> Frontend {
+    pub(super) fn from_servers(servers: &FrontendServers) -> Frontend {
         let has_form = !servers.web_apps.is_empty();
         Frontend {
             client_url: Some(servers.urls.client.clone()),
             form_url: has_form.then(|| servers.urls.http.clone()),
-            absent: (!has_form).then(|| "the cluster has no web apps".to_owned()),
+            no_form_reason: (!has_form).then(|| "the cluster has no web apps".to_owned()),
         }
     }
 }

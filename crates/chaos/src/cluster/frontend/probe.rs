@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 /// Timeout for a request. On an overloaded machine, a server may be slow without having failed.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The part of the balancer's `/stats.json` that a run needs.
 #[derive(Deserialize)]
@@ -26,14 +26,14 @@ struct Backend {
 
 /// An HTTP client that connects anew for each request, so that a response shows that the server
 /// accepts connections.
-pub(super) struct Probe(reqwest::Client);
+pub(super) struct HttpProbe(reqwest::Client);
 
-impl Probe {
-    pub(super) fn new() -> anyhow::Result<Probe> {
+impl HttpProbe {
+    pub(super) fn new() -> anyhow::Result<HttpProbe> {
         let builder = reqwest::Client::builder()
             .no_proxy()
             .pool_max_idle_per_host(0);
-        Ok(Probe(builder.timeout(ANSWER_WITHIN).build()?))
+        Ok(HttpProbe(builder.timeout(REQUEST_TIMEOUT).build()?))
     }
 
     /// The body of a successful response.
@@ -53,6 +53,7 @@ impl Probe {
         let stats: Stats =
             serde_json::from_str(&self.get(&format!("{stats_url}/stats.json")).await?)?;
         let backends = stats.pools.into_iter().flat_map(|pool| pool.backends);
+
         // A backend stays half open until it gets a request, and there are none before the load
         // starts.
         let usable =

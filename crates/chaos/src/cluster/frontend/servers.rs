@@ -4,55 +4,55 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use super::launcher::{Launcher, Urls};
-use super::probe::Probe;
-use super::server::{Runner, Server, WebApp};
-use crate::cluster::compose::Project;
+use super::launcher::{BalancerUrls, ServerLauncher};
+use super::probe::HttpProbe;
+use super::server::{Server, ServerRuntime, WebApp};
+use crate::cluster::compose::ComposeProject;
 
 /// Timeout until the balancer has noticed a change, and every server is ready.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two checks.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a further web app is started.
-pub(super) enum Scaling {
+pub(super) enum ScalingMethod {
     /// As a child of this process, on this port.
-    Process(Launcher, u16),
+    Process(ServerLauncher, u16),
     /// As another replica of its service.
-    Compose(Project),
+    Compose(ComposeProject),
 }
 
 /// A balancer and the web apps behind it, of which there may be none.
-pub(crate) struct Servers {
+pub(crate) struct FrontendServers {
     pub(super) balancer: Server,
-    pub(super) urls: Urls,
+    pub(super) urls: BalancerUrls,
     /// The web apps that were there when the run began.
     pub(super) web_apps: Vec<WebApp>,
     /// The web app that the current fault has added.
-    pub(super) added: Option<WebApp>,
-    pub(super) scaling: Scaling,
-    probe: Probe,
+    pub(super) added_web_app: Option<WebApp>,
+    pub(super) scaling: ScalingMethod,
+    probe: HttpProbe,
 }
 
-impl Servers {
+impl FrontendServers {
     pub(super) fn new(
         balancer: Server,
-        urls: Urls,
+        urls: BalancerUrls,
         web_apps: Vec<WebApp>,
-        scaling: Scaling,
-    ) -> anyhow::Result<Servers> {
-        Ok(Servers {
+        scaling: ScalingMethod,
+    ) -> anyhow::Result<FrontendServers> {
+        Ok(FrontendServers {
             balancer,
             urls,
             web_apps,
-            added: None,
+            added_web_app: None,
             scaling,
-            probe: Probe::new()?,
+            probe: HttpProbe::new()?,
         })
     }
 
     pub(crate) fn web_app_names(&self) -> Vec<String> {
-        let web_apps = self.web_apps.iter().chain(&self.added);
+        let web_apps = self.web_apps.iter().chain(&self.added_web_app);
         web_apps
             .map(|web_app| web_app.server.name.clone())
             .collect()
@@ -63,21 +63,21 @@ impl Servers {
     }
 
     /// Waits until every server is ready, and the balancer sends requests to every web app.
-    pub(crate) async fn until_ready(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
-            self.all().try_for_each(Server::check_alive)?;
+            self.servers_mut().try_for_each(Server::check_alive)?;
             match self.check_ready().await {
                 Ok(()) => return Ok(()),
-                Err(error) if started.elapsed() > READY_WITHIN => return Err(error),
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     async fn check_ready(&self) -> anyhow::Result<()> {
         let usable = self.usable_backends().await?;
-        for WebApp { server, address } in self.web_apps.iter().chain(&self.added) {
+        for WebApp { server, address } in self.web_apps.iter().chain(&self.added_web_app) {
             let ready = self.probe.get(&format!("http://{address}/readyz")).await;
             ready.with_context(|| format!("{} is not ready", server.name))?;
             ensure!(
@@ -93,14 +93,14 @@ impl Servers {
 
     /// Waits until the balancer sends no more requests to the address of a web app that has
     /// stopped.
-    pub(super) async fn until_unused(&self, address: &String) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_unused(&self, address: &String) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.usable_backends().await?.contains(address) {
             ensure!(
-                started.elapsed() < READY_WITHIN,
+                started.elapsed() < READY_TIMEOUT,
                 "the balancer still sends requests to the removed web app at {address}"
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -117,17 +117,17 @@ impl Servers {
     }
 
     /// Kills the servers that are children of this process.
-    pub(crate) async fn end(&mut self) -> anyhow::Result<()> {
-        for server in self.all() {
-            if let Runner::Process(process) = &mut server.runner {
+    pub(crate) async fn shut_down(&mut self) -> anyhow::Result<()> {
+        for server in self.servers_mut() {
+            if let ServerRuntime::Process(process) = &mut server.runtime {
                 process.kill().await?;
             }
         }
         Ok(())
     }
 
-    fn all(&mut self) -> impl Iterator<Item = &mut Server> {
-        let web_apps = self.web_apps.iter_mut().chain(&mut self.added);
+    fn servers_mut(&mut self) -> impl Iterator<Item = &mut Server> {
+        let web_apps = self.web_apps.iter_mut().chain(&mut self.added_web_app);
         web_apps
             .map(|web_app| &mut web_app.server)
             .chain([&mut self.balancer])

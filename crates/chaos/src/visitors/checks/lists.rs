@@ -8,26 +8,30 @@ use std::collections::BTreeSet;
 use crate::visitors::history::{ListUpdate, SiteHistory, StoredName, StoredNames, UpdateSource};
 
 /// One line per violation.
-pub(super) fn violations(history: &SiteHistory, stored: &StoredNames) -> Vec<String> {
+pub(super) fn find_violations(history: &SiteHistory, stored: &StoredNames) -> Vec<String> {
     let mut by_revision: Vec<_> = stored.names.iter().collect();
     by_revision.sort_by_key(|(_, entry)| entry.revision);
 
     let mut violations = Vec::new();
     for (number, updates) in (1..).zip(&history.lists) {
         let mut problems = Vec::new();
-        let mut delivered = 0;
+        let mut delivered_count = 0;
         for update in updates {
-            let existing =
+            let existing_count =
                 by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
             let first = match update.source {
                 UpdateSource::Page { .. } => 0,
-                UpdateSource::Event => existing.min(delivered),
+                UpdateSource::Event => existing_count.min(delivered_count),
             };
-            problems.extend(compare(update, &by_revision[first..existing], stored));
-            delivered = existing;
+            problems.extend(compare_rows(
+                update,
+                &by_revision[first..existing_count],
+                stored,
+            ));
+            delivered_count = existing_count;
         }
 
-        if let Some((name, _)) = by_revision.get(delivered)
+        if let Some((name, _)) = by_revision.get(delivered_count)
             && !history.is_abandoned
         {
             problems.push(format!("stopped before {name}"));
@@ -42,7 +46,7 @@ pub(super) fn violations(history: &SiteHistory, stored: &StoredNames) -> Vec<Str
 }
 
 /// Compares the rows of an update with the names of the revisions that it covers.
-fn compare(
+fn compare_rows(
     update: &ListUpdate,
     covered: &[(&String, &StoredName)],
     stored: &StoredNames,
@@ -52,6 +56,7 @@ fn compare(
         .iter()
         .map(|(name, entry)| (*name, &entry.registered_at))
         .collect();
+
     let mut problems = Vec::new();
     for row in &update.rows {
         // A registration with an unknown outcome can take effect after the store was read.

@@ -7,7 +7,7 @@ mod tests;
 
 use quorate_checkers::{Check, Verdict};
 
-use super::history::{Shares, SiteHistory, StoredNames, VisitOutcome};
+use super::history::{RequestShares, SiteHistory, StoredNames, VisitOutcome};
 
 /// The number of violations that a check describes.
 const EXAMPLES_MAX: usize = 5;
@@ -15,59 +15,60 @@ const EXAMPLES_MAX: usize = 5;
 /// Runs all checks of the site.
 pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
     let visits = &history.visits;
-    let contested = names::by_name(visits)
+    let contested = names::group_by_name(visits)
         .values()
-        .filter(|rivals| rivals.len() > 1)
+        .filter(|contenders| contenders.len() > 1)
         .count();
     let shares = history.shares.iter().flatten();
     let measured: u64 = shares.flat_map(|shares| shares.served.values()).sum();
 
-    let stored_once = against_store(history, |stored| {
+    let stored_once = check_against_store(history, |stored| {
         [
-            names::lost(visits, stored),
-            names::duplicated(stored),
-            names::changed(visits, stored),
+            names::find_lost(visits, stored),
+            names::find_duplicated(stored),
+            names::find_changed(visits, stored),
         ]
         .concat()
     });
-    let one_winner = against_store(history, |stored| names::wrong_winners(visits, stored));
-    let complete = against_store(history, |stored| lists::violations(history, stored));
+    let one_winner =
+        check_against_store(history, |stored| names::find_wrong_winners(visits, stored));
+    let complete = check_against_store(history, |stored| lists::find_violations(history, stored));
 
     vec![
-        result(
+        new_check(
             "every visitor gets an answer, and no error page",
             visits.len(),
             "visits",
-            answers(history),
+            check_responses(history),
         ),
-        result(
+        new_check(
             "every confirmed name is stored once, with its timestamp",
-            names::confirmed(visits).len(),
+            names::confirmed_names(visits).len(),
             "names",
             stored_once,
         ),
-        result(
+        new_check(
             "a contested name has one winner",
             contested,
             "names",
             one_winner,
         ),
-        result(
+        new_check(
             "every live list ends up complete",
             history.lists.len(),
             "lists",
             complete,
         ),
-        result(
+        new_check(
             "healthy web apps get equal shares",
             measured as usize,
             "requests",
-            equal_shares(history),
+            check_equal_shares(history),
         ),
     ]
 }
 
-fn answers(history: &SiteHistory) -> Verdict {
+fn check_responses(history: &SiteHistory) -> Verdict {
     let mut violations = Vec::new();
     for visit in &history.visits {
         let problem = match &visit.outcome {
@@ -84,26 +85,29 @@ fn answers(history: &SiteHistory) -> Verdict {
         ));
     }
 
-    if violations.is_empty() && names::confirmed(&history.visits).is_empty() {
+    if violations.is_empty() && names::confirmed_names(&history.visits).is_empty() {
         return undecided("no name was confirmed");
     }
-    verdict(violations)
+    verdict_from_violations(violations)
 }
 
-fn equal_shares(history: &SiteHistory) -> Verdict {
+fn check_equal_shares(history: &SiteHistory) -> Verdict {
     match &history.shares {
-        Some(series) => verdict(series.iter().filter_map(imbalance).collect()),
+        Some(series) => {
+            verdict_from_violations(series.iter().filter_map(describe_imbalance).collect())
+        }
         None => undecided("the shares could not be measured with all web apps healthy"),
     }
 }
 
 /// In a rotation, counts differ by at most one, and by one more for each turn that another client
 /// takes.
-fn imbalance(shares: &Shares) -> Option<String> {
+fn describe_imbalance(shares: &RequestShares) -> Option<String> {
     let difference = shares.served.values().max()? - shares.served.values().min()?;
     if difference <= 1 + shares.other_turns {
         return None;
     }
+
     let counts: Vec<String> = shares
         .served
         .iter()
@@ -116,20 +120,21 @@ fn imbalance(shares: &Shares) -> Option<String> {
     ))
 }
 
-fn against_store(
+fn check_against_store(
     history: &SiteHistory,
     violations: impl Fn(&StoredNames) -> Vec<String>,
 ) -> Verdict {
     match &history.stored {
-        Some(stored) => verdict(violations(stored)),
+        Some(stored) => verdict_from_violations(violations(stored)),
         None => undecided("the names could not be read from the store"),
     }
 }
 
-fn verdict(mut violations: Vec<String>) -> Verdict {
+fn verdict_from_violations(mut violations: Vec<String>) -> Verdict {
     if violations.is_empty() {
         return Verdict::Ok;
     }
+
     if violations.len() > EXAMPLES_MAX {
         let omitted = violations.split_off(EXAMPLES_MAX);
         violations.push(format!("and {} more", omitted.len()));
@@ -145,7 +150,7 @@ fn undecided(why: &str) -> Verdict {
     }
 }
 
-fn result(checker: &str, checked: usize, of: &str, verdict: Verdict) -> Check {
+fn new_check(checker: &str, checked: usize, of: &str, verdict: Verdict) -> Check {
     Check {
         checker: checker.to_owned(),
         checked: checked as u64,

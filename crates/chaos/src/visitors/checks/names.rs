@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::visitors::history::{StoredNames, Visit, VisitOutcome};
 
-pub(super) fn by_name(visits: &[Visit]) -> BTreeMap<&str, Vec<&Visit>> {
+pub(super) fn group_by_name(visits: &[Visit]) -> BTreeMap<&str, Vec<&Visit>> {
     let mut groups: BTreeMap<&str, Vec<&Visit>> = BTreeMap::new();
     for visit in visits {
         groups.entry(&visit.name).or_default().push(visit);
@@ -14,23 +14,24 @@ pub(super) fn by_name(visits: &[Visit]) -> BTreeMap<&str, Vec<&Visit>> {
 }
 
 /// The names that the site accepted.
-pub(in crate::visitors) fn confirmed(visits: &[Visit]) -> BTreeSet<&str> {
+pub(in crate::visitors) fn confirmed_names(visits: &[Visit]) -> BTreeSet<&str> {
     visits
         .iter()
-        .filter(|visit| visit.has_won())
+        .filter(|visit| visit.was_accepted())
         .map(|visit| visit.name.as_str())
         .collect()
 }
 
 /// Confirmed names that are missing from the store or from its list.
-pub(in crate::visitors) fn lost(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
+pub(in crate::visitors) fn find_lost(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let indexed: BTreeSet<_> = stored
         .index
         .iter()
         .map(|row| (row.name.as_str(), &row.registered_at))
         .collect();
+
     let mut violations = Vec::new();
-    for name in confirmed(visits) {
+    for name in confirmed_names(visits) {
         match stored.names.get(name) {
             Some(entry) if indexed.contains(&(name, &entry.registered_at)) => {}
             Some(_) => violations.push(format!(
@@ -43,7 +44,7 @@ pub(in crate::visitors) fn lost(visits: &[Visit], stored: &StoredNames) -> Vec<S
 }
 
 /// Names that were stored more than once, whether confirmed or not.
-pub(in crate::visitors) fn duplicated(stored: &StoredNames) -> Vec<String> {
+pub(in crate::visitors) fn find_duplicated(stored: &StoredNames) -> Vec<String> {
     let mut writes: BTreeMap<&str, u64> = BTreeMap::new();
     for row in &stored.index {
         *writes.entry(&row.name).or_default() += 1;
@@ -61,13 +62,15 @@ pub(in crate::visitors) fn duplicated(stored: &StoredNames) -> Vec<String> {
 }
 
 /// Stored names that differ from their confirmation.
-pub(super) fn changed(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
+pub(super) fn find_changed(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let mut violations = Vec::new();
     for Visit { name, outcome, .. } in visits {
         match (outcome, stored.names.get(name)) {
-            (VisitOutcome::Confirmed(at), Some(entry)) if *at != entry.registered_at => {
+            (VisitOutcome::Confirmed(timestamp), Some(entry))
+                if *timestamp != entry.registered_at =>
+            {
                 violations.push(format!(
-                    "{name} was confirmed with {at}, but is stored with {}",
+                    "{name} was confirmed with {timestamp}, but is stored with {}",
                     entry.registered_at
                 ));
             }
@@ -84,14 +87,17 @@ pub(super) fn changed(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
 
 /// Names with several winners or none, and losers who were not shown the winner. A visitor without
 /// an answer may have won.
-pub(super) fn wrong_winners(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
+pub(super) fn find_wrong_winners(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let mut violations = Vec::new();
-    for (name, rivals) in by_name(visits) {
-        let winners = rivals.iter().filter(|visit| visit.has_won()).count();
+    for (name, contenders) in group_by_name(visits) {
+        let winners = contenders
+            .iter()
+            .filter(|visit| visit.was_accepted())
+            .count();
         if winners > 1 {
             violations.push(format!("{name} was confirmed to {winners} visitors"));
         }
-        if rivals
+        if contenders
             .iter()
             .all(|visit| matches!(visit.outcome, VisitOutcome::Taken(_)))
         {
@@ -100,15 +106,15 @@ pub(super) fn wrong_winners(visits: &[Visit], stored: &StoredNames) -> Vec<Strin
             ));
         }
 
-        for visit in rivals {
-            if let VisitOutcome::Taken(at) = &visit.outcome
+        for visit in contenders {
+            if let VisitOutcome::Taken(timestamp) = &visit.outcome
                 && stored
                     .names
                     .get(name)
-                    .is_none_or(|entry| entry.registered_at != *at)
+                    .is_none_or(|entry| entry.registered_at != *timestamp)
             {
                 violations.push(format!(
-                    "{name} was reported as taken at {at}, but no such entry is stored"
+                    "{name} was reported as taken at {timestamp}, but no such entry is stored"
                 ));
             }
         }

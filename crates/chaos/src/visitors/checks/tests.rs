@@ -1,10 +1,10 @@
 //! Changes one detail of a correct history at a time.
 
 use super::*;
-use crate::visitors::history::{Entry, ListUpdate, StoredName, UpdateSource, Visit};
+use crate::visitors::history::{ListUpdate, NameEntry, StoredName, UpdateSource, Visit};
 
-fn row(revision: u64) -> Entry {
-    Entry {
+fn row(revision: u64) -> NameEntry {
+    NameEntry {
         name: format!("name{revision}"),
         registered_at: format!("time{revision}"),
     }
@@ -29,9 +29,9 @@ fn event(revision: u64) -> ListUpdate {
     }
 }
 
-fn shares(first: u64, second: u64, other_turns: u64) -> Vec<Shares> {
+fn shares(first: u64, second: u64, other_turns: u64) -> Vec<RequestShares> {
     let served = [("web1".to_owned(), first), ("web2".to_owned(), second)].into();
-    vec![Shares {
+    vec![RequestShares {
         requests: "forms".to_owned(),
         served,
         other_turns,
@@ -39,14 +39,14 @@ fn shares(first: u64, second: u64, other_turns: u64) -> Vec<Shares> {
 }
 
 /// Five names, of which the first is contested. The list begins with a page that has room for two.
-fn correct() -> SiteHistory {
+fn correct_history() -> SiteHistory {
     let mut visits = vec![visit("name1", VisitOutcome::Taken("time1".into()))];
     let mut stored = StoredNames {
         revision: 5,
         ..StoredNames::default()
     };
     for revision in 1..=5 {
-        let Entry {
+        let NameEntry {
             name,
             registered_at,
         } = row(revision);
@@ -78,8 +78,8 @@ fn correct() -> SiteHistory {
     }
 }
 
-fn verdicts_after(change: fn(&mut SiteHistory)) -> Vec<Verdict> {
-    let mut history = correct();
+fn failed_verdicts_after(change: fn(&mut SiteHistory)) -> Vec<Verdict> {
+    let mut history = correct_history();
     change(&mut history);
     check(&history)
         .into_iter()
@@ -89,91 +89,96 @@ fn verdicts_after(change: fn(&mut SiteHistory)) -> Vec<Verdict> {
 }
 
 #[track_caller]
-fn finds(expected: &str, change: fn(&mut SiteHistory)) {
-    let verdicts = verdicts_after(change);
+fn assert_violation(expected: &str, change: fn(&mut SiteHistory)) {
+    let verdicts = failed_verdicts_after(change);
     assert!(
         matches!(&verdicts[..], [Verdict::Violation { explanation }, ..] if explanation.contains(expected)),
         "{verdicts:?}"
     );
 }
 
-fn store(history: &mut SiteHistory) -> &mut StoredNames {
+fn stored_names(history: &mut SiteHistory) -> &mut StoredNames {
     history.stored.as_mut().unwrap()
 }
 
 #[test]
 fn correct_histories_pass() {
-    assert_eq!(verdicts_after(|_| {}), []);
+    assert_eq!(failed_verdicts_after(|_| {}), []);
     assert_eq!(
-        verdicts_after(|history| history.lists[0].push(event(6))),
+        failed_verdicts_after(|history| history.lists[0].push(event(6))),
         []
     );
     assert_eq!(
-        verdicts_after(|history| history.shares = Some(shares(12, 8, 3))),
+        failed_verdicts_after(|history| history.shares = Some(shares(12, 8, 3))),
         []
     );
 }
 
 #[test]
-fn wrong_names_are_found() {
-    finds("is not stored", |history| {
-        drop(store(history).names.remove("name2"))
+fn lost_duplicated_or_changed_names_are_violations() {
+    assert_violation("is not stored", |history| {
+        drop(stored_names(history).names.remove("name2"))
     });
-    finds("not in the index", |history| {
-        store(history).index.truncate(4)
+    assert_violation("not in the index", |history| {
+        stored_names(history).index.truncate(4)
     });
-    finds("stored 2 times", |history| {
-        store(history).index.push(row(2))
+    assert_violation("stored 2 times", |history| {
+        stored_names(history).index.push(row(2))
     });
-    finds("stored 2 times", |history| {
-        store(history).names.get_mut("name2").unwrap().version = 2
+    assert_violation("stored 2 times", |history| {
+        stored_names(history)
+            .names
+            .get_mut("name2")
+            .unwrap()
+            .version = 2
     });
-    finds("is stored with time2", |history| {
+    assert_violation("is stored with time2", |history| {
         history.visits[2].outcome = VisitOutcome::Confirmed("other".into())
     });
-    finds("did not have it yet", |history| {
+    assert_violation("did not have it yet", |history| {
         history.visits[2].outcome = VisitOutcome::ConfirmationMissing
     });
 }
 
 #[test]
-fn wrong_winners_are_found() {
-    finds("to 2 visitors", |history| {
+fn contested_name_without_exactly_one_winner_is_a_violation() {
+    assert_violation("to 2 visitors", |history| {
         history.visits[0] = history.visits[1].clone()
     });
-    finds("everybody", |history| {
+    assert_violation("everybody", |history| {
         history.visits[2].outcome = VisitOutcome::Taken("time2".into())
     });
-    finds("no such entry", |history| {
+    assert_violation("no such entry", |history| {
         history.visits[0].outcome = VisitOutcome::Taken("other".into())
     });
 }
 
 #[test]
-fn wrong_lists_are_found() {
-    finds("lacks name3", |history| {
+fn missing_or_repeated_list_rows_are_violations() {
+    assert_violation("lacks name3", |history| {
         drop(history.lists[0][0].rows.remove(0))
     });
-    finds("lacks name4", |history| drop(history.lists[0].remove(1)));
-    finds("stopped before name5", |history| {
+    assert_violation("lacks name4", |history| drop(history.lists[0].remove(1)));
+    assert_violation("stopped before name5", |history| {
         history.lists[0].truncate(2)
     });
-    finds("stopped before name1", |history| history.lists[0].clear());
-    finds("row for name5", |history| history.lists[0].push(event(5)));
+    assert_violation("stopped before name1", |history| history.lists[0].clear());
+    assert_violation("row for name5", |history| history.lists[0].push(event(5)));
 }
 
 #[test]
-fn unequal_shares_are_found() {
-    finds("web1 served 11, web2 served 9", |history| {
+fn unequal_shares_are_a_violation() {
+    assert_violation("web1 served 11, web2 served 9", |history| {
         history.shares = Some(shares(11, 9, 0))
     });
 }
 
 #[test]
-fn missing_evidence_never_passes() {
-    finds("still waiting", |history| {
+fn unanswered_visit_or_empty_history_does_not_pass() {
+    assert_violation("still waiting", |history| {
         history.visits[1].outcome = VisitOutcome::Unanswered("refused".into())
     });
+
     let checks = check(&SiteHistory::default());
     assert!(
         checks

@@ -2,26 +2,26 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::anyhow;
 use kv_process::outln;
 use quorate_checkers::{Check, Record, Reply, Request};
 
 use crate::{
     cluster::Cluster,
-    fault::{Fault, FaultKind, Injected},
-    finding::finding,
+    fault::{Fault, FaultKind, InjectedFault},
+    harness_check::check_from_result,
     workload::{self, OPERATIONS_DURING_FAULT_MIN, Recorder, Workload},
 };
 
 /// Load on a healthy archive before the loss.
-const HEALTHY_FOR: Duration = Duration::from_secs(2);
+const LOAD_ROUND_DURATION: Duration = Duration::from_secs(2);
 /// How often that time is repeated on a slow machine. If the load is still too low, the run is
 /// inconclusive.
 const LOAD_ROUNDS_MAX: usize = 15;
 
 /// The result of destroying and restoring the cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Loss {
+pub(crate) struct ClusterLoss {
     /// When the nodes were killed, in nanoseconds since the run began.
     pub(crate) at_ns: u64,
     /// The restored revision.
@@ -31,18 +31,19 @@ pub(crate) struct Loss {
 /// Destroys the cluster, ends the workload, and restores the cluster. Its keys are added to the
 /// history as a read at their revision, so the checkers compare them with what the lost cluster had
 /// then.
-pub(crate) async fn lose(
+pub(crate) async fn destroy_and_restore(
     cluster: &mut Cluster,
     workload: Workload,
     recorder: &Recorder,
-    faults: &mut Vec<Injected>,
-) -> anyhow::Result<Loss> {
-    cluster.undo_all()?;
-    cluster.archive_is_healthy().await?;
+    faults: &mut Vec<InjectedFault>,
+) -> anyhow::Result<ClusterLoss> {
+    cluster.undo_all_faults()?;
+    cluster.wait_for_healthy_archive().await?;
     let start_ns = recorder.now_ns();
     wait_for_load(recorder, start_ns).await;
+
     let fault = Fault {
-        what: FaultKind::LoseCluster,
+        kind: FaultKind::LoseCluster,
         hold_ms: 0,
     };
     let at_ns = recorder.now_ns();
@@ -51,72 +52,79 @@ pub(crate) async fn lose(
     // The restored cluster uses the lost revisions again, which no client may see as part of the
     // same history.
     workload.stop().await?;
+
     let revision = cluster.restore().await?;
     let endpoints = cluster.endpoints().borrow().clone();
     workload::read_all_at(&endpoints, recorder, revision).await?;
-    faults.push(Injected {
-        words: format!("{fault} at revision {revision}"),
+
+    faults.push(InjectedFault {
+        description: format!("{fault} at revision {revision}"),
         fault,
         start_ns,
         end_ns: recorder.now_ns(),
         elections: None,
         diagnosis: Vec::new(),
     });
-    Ok(Loss { at_ns, revision })
+    Ok(ClusterLoss { at_ns, revision })
 }
 
 /// Lets the clients run until they have done enough for a conclusive result, because they stop with
 /// the cluster.
 async fn wait_for_load(recorder: &Recorder, start_ns: u64) {
     for _ in 0..LOAD_ROUNDS_MAX {
-        tokio::time::sleep(HEALTHY_FOR).await;
+        tokio::time::sleep(LOAD_ROUND_DURATION).await;
         if recorder.key_operations_since(start_ns) >= OPERATIONS_DURING_FAULT_MIN {
             return;
         }
     }
 }
 
-impl Loss {
+impl ClusterLoss {
     /// Checks for how long before the loss writes were acknowledged that are missing now.
     pub(crate) fn check(self, history: &[Record], allowed: Duration) -> Check {
-        let is_missing = |record: &&Record| {
-            let has_written = |reply: &Reply| match reply {
-                Reply::Put | Reply::CompareAndSet { succeeded: true } => true,
-                Reply::Txn(txn) => {
-                    txn.succeeded
-                        && matches!(&record.request, Request::Txn(asked) if !asked.compares.is_empty())
-                }
-                _ => false,
-            };
-            record
-                .answer()
-                .is_some_and(|answer| answer.revision > self.revision && has_written(&answer.reply))
-        };
         let missing: Vec<u64> = history
             .iter()
-            .filter(is_missing)
+            .filter(|record| self.is_lost_write(record))
             .map(|record| record.end_ns)
             .collect();
-        let lack = Duration::from_nanos(
+        let lost_period = Duration::from_nanos(
             missing
                 .iter()
                 .min()
                 .map_or(0, |first| self.at_ns.saturating_sub(*first)),
         );
-        let what = format!(
+
+        let description = format!(
             "the restored cluster lacks at most {:.1} s of writes: {:.2} s",
             allowed.as_secs_f64(),
-            lack.as_secs_f64()
+            lost_period.as_secs_f64()
         );
-        let found = (|| {
-            ensure!(
-                lack <= allowed,
+        let result = if lost_period <= allowed {
+            Ok(())
+        } else {
+            Err(anyhow!(
                 "{} acknowledged writes after revision {} are missing",
                 missing.len(),
                 self.revision
-            );
-            Ok(())
-        })();
-        finding(&what, missing.len(), "missing writes", found)
+            ))
+        };
+        check_from_result(&description, missing.len(), "missing writes", result)
+    }
+
+    /// Whether a record is a write that was acknowledged after the restored revision.
+    fn is_lost_write(self, record: &Record) -> bool {
+        let Some(response) = record.answer() else {
+            return false;
+        };
+
+        let is_write = match &response.reply {
+            Reply::Put | Reply::CompareAndSet { succeeded: true } => true,
+            Reply::Txn(txn) => {
+                txn.succeeded
+                    && matches!(&record.request, Request::Txn(request) if !request.compares.is_empty())
+            }
+            _ => false,
+        };
+        is_write && response.revision > self.revision
     }
 }

@@ -12,61 +12,69 @@ use serde::{Deserialize, Serialize};
 /// A part of a node's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Part {
+pub(crate) enum DataPart {
     /// The Raft log and the vote, which are authoritative.
     Log,
     /// The applied state, which is derived from the log.
     Store,
 }
 
-impl Part {
+impl DataPart {
     fn directory(self) -> &'static str {
         match self {
-            Part::Log => "wal",
-            Part::Store => "store",
+            DataPart::Log => "wal",
+            DataPart::Store => "store",
         }
     }
 }
 
 /// Flips one bit in the written part of a file. Returns its position as text.
-pub(crate) fn flip(data_dir: &Path, part: Part, rng: &mut StdRng) -> anyhow::Result<String> {
+pub(crate) fn flip_random_bit(
+    data_dir: &Path,
+    part: DataPart,
+    rng: &mut StdRng,
+) -> anyhow::Result<String> {
     let mut files = Vec::new();
-    collect(&data_dir.join(part.directory()), &mut files)?;
+    collect_files(&data_dir.join(part.directory()), &mut files)?;
     files.sort();
-    let mut written = Vec::new();
+
+    let mut written_files = Vec::new();
     for path in files {
-        if used_bytes(&read(&path)?).next().is_some() {
-            written.push(path);
+        if nonzero_offsets(&read(&path)?).next().is_some() {
+            written_files.push(path);
         }
     }
     ensure!(
-        !written.is_empty(),
+        !written_files.is_empty(),
         "{} has no data to damage",
         data_dir.display()
     );
-    let path = &written[rng.random_range(0..written.len())];
+
+    let path = &written_files[rng.random_range(0..written_files.len())];
     let bytes = read(path)?;
-    let chosen = rng.random_range(0..used_bytes(&bytes).count());
-    let offset = used_bytes(&bytes)
+    let chosen = rng.random_range(0..nonzero_offsets(&bytes).count());
+    let offset = nonzero_offsets(&bytes)
         .nth(chosen)
         .context("there are as many as counted")?;
     let bit = rng.random_range(0..8);
+
     let file = File::options()
         .write(true)
         .open(path)
         .with_context(|| format!("cannot open {}", path.display()))?;
-    let place = usize::try_from(offset).context("a file larger than memory")?;
-    file.write_all_at(&[bytes[place] ^ (1 << bit)], offset)?;
+    let index = usize::try_from(offset).context("a file larger than memory")?;
+    file.write_all_at(&[bytes[index] ^ (1 << bit)], offset)?;
     file.sync_all()?;
+
     let name = path.strip_prefix(data_dir).unwrap_or(path).display();
     Ok(format!("bit {bit} of byte {offset} of {name}"))
 }
 
-fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
+fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
         let path = entry?.path();
         if path.is_dir() {
-            collect(&path, files)?;
+            collect_files(&path, files)?;
         } else {
             files.push(path);
         }
@@ -75,7 +83,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 }
 
 /// Offsets of all bytes that are not zero, because segments are preallocated.
-fn used_bytes(bytes: &[u8]) -> impl Iterator<Item = u64> {
+fn nonzero_offsets(bytes: &[u8]) -> impl Iterator<Item = u64> {
     let used = bytes.iter().enumerate().filter(|(_, byte)| **byte != 0);
     used.map(|(offset, _)| offset as u64)
 }
@@ -91,22 +99,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exactly_one_bit_of_what_was_written_differs() {
+    fn flips_exactly_one_bit_in_the_written_range() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("wal");
         std::fs::create_dir(&log).unwrap();
         let mut before = vec![0; 1000];
         before[100..200].fill(0xa5);
         std::fs::write(log.join("segment"), &before).unwrap();
-        let said = flip(dir.path(), Part::Log, &mut StdRng::seed_from_u64(7)).unwrap();
+
+        let description =
+            flip_random_bit(dir.path(), DataPart::Log, &mut StdRng::seed_from_u64(7)).unwrap();
+
         let after = std::fs::read(log.join("segment")).unwrap();
         let differing: Vec<usize> = (0..1000).filter(|i| before[*i] != after[*i]).collect();
         assert_eq!(differing.len(), 1);
         assert!((100..200).contains(&differing[0]));
         assert_eq!((before[differing[0]] ^ after[differing[0]]).count_ones(), 1);
         assert!(
-            said.contains(&format!("byte {} of wal/segment", differing[0])),
-            "{said}"
+            description.contains(&format!("byte {} of wal/segment", differing[0])),
+            "{description}"
         );
     }
 }

@@ -15,53 +15,57 @@ use std::thread::{self, JoinHandle};
 
 use anyhow::Context;
 
-use super::{Cluster, Home};
+use super::{Cluster, Deployment};
 
 /// Bytes written before each sync, which is also the maximum size of a file.
 const FILE_BYTES: u64 = 512 << 20;
 /// Bytes per write.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Steps between two checks of the stop flag.
-const STEPS: u64 = 1 << 20;
+const SPINS_PER_STOP_CHECK: u64 = 1 << 20;
 
 /// Busy threads, which stop when this is dropped.
-pub(crate) struct Neighbours {
+pub(crate) struct NoisyNeighbours {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<io::Result<()>>>,
 }
 
 impl Cluster {
     /// Starts threads that spin, and threads that repeatedly write and sync large files on the
-    /// nodes' disk. Only works for a cluster of our own.
-    pub(crate) fn crowd(
+    /// nodes' disk. Only works for a temporary cluster.
+    pub(crate) fn start_noisy_neighbours(
         &self,
         spinning_per_processor: usize,
-        writing: usize,
-    ) -> anyhow::Result<Neighbours> {
-        let Home::Own(site) = &self.home else {
+        writer_threads: usize,
+    ) -> anyhow::Result<NoisyNeighbours> {
+        let Deployment::Temporary(launcher) = &self.deployment else {
             anyhow::bail!("the disk of this cluster's nodes is unknown");
         };
+
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
-        let mut neighbours = Neighbours {
+        let mut neighbours = NoisyNeighbours {
             stop: Arc::default(),
             threads: Vec::new(),
         };
+
         for _ in 0..spinning_per_processor * processors {
-            neighbours.add(|stop| {
+            neighbours.spawn_thread(|stop| {
                 spin(stop);
                 Ok(())
             })?;
         }
-        for number in 0..writing {
-            let file = nameless_file(&site.data_dir().join(format!("neighbour-{number}")))?;
-            neighbours.add(move |stop| write_and_sync(&file, stop))?;
+
+        for number in 0..writer_threads {
+            let file =
+                create_unlinked_file(&launcher.data_dir().join(format!("neighbour-{number}")))?;
+            neighbours.spawn_thread(move |stop| write_and_sync(&file, stop))?;
         }
         Ok(neighbours)
     }
 }
 
-impl Neighbours {
-    fn add(
+impl NoisyNeighbours {
+    fn spawn_thread(
         &mut self,
         work: impl FnOnce(&AtomicBool) -> io::Result<()> + Send + 'static,
     ) -> anyhow::Result<()> {
@@ -76,31 +80,31 @@ impl Neighbours {
     ///
     /// # Errors
     /// If a thread failed, so that the machine was less busy than intended.
-    pub(crate) async fn end(mut self) -> anyhow::Result<()> {
+    pub(crate) async fn shut_down(mut self) -> anyhow::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
+
         let threads = std::mem::take(&mut self.threads);
-        let ended = tokio::task::spawn_blocking(|| {
-            let join = |thread: JoinHandle<io::Result<()>>| {
+        let joined = tokio::task::spawn_blocking(|| {
+            threads.into_iter().try_for_each(|thread| {
                 thread
                     .join()
                     .unwrap_or_else(|_| Err(io::Error::other("a panic")))
-            };
-            threads.into_iter().try_for_each(join)
+            })
         });
-        ended
+        joined
             .await?
             .context("a background disk writer could not write its file")
     }
 }
 
-impl Drop for Neighbours {
+impl Drop for NoisyNeighbours {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// Creates an unlinked file, which disappears when it is closed.
-fn nameless_file(path: &Path) -> anyhow::Result<File> {
+fn create_unlinked_file(path: &Path) -> anyhow::Result<File> {
     let file = File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
     std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
     Ok(file)
@@ -109,7 +113,7 @@ fn nameless_file(path: &Path) -> anyhow::Result<File> {
 fn spin(stop: &AtomicBool) {
     let mut sum = 0_u64;
     while !stop.load(Ordering::Relaxed) {
-        for step in 0..STEPS {
+        for step in 0..SPINS_PER_STOP_CHECK {
             sum = black_box(sum.wrapping_add(step));
         }
     }
@@ -118,14 +122,14 @@ fn spin(stop: &AtomicBool) {
 /// Truncates the file each time so that new blocks are allocated, because these delay the syncs of
 /// other processes.
 fn write_and_sync(file: &File, stop: &AtomicBool) -> io::Result<()> {
-    let piece = vec![0xa5; PIECE_BYTES];
+    let chunk = vec![0xa5; CHUNK_BYTES];
     loop {
         file.set_len(0)?;
-        for offset in (0..FILE_BYTES).step_by(PIECE_BYTES) {
+        for offset in (0..FILE_BYTES).step_by(CHUNK_BYTES) {
             if stop.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            file.write_all_at(&piece, offset)?;
+            file.write_all_at(&chunk, offset)?;
         }
         file.sync_all()?;
     }
@@ -136,9 +140,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_a_name_can_be_written_and_leaves_nothing() {
+    fn unlinked_file_is_writable_and_has_no_directory_entry() {
         let dir = tempfile::tempdir().unwrap();
-        let file = nameless_file(&dir.path().join("neighbour")).unwrap();
+        let file = create_unlinked_file(&dir.path().join("neighbour")).unwrap();
         file.write_all_at(b"here", 0).unwrap();
         assert_eq!(file.metadata().unwrap().len(), 4);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

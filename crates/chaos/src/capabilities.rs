@@ -3,21 +3,21 @@
 
 /// How the network of a cluster can be cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Cutting {
+pub(crate) enum PartitionSupport {
     /// Not at all.
     #[default]
-    Nothing,
+    Unsupported,
     /// A node can be disconnected from all others and from clients.
     Nodes,
     /// Packets from one node to another can be dropped.
     Packets,
 }
 
-/// The abilities that a cluster has, or that a fault needs.
+/// The capabilities that a cluster has, or that a fault needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Abilities {
+pub(crate) struct Capabilities {
     /// How connections can be cut.
-    pub(crate) cutting: Cutting,
+    pub(crate) partitioning: PartitionSupport,
     /// Whether disks can be filled and slowed down.
     pub(crate) disks: bool,
     /// Whether clocks can be changed.
@@ -32,15 +32,15 @@ pub(crate) struct Abilities {
     pub(crate) web_apps: usize,
 }
 
-impl Abilities {
-    /// Whether these abilities include `needs`.
-    pub(crate) fn cover(self, needs: Abilities) -> bool {
-        self.cutting >= needs.cutting
-            && (self.disks || !needs.disks)
-            && (self.clocks || !needs.clocks)
-            && (self.files || !needs.files)
-            && (self.members || !needs.members)
-            && (self.balancer || !needs.balancer)
-            && self.web_apps >= needs.web_apps
+impl Capabilities {
+    /// Whether these capabilities include `required`.
+    pub(crate) fn includes(self, required: Capabilities) -> bool {
+        self.partitioning >= required.partitioning
+            && (self.disks || !required.disks)
+            && (self.clocks || !required.clocks)
+            && (self.files || !required.files)
+            && (self.members || !required.members)
+            && (self.balancer || !required.balancer)
+            && self.web_apps >= required.web_apps
     }
 }

@@ -6,21 +6,21 @@ use anyhow::Context;
 use kv_client::Client;
 
 /// Timeout for a membership change, including retries.
-pub(super) const CHANGE_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Removes the member with this name, if there is one and its ID is not among those to spare.
+/// Removes the member with this name, if there is one and its ID is not protected.
 pub(super) async fn remove_member(
     client: &Client,
     name: &str,
-    spared: &[u64],
+    protected_ids: &[u64],
 ) -> anyhow::Result<()> {
-    change_members(|| async {
+    retry_member_change(|| async {
         let members = client.member_list(true).await?.members;
         if let Some(member) = members
             .iter()
-            .find(|member| member.name == name && !spared.contains(&member.id))
+            .find(|member| member.name == name && !protected_ids.contains(&member.id))
         {
             client.member_remove(member.id).await?;
         }
@@ -32,7 +32,7 @@ pub(super) async fn remove_member(
 
 /// Retries a membership change until it succeeds, because it can be rejected while another one is
 /// in progress.
-pub(super) async fn change_members<F>(attempt: impl Fn() -> F) -> anyhow::Result<()>
+pub(super) async fn retry_member_change<F>(attempt: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,
 {
@@ -48,8 +48,8 @@ where
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
-            Err(refusal) if started.elapsed() > CHANGE_WITHIN => return Err(refusal),
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(error) if started.elapsed() > MEMBER_CHANGE_TIMEOUT => return Err(error),
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::cluster::{Endpoint, status_client};
 use crate::workload::Recorder;
 
 /// The polling interval.
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A period with the same leader and term, or without a leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -26,20 +26,20 @@ pub(crate) struct LeaderPeriod {
 }
 
 /// A running observer.
-pub(crate) struct Observer {
+pub(crate) struct LeaderObserver {
     stop: watch::Sender<bool>,
     task: JoinHandle<Vec<LeaderPeriod>>,
 }
 
-impl Observer {
+impl LeaderObserver {
     /// Starts the observer.
     pub(crate) fn start(
         endpoints: watch::Receiver<Vec<Endpoint>>,
         recorder: &Recorder,
-    ) -> Observer {
+    ) -> LeaderObserver {
         let stop = watch::Sender::new(false);
         let task = tokio::spawn(observe(endpoints, recorder.clone(), stop.subscribe()));
-        Observer { stop, task }
+        LeaderObserver { stop, task }
     }
 
     /// Stops the observer, and returns what it recorded.
@@ -54,29 +54,32 @@ async fn observe(
     recorder: Recorder,
     mut stop: watch::Receiver<bool>,
 ) -> Vec<LeaderPeriod> {
-    let mut reigns: Vec<LeaderPeriod> = Vec::new();
+    let mut periods: Vec<LeaderPeriod> = Vec::new();
     let mut clients: Vec<(Endpoint, Client)> = Vec::new();
     endpoints.mark_changed();
-    let mut ticks = tokio::time::interval(INTERVAL);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            _ = stop.wait_for(|stop| *stop) => return reigns,
+            _ = stop.wait_for(|stop| *stop) => return periods,
         }
+
         if endpoints.has_changed().unwrap_or(false) {
-            let now = endpoints.borrow_and_update().clone();
-            clients = now
+            let current = endpoints.borrow_and_update().clone();
+            clients = current
                 .into_iter()
                 .filter_map(|endpoint| Some((endpoint.clone(), status_client(&endpoint.url).ok()?)))
                 .collect();
         }
+
         let from_ns = recorder.now_ns();
-        let (term, leader) = leader(&clients).await;
-        let last = reigns.last();
+        let (term, leader) = poll_leader(&clients).await;
+        let last = periods.last();
         if last.is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term))
         {
-            reigns.push(LeaderPeriod {
+            periods.push(LeaderPeriod {
                 from_ns,
                 leader,
                 term,
@@ -86,28 +89,33 @@ async fn observe(
 }
 
 /// The highest term that any node reports, and the node that claims to lead in it.
-async fn leader(clients: &[(Endpoint, Client)]) -> (u64, Option<String>) {
-    let asked = clients.iter().map(|(endpoint, client)| {
+async fn poll_leader(clients: &[(Endpoint, Client)]) -> (u64, Option<String>) {
+    let requests = clients.iter().map(|(endpoint, client)| {
         let endpoint = endpoint.clone();
         let client = client.clone();
         tokio::spawn(async move {
-            let status = tokio::time::timeout(2 * INTERVAL, client.status(&endpoint.url)).await;
+            let status =
+                tokio::time::timeout(2 * POLL_INTERVAL, client.status(&endpoint.url)).await;
             Some((endpoint.name, status.ok()?.ok()?))
         })
     });
-    let mut highest = (0, None);
-    for answer in asked.collect::<Vec<_>>() {
-        let Ok(Some((name, status))) = answer.await else {
+
+    let mut highest_term = 0;
+    let mut leader_name = None;
+    for request in requests.collect::<Vec<_>>() {
+        let Ok(Some((name, status))) = request.await else {
             continue;
         };
-        let leads = status
+
+        let is_leader = status
             .header
             .is_some_and(|header| header.member_id == status.leader);
-        if status.raft_term > highest.0 {
-            highest = (status.raft_term, leads.then_some(name));
-        } else if status.raft_term == highest.0 && leads {
-            highest.1 = Some(name);
+        if status.raft_term > highest_term {
+            highest_term = status.raft_term;
+            leader_name = is_leader.then_some(name);
+        } else if status.raft_term == highest_term && is_leader {
+            leader_name = Some(name);
         }
     }
-    highest
+    (highest_term, leader_name)
 }

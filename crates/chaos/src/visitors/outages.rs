@@ -12,46 +12,46 @@ use super::browser;
 use crate::workload::Recorder;
 
 /// Pause between two requests, and thus the precision of the result.
-const INTERVAL: Duration = Duration::from_millis(50);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Keeps a frozen web app from holding up the measurement.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Requests a page that does not need the store.
-pub(super) struct Probe {
+pub(super) struct OutageProbe {
     http: Client,
     url: Url,
 }
 
-impl Probe {
-    pub(super) fn new(home: &Url) -> anyhow::Result<Probe> {
-        Ok(Probe {
-            http: browser::http()
+impl OutageProbe {
+    pub(super) fn new(home_url: &Url) -> anyhow::Result<OutageProbe> {
+        Ok(OutageProbe {
+            http: browser::http_client_builder()
                 .pool_max_idle_per_host(0)
-                .timeout(ANSWER_WITHIN)
+                .timeout(REQUEST_TIMEOUT)
                 .build()?,
-            url: home.join("/livez")?,
+            url: home_url.join("/livez")?,
         })
     }
 
     /// Records each period from a failed request to the next successful response, until the future
     /// is dropped.
-    pub(super) async fn record(self, clock: Recorder, closures: watch::Sender<Vec<Range<u64>>>) {
-        let mut was_closed = false;
+    pub(super) async fn record(self, clock: Recorder, outages: watch::Sender<Vec<Range<u64>>>) {
+        let mut was_down = false;
         loop {
             let start_ns = clock.now_ns();
-            let is_closed = match self.http.get(self.url.clone()).send().await {
+            let is_down = match self.http.get(self.url.clone()).send().await {
                 Ok(response) => !response.status().is_success(),
-                Err(error) if error.is_timeout() && !error.is_connect() => was_closed,
+                Err(error) if error.is_timeout() && !error.is_connect() => was_down,
                 Err(_) => true,
             };
 
-            closures.send_modify(|closures| match closures.last_mut() {
-                Some(current) if was_closed => current.end = clock.now_ns(),
-                _ if is_closed => closures.push(start_ns..clock.now_ns()),
+            outages.send_modify(|outages| match outages.last_mut() {
+                Some(current) if was_down => current.end = clock.now_ns(),
+                _ if is_down => outages.push(start_ns..clock.now_ns()),
                 _ => {}
             });
-            was_closed = is_closed;
-            tokio::time::sleep(INTERVAL).await;
+            was_down = is_down;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 }

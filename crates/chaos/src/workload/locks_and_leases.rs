@@ -9,62 +9,69 @@ use quorate_checkers::wire::text;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::Session;
-use super::execute::answered;
-use super::role::Role;
+use super::ClientSession;
+use super::execute::answer_from_header;
+use super::role::WorkloadRole;
 
 /// TTL of a lock's lease, in seconds. It is longer than a node is ever paused.
 const LOCK_TTL_S: u64 = 10;
 /// Timeout for acquiring a lock.
-const LOCK_WITHIN: Duration = Duration::from_secs(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// TTLs of leases that are left to expire, in seconds.
 const LEASE_TTL_S: std::ops::RangeInclusive<u64> = 2..=5;
 /// Pause between two rounds.
-const PAUSE: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeatedly acquires a lock, writes a key on condition that the fencing token is still valid, and
 /// releases the lock.
-pub(super) async fn lock(mut session: Session, mut rng: StdRng) -> anyhow::Result<()> {
-    while !session.is_over() {
-        let id = session.recorder.role().lease_id(&mut rng);
+pub(super) async fn run_lock_client(
+    mut session: ClientSession,
+    mut rng: StdRng,
+) -> anyhow::Result<()> {
+    while !session.should_stop() {
+        let id = session.recorder.role().new_lease_id(&mut rng);
         let grant = Request::LeaseGrant {
             lease: id,
             ttl_s: LOCK_TTL_S,
         };
-        if let Outcome::Ok(_) = session.ask(grant).await? {
-            guarded(&mut session, id).await?;
-            session.ask(Request::LeaseRevoke { lease: id }).await?;
+        if let Outcome::Ok(_) = session.send_request(grant).await? {
+            write_under_lock(&mut session, id).await?;
+            session
+                .send_request(Request::LeaseRevoke { lease: id })
+                .await?;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(ROUND_INTERVAL).await;
     }
     Ok(())
 }
 
-async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
+async fn write_under_lock(session: &mut ClientSession, lease: i64) -> anyhow::Result<()> {
     let name = format!("{}lock/one", session.recorder.prefix());
     let (client, endpoint) = session.client()?;
     let request = Request::LockAcquire {
         name: name.clone(),
         lease: Some(lease),
     };
+
     let start_ns = session.recorder.now_ns();
-    let acquired = tokio::time::timeout(LOCK_WITHIN, acquire(&client, lease, &name)).await;
+    let acquired = tokio::time::timeout(LOCK_TIMEOUT, acquire(&client, lease, &name)).await;
     let outcome = match acquired {
-        Ok(Ok(Some(answer))) => Outcome::Ok(answer),
+        Ok(Ok(Some(response))) => Outcome::Ok(response),
         Ok(Ok(None)) => {
             Outcome::Unknown("the lease ended before the lock could be confirmed".to_owned())
         }
         // The client may have joined the queue for the lock despite the error.
         Ok(Err(error)) => Outcome::Unknown(error.to_string()),
-        Err(_) => Outcome::Unknown(format!("not acquired within {} s", LOCK_WITHIN.as_secs())),
+        Err(_) => Outcome::Unknown(format!("not acquired within {} s", LOCK_TIMEOUT.as_secs())),
     };
-    session.recorder.take(
-        session.number,
+    session.recorder.record(
+        session.client_id,
         &endpoint,
         start_ns,
         request,
         outcome.clone(),
     );
+
     let Outcome::Ok(Answer {
         reply: Reply::Lock { key, fencing },
         ..
@@ -72,6 +79,7 @@ async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
     else {
         return Ok(());
     };
+
     let write = Request::Txn(Txn {
         compares: vec![Compare {
             key: key.clone(),
@@ -79,13 +87,16 @@ async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
         }],
         then: vec![Op::Put {
             key: format!("{}lock-guarded", session.recorder.prefix()),
-            value: format!("v{}", session.recorder.unique()),
+            value: format!("v{}", session.recorder.next_unique_id()),
             lease: None,
         }],
         otherwise: vec![Op::Read(Keys::Key(key.clone()))],
     });
-    session.ask(write).await?;
-    session.ask(Request::LockRelease { name, key }).await?;
+    session.send_request(write).await?;
+
+    session
+        .send_request(Request::LockRelease { name, key })
+        .await?;
     Ok(())
 }
 
@@ -94,32 +105,39 @@ async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
 async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answer>, Error> {
     let lease = client.keep_alive(lease).await?;
     let lock = client.lock(&lease, name.as_bytes()).await?;
+
     let lookup = RangeRequest {
         key: lock.key().clone(),
         ..RangeRequest::default()
     };
-    let found = client.range(lookup).await?;
-    let is_held = found
+    let response = client.range(lookup).await?;
+    let is_held = response
         .kvs
         .first()
         .is_some_and(|kv| kv.create_revision == lock.revision());
+
     let reply = Reply::Lock {
         key: text(lock.key()),
         fencing: lock.revision().cast_unsigned(),
     };
-    Ok(is_held.then(|| answered(found.header, reply)))
+    Ok(is_held.then(|| answer_from_header(response.header, reply)))
 }
 
 /// Repeatedly puts a key with a lease, sometimes renews the lease, and lets it expire.
-pub(super) async fn lease(mut session: Session, mut rng: StdRng) -> anyhow::Result<()> {
-    while !session.is_over() {
-        let lease = session.recorder.role().lease_id(&mut rng);
+pub(super) async fn run_lease_client(
+    mut session: ClientSession,
+    mut rng: StdRng,
+) -> anyhow::Result<()> {
+    while !session.should_stop() {
+        let lease = session.recorder.role().new_lease_id(&mut rng);
         let ttl_s = rng.random_range(LEASE_TTL_S);
-        let granted = session.ask(Request::LeaseGrant { lease, ttl_s }).await?;
+        let granted = session
+            .send_request(Request::LeaseGrant { lease, ttl_s })
+            .await?;
         if let Outcome::Ok(_) = granted {
-            let value = format!("v{}", session.recorder.unique());
+            let value = format!("v{}", session.recorder.next_unique_id());
             let put = session
-                .ask(Request::Put {
+                .send_request(Request::Put {
                     key: format!("{}leased/{value}", session.recorder.prefix()),
                     value,
                     lease: Some(lease),
@@ -129,14 +147,18 @@ pub(super) async fn lease(mut session: Session, mut rng: StdRng) -> anyhow::Resu
             // Revoking a lease without keys creates no revision, so nothing would show that a
             // visitor did it.
             let is_checkable =
-                matches!(put, Outcome::Ok(_)) || session.recorder.role() == Role::ChaosRun;
+                matches!(put, Outcome::Ok(_)) || session.recorder.role() == WorkloadRole::ChaosRun;
             if rng.random_range(0..2) == 0 && is_checkable {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(100..1_500))).await;
-                session.ask(Request::LeaseKeepAlive { lease }).await?;
+                session
+                    .send_request(Request::LeaseKeepAlive { lease })
+                    .await?;
             }
-            session.ask(Request::LeaseTimeToLive { lease }).await?;
+            session
+                .send_request(Request::LeaseTimeToLive { lease })
+                .await?;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(ROUND_INTERVAL).await;
     }
     Ok(())
 }

@@ -6,20 +6,21 @@ use std::fmt;
 use quorate_checkers::history::Record;
 use serde::Serialize;
 
-use crate::cluster::metrics::Elections;
-use crate::fault::Injected;
-use crate::gaps::{self, Gap};
+use crate::cluster::metrics::ElectionCounts;
+use crate::fault::InjectedFault;
+use crate::gaps::{self, WriteGap};
 
 /// Measurements while the machine was busy.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Steadiness {
+pub(crate) struct StabilityStats {
     /// The name of the software.
-    pub(crate) of: String,
+    #[serde(rename = "of")]
+    pub(crate) software: String,
     /// How long the machine was busy, in seconds.
     pub(crate) seconds: f64,
     /// Elections, although no node failed.
     #[serde(flatten)]
-    pub(crate) elections: Elections,
+    pub(crate) elections: ElectionCounts,
     /// The longest time without an acknowledged write, in milliseconds; `None` if no write was
     /// acknowledged.
     pub(crate) longest_gap_ms: Option<f64>,
@@ -31,41 +32,51 @@ pub(crate) struct Steadiness {
     pub(crate) write_p99_ms: f64,
 }
 
-impl Steadiness {
+impl StabilityStats {
     /// The measurements of a run; `None` if the run did not keep the machine busy.
-    pub(crate) fn of(whose: &str, faults: &[Injected], history: &[Record]) -> Option<Steadiness> {
+    pub(crate) fn from_run(
+        software: &str,
+        faults: &[InjectedFault],
+        history: &[Record],
+    ) -> Option<StabilityStats> {
         let (fault, elections) = faults
             .iter()
             .find_map(|fault| Some((fault, fault.elections?)))?;
         let from_ns = fault.start_ns;
         let to_ns = fault.end_ns;
-        let mut took: Vec<f64> = gaps::acknowledged_writes(history)
+
+        let mut latencies_ms: Vec<f64> = gaps::acknowledged_writes(history)
             .filter(|write| (from_ns..to_ns).contains(&write.end_ns))
             .map(|write| (write.end_ns - write.start_ns) as f64 / 1e6)
             .collect();
-        took.sort_by(f64::total_cmp);
+        latencies_ms.sort_by(f64::total_cmp);
+
         let seconds = (to_ns - from_ns) as f64 / 1e9;
-        Some(Steadiness {
-            of: whose.to_owned(),
+        Some(StabilityStats {
+            software: software.to_owned(),
             seconds,
             elections,
-            longest_gap_ms: gaps::longest(&gaps::acknowledgements(history), from_ns, to_ns)
-                .map(Gap::ms),
-            writes_per_s: took.len() as f64 / seconds,
-            write_p50_ms: percentile(&took, 50),
-            write_p99_ms: percentile(&took, 99),
+            longest_gap_ms: gaps::longest_in_period(
+                &gaps::acknowledgement_times(history),
+                from_ns,
+                to_ns,
+            )
+            .map(WriteGap::duration_ms),
+            writes_per_s: latencies_ms.len() as f64 / seconds,
+            write_p50_ms: percentile(&latencies_ms, 50),
+            write_p99_ms: percentile(&latencies_ms, 99),
         })
     }
 }
 
 /// A percentile of sorted values; 0 if there are none.
 fn percentile(sorted: &[f64], percent: usize) -> f64 {
-    let place = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-    sorted.get(place).copied().unwrap_or(0.0)
+    let index = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
+    sorted.get(index).copied().unwrap_or(0.0)
 }
 
 /// The measurements in one line.
-impl fmt::Display for Steadiness {
+impl fmt::Display for StabilityStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gap = self
             .longest_gap_ms
@@ -74,7 +85,7 @@ impl fmt::Display for Steadiness {
             f,
             "{}, on a busy machine for {:.0} s: {}, longest time without a write: {gap}, \
              {:.0} writes/s, p50 {:.0} ms, p99 {:.0} ms",
-            self.of,
+            self.software,
             self.seconds,
             self.elections,
             self.writes_per_s,
@@ -91,14 +102,14 @@ mod tests {
     use super::*;
     use crate::fault::{Fault, FaultKind};
 
-    const MS: u64 = 1_000_000;
+    const NS_PER_MS: u64 = 1_000_000;
 
-    fn write(start_ms: u64, took_ms: u64) -> Record {
+    fn put_record(start_ms: u64, latency_ms: u64) -> Record {
         Record {
             client: 1,
             endpoint: "any".to_owned(),
-            start_ns: start_ms * MS,
-            end_ns: (start_ms + took_ms) * MS,
+            start_ns: start_ms * NS_PER_MS,
+            end_ns: (start_ms + latency_ms) * NS_PER_MS,
             request: Request::Put {
                 key: "k".to_owned(),
                 value: "v".to_owned(),
@@ -112,42 +123,45 @@ mod tests {
     }
 
     #[test]
-    fn only_the_busy_time_counts() {
-        let elections = Elections {
+    fn stats_cover_only_the_busy_period() {
+        let elections = ElectionCounts {
             leader_changes: 1,
             terms: 2,
         };
-        let mut fault = Injected {
+        let mut fault = InjectedFault {
             fault: Fault {
-                what: FaultKind::Busy {
+                kind: FaultKind::Busy {
                     spinning: 4,
                     writing: 2,
                 },
                 hold_ms: 1_000,
             },
-            words: String::new(),
-            start_ns: 1_000 * MS,
-            end_ns: 2_000 * MS,
+            description: String::new(),
+            start_ns: 1_000 * NS_PER_MS,
+            end_ns: 2_000 * NS_PER_MS,
             elections: Some(elections),
             diagnosis: Vec::new(),
         };
         let history = [
-            write(900, 50),
-            write(1_100, 10),
-            write(1_200, 20),
-            write(1_600, 30),
-            write(2_500, 500),
+            put_record(900, 50),
+            put_record(1_100, 10),
+            put_record(1_200, 20),
+            put_record(1_600, 30),
+            put_record(2_500, 500),
         ];
-        let of =
-            |fault: &Injected| Steadiness::of("a cluster", std::slice::from_ref(fault), &history);
-        let found = of(&fault).unwrap();
-        assert_eq!(found.elections, elections);
-        assert_eq!(found.longest_gap_ms, Some(410.0));
+
+        let measure = |fault: &InjectedFault| {
+            StabilityStats::from_run("a cluster", std::slice::from_ref(fault), &history)
+        };
+        let stats = measure(&fault).unwrap();
+        assert_eq!(stats.elections, elections);
+        assert_eq!(stats.longest_gap_ms, Some(410.0));
         assert_eq!(
-            (found.writes_per_s, found.write_p50_ms, found.write_p99_ms),
+            (stats.writes_per_s, stats.write_p50_ms, stats.write_p99_ms),
             (3.0, 20.0, 30.0)
         );
+
         fault.elections = None;
-        assert_eq!(of(&fault), None);
+        assert_eq!(measure(&fault), None);
     }
 }

@@ -7,14 +7,14 @@ use anyhow::Context;
 use kv_process::child::{ENDS_WITH_US, NodeFlags, Program, Restartable};
 
 use super::{
-    clock::Clock,
+    clock::FakeClock,
     disk::Disk,
-    layout::Layout,
-    network::Silence,
-    node::{Body, Node, Own, State, status_client},
+    layout::NetworkLayout,
+    network::CutLink,
+    node::{LocalNode, Node, NodeRuntime, RunState, status_client},
 };
 use crate::{
-    abilities::{Abilities, Cutting},
+    capabilities::{Capabilities, PartitionSupport},
     minio::Minio,
 };
 
@@ -28,10 +28,10 @@ pub(crate) enum Software {
 }
 
 /// The name of the archive in its bucket.
-pub(super) const ARCHIVE: &str = "archive";
+pub(super) const ARCHIVE_NAME: &str = "archive";
 
 /// The settings of a new cluster.
-pub(crate) struct Plan {
+pub(crate) struct ClusterConfig {
     /// The initial number of nodes.
     pub(crate) nodes: u16,
     /// The directory for data and logs.
@@ -45,7 +45,7 @@ pub(crate) struct Plan {
     /// Value of `--snapshot-count`; `None` for the default.
     pub(crate) snapshot_count: Option<u64>,
     /// The faults that the cluster must support.
-    pub(crate) abilities: Abilities,
+    pub(crate) capabilities: Capabilities,
     /// The server of its archive, if it has one.
     pub(crate) archive: Option<Minio>,
 }
@@ -54,20 +54,20 @@ pub(crate) struct Plan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
     /// The build that the initial nodes run.
-    First,
+    Initial,
     /// This program.
-    This,
+    Current,
 }
 
 /// The path of this program.
-pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
+pub(crate) fn current_binary() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("cannot find the path of this binary")
 }
 
-/// What all nodes of a cluster of our own share.
-pub(crate) struct Site {
-    plan: Plan,
-    layout: Layout,
+/// What all nodes of a temporary cluster share.
+pub(crate) struct NodeLauncher {
+    config: ClusterConfig,
+    layout: NetworkLayout,
     /// The client URLs of the primary, if this is a standby.
     standby_of: Option<String>,
 }
@@ -75,31 +75,31 @@ pub(crate) struct Site {
 /// Name and peer URL of each member.
 type Members = Vec<(String, String)>;
 
-impl Site {
+impl NodeLauncher {
     /// Prepares the network of a cluster.
-    pub(crate) fn new(plan: Plan) -> anyhow::Result<Site> {
-        let layout = match plan.abilities.cutting {
-            Cutting::Packets => Layout::namespaces()?,
-            Cutting::Nothing | Cutting::Nodes => Layout::loopback()?,
+    pub(crate) fn new(config: ClusterConfig) -> anyhow::Result<NodeLauncher> {
+        let layout = match config.capabilities.partitioning {
+            PartitionSupport::Packets => NetworkLayout::namespaces()?,
+            PartitionSupport::Unsupported | PartitionSupport::Nodes => NetworkLayout::loopback()?,
         };
-        Ok(Site {
-            plan,
+        Ok(NodeLauncher {
+            config,
             layout,
             standby_of: None,
         })
     }
 
     /// Prepares a cluster like this one, which follows the primary at these URLs.
-    pub(crate) fn for_standby(&self, primary: String) -> anyhow::Result<Site> {
-        let plan = Plan {
-            dir: self.plan.dir.clone(),
-            binary: self.plan.binary.clone(),
+    pub(crate) fn for_standby(&self, primary: String) -> anyhow::Result<NodeLauncher> {
+        let config = ClusterConfig {
+            dir: self.config.dir.clone(),
+            binary: self.config.binary.clone(),
             archive: None,
-            ..self.plan
+            ..self.config
         };
-        Ok(Site {
+        Ok(NodeLauncher {
             standby_of: Some(primary),
-            ..Site::new(plan)?
+            ..NodeLauncher::new(config)?
         })
     }
 
@@ -110,29 +110,31 @@ impl Site {
 
     /// The parent directory of the nodes' data directories.
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.plan.dir.join("data")
+        self.config.dir.join("data")
     }
 
     /// The server of the archive.
     pub(crate) fn archive(&self) -> Option<&Minio> {
-        self.plan.archive.as_ref()
+        self.config.archive.as_ref()
     }
 
     /// The path of a build's program.
     pub(crate) fn binary(&self, build: Build) -> anyhow::Result<PathBuf> {
         match build {
-            Build::First => Ok(self.plan.binary.clone()),
-            Build::This => this_program(),
+            Build::Initial => Ok(self.config.binary.clone()),
+            Build::Current => current_binary(),
         }
     }
 
     /// Starts the initial nodes.
-    pub(crate) fn first_nodes(&mut self) -> anyhow::Result<Vec<Node>> {
-        let member = |number| (name(number), self.layout.peer_url(number));
-        let members: Members = (1..=self.plan.nodes).map(member).collect();
-        (1..=self.plan.nodes)
+    pub(crate) fn start_initial_nodes(&mut self) -> anyhow::Result<Vec<Node>> {
+        let members: Members = (1..=self.config.nodes)
+            .map(|number| (node_name(number), self.layout.peer_url(number)))
+            .collect();
+
+        (1..=self.config.nodes)
             .map(|number| {
-                let mut node = self.new_node(number, Build::First)?;
+                let mut node = self.new_node(number, Build::Initial)?;
                 self.start(&mut node, &members, false)?;
                 Ok(node)
             })
@@ -140,47 +142,57 @@ impl Site {
     }
 
     /// Creates a node with the first unused number, without starting it.
-    pub(crate) fn further_node(&mut self, nodes: &[Node], build: Build) -> anyhow::Result<Node> {
-        let used: BTreeSet<u16> = nodes.iter().filter_map(number).collect();
-        let number = (1..=Layout::NODES_MAX).find(|number| !used.contains(number));
+    pub(crate) fn create_additional_node(
+        &mut self,
+        nodes: &[Node],
+        build: Build,
+    ) -> anyhow::Result<Node> {
+        let used: BTreeSet<u16> = nodes.iter().filter_map(node_number).collect();
+        let number = (1..=NetworkLayout::NODES_MAX).find(|number| !used.contains(number));
         let number = number.with_context(|| format!("there are already {} nodes", nodes.len()))?;
         self.new_node(number, build)
     }
 
     /// Starts a new node of the existing cluster `nodes`.
-    pub(crate) fn start_beside(&self, node: &mut Node, nodes: &[Node]) -> anyhow::Result<()> {
-        let members: Members = nodes.iter().chain([&*node]).filter_map(member).collect();
+    pub(crate) fn start_joining_node(&self, node: &mut Node, nodes: &[Node]) -> anyhow::Result<()> {
+        let members: Members = nodes
+            .iter()
+            .chain([&*node])
+            .filter_map(name_and_peer_url)
+            .collect();
         self.start(node, &members, true)
     }
 
     /// From now on drops these packets, each from the first node to the second, and `loss_percent`
     /// of all others.
-    pub(crate) fn drop_only(
+    pub(crate) fn set_drop_rules(
         &self,
-        silences: &BTreeSet<Silence>,
+        cut_links: &BTreeSet<CutLink>,
         loss_percent: u8,
     ) -> anyhow::Result<()> {
-        self.layout.drop_only(silences, loss_percent)
+        self.layout.set_drop_rules(cut_links, loss_percent)
     }
 
     fn start(&self, node: &mut Node, members: &Members, is_added: bool) -> anyhow::Result<()> {
         let name = node.name.clone();
         let client_url = node.client_url.clone();
-        let own = node.own()?;
-        let mut arguments = match self.plan.software {
+        let local = node.as_local_mut()?;
+
+        let mut arguments = match self.config.software {
             Software::Quorate => vec!["node".to_owned()],
             Software::Etcd => Vec::new(),
         };
         let flags = NodeFlags {
             name: &name,
-            data_dir: &own.data_dir,
+            data_dir: &local.data_dir,
             client_url: &client_url,
-            peer_url: &own.peer_url,
+            peer_url: &local.peer_url,
             members,
             is_added,
         };
         arguments.extend(flags.arguments());
-        let snapshot_count = self.plan.snapshot_count;
+
+        let snapshot_count = self.config.snapshot_count;
         arguments.extend(snapshot_count.map(|count| format!("--snapshot-count={count}")));
         arguments.extend(
             self.standby_of
@@ -188,31 +200,37 @@ impl Site {
                 .map(|urls| format!("--standby-of={urls}")),
         );
         if let Some(server) = self.archive() {
-            arguments.push(format!("--archive={}", server.url(ARCHIVE)));
-            own.process.program.environment.extend(server.variables());
+            arguments.push(format!("--archive={}", server.url(ARCHIVE_NAME)));
+            local.process.program.environment.extend(server.variables());
         }
-        own.process.program.arguments = arguments;
-        Ok(own.process.start()?)
+
+        local.process.program.arguments = arguments;
+        Ok(local.process.start()?)
     }
 
     fn new_node(&mut self, number: u16, build: Build) -> anyhow::Result<Node> {
-        let name = name(number);
-        self.layout.plug_in(number)?;
+        let name = node_name(number);
+        self.layout.attach_node(number)?;
+
         // A standby shares the directory of the run.
         let role = if self.is_standby() { "standby-" } else { "" };
-        let place = self.data_dir().join(format!("{role}{name}"));
-        let abilities = self.plan.abilities;
-        let disk = abilities.disks.then(|| Disk::mount(&place)).transpose()?;
-        let clock = abilities
-            .clocks
-            .then(|| Clock::new(place.with_extension("clock")))
+        let node_dir = self.data_dir().join(format!("{role}{name}"));
+        let capabilities = self.config.capabilities;
+        let disk = capabilities
+            .disks
+            .then(|| Disk::mount(&node_dir))
             .transpose()?;
-        let environment = clock.as_ref().map(Clock::environment).transpose()?;
-        let mut prefix = self.layout.prefix(number);
-        if self.plan.nice > 0 {
-            prefix.extend(["nice".to_owned(), format!("-n{}", self.plan.nice)]);
+        let clock = capabilities
+            .clocks
+            .then(|| FakeClock::new(node_dir.with_extension("clock")))
+            .transpose()?;
+        let environment = clock.as_ref().map(FakeClock::environment).transpose()?;
+
+        let mut prefix = self.layout.command_prefix(number);
+        if self.config.nice > 0 {
+            prefix.extend(["nice".to_owned(), format!("-n{}", self.config.nice)]);
         }
-        if self.plan.software == Software::Etcd {
+        if self.config.software == Software::Etcd {
             prefix.extend(ENDS_WITH_US.map(str::to_owned));
         }
         let program = Program {
@@ -221,18 +239,19 @@ impl Site {
             arguments: Vec::new(),
             environment: environment.unwrap_or_default(),
         };
-        let log = self.plan.dir.join(format!("{role}{name}.log"));
+
+        let log = self.config.dir.join(format!("{role}{name}.log"));
         let client_url = self.layout.client_url(number);
         Ok(Node {
             client: status_client(&client_url)?,
             client_url,
-            body: Body::Process(Box::new(Own {
+            runtime: NodeRuntime::Process(Box::new(LocalNode {
                 peer_url: self.layout.peer_url(number),
                 // Not the root of the disk, because it contains `lost+found`.
                 data_dir: if disk.is_some() {
-                    place.join("data")
+                    node_dir.join("data")
                 } else {
-                    place
+                    node_dir
                 },
                 process: Restartable {
                     program,
@@ -243,27 +262,27 @@ impl Site {
                 clock,
                 number,
             })),
-            state: State::Up,
+            state: RunState::Up,
             name,
         })
     }
 }
 
-fn name(number: u16) -> String {
+fn node_name(number: u16) -> String {
     format!("n{number}")
 }
 
-/// The number of a node of our own.
-pub(crate) fn number(node: &Node) -> Option<u16> {
-    match &node.body {
-        Body::Process(own) => Some(own.number),
-        Body::Container(_) | Body::Demo(_) => None,
+/// The number of a node that this process has started.
+pub(crate) fn node_number(node: &Node) -> Option<u16> {
+    match &node.runtime {
+        NodeRuntime::Process(local) => Some(local.number),
+        NodeRuntime::Container(_) | NodeRuntime::Demo(_) => None,
     }
 }
 
-fn member(node: &Node) -> Option<(String, String)> {
-    match &node.body {
-        Body::Process(own) => Some((node.name.clone(), own.peer_url.clone())),
-        Body::Container(_) | Body::Demo(_) => None,
+fn name_and_peer_url(node: &Node) -> Option<(String, String)> {
+    match &node.runtime {
+        NodeRuntime::Process(local) => Some((node.name.clone(), local.peer_url.clone())),
+        NodeRuntime::Container(_) | NodeRuntime::Demo(_) => None,
     }
 }
