@@ -8,8 +8,8 @@ use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
 use kv_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
-    AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, ResponseHeader,
 };
 use prost::Message;
@@ -17,12 +17,12 @@ use prost::Message;
 use super::{
     all_keys::{is_all_keys, warn_of_empty_prefix},
     caller::Caller,
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     fields::{self, Fields},
-    forms::Forms,
+    formats::OutputFormats,
     global::WriteOut,
-    json,
+    json::{self, Json},
     output::{print, table},
     password,
     range_warning::note_range,
@@ -184,12 +184,17 @@ pub enum AuthCommand {
 type Header<'a> = Option<&'a ResponseHeader>;
 
 impl Session {
-    /// Prints a response that only confirms success. `said` is one line, without its end.
-    fn done(&self, header: Header<'_>, answer: &impl Message, said: String) -> Outcome {
+    /// Prints a response that only confirms success. `message` is one line, without its end.
+    fn show_confirmation(
+        &self,
+        header: Header<'_>,
+        response: &impl Message,
+        message: String,
+    ) -> CommandResult {
         self.show(
-            Forms::new(|| json::bare(header), || plain(said) + "\n")
-                .fields(|| Fields::of(header))
-                .protobuf(answer),
+            OutputFormats::new(|| json::header_only(header), || plain(message) + "\n")
+                .fields(|| Fields::from_header(header))
+                .protobuf(response),
         )
     }
 
@@ -202,7 +207,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn user(&self, command: &UserCommand) -> Outcome {
+    pub(super) async fn run_user_command(&self, command: &UserCommand) -> CommandResult {
         match command.clone() {
             UserCommand::Add {
                 user,
@@ -214,44 +219,46 @@ impl Session {
                     .await
             }
             UserCommand::Delete { user } => {
-                let said = format!("User {user} deleted");
-                let answer = self
+                let message = format!("User {user} deleted");
+                let response = self
                     .client
                     .user_delete(AuthUserDeleteRequest { name: user })
                     .await?;
-                self.done(answer.header.as_ref(), &answer, said)
+                self.show_confirmation(response.header.as_ref(), &response, message)
             }
             UserCommand::Get { user, detail } => self.user_get(user, detail).await,
             UserCommand::List => {
-                let answer = self.client.user_list(AuthUserListRequest {}).await?;
-                let forms = names(answer.header.as_ref(), "users", "USER", &answer.users);
-                self.show(forms.protobuf(&answer))
+                let response = self.client.user_list(AuthUserListRequest {}).await?;
+                let formats =
+                    name_list_formats(response.header.as_ref(), "users", "USER", &response.users);
+                self.show(formats.protobuf(&response))
             }
             UserCommand::Passwd { user, interactive } => {
                 let request = AuthUserChangePasswordRequest {
-                    password: new_password(&user, interactive)?,
+                    password: read_new_password(&user, interactive)?,
                     name: user,
                     ..Default::default()
                 };
                 self.warn_of_empty_password(&request.name, &request.password);
-                let answer = self.client.user_change_password(request).await?;
-                self.done(
-                    answer.header.as_ref(),
-                    &answer,
+
+                let response = self.client.user_change_password(request).await?;
+                self.show_confirmation(
+                    response.header.as_ref(),
+                    &response,
                     "Password updated".to_owned(),
                 )
             }
             UserCommand::GrantRole { user, role } => {
-                let said = format!("Role {role} is granted to user {user}");
+                let message = format!("Role {role} is granted to user {user}");
                 let request = AuthUserGrantRoleRequest { user, role };
-                let answer = self.client.user_grant_role(request).await?;
-                self.done(answer.header.as_ref(), &answer, said)
+                let response = self.client.user_grant_role(request).await?;
+                self.show_confirmation(response.header.as_ref(), &response, message)
             }
             UserCommand::RevokeRole { user, role } => {
-                let said = format!("Role {role} is revoked from user {user}");
+                let message = format!("Role {role} is revoked from user {user}");
                 let request = AuthUserRevokeRoleRequest { name: user, role };
-                let answer = self.client.user_revoke_role(request).await?;
-                self.done(answer.header.as_ref(), &answer, said)
+                let response = self.client.user_revoke_role(request).await?;
+                self.show_confirmation(response.header.as_ref(), &response, message)
             }
         }
     }
@@ -259,16 +266,16 @@ impl Session {
     async fn user_add(
         &self,
         user: String,
-        given: Option<String>,
+        password_flag: Option<String>,
         no_password: bool,
         interactive: bool,
-    ) -> Outcome {
-        let (name, password) = match (given, user.split_once(':')) {
+    ) -> CommandResult {
+        let (name, password) = match (password_flag, user.split_once(':')) {
             (Some(password), _) => (user, password),
             (None, _) if no_password => (user, String::new()),
             (None, Some((name, password))) => (name.to_owned(), password.to_owned()),
             (None, None) => {
-                let password = new_password(&user, interactive)?;
+                let password = read_new_password(&user, interactive)?;
                 (user, password)
             }
         };
@@ -276,80 +283,71 @@ impl Session {
             self.warn_of_empty_password(&name, &password);
         }
 
-        let said = format!("User {name} created");
+        let message = format!("User {name} created");
         let request = AuthUserAddRequest {
             name,
             password,
             options: Some(UserAddOptions { no_password }),
             ..Default::default()
         };
-        let answer = self.client.user_add(request).await?;
-        self.done(answer.header.as_ref(), &answer, said)
+        let response = self.client.user_add(request).await?;
+        self.show_confirmation(response.header.as_ref(), &response, message)
     }
 
-    async fn user_get(&self, user: String, detail: bool) -> Outcome {
+    async fn user_get(&self, user: String, detail: bool) -> CommandResult {
         let request = AuthUserGetRequest { name: user.clone() };
-        let answer = self.client.user_get(request).await?;
+        let response = self.client.user_get(request).await?;
+
         if detail {
             // Omitted for JSON, because the output would no longer be valid.
-            let text = |text: String| match self.write_out {
+            let print_unless_json = |text: String| match self.write_out {
                 Some(WriteOut::Json) => Ok(()),
                 _ => print(text),
             };
-            text(format!("User: {}\n", Plain(user)))?;
-            for role in answer.roles {
-                text("\n".to_owned())?;
+
+            print_unless_json(format!("User: {}\n", Plain(user)))?;
+            for role in response.roles {
+                print_unless_json("\n".to_owned())?;
                 self.role_get(role).await?;
             }
             return Ok(Exit::Ok);
         }
-        let json = || {
-            json::lean([
-                ("header", json::header(answer.header.as_ref())),
-                ("roles", answer.roles.as_slice().into()),
-            ])
-        };
+
         let user = plain(user);
-        let roles: Vec<String> = answer.roles.iter().map(plain).collect();
-        let row = || {
-            let mut table = table(["USER", "ROLES"]);
-            table.add_row([&user, &roles.join("\n")]);
-            format!("{table}\n")
-        };
-        let lines = || {
-            let roles: String = roles.iter().map(|role| format!(" {role}")).collect();
-            format!("User: {user}\nRoles:{roles}\n")
-        };
-        self.show(Forms::new(json, lines).table(row).protobuf(&answer))
+        let roles: Vec<String> = response.roles.iter().map(plain).collect();
+        let formats = OutputFormats::new(|| user_json(&response), || user_lines(&user, &roles))
+            .table(|| user_table(&user, &roles))
+            .protobuf(&response);
+        self.show(formats)
     }
 
-    pub(super) async fn role(&self, command: &RoleCommand) -> Outcome {
+    pub(super) async fn run_role_command(&self, command: &RoleCommand) -> CommandResult {
         match command.clone() {
             RoleCommand::Add { role } => {
-                let said = format!("Role {role} created");
-                let answer = self
+                let message = format!("Role {role} created");
+                let response = self
                     .client
                     .role_add(AuthRoleAddRequest { name: role })
                     .await?;
-                self.done(answer.header.as_ref(), &answer, said)
+                self.show_confirmation(response.header.as_ref(), &response, message)
             }
             RoleCommand::Delete { role } => {
-                let said = format!("Role {role} deleted");
-                let answer = self
+                let message = format!("Role {role} deleted");
+                let response = self
                     .client
                     .role_delete(AuthRoleDeleteRequest { role })
                     .await?;
-                self.done(answer.header.as_ref(), &answer, said)
+                self.show_confirmation(response.header.as_ref(), &response, message)
             }
             RoleCommand::Get { role } => self.role_get(role).await,
             RoleCommand::List => {
-                let answer = self.client.role_list(AuthRoleListRequest {}).await?;
-                let header = answer.header.as_ref();
-                let forms = names(header, "roles", "ROLE", &answer.roles);
+                let response = self.client.role_list(AuthRoleListRequest {}).await?;
+                let header = response.header.as_ref();
+                let formats = name_list_formats(header, "roles", "ROLE", &response.roles);
                 self.show(
-                    forms
-                        .fields(|| fields::roles(header, &answer.roles))
-                        .protobuf(&answer),
+                    formats
+                        .fields(|| fields::roles(header, &response.roles))
+                        .protobuf(&response),
                 )
             }
             RoleCommand::GrantPermission {
@@ -373,122 +371,97 @@ impl Session {
                     key,
                     range_end,
                 };
-                let answer = self.client.role_grant_permission(&role, permission).await?;
-                self.done(
-                    answer.header.as_ref(),
-                    &answer,
+
+                let response = self.client.role_grant_permission(&role, permission).await?;
+                self.show_confirmation(
+                    response.header.as_ref(),
+                    &response,
                     format!("Role {role} updated"),
                 )
             }
             RoleCommand::RevokePermission { role, keys } => {
                 let (key, range_end) = keys.bounds();
-                let which = if range_end.is_empty() { "key" } else { "range" };
-                let range = range_text(&key, &range_end);
-                let said = format!("Permission of {which} {range} is revoked from role {role}");
+                let scope = if range_end.is_empty() { "key" } else { "range" };
+                let range = format_range(&key, &range_end);
+                let message = format!("Permission of {scope} {range} is revoked from role {role}");
+
                 let request = AuthRoleRevokePermissionRequest {
                     role,
                     key,
                     range_end,
                 };
-                let answer = self.client.role_revoke_permission(request).await?;
-                self.done(answer.header.as_ref(), &answer, said)
+                let response = self.client.role_revoke_permission(request).await?;
+                self.show_confirmation(response.header.as_ref(), &response, message)
             }
         }
     }
 
-    async fn role_get(&self, role: String) -> Outcome {
-        let answer = self
+    async fn role_get(&self, role: String) -> CommandResult {
+        let response = self
             .client
             .role_get(AuthRoleGetRequest { role: role.clone() })
             .await?;
-        let json = || {
-            let form = |permission: &Permission| {
-                json::lean([
-                    ("permType", i64::from(permission.perm_type).into()),
-                    ("key", json::bytes(&permission.key)),
-                    ("range_end", json::bytes(&permission.range_end)),
-                ])
-            };
-            json::lean([
-                ("header", json::header(answer.header.as_ref())),
-                ("perm", answer.perm.iter().map(form).collect()),
-            ])
-        };
-        let rows = || {
-            let mut table = table(["ROLE", "PERMISSION", "KEYS"]);
-            for permission in &answer.perm {
-                let kind = permission.perm_type().as_str_name().to_lowercase();
-                table.add_row([role.clone(), kind, permitted(permission)].map(plain));
-            }
-            format!("{table}\n")
-        };
+
         self.show(
-            Forms::new(json, || role_lines(&role, &answer))
-                .table(rows)
-                .fields(|| fields::role(answer.header.as_ref(), &answer.perm))
-                .protobuf(&answer),
+            OutputFormats::new(|| role_json(&response), || role_lines(&role, &response))
+                .table(|| role_table(&role, &response))
+                .fields(|| fields::role(response.header.as_ref(), &response.perm))
+                .protobuf(&response),
         )
     }
 
-    pub(super) async fn auth(&self, command: AuthCommand) -> Outcome {
+    pub(super) async fn run_auth_command(&self, command: AuthCommand) -> CommandResult {
         match command {
             AuthCommand::Enable => {
-                let answer = self.client.auth_enable().await?;
-                self.switched(answer.header.as_ref(), "Authentication Enabled\n")
+                let response = self.client.auth_enable().await?;
+                self.show_auth_change(response.header.as_ref(), "Authentication Enabled\n")
             }
             AuthCommand::Disable => {
-                let answer = self.client.auth_disable().await?;
-                self.switched(answer.header.as_ref(), "Authentication Disabled\n")
+                let response = self.client.auth_disable().await?;
+                self.show_auth_change(response.header.as_ref(), "Authentication Disabled\n")
             }
             AuthCommand::Status => {
-                let answer = self.client.auth_status().await?;
-                let json = || {
-                    json::lean([
-                        ("header", json::header(answer.header.as_ref())),
-                        ("enabled", answer.enabled.into()),
-                        ("authRevision", answer.auth_revision.into()),
-                    ])
-                };
-                let row = || {
-                    let mut table = table(["ENABLED", "AUTH REVISION"]);
-                    table.add_row([answer.enabled.to_string(), answer.auth_revision.to_string()]);
-                    format!("{table}\n")
-                };
-                let lines = || {
-                    let enabled = answer.enabled;
-                    let revision = answer.auth_revision;
-                    format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n")
-                };
-                self.show(Forms::new(json, lines).table(row).protobuf(&answer))
+                let response = self.client.auth_status().await?;
+                let formats = OutputFormats::new(
+                    || auth_status_json(&response),
+                    || auth_status_lines(&response),
+                )
+                .table(|| auth_status_table(&response))
+                .protobuf(&response);
+                self.show(formats)
             }
         }
     }
 
-    fn switched(&self, header: Header<'_>, said: &str) -> Outcome {
-        self.show(Forms::new(|| json::bare(header), || said.to_owned()))
+    fn show_auth_change(&self, header: Header<'_>, message: &str) -> CommandResult {
+        self.show(OutputFormats::new(
+            || json::header_only(header),
+            || message.to_owned(),
+        ))
     }
 }
 
 /// The output formats of a list of names.
-fn names<'a>(
+fn name_list_formats<'a>(
     header: Header<'a>,
-    what: &'static str,
+    json_field: &'static str,
     heading: &'static str,
     names: &'a [String],
-) -> Forms<'a> {
-    let json = move || json::lean([("header", json::header(header)), (what, names.into())]);
-    let rows = move || {
+) -> OutputFormats<'a> {
+    OutputFormats::new(
+        move || json::sparse_object([("header", json::header(header)), (json_field, names.into())]),
+        || names.iter().map(|name| plain(name) + "\n").collect(),
+    )
+    .table(move || {
         let mut table = table([heading]);
-        names.iter().for_each(|name| {
+        for name in names {
             table.add_row([plain(name)]);
-        });
+        }
         format!("{table}\n")
-    };
-    let lines = || names.iter().map(|name| plain(name) + "\n").collect();
-    Forms::new(json, lines).table(rows)
+    })
 }
 
-fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
+fn read_new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     if interactive {
         password::ask_new(&plain(user))
     } else {
@@ -496,33 +469,100 @@ fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     }
 }
 
+fn user_json(response: &AuthUserGetResponse) -> Json {
+    json::sparse_object([
+        ("header", json::header(response.header.as_ref())),
+        ("roles", response.roles.as_slice().into()),
+    ])
+}
+
+fn user_table(user: &str, roles: &[String]) -> String {
+    let mut table = table(["USER", "ROLES"]);
+    table.add_row([user, roles.join("\n").as_str()]);
+    format!("{table}\n")
+}
+
+fn user_lines(user: &str, roles: &[String]) -> String {
+    let roles: String = roles.iter().map(|role| format!(" {role}")).collect();
+    format!("User: {user}\nRoles:{roles}\n")
+}
+
+fn auth_status_json(response: &AuthStatusResponse) -> Json {
+    json::sparse_object([
+        ("header", json::header(response.header.as_ref())),
+        ("enabled", response.enabled.into()),
+        ("authRevision", response.auth_revision.into()),
+    ])
+}
+
+fn auth_status_table(response: &AuthStatusResponse) -> String {
+    let mut table = table(["ENABLED", "AUTH REVISION"]);
+    table.add_row([
+        response.enabled.to_string(),
+        response.auth_revision.to_string(),
+    ]);
+    format!("{table}\n")
+}
+
+fn auth_status_lines(response: &AuthStatusResponse) -> String {
+    let enabled = response.enabled;
+    let revision = response.auth_revision;
+    format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n")
+}
+
+fn role_json(response: &AuthRoleGetResponse) -> Json {
+    json::sparse_object([
+        ("header", json::header(response.header.as_ref())),
+        ("perm", response.perm.iter().map(permission_json).collect()),
+    ])
+}
+
+fn permission_json(permission: &Permission) -> Json {
+    json::sparse_object([
+        ("permType", i64::from(permission.perm_type).into()),
+        ("key", json::bytes(&permission.key)),
+        ("range_end", json::bytes(&permission.range_end)),
+    ])
+}
+
+fn role_table(role: &str, response: &AuthRoleGetResponse) -> String {
+    let mut table = table(["ROLE", "PERMISSION", "KEYS"]);
+    for permission in &response.perm {
+        let kind = permission.perm_type().as_str_name().to_lowercase();
+        table.add_row([role.to_owned(), kind, format_permitted_keys(permission)].map(plain));
+    }
+    format!("{table}\n")
+}
+
 /// The permissions of a role, with reading and writing listed separately, as in etcdctl.
-fn role_lines(role: &str, answer: &AuthRoleGetResponse) -> String {
+fn role_lines(role: &str, response: &AuthRoleGetResponse) -> String {
     let mut out = format!("Role {}\n", Plain(role));
-    for (heading, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
+    for (heading, excluded_type) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(heading);
         out.push('\n');
-        for permission in answer
+
+        for permission in response
             .perm
             .iter()
-            .filter(|permission| permission.perm_type() != other)
+            .filter(|permission| permission.perm_type() != excluded_type)
         {
-            out.push_str(&format!("\t{}\n", Plain(permitted(permission))));
+            out.push_str(&format!("\t{}\n", Plain(format_permitted_keys(permission))));
         }
     }
+
     out
 }
 
-fn permitted(permission: &Permission) -> String {
+fn format_permitted_keys(permission: &Permission) -> String {
     let Permission { key, range_end, .. } = permission;
-    let range = range_text(key, range_end);
+    let range = format_range(key, range_end);
     if !range_end.is_empty() && &range_end[..] != ZERO_KEY && *range_end == prefix_end(key) {
         return format!("{range} (prefix {})", text::key(key));
     }
     range
 }
 
-fn range_text(key: &Bytes, range_end: &Bytes) -> String {
+fn format_range(key: &Bytes, range_end: &Bytes) -> String {
     let first = text::key(key);
     match &range_end[..] {
         [] => first.into_owned(),

@@ -23,19 +23,19 @@ pub(crate) fn deletes_all_keys(branch: &[RequestOp]) -> bool {
 }
 
 /// Whether a transaction has deleted any key.
-pub(crate) fn has_deleted(answer: &TxnResponse) -> bool {
-    answer.responses.iter().any(|op| match &op.response {
+pub(crate) fn has_deleted_keys(response: &TxnResponse) -> bool {
+    response.responses.iter().any(|op| match &op.response {
         Some(Response::ResponseDeleteRange(deletion)) => deletion.deleted > 0,
         _ => false,
     })
 }
 
-/// `keys` is the number of keys in the store, if it is known.
-pub(crate) fn warn_of_deletion(keys: Option<usize>) {
-    let number = keys.map(|keys| format!(" ({})", count(keys, "key")));
+/// `key_count` is the number of keys in the store, if it is known.
+pub(crate) fn warn_of_deletion(key_count: Option<usize>) {
+    let count_suffix = key_count.map(|key_count| format!(" ({})", count(key_count, "key")));
     errln!(
         "warning: the key is empty, so del deletes all keys in the store{}",
-        number.unwrap_or_default()
+        count_suffix.unwrap_or_default()
     );
 }
 

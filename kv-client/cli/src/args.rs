@@ -217,7 +217,7 @@ pub(crate) enum BenchAction {
     #[command(flatten)]
     Basic(BenchCommand),
     /// Read random keys, and write each unless it has changed since the read; retry on conflict
-    #[command(after_help = bench::CLEANUP)]
+    #[command(after_help = bench::CLEANUP_HELP)]
     Update(BenchArgs),
     Lock(LockBenchArgs),
     Kube(KubeArgs),

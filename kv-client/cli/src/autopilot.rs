@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::Subcommand;
 
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::Exit,
     global::WriteOut,
     output::{print, table},
@@ -28,63 +28,73 @@ The leader replaces or removes members that have been unreachable for its --reap
 up to its --max-voters. Any node forwards the request to the leader. Times are measured from when the current leader took over.";
 
 impl Session {
-    pub(super) async fn cluster(&self, command: ClusterCommand) -> Outcome {
+    pub(super) async fn run_cluster_command(&self, command: ClusterCommand) -> CommandResult {
         let ClusterCommand::Autopilot = command;
         let report = self.client.autopilot().await?;
+
         match self.write_out.unwrap_or(WriteOut::Table) {
             WriteOut::Json => print(plain::json(&report.json) + "\n")?,
-            WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(lines(&report))?,
-            WriteOut::Table => print(whole(&report, SystemTime::now()))?,
+            WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => {
+                print(format_lines(&report))?
+            }
+            WriteOut::Table => print(format_report(&report, SystemTime::now()))?,
         }
         Ok(Exit::Ok)
     }
 }
 
 /// One line per member, for scripts.
-fn lines(report: &Autopilot) -> String {
-    let line = |member: &AutopilotMember| format!("{}\n", cells(report, member).join(", "));
-    report.members.iter().map(line).collect()
+fn format_lines(report: &Autopilot) -> String {
+    report
+        .members
+        .iter()
+        .map(|member| format!("{}\n", member_cells(report, member).join(", ")))
+        .collect()
 }
 
-fn whole(report: &Autopilot, now: SystemTime) -> String {
+fn format_report(report: &Autopilot, now: SystemTime) -> String {
     let mut members = table(["ID", "NAME", "ZONE", "ROLE", "HEALTH", "FOR", "NEXT"]);
     for member in &report.members {
-        members.add_row(cells(report, member));
+        members.add_row(member_cells(report, member));
     }
-    let mut out = format!("{}\n{members}\n", summary(report));
+
+    let mut out = format!("{}\n{members}\n", format_summary(report));
     for decision in &report.decisions {
-        out.push_str(&decided(decision, now));
+        out.push_str(&format_decision(decision, now));
     }
     out
 }
 
-fn summary(report: &Autopilot) -> String {
+fn format_summary(report: &Autopilot) -> String {
     let health = match report.failure_tolerance {
         ..0 => "no quorum",
         _ if report.healthy => "healthy",
         _ => "unhealthy",
     };
+
     let tolerance = match report.failure_tolerance {
         -1 => "writes are blocked until 1 more voter responds".to_owned(),
         missing @ ..0 => format!("writes are blocked until {} more voters respond", -missing),
         0 => "no voter can fail without losing the quorum".to_owned(),
         1 => "1 voter can fail".to_owned(),
-        more => format!("{more} voters can fail"),
+        count => format!("{count} voters can fail"),
     };
-    let reaping = match report.reap_after_ms {
+
+    let removal_policy = match report.reap_after_ms {
         0 => "unreachable members are kept".to_owned(),
-        after => format!(
+        after_ms => format!(
             "a member that is unreachable for {} is replaced or removed",
-            duration(after)
+            duration(after_ms)
         ),
     };
+
     format!(
-        "{health}: {tolerance}; at least {} voters, at most {}; {reaping}",
+        "{health}: {tolerance}; at least {} voters, at most {}; {removal_policy}",
         report.min_voters, report.max_voters
     )
 }
 
-fn cells(report: &Autopilot, member: &AutopilotMember) -> [String; 7] {
+fn member_cells(report: &Autopilot, member: &AutopilotMember) -> [String; 7] {
     [
         member.id.clone(),
         member.name.clone(),
@@ -95,39 +105,41 @@ fn cells(report: &Autopilot, member: &AutopilotMember) -> [String; 7] {
         member
             .next
             .as_ref()
-            .map_or_else(String::new, |next| planned(report, next)),
+            .map_or_else(String::new, |next| format_planned_action(report, next)),
     ]
     .map(plain)
 }
 
-fn planned(report: &Autopilot, next: &Next) -> String {
-    let by = report
+fn format_planned_action(report: &Autopilot, next: &Next) -> String {
+    let replacement = report
         .members
         .iter()
         .find(|member| Some(&member.id) == next.by.as_ref());
-    next.in_words(by.map(|member| &*member.name))
+    next.in_words(replacement.map(|member| &*member.name))
 }
 
 /// `2 min ago: n2 was replaced by n4`.
-fn decided(decision: &AutopilotDecision, now: SystemTime) -> String {
-    let at = UNIX_EPOCH + Duration::from_millis(decision.at_unix_ms);
-    let ago = now.duration_since(at).unwrap_or_default();
+fn format_decision(decision: &AutopilotDecision, now: SystemTime) -> String {
+    let decided_at = UNIX_EPOCH + Duration::from_millis(decision.at_unix_ms);
+    let ago = now.duration_since(decided_at).unwrap_or_default();
+
     let names: Vec<&str> = decision.members.iter().map(String::as_str).collect();
-    let what = match (decision.action.as_str(), names.as_slice()) {
-        ("replace", [gone, by]) => format!("{gone} was replaced by {by}"),
+    let description = match (decision.action.as_str(), names.as_slice()) {
+        ("replace", [removed, replacement]) => format!("{removed} was replaced by {replacement}"),
         ("remove", _) => format!("{} was removed", names.join(", ")),
         ("promote", _) => format!("{} became a voter", names.join(", ")),
         (action, _) => format!("{action}: {}", names.join(", ")),
     };
-    let failed = decision
+    let error_note = decision
         .error
         .as_ref()
         .map(|error| format!(" (may have failed: {error})"))
         .unwrap_or_default();
+
     format!(
         "{} ago: {}\n",
         duration(ago.as_millis() as u64),
-        Plain(what + &failed)
+        Plain(description + &error_note)
     )
 }
 
@@ -136,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_report_as_people_read_it() {
+    fn report_shows_summary_members_and_decisions() {
         let member = |id: &str, role: &str, health: &str, for_ms, next| AutopilotMember {
             id: id.to_owned(),
             name: format!("n{id}"),
@@ -154,6 +166,7 @@ mod tests {
                 why: why.map(str::to_owned),
             })
         };
+
         let report = Autopilot {
             leader: "1".to_owned(),
             term: 3,
@@ -196,7 +209,8 @@ mod tests {
             }],
             json: String::new(),
         };
-        insta::assert_snapshot!(whole(&report, UNIX_EPOCH + Duration::from_secs(131)), @r"
+
+        insta::assert_snapshot!(format_report(&report, UNIX_EPOCH + Duration::from_secs(131)), @r"
         unhealthy: no voter can fail without losing the quorum; at least 3 voters, at most 5; a member that is unreachable for 10 min is replaced or removed
         +----+------+------+---------+-------------+------+---------------------------------+
         | ID | NAME | ZONE | ROLE    | HEALTH      | FOR  | NEXT                            |
@@ -210,12 +224,13 @@ mod tests {
         +----+------+------+---------+-------------+------+---------------------------------+
         2 min ago: n0 was replaced by n2
         ");
+
         let without_quorum = Autopilot {
             failure_tolerance: -1,
             ..report
         };
         insta::assert_snapshot!(
-            summary(&without_quorum),
+            format_summary(&without_quorum),
             @"no quorum: writes are blocked until 1 more voter responds; at least 3 voters, at most 5; a member that is unreachable for 10 min is replaced or removed"
         );
     }

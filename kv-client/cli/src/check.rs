@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
     global::{Global, WriteOut},
@@ -14,7 +14,7 @@ use super::{
     output::{print, table},
     values::parse_duration,
 };
-use crate::bench::{self, Demand, Performance};
+use crate::bench::{self, Performance, WriteWorkload};
 use kv_client::prefix_end;
 
 /// Kinds of checks.
@@ -69,14 +69,14 @@ pub enum LoadSize {
 }
 
 impl LoadSize {
-    fn demand(self, args: &PerfArgs) -> Demand {
+    fn workload(self, args: &PerfArgs) -> WriteWorkload {
         let (clients, rate) = match self {
             LoadSize::Small => (50, 150),
             LoadSize::Medium => (200, 1_000),
             LoadSize::Large => (500, 8_000),
             LoadSize::XLarge => (1_000, 15_000),
         };
-        Demand {
+        WriteWorkload {
             clients,
             rate,
             prefix: args.prefix.clone(),
@@ -86,31 +86,34 @@ impl LoadSize {
 }
 
 /// The fraction of the rate that must be reached.
-const RATE_MIN: f64 = 0.9;
+const RATE_FRACTION_MIN: f64 = 0.9;
 /// The longest time that a write may take.
 const LATENCY_MAX: Duration = Duration::from_millis(500);
 /// The largest acceptable standard deviation of the latency.
 const DEVIATION_MAX: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(global: &Global, command: &CheckCommand) -> Outcome {
+pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResult {
     let CheckCommand::Perf(args) = command;
     let session = Session::new(global)?;
+
     let key = args.prefix.clone();
     let range_end = prefix_end(args.prefix.as_bytes());
-    let count = RangeRequest {
+    let count_request = RangeRequest {
         key: key.clone().into(),
         range_end: range_end.clone(),
         count_only: true,
         ..Default::default()
     };
-    if session.client.range(count).await?.count > 0 {
+    if session.client.range(count_request).await?.count > 0 {
         return Err(Failure::usage(
             format!("there are already keys with the prefix {key}"),
             "delete them, or choose another --prefix",
         ));
     }
-    let demand = args.load.demand(args);
-    let performance = bench::perform(global, &demand).await;
+
+    let workload = args.load.workload(args);
+    let performance = bench::run_workload(global, &workload).await;
+
     // Clean up, even if the load has failed.
     let delete = DeleteRangeRequest {
         key: key.into(),
@@ -118,6 +121,7 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> Outcome {
         prev_kv: false,
     };
     let deleted = session.client.delete_range(delete).await?;
+
     if args.auto_compact {
         let request = CompactionRequest {
             revision: deleted.header.as_ref().map_or(0, |header| header.revision),
@@ -128,85 +132,109 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> Outcome {
     if args.auto_defrag {
         session.defrag(EndpointArgs { cluster: false }).await?;
     }
-    session.judge(&demand, &performance?)
+
+    session.show_perf_result(&workload, &performance?)
 }
 
 impl Session {
-    fn judge(&self, demand: &Demand, performance: &Performance) -> Outcome {
-        let verdicts = verdicts(demand, performance);
-        let passed = verdicts.iter().all(|(passed, _)| *passed);
-        let word = |passed: bool| if passed { "PASS" } else { "FAIL" };
+    fn show_perf_result(
+        &self,
+        workload: &WriteWorkload,
+        performance: &Performance,
+    ) -> CommandResult {
+        let criteria = evaluate_criteria(workload, performance);
+        let passed = criteria.iter().all(|criterion| criterion.passed);
+        let label = |passed: bool| if passed { "PASS" } else { "FAIL" };
+
         match self.write_out.unwrap_or(WriteOut::Simple) {
             WriteOut::Json => {
-                let form = |(passed, text): &(bool, String)| {
-                    json::whole([("passed", (*passed).into()), ("text", text.as_str().into())])
-                };
-                let all = verdicts.iter().map(form).collect();
-                print(json::line(&json::whole([
+                let entries = criteria.iter().map(Criterion::to_json).collect();
+                print(json::to_line(&json::object([
                     ("passed", passed.into()),
-                    ("verdicts", all),
+                    ("verdicts", entries),
                 ])))?;
             }
             WriteOut::Table => {
                 let mut table = table(["VERDICT", "WHY"]);
-                for (passed, text) in &verdicts {
-                    table.add_row([word(*passed), text]);
+                for Criterion { passed, text } in &criteria {
+                    table.add_row([label(*passed), text]);
                 }
-                print(format!("{table}\n{}\n", word(passed)))?;
+                print(format!("{table}\n{}\n", label(passed)))?;
             }
             WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => {
-                let lines = verdicts
+                let lines = criteria
                     .iter()
-                    .map(|(passed, text)| format!("{}: {text}\n", word(*passed)));
-                print(format!("{}{}\n", lines.collect::<String>(), word(passed)))?;
+                    .map(|Criterion { passed, text }| format!("{}: {text}\n", label(*passed)));
+                print(format!("{}{}\n", lines.collect::<String>(), label(passed)))?;
             }
         }
+
         Ok(if passed { Exit::Ok } else { Exit::Other })
     }
 }
 
+/// One requirement of the check, and whether it was met.
+struct Criterion {
+    passed: bool,
+    text: String,
+}
+
+impl Criterion {
+    fn to_json(&self) -> json::Json {
+        json::object([
+            ("passed", self.passed.into()),
+            ("text", self.text.as_str().into()),
+        ])
+    }
+}
+
 /// Whether each criterion was met, with a description.
-fn verdicts(demand: &Demand, performance: &Performance) -> Vec<(bool, String)> {
+fn evaluate_criteria(workload: &WriteWorkload, performance: &Performance) -> Vec<Criterion> {
     let rate = performance.writes_per_s;
     let seconds = |duration: Duration| format!("{:.3} s", duration.as_secs_f64());
-    let mut verdicts = vec![
-        (
-            rate >= RATE_MIN * demand.rate as f64,
-            format!("throughput {rate:.0} of {} writes/s", demand.rate),
-        ),
-        (
-            performance.slowest <= LATENCY_MAX,
-            format!(
+
+    let mut criteria = vec![
+        Criterion {
+            passed: rate >= RATE_FRACTION_MIN * workload.rate as f64,
+            text: format!("throughput {rate:.0} of {} writes/s", workload.rate),
+        },
+        Criterion {
+            passed: performance.max_latency <= LATENCY_MAX,
+            text: format!(
                 "slowest write {}, at most {}",
-                seconds(performance.slowest),
+                seconds(performance.max_latency),
                 seconds(LATENCY_MAX)
             ),
-        ),
-        (
-            performance.deviation <= DEVIATION_MAX,
-            format!(
+        },
+        Criterion {
+            passed: performance.latency_stddev <= DEVIATION_MAX,
+            text: format!(
                 "standard deviation {}, at most {}",
-                seconds(performance.deviation),
+                seconds(performance.latency_stddev),
                 seconds(DEVIATION_MAX)
             ),
-        ),
+        },
     ];
+
     if performance.errors > 0 {
-        verdicts.push((false, format!("{} writes failed", performance.errors)));
+        criteria.push(Criterion {
+            passed: false,
+            text: format!("{} writes failed", performance.errors),
+        });
     }
-    verdicts
+    criteria
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::verdicts;
-    use crate::bench::{Demand, Performance};
+    use super::evaluate_criteria;
+    use crate::bench::{Performance, WriteWorkload};
 
     #[test]
-    fn judges_by_rate_and_latency() {
-        let demand = Demand {
+    fn check_fails_on_low_rate_high_latency_or_errors() {
+        let workload = WriteWorkload {
             clients: 50,
             rate: 150,
             prefix: String::new(),
@@ -214,26 +242,27 @@ mod tests {
         };
         let good = Performance {
             writes_per_s: 149.0,
-            slowest: Duration::from_millis(80),
-            deviation: Duration::from_millis(3),
+            max_latency: Duration::from_millis(80),
+            latency_stddev: Duration::from_millis(3),
             errors: 0,
         };
         let passes = |performance: &Performance| {
-            verdicts(&demand, performance)
+            evaluate_criteria(&workload, performance)
                 .iter()
-                .all(|(passed, _)| *passed)
+                .all(|criterion| criterion.passed)
         };
+
         assert!(passes(&good));
         assert!(!passes(&Performance {
             writes_per_s: 134.0,
             ..good
         }));
         assert!(!passes(&Performance {
-            slowest: Duration::from_millis(501),
+            max_latency: Duration::from_millis(501),
             ..good
         }));
         assert!(!passes(&Performance {
-            deviation: Duration::from_millis(101),
+            latency_stddev: Duration::from_millis(101),
             ..good
         }));
         assert!(!passes(&Performance { errors: 1, ..good }));

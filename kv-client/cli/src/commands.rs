@@ -13,7 +13,7 @@ use super::{
     caller::Caller,
     exit::{Exit, Failure, rejection_code},
     fields,
-    forms::Forms,
+    formats::OutputFormats,
     global::{Global, WriteOut},
     json,
     key_args::{Consistency, DelArgs, GetArgs, GetExtra, RangeArgs, TxnArgs},
@@ -31,7 +31,7 @@ use kv_client::{
 };
 
 /// The exit code of a command, or why it failed.
-pub(super) type Outcome = Result<Exit, Failure>;
+pub(super) type CommandResult = Result<Exit, Failure>;
 
 /// A client and its output format.
 pub(super) struct Session {
@@ -57,7 +57,7 @@ impl Session {
     }
 
     /// Builds commands that reach the same cluster as this one.
-    pub(super) fn pasteable(&self) -> Pasteable {
+    pub(super) fn command_formatter(&self) -> Pasteable {
         Pasteable::new(&self.global, self.caller)
     }
 
@@ -67,7 +67,13 @@ impl Session {
         key: &[u8],
         range_end: &[u8],
     ) {
-        offer_undo(&self.client, &self.pasteable(), header, (key, range_end)).await;
+        offer_undo(
+            &self.client,
+            &self.command_formatter(),
+            header,
+            (key, range_end),
+        )
+        .await;
     }
 
     /// A client that only reads the state of the cluster. It can log in without a leader.
@@ -76,87 +82,97 @@ impl Session {
     }
 
     /// Prints a response in the selected format, by default as lines.
-    pub(super) fn show(&self, forms: Forms<'_>) -> Outcome {
-        self.show_or(WriteOut::Simple, forms)
+    pub(super) fn show(&self, formats: OutputFormats<'_>) -> CommandResult {
+        self.show_with_default(WriteOut::Simple, formats)
     }
 
     /// Prints a response in the selected format, or in this one if none is selected.
-    pub(super) fn show_or(&self, default: WriteOut, forms: Forms<'_>) -> Outcome {
-        print(forms.shown(self.write_out.unwrap_or(default), self.global.notation()))?;
+    pub(super) fn show_with_default(
+        &self,
+        default: WriteOut,
+        formats: OutputFormats<'_>,
+    ) -> CommandResult {
+        print(formats.render(self.write_out.unwrap_or(default), self.global.notation()))?;
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn read(
+    pub(super) async fn read_range(
         &self,
         range: &RangeArgs,
         extra: GetExtra,
     ) -> Result<RangeResponse, Failure> {
         let request = extra.revisions.filter(range.request());
-        let request = request.map_err(|why| Failure::usage(why, "swap them, or omit one"))?;
-        let answer = if extra.stream {
+        let request = request.map_err(|reason| Failure::usage(reason, "swap them, or omit one"))?;
+
+        let response = if extra.stream {
             range_streamed(&self.client, request).await
         } else {
             self.client.range(request).await
         };
-        let mut answer = answer.map_err(|error| unread(error, range.consistency))?;
-        for kv in answer.kvs.iter_mut().filter(|_| extra.decode) {
-            if let Some(lines) = kv_values::internals::render_kubernetes_object(&kv.value) {
-                kv.value = lines.trim_end().to_owned().into();
+        let mut response = response.map_err(|error| read_failure(error, range.consistency))?;
+
+        if extra.decode {
+            for kv in &mut response.kvs {
+                if let Some(lines) = kv_values::internals::render_kubernetes_object(&kv.value) {
+                    kv.value = lines.trim_end().to_owned().into();
+                }
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Rejects output formats that cannot show a bare value.
-    fn check_value_form(&self, args: &GetArgs, extra: GetExtra) -> Result<(), Failure> {
+    fn check_value_format(&self, args: &GetArgs, extra: GetExtra) -> Result<(), Failure> {
         let is_simple = matches!(self.write_out, None | Some(WriteOut::Simple));
-        let what = if args.print_value_only && !is_simple {
+        let message = if args.print_value_only && !is_simple {
             "--print-value-only works only with -w simple"
         } else if extra.raw && (!is_simple || self.global.hex) {
             "--raw works only with -w simple, and without --hex"
         } else {
             return Ok(());
         };
-        Err(Failure::usage(what, "omit one of them"))
+        Err(Failure::usage(message, "omit one of them"))
     }
 
-    pub(super) async fn get(&self, args: &GetArgs, extra: GetExtra) -> Outcome {
+    pub(super) async fn get(&self, args: &GetArgs, extra: GetExtra) -> CommandResult {
         let range = &args.range;
         let notation = self.global.notation();
-        self.check_value_form(args, extra)?;
+        self.check_value_format(args, extra)?;
 
-        let answer = self.read(range, extra).await?;
+        let response = self.read_range(range, extra).await?;
         note_range(&range.key, range.range_end.as_ref());
         let view = RangeView {
             keys_only: range.keys_only,
             count_only: range.count_only,
         };
+
         // A terminal would act on the control characters in a value.
-        let is_exact = !self.global.hex && !std::io::stdout().is_terminal();
-        if extra.raw && is_exact {
-            answer.kvs.iter().try_for_each(|kv| print(&kv.value))?;
-        } else if args.print_value_only && is_exact {
-            print(output::raw_values(&answer))?;
+        let can_print_raw = !self.global.hex && !std::io::stdout().is_terminal();
+        if extra.raw && can_print_raw {
+            response.kvs.iter().try_for_each(|kv| print(&kv.value))?;
+        } else if args.print_value_only && can_print_raw {
+            print(output::raw_values(&response))?;
         } else if args.print_value_only || extra.raw {
-            print(output::readable_values(&answer, notation))?;
+            print(output::readable_values(&response, notation))?;
         } else {
-            let forms = Forms::new(
-                || json::range(&answer),
-                || output::range(&answer, view, notation),
+            let formats = OutputFormats::new(
+                || json::range(&response),
+                || output::range(&response, view, notation),
             )
-            .fields(|| fields::range(&answer))
-            .protobuf(&answer);
+            .fields(|| fields::range(&response))
+            .protobuf(&response);
             self.show(if range.count_only {
-                forms
+                formats
             } else {
-                forms.table(|| output::kv_table(&answer.kvs))
+                formats.table(|| output::kv_table(&response.kvs))
             })?;
         }
-        if range.is_single_key() && answer.count == 0 {
-            let what = format!("key {:?} not found", text::key(&range.key));
+
+        if range.is_single_key() && response.count == 0 {
+            let message = format!("key {:?} not found", text::key(&range.key));
             return Err(Failure::new(
                 Exit::NotFound,
-                what,
+                message,
                 "add --prefix --keys-only to list all keys that begin with it",
             ));
         }
@@ -166,123 +182,126 @@ impl Session {
     pub(super) async fn del(
         &self,
         args: &DelArgs,
-        is_range_meant: bool,
+        is_range_intended: bool,
         is_confirmed: bool,
-    ) -> Outcome {
+    ) -> CommandResult {
         let request = args.request();
-        let warns_of_all =
+        let should_warn_all_keys =
             is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
-        let warns_of_range = args.has_range_end() && !is_range_meant;
-        if warns_of_all {
+        let should_warn_range = args.has_range_end() && !is_range_intended;
+        if should_warn_all_keys {
             let keys = count_keys(&self.client, &request).await;
             all_keys::warn_of_deletion(keys);
             if !is_confirmed {
                 pause().await;
             }
-        } else if warns_of_range {
+        } else if should_warn_range {
             warn_of_range(&self.client, &request, is_confirmed).await;
         }
 
-        let answer = self.client.delete_range(request.clone()).await?;
-        let forms = Forms::new(
-            || json::del(&answer),
-            || output::del(&answer, self.global.notation()),
+        let response = self.client.delete_range(request.clone()).await?;
+        let formats = OutputFormats::new(
+            || json::del(&response),
+            || output::del(&response, self.global.notation()),
         )
-        .fields(|| fields::del(&answer))
-        .protobuf(&answer);
-        let shown = self.show(if args.prev_kv {
-            forms.table(|| output::kv_table(&answer.prev_kvs))
+        .fields(|| fields::del(&response))
+        .protobuf(&response);
+        let result = self.show(if args.prev_kv {
+            formats.table(|| output::kv_table(&response.prev_kvs))
         } else {
-            forms
+            formats
         });
 
-        let may_be_accident = warns_of_all || (warns_of_range && self.caller != Caller::Etcdctl);
-        if answer.deleted > 0 && (may_be_accident || std::io::stderr().is_terminal()) {
-            self.offer_undo(answer.header.as_ref(), &request.key, &request.range_end)
+        let may_be_accident =
+            should_warn_all_keys || (should_warn_range && self.caller != Caller::Etcdctl);
+        if response.deleted > 0 && (may_be_accident || std::io::stderr().is_terminal()) {
+            self.offer_undo(response.header.as_ref(), &request.key, &request.range_end)
                 .await;
         }
-        shown
+        result
     }
 
     fn read_txn(&self, args: TxnArgs) -> Result<script::Script, Failure> {
         // Standard output is reserved for the response.
         let mut stderr = std::io::stderr();
-        let is_asked = args.interactive || std::io::stdin().is_terminal();
-        let prompt = is_asked.then_some(&mut stderr as &mut dyn Write);
-        let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
-        let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
+        let should_prompt = args.interactive || std::io::stdin().is_terminal();
+        let prompt = should_prompt.then_some(&mut stderr as &mut dyn Write);
+
+        let usage_error =
+            |reason: String| Failure::usage(format!("transaction: {reason}"), "see: txn --help");
+        let mut lines = lines::open_stdin().map_err(|error| usage_error(error.to_string()))?;
         let script =
-            script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
+            script::read(&mut *lines, prompt).map_err(|error| usage_error(error.to_string()))?;
 
         if script.is_input_empty {
             if self.caller == Caller::Etcdctl {
-                return Err(failed("standard input is empty".to_owned()));
+                return Err(usage_error("standard input is empty".to_owned()));
             }
             errln!("warning: standard input is empty, so the transaction does nothing");
         }
         Ok(script)
     }
 
-    pub(super) async fn txn(&self, args: TxnArgs) -> Outcome {
+    pub(super) async fn txn(&self, args: TxnArgs) -> CommandResult {
         let script = self.read_txn(args)?;
 
         warn_of_ranges(&script.implicit_ranges).await;
         let may_delete_all =
             deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
-        let warns_of_all = may_delete_all && self.caller != Caller::Etcdctl;
-        if warns_of_all {
+        let should_warn_all_keys = may_delete_all && self.caller != Caller::Etcdctl;
+        if should_warn_all_keys {
             all_keys::warn_of_deletion(None);
             pause().await;
         }
 
-        let needs = Needs::of(&Request::RequestTxn(script.request.clone()));
-        let answer = match self.client.txn(script.request).await.map_err(Failure::from) {
+        let required_permissions = Needs::of(&Request::RequestTxn(script.request.clone()));
+        let response = match self.client.txn(script.request).await.map_err(Failure::from) {
             Err(denied) if denied.is_denied() => {
-                let hint = Box::pin(needs.hint(self.config.clone())).await;
-                return Err(Failure::new(denied.exit, denied.what, hint));
+                let hint = Box::pin(required_permissions.hint(self.config.clone())).await;
+                return Err(Failure::new(denied.exit, denied.message, hint));
             }
-            answer => answer?,
+            response => response?,
         };
-        if warns_of_all && all_keys::has_deleted(&answer) {
-            self.offer_undo(answer.header.as_ref(), ZERO_KEY, ZERO_KEY)
+        if should_warn_all_keys && all_keys::has_deleted_keys(&response) {
+            self.offer_undo(response.header.as_ref(), ZERO_KEY, ZERO_KEY)
                 .await;
         }
 
-        let views = if answer.succeeded {
+        let views = if response.succeeded {
             &script.success_views
         } else {
             &script.failure_views
         };
         self.show(
-            Forms::new(
-                || json::txn(&answer),
-                || output::txn(&answer, views, self.global.notation()),
+            OutputFormats::new(
+                || json::txn(&response),
+                || output::txn(&response, views, self.global.notation()),
             )
-            .fields(|| fields::txn(&answer))
-            .protobuf(&answer),
+            .fields(|| fields::txn(&response))
+            .protobuf(&response),
         )?;
-        Ok(if answer.succeeded {
+        Ok(if response.succeeded {
             Exit::Ok
         } else {
             Exit::CompareFailed
         })
     }
 
-    pub(super) async fn compact(&self, revision: i64, physical: bool) -> Outcome {
+    pub(super) async fn compact(&self, revision: i64, physical: bool) -> CommandResult {
         let request = CompactionRequest { revision, physical };
-        let answer = self.client.compact(request).await?;
-        self.show(Forms::new(
-            || json::bare(answer.header.as_ref()),
+        let response = self.client.compact(request).await?;
+        self.show(OutputFormats::new(
+            || json::header_only(response.header.as_ref()),
             || format!("compacted revision {revision}\n"),
         ))
     }
 }
 
 /// The failure of a read, with a hint about flags of `get` that can help.
-fn unread(error: Error, consistency: Consistency) -> Failure {
+fn read_failure(error: Error, consistency: Consistency) -> Failure {
     let mut failure = Failure::from(error.clone());
-    let flags = match &error {
-        _ if failure.is_of_quorum() && consistency == Consistency::Linearizable => {
+    let extra_hint = match &error {
+        _ if failure.is_quorum_error() && consistency == Consistency::Linearizable => {
             "; --consistency s needs no quorum"
         }
         _ if matches!(
@@ -297,6 +316,7 @@ fn unread(error: Error, consistency: Consistency) -> Failure {
         }
         _ => "",
     };
-    failure.hint.push_str(flags);
+
+    failure.hint.push_str(extra_hint);
     failure
 }

@@ -20,7 +20,7 @@ pub use self::types::{Args, Command, CommandLine, CompactArgs, EndpointCommand, 
 use crate::args::{Action, BenchAction, Cli, EndpointAction};
 use crate::exit::Exit;
 use crate::global::{Global, GlobalArgs};
-use crate::help::named;
+use crate::help::with_name_and_help;
 use crate::key_args::{Consistency, GetExtra, PutExtra};
 use crate::member_ref::MemberRef;
 use crate::members::MemberAction;
@@ -31,15 +31,15 @@ use crate::when::RevOrTime;
 
 /// Converts between [`Command`] and [`Action`]. Each side of a row is both a pattern and an
 /// expression, so the directions cannot disagree.
-macro_rules! equivalents {
+macro_rules! define_conversions {
     ($([$($command:tt)+] = [$($action:tt)+])+) => {
-        fn action_of(command: Command) -> Action {
+        fn command_to_action(command: Command) -> Action {
             match command {
                 $(Command::$($command)+ => Action::$($action)+,)+
             }
         }
 
-        fn command_of(action: Action) -> Option<Command> {
+        fn action_to_command(action: Action) -> Option<Command> {
             match action {
                 $(Action::$($action)+ => Some(Command::$($command)+),)+
                 _ => None,
@@ -48,7 +48,7 @@ macro_rules! equivalents {
     };
 }
 
-equivalents! {
+define_conversions! {
     [Get(args)] = [Get { get: RevOrTime { args, time: None }, extra: GetExtra::NONE }]
     [Put(args)]
         = [Put { args, extra: PutExtra { ttl_s: None, file: None, if_absent: false, if_revision: None } }]
@@ -86,7 +86,7 @@ equivalents! {
     [Completion { shell }] = [Completion { shell }]
 }
 
-fn global_of(released: GlobalArgs) -> Global {
+fn with_default_flags(released: GlobalArgs) -> Global {
     Global {
         released,
         hex: false,
@@ -97,7 +97,7 @@ fn global_of(released: GlobalArgs) -> Global {
 }
 
 /// The command line in public fields, if those can express all of it.
-fn with_public_fields(cli: Cli) -> Option<CommandLine> {
+fn to_public_command_line(cli: Cli) -> Option<CommandLine> {
     let Global {
         released: global,
         hex,
@@ -108,11 +108,12 @@ fn with_public_fields(cli: Cli) -> Option<CommandLine> {
     if hex || debug || transport != TransportArgs::default() {
         return None;
     }
+
     let command = match cli.action {
         Some(Action::Bench(BenchAction::Kube(args))) => {
             return Some(CommandLine::BenchKube(global, args));
         }
-        Some(action) => Some(command_of(action)?),
+        Some(action) => Some(action_to_command(action)?),
         None => None,
     };
     Some(CommandLine::Args(Args { global, command }))
@@ -131,7 +132,7 @@ impl CommandLine {
     /// If the command line is invalid, or asks for help.
     pub fn parse(program: &str, arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
         let cli = Cli::read(program, env!("CARGO_PKG_VERSION"), arguments)?;
-        Ok(with_public_fields(cli.clone())
+        Ok(to_public_command_line(cli.clone())
             .unwrap_or_else(|| CommandLine::Other(cli.global.released.clone(), OtherCommand(cli))))
     }
 
@@ -143,11 +144,11 @@ impl CommandLine {
     fn into_cli(self) -> Cli {
         match self {
             CommandLine::Args(Args { global, command }) => Cli {
-                global: global_of(global),
-                action: command.map(action_of),
+                global: with_default_flags(global),
+                action: command.map(command_to_action),
             },
             CommandLine::BenchKube(global, args) => Cli {
-                global: global_of(global),
+                global: with_default_flags(global),
                 action: Some(Action::Bench(BenchAction::Kube(args))),
             },
             CommandLine::Other(global, OtherCommand(mut cli)) => {
@@ -165,7 +166,7 @@ impl CommandLine {
 /// The command has no flags that `Args` would drop, or `del --dry-run` would delete.
 #[must_use]
 pub fn command(program: &str) -> clap::Command {
-    named(Args::command(), program)
+    with_name_and_help(Args::command(), program)
 }
 
 /// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
@@ -191,14 +192,14 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
 /// # Errors
 /// The exit code. The reason has been printed.
 pub fn client(global: &mut GlobalArgs) -> Result<Client, Exit> {
-    let mut all = global_of(global.clone());
-    let client = all.client_at_endpoints();
+    let mut all_flags = with_default_flags(global.clone());
+    let client = all_flags.client_at_endpoints();
     // The caller keeps the password that was typed.
-    *global = all.released;
+    *global = all_flags.released;
     client
 }
 
 /// Prints an error with a hint, and returns its exit code.
 pub fn report(global: &GlobalArgs, error: Error) -> Exit {
-    global_of(global.clone()).report(error)
+    with_default_flags(global.clone()).report(error)
 }

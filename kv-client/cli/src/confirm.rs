@@ -14,10 +14,12 @@ pub(crate) fn confirm(question: &str, hint: &str) -> Result<(), Failure> {
             hint,
         ));
     }
+
     // Unlike a plain read, this ends at Ctrl-C also within `repl`.
     let editor =
         DefaultEditor::with_config(Config::builder().behavior(Behavior::PreferTerm).build());
     let answer = tokio::task::block_in_place(|| editor?.readline(question));
+
     match answer.unwrap_or_default().trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::new(

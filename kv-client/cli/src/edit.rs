@@ -13,10 +13,10 @@ use kv_proto::mvccpb::KeyValue;
 
 use self::{draft::Draft, editor::Editor};
 use crate::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     interrupts::Interrupts,
-    key_args::ABSENT,
+    key_args::ABSENT_REVISION,
     pasteable::path_word,
     put::{Attempt, put_if},
     text::quoted,
@@ -37,24 +37,24 @@ pub(crate) struct EditArgs {
 }
 
 impl Session {
-    pub(crate) async fn edit(&self, args: &EditArgs) -> Outcome {
+    pub(crate) async fn edit(&self, args: &EditArgs) -> CommandResult {
         let editor = Editor::from_environment()?;
         let original = self.read_editable(&args.key).await?;
 
         // From here on, a signal must not end the command before it has said where the edits are.
         let mut interrupts = Interrupts::listen()?;
         let draft = Draft::create(&original.key, &original.value)?;
-        let ended = editor.run(draft.path(), &mut interrupts).await;
+        let editor_result = editor.run(draft.path(), &mut interrupts).await;
         let value = draft.finish(&original.value)?;
 
         let is_unchanged = value == original.value;
-        match ended {
+        match editor_result {
             Err(failure) if is_unchanged => {
                 draft.remove_except_recovery_files();
                 Err(failure)
             }
             Err(failure) => {
-                self.offer_draft(&draft, &original);
+                self.print_draft_instructions(&draft, &original);
                 Err(failure)
             }
             Ok(()) if is_unchanged => {
@@ -81,15 +81,16 @@ impl Session {
             key: key.clone(),
             ..RangeRequest::default()
         };
-        let Some(found) = self.client.range(request).await?.kvs.pop() else {
+        let Some(kv) = self.client.range(request).await?.kvs.pop() else {
             errln!(
                 "note: key {} does not exist; saving a value creates it",
                 quoted(key)
             );
-            return Ok(absent(key));
+            return Ok(absent_key_value(key));
         };
-        if str::from_utf8(&found.value).is_ok_and(|text| !text.contains('\0')) {
-            return Ok(found);
+
+        if str::from_utf8(&kv.value).is_ok_and(|text| !text.contains('\0')) {
+            return Ok(kv);
         }
 
         Err(Failure::new(
@@ -102,37 +103,43 @@ impl Session {
         ))
     }
 
-    async fn store_draft(&self, draft: Draft, original: &KeyValue, value: Bytes) -> Outcome {
+    async fn store_draft(&self, draft: Draft, original: &KeyValue, value: Bytes) -> CommandResult {
         let request = PutRequest {
             key: original.key.clone(),
             value,
             ignore_lease: original.lease != 0,
             ..PutRequest::default()
         };
+
         match put_if(&self.client, request, original.mod_revision).await {
-            Ok(Attempt::Written(answer)) => {
+            Ok(Attempt::Written(response)) => {
                 draft.remove();
-                self.show_put(&answer, false)
+                self.show_put(&response, false)
             }
             Ok(Attempt::Conflict(current)) => {
-                Err(self.edit_conflict(&draft, &original.key, current))
+                Err(self.report_edit_conflict(&draft, &original.key, current))
             }
             Err(error) => {
                 // This is also safe after an unknown outcome: if the write was executed, the
                 // condition is false.
-                self.offer_draft(&draft, original);
+                self.print_draft_instructions(&draft, original);
                 Err(error.into())
             }
         }
     }
 
-    fn edit_conflict(&self, draft: &Draft, key: &Bytes, current: Option<KeyValue>) -> Failure {
+    fn report_edit_conflict(
+        &self,
+        draft: &Draft,
+        key: &Bytes,
+        current: Option<KeyValue>,
+    ) -> Failure {
         let (change, advice) = if let Some(other) = &current {
             // With its revision, the other version stays readable after the draft has replaced it.
-            let read = format!("get --raw --rev {}", other.mod_revision);
+            let get_command = format!("get --raw --rev {}", other.mod_revision);
             errln!(
                 "to read the other version: {}",
-                self.pasteable().key_command(&read, key)
+                self.command_formatter().key_command(&get_command, key)
             );
             (
                 "changed",
@@ -144,7 +151,7 @@ impl Session {
                 "storing your file creates the key again, without a lease",
             )
         };
-        self.offer_draft(draft, current.as_ref().unwrap_or(&absent(key)));
+        self.print_draft_instructions(draft, current.as_ref().unwrap_or(&absent_key_value(key)));
 
         Failure::new(
             Exit::CompareFailed,
@@ -154,29 +161,30 @@ impl Session {
     }
 
     /// Says where the edits are, and how to store them in place of exactly this version of the key.
-    fn offer_draft(&self, draft: &Draft, replaced: &KeyValue) {
+    fn print_draft_instructions(&self, draft: &Draft, replaced: &KeyValue) {
         let file = path_word(draft.path());
-        let mut words = match replaced.mod_revision {
-            ABSENT => format!("put --file {file} --if-absent"),
+        let mut put_command = match replaced.mod_revision {
+            ABSENT_REVISION => format!("put --file {file} --if-absent"),
             revision => format!("put --file {file} --if-revision {revision}"),
         };
         if replaced.lease != 0 {
-            words += " --ignore-lease";
+            put_command += " --ignore-lease";
         }
 
         errln!("your version is saved in {file}");
         errln!(
             "to store it: {}",
-            self.pasteable().key_command(&words, &replaced.key)
+            self.command_formatter()
+                .key_command(&put_command, &replaced.key)
         );
     }
 }
 
 /// Stands for a key that does not exist.
-fn absent(key: &Bytes) -> KeyValue {
+fn absent_key_value(key: &Bytes) -> KeyValue {
     KeyValue {
         key: key.clone(),
-        mod_revision: ABSENT,
+        mod_revision: ABSENT_REVISION,
         ..KeyValue::default()
     }
 }

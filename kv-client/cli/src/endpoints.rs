@@ -2,18 +2,18 @@
 
 use futures::future::join_all;
 use kv_process::plain::{Plain, plain};
-use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
+use kv_proto::etcdserverpb::{AlarmRequest, HashKvResponse, RangeRequest};
 use tokio::time::Instant;
 use tonic::Code;
 
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     fields::Fields,
-    forms::Forms,
+    formats::OutputFormats,
     global::{Global, WriteOut},
     hints::connection_hint,
-    json,
+    json::{self, Json},
     output::{self, NoResponse, table},
 };
 use kv_client::{Config, Error};
@@ -29,49 +29,56 @@ pub struct EndpointArgs {
 pub(super) const HEALTH_HELP: &str = "Exit code 1, 5 or 6 if an endpoint is unhealthy.";
 
 /// The response of one endpoint.
-struct Answer<T> {
+struct EndpointResponse<T> {
     endpoint: String,
     result: Result<T, Error>,
 }
 
-impl<T> Answer<T> {
-    fn shown(&self) -> Result<&T, NoResponse> {
+impl<T> EndpointResponse<T> {
+    fn display_result(&self) -> Result<&T, NoResponse> {
         self.result
             .as_ref()
-            .map_err(|error| NoResponse(reason(&self.endpoint, error)))
+            .map_err(|error| NoResponse(error_reason(&self.endpoint, error)))
     }
 }
 
 impl Session {
-    pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> Outcome {
+    pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> CommandResult {
         let client = &self.diagnosis_client()?;
-        let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
-            kv_client::internals::status_with_downgrade(client, &endpoint).await
-        })
-        .await;
-        let all: Vec<output::StatusOf<'_>> = answers
+        let responses =
+            query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
+                kv_client::internals::status_with_downgrade(client, &endpoint).await
+            })
+            .await;
+
+        let rows: Vec<output::StatusOf<'_>> = responses
             .iter()
-            .map(|answer| {
+            .map(|response| {
                 (
-                    answer.endpoint.as_str(),
-                    answer.shown().map(|(status, _)| status),
+                    response.endpoint.as_str(),
+                    response.display_result().map(|(status, _)| status),
                 )
             })
             .collect();
-        let json = || {
-            let form = |(endpoint, answer): &output::StatusOf<'_>| json::status(endpoint, answer);
-            all.iter().map(form).collect()
-        };
-        self.show_or(
+
+        self.show_with_default(
             default,
-            Forms::new(json, || output::status_lines(&all))
-                .table(|| output::status_table(&all))
-                .fields(|| answered(&answers, Fields::status)),
+            OutputFormats::new(
+                || {
+                    rows.iter()
+                        .map(|(endpoint, response)| json::status(endpoint, response))
+                        .collect()
+                },
+                || output::status_lines(&rows),
+            )
+            .table(|| output::status_table(&rows))
+            .fields(|| response_fields(&responses, Fields::status)),
         )?;
-        verdict(&answers, "the ERRORS column shows the reason")?;
-        let mut statuses = answers
+
+        check_responses(&responses, "the ERRORS column shows the reason")?;
+        let mut statuses = responses
             .iter()
-            .filter_map(|answer| answer.result.as_ref().ok());
+            .filter_map(|response| response.result.as_ref().ok());
         if statuses.any(|(status, _)| status.leader == 0) {
             let hint = "a majority of the nodes must be running and reach each other";
             return Err(Failure::new(Exit::NoQuorum, "a node has no leader", hint));
@@ -79,111 +86,59 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn health(&self, args: EndpointArgs) -> Outcome {
+    pub(super) async fn health(&self, args: EndpointArgs) -> CommandResult {
         let global = &self.global;
-        let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
-            healthy(global, endpoint).await
-        })
-        .await;
-        let cells = |answer: &Answer<String>| {
-            let (took, error) = match answer.shown() {
-                Ok(took) => (took.clone(), String::new()),
-                Err(NoResponse(error)) => (String::new(), error),
-            };
-            let health = answer.result.is_ok().to_string();
-            [answer.endpoint.clone(), health, took, error].map(plain)
-        };
-        let json = || {
-            let form = |answer: &Answer<String>| {
-                json::whole([
-                    ("endpoint", answer.endpoint.as_str().into()),
-                    ("health", answer.result.is_ok().into()),
-                    match answer.shown() {
-                        Ok(took) => ("took", took.as_str().into()),
-                        Err(NoResponse(error)) => ("error", error.as_str().into()),
-                    },
-                ])
-            };
-            answers.iter().map(form).collect()
-        };
-        let table = || {
-            let mut table = table(["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
-            answers.iter().for_each(|answer| {
-                table.add_row(cells(answer));
-            });
-            format!("{table}\n")
-        };
-        let lines = || {
-            let line = |answer: &Answer<String>| match answer.shown() {
-                Ok(took) => format!("{} is healthy: took = {took}\n", Plain(&answer.endpoint)),
-                Err(error) => format!("{} is unhealthy: {error}\n", Plain(&answer.endpoint)),
-            };
-            answers.iter().map(line).collect()
-        };
-        let fields = || {
-            Fields::default().each(&answers, |fields, answer| match answer.shown() {
-                Ok(took) => fields.health(&answer.endpoint, true, took, ""),
-                Err(NoResponse(error)) => fields.health(&answer.endpoint, false, "", &error),
+        let responses =
+            query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
+                check_health(global, endpoint).await
             })
-        };
-        self.show(Forms::new(json, lines).table(table).fields(fields))?;
-        verdict(&answers, "check that those nodes are running and reachable")
+            .await;
+
+        let formats = OutputFormats::new(
+            || responses.iter().map(health_json).collect(),
+            || responses.iter().map(health_line).collect(),
+        )
+        .table(|| health_table(&responses))
+        .fields(|| Fields::default().add_each(&responses, add_health_fields));
+        self.show(formats)?;
+
+        check_responses(
+            &responses,
+            "check that those nodes are running and reachable",
+        )
     }
 
-    pub(super) async fn hash_kv(&self, args: EndpointArgs, revision: i64) -> Outcome {
+    pub(super) async fn hash_kv(&self, args: EndpointArgs, revision: i64) -> CommandResult {
         let client = &self.client;
-        let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
-            client.hash_kv(&endpoint, revision).await
-        })
-        .await;
-        let cells = |answer: &Answer<kv_proto::etcdserverpb::HashKvResponse>| {
-            let hash = match answer.shown() {
-                Ok(found) => found.hash.to_string(),
-                Err(NoResponse(error)) => error,
-            };
-            [answer.endpoint.clone(), hash].map(plain)
-        };
-        let json = || {
-            let form = |answer: &Answer<kv_proto::etcdserverpb::HashKvResponse>| {
-                let result = match answer.shown() {
-                    Ok(found) => {
-                        let fields = [
-                            ("header", json::header(found.header.as_ref())),
-                            ("hash", u64::from(found.hash).into()),
-                            ("compact_revision", found.compact_revision.into()),
-                            ("hash_revision", found.hash_revision.into()),
-                        ];
-                        ("HashKV", json::lean(fields))
-                    }
-                    Err(NoResponse(error)) => ("Error", error.as_str().into()),
-                };
-                json::whole([("Endpoint", answer.endpoint.as_str().into()), result])
-            };
-            answers.iter().map(form).collect()
-        };
-        let table = || {
-            let mut table = table(["ENDPOINT", "HASH"]);
-            answers.iter().for_each(|answer| {
-                table.add_row(cells(answer));
-            });
-            format!("{table}\n")
-        };
-        let lines = || {
-            answers
-                .iter()
-                .map(|answer| format!("{}\n", cells(answer).join(", ")))
-                .collect()
-        };
-        let fields = || answered(&answers, Fields::hash_kv);
-        self.show(Forms::new(json, lines).table(table).fields(fields))?;
-        verdict(&answers, "check that those nodes are running and reachable")
+        let responses =
+            query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
+                client.hash_kv(&endpoint, revision).await
+            })
+            .await;
+
+        let formats = OutputFormats::new(
+            || responses.iter().map(hash_json).collect(),
+            || responses.iter().map(hash_line).collect(),
+        )
+        .table(|| hash_table(&responses))
+        .fields(|| response_fields(&responses, Fields::hash_kv));
+        self.show(formats)?;
+
+        check_responses(
+            &responses,
+            "check that those nodes are running and reachable",
+        )
     }
 
     /// The endpoints to ask: those of `--endpoints`, or the first client URL of every member.
-    pub(super) async fn endpoints(&self, args: EndpointArgs) -> Result<Vec<String>, Failure> {
+    pub(super) async fn select_endpoints(
+        &self,
+        args: EndpointArgs,
+    ) -> Result<Vec<String>, Failure> {
         if !args.cluster {
             return Ok(self.endpoints.clone());
         }
+
         let members = self.diagnosis_client()?.member_list(false).await?.members;
         Ok(members
             .into_iter()
@@ -192,20 +147,98 @@ impl Session {
     }
 }
 
+fn health_json(response: &EndpointResponse<String>) -> Json {
+    json::object([
+        ("endpoint", response.endpoint.as_str().into()),
+        ("health", response.result.is_ok().into()),
+        match response.display_result() {
+            Ok(took) => ("took", took.as_str().into()),
+            Err(NoResponse(error)) => ("error", error.as_str().into()),
+        },
+    ])
+}
+
+fn health_line(response: &EndpointResponse<String>) -> String {
+    match response.display_result() {
+        Ok(took) => format!("{} is healthy: took = {took}\n", Plain(&response.endpoint)),
+        Err(error) => format!("{} is unhealthy: {error}\n", Plain(&response.endpoint)),
+    }
+}
+
+fn health_table(responses: &[EndpointResponse<String>]) -> String {
+    let mut table = table(["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
+    for response in responses {
+        let (took, error) = match response.display_result() {
+            Ok(took) => (took.clone(), String::new()),
+            Err(NoResponse(error)) => (String::new(), error),
+        };
+        let health = response.result.is_ok().to_string();
+        table.add_row([response.endpoint.clone(), health, took, error].map(plain));
+    }
+    format!("{table}\n")
+}
+
+fn add_health_fields(fields: Fields, response: &EndpointResponse<String>) -> Fields {
+    match response.display_result() {
+        Ok(took) => fields.health(&response.endpoint, true, took, ""),
+        Err(NoResponse(error)) => fields.health(&response.endpoint, false, "", &error),
+    }
+}
+
+fn hash_json(response: &EndpointResponse<HashKvResponse>) -> Json {
+    let result = match response.display_result() {
+        Ok(hash_kv) => {
+            let fields = [
+                ("header", json::header(hash_kv.header.as_ref())),
+                ("hash", u64::from(hash_kv.hash).into()),
+                ("compact_revision", hash_kv.compact_revision.into()),
+                ("hash_revision", hash_kv.hash_revision.into()),
+            ];
+            ("HashKV", json::sparse_object(fields))
+        }
+        Err(NoResponse(error)) => ("Error", error.as_str().into()),
+    };
+
+    json::object([("Endpoint", response.endpoint.as_str().into()), result])
+}
+
+fn hash_line(response: &EndpointResponse<HashKvResponse>) -> String {
+    format!("{}\n", hash_cells(response).join(", "))
+}
+
+fn hash_table(responses: &[EndpointResponse<HashKvResponse>]) -> String {
+    let mut table = table(["ENDPOINT", "HASH"]);
+    for response in responses {
+        table.add_row(hash_cells(response));
+    }
+    format!("{table}\n")
+}
+
+fn hash_cells(response: &EndpointResponse<HashKvResponse>) -> [String; 2] {
+    let hash = match response.display_result() {
+        Ok(hash_kv) => hash_kv.hash.to_string(),
+        Err(NoResponse(error)) => error,
+    };
+    [response.endpoint.clone(), hash].map(plain)
+}
+
 /// The fields of each endpoint that responded. etcdctl omits the others in this format, too.
-fn answered<T>(answers: &[Answer<T>], add: impl Fn(Fields, &str, &T) -> Fields) -> Fields {
-    let answered = answers
+fn response_fields<T>(
+    responses: &[EndpointResponse<T>],
+    add: impl Fn(Fields, &str, &T) -> Fields,
+) -> Fields {
+    let successes = responses
         .iter()
-        .filter_map(|answer| Some((&answer.endpoint, answer.result.as_ref().ok()?)));
-    Fields::default().each(answered, |fields, (endpoint, found)| {
-        add(fields, endpoint, found)
+        .filter_map(|response| Some((&response.endpoint, response.result.as_ref().ok()?)));
+    Fields::default().add_each(successes, |fields, (endpoint, value)| {
+        add(fields, endpoint, value)
     })
 }
 
 /// Checks whether an endpoint can serve linearizable reads, and how long that takes. A permission
 /// error counts as healthy, because the member has to consult the quorum to return it. As in
 /// etcdctl, a member of a cluster with an alarm is unhealthy: it answers reads, but rejects writes.
-async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
+async fn check_health(global: &Global, endpoint: String) -> Result<String, Error> {
     let config = Config {
         endpoints: vec![endpoint],
         ..global.config()
@@ -217,6 +250,7 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
     let denied = Code::PermissionDenied;
     let is_denied =
         |error: &Error| matches!(error, Error::Rejected { code, .. } if *code == denied);
+
     let client = global.connect(config)?;
     let started = Instant::now();
     if let Err(error) = client.range(request).await
@@ -225,9 +259,10 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
         return Err(error);
     }
     let took = started.elapsed();
+
     let alarms = match client.alarm(AlarmRequest::default()).await {
         Err(error) if !is_denied(&error) => return Err(error),
-        listed => listed.map(|listed| listed.alarms).unwrap_or_default(),
+        response => response.map(|response| response.alarms).unwrap_or_default(),
     };
     if !alarms.is_empty() {
         let names: Vec<&str> = alarms
@@ -239,47 +274,57 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
             message: format!("Active Alarm(s): {}", names.join(" ")),
         });
     }
+
     Ok(format!("{:.3}ms", took.as_secs_f64() * 1e3))
 }
 
 /// Asks all endpoints concurrently.
-async fn ask<T, F>(endpoints: &[String], call: impl Fn(String) -> F) -> Vec<Answer<T>>
+async fn query_endpoints<T, F>(
+    endpoints: &[String],
+    call: impl Fn(String) -> F,
+) -> Vec<EndpointResponse<T>>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let one = |endpoint: &String| {
-        let answer = call(endpoint.clone());
+    let requests = endpoints.iter().map(|endpoint| {
+        let response = call(endpoint.clone());
         let endpoint = endpoint.clone();
         async move {
-            let result = answer.await;
-            Answer { endpoint, result }
+            let result = response.await;
+            EndpointResponse { endpoint, result }
         }
-    };
-    join_all(endpoints.iter().map(one)).await
+    });
+    join_all(requests).await
 }
 
 /// Returns a failure if an endpoint did not respond, or rejected the request.
-fn verdict<T>(answers: &[Answer<T>], hint: &'static str) -> Outcome {
-    let failed = answers
+fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> CommandResult {
+    let failed = responses
         .iter()
-        .filter(|answer| answer.result.is_err())
+        .filter(|response| response.result.is_err())
         .count();
-    let Some(error) = answers
+    let Some(error) = responses
         .iter()
-        .find_map(|answer| answer.result.as_ref().err())
+        .find_map(|response| response.result.as_ref().err())
     else {
         return Ok(Exit::Ok);
     };
+
     if let Error::Rejected { .. } = error {
         return Err(error.clone().into());
     }
+
     let hint = connection_hint(&error.to_string()).unwrap_or(hint);
-    let what = format!("{failed} of {} endpoints did not respond", answers.len());
-    Err(Failure::new(Failure::from(error.clone()).exit, what, hint))
+    let message = format!("{failed} of {} endpoints did not respond", responses.len());
+    Err(Failure::new(
+        Failure::from(error.clone()).exit,
+        message,
+        hint,
+    ))
 }
 
 /// Why an endpoint did not respond, without the endpoint's name, which is printed next to it.
-pub(super) fn reason(endpoint: &str, error: &Error) -> String {
+pub(super) fn error_reason(endpoint: &str, error: &Error) -> String {
     let name = endpoint
         .split_once("://")
         .map_or(endpoint, |(_, name)| name);

@@ -28,9 +28,10 @@ impl Cli {
                 .write_out
                 .get_or_insert(WriteOut::Simple);
         }
-        // For etcdctl, these are answers. `etcdctl get KEY` is a common probe, although the key
-        // does not exist.
-        let no_failure = match self.action {
+
+        // For etcdctl, these are not failures. `etcdctl get KEY` is a common probe, although the
+        // key does not exist.
+        let tolerated_exit = match self.action {
             Some(
                 Action::Get {
                     get: RevOrTime { time: None, .. },
@@ -41,8 +42,9 @@ impl Cli {
             Some(Action::Txn(_)) => Exit::CompareFailed,
             _ => Exit::Ok,
         };
+
         match report(self, Caller::Etcdctl).await {
-            exit if exit == no_failure => ExitCode::SUCCESS,
+            exit if exit == tolerated_exit => ExitCode::SUCCESS,
             exit => exit.into(),
         }
     }

@@ -61,24 +61,24 @@ impl From<Exit> for ExitCode {
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
     /// One line: what happened.
-    pub(crate) what: String,
+    pub(crate) message: String,
     /// One line: what to do.
     pub(crate) hint: String,
 }
 
 impl Failure {
     /// Both texts may quote a server or a name, so their control characters are escaped.
-    pub(crate) fn new(exit: Exit, what: impl Into<String>, hint: impl Into<String>) -> Failure {
+    pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure {
             exit,
-            what: plain(what.into()),
+            message: plain(message.into()),
             hint: plain(hint.into()),
         }
     }
 
     /// The server's error that has caused the failure, if it is a known one.
     pub(crate) fn error_code(&self) -> Option<ErrorCode> {
-        ErrorCode::find_in(&self.what)
+        ErrorCode::find_in(&self.message)
     }
 
     /// Whether the user lacks a permission.
@@ -87,12 +87,13 @@ impl Failure {
     }
 
     /// Whether the servers can be reached, but may lack a leader.
-    pub(crate) fn is_of_quorum(&self) -> bool {
-        matches!(self.exit, Exit::NoQuorum | Exit::Timeout) && connection_hint(&self.what).is_none()
+    pub(crate) fn is_quorum_error(&self) -> bool {
+        matches!(self.exit, Exit::NoQuorum | Exit::Timeout)
+            && connection_hint(&self.message).is_none()
     }
 
-    pub(crate) fn usage(what: impl Into<String>, hint: impl Into<String>) -> Failure {
-        Failure::new(Exit::Usage, what, hint)
+    pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Failure {
+        Failure::new(Exit::Usage, message, hint)
     }
 }
 
@@ -107,19 +108,19 @@ pub(crate) fn rejection_code(error: &Error) -> Option<ErrorCode> {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        let what = error.to_string();
+        let description = error.to_string();
         match error {
             Error::InvalidEndpoint { .. } => Failure::usage(
-                what,
+                description,
                 "set the servers with --endpoints HOST:PORT,... or ETCDCTL_ENDPOINTS",
             ),
             Error::Tls { .. } => Failure::usage(
-                what,
+                description,
                 "set PEM files with --cacert, --cert and --key, or ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY",
             ),
             Error::Rejected { code, message } => Failure::new(
                 Exit::Other,
-                format!("rejected: {what}"),
+                format!("rejected: {description}"),
                 rejection_hint(code, &message),
             ),
             Error::NoQuorum { message } => {
@@ -128,7 +129,7 @@ impl From<Error> for Failure {
                 );
                 Failure::new(
                     Exit::NoQuorum,
-                    what,
+                    description,
                     format!("nothing was executed; {hint}"),
                 )
             }
@@ -139,32 +140,36 @@ impl From<Error> for Failure {
                 let hint = hint.unwrap_or(
                     "the status command shows what is wrong, and --command-timeout allows more time",
                 );
-                Failure::new(Exit::Timeout, what, format!("nothing was changed; {hint}"))
+                Failure::new(
+                    Exit::Timeout,
+                    description,
+                    format!("nothing was changed; {hint}"),
+                )
             }
             Error::OutcomeUnknown { .. } => Failure::new(
                 Exit::OutcomeUnknown,
-                format!("outcome unknown: {what}"),
+                format!("outcome unknown: {description}"),
                 "it may or may not have been executed; check the current state before you try again. On a slow link, --command-timeout allows more time",
             ),
             Error::Compacted { .. } => Failure::new(
                 Exit::Other,
-                format!("rejected: {what}"),
+                format!("rejected: {description}"),
                 "earlier events are no longer available; read the keys again, and watch from the revision of that response",
             ),
             Error::LeaseLost(LeaseLoss::Unconfirmed) => Failure::new(
                 Exit::Other,
-                what,
+                description,
                 "others may hold its locks by now; start again with a new lease once the store responds",
             ),
             Error::LeaseLost(LeaseLoss::Ended) => Failure::new(
                 Exit::Other,
-                what,
+                description,
                 "keys and locks attached to it are gone; start again with a new lease",
             ),
             // The library may add variants.
             _ => Failure::new(
                 Exit::Other,
-                what,
+                description,
                 "see the documentation of the client library",
             ),
         }
@@ -180,7 +185,7 @@ mod tests {
     use kv_client::Error;
 
     #[test]
-    fn a_full_disk_is_not_taken_for_a_small_quota() {
+    fn no_space_hint_mentions_disk_space() {
         let failure = Failure::from(Error::Rejected {
             code: Code::ResourceExhausted,
             message: "etcdserver: mvcc: database space exceeded".to_owned(),
@@ -189,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_has_its_code_and_two_lines() {
+    fn every_error_has_exit_code_message_and_hint() {
         let message = || "m".to_owned();
         for (error, exit) in [
             (
@@ -216,7 +221,7 @@ mod tests {
         ] {
             let failure = Failure::from(error);
             assert_eq!(failure.exit, exit);
-            for line in [failure.what, failure.hint] {
+            for line in [failure.message, failure.hint] {
                 assert!(!line.is_empty() && !line.contains('\n'), "{line:?}");
             }
             assert!(

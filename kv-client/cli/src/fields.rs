@@ -25,14 +25,14 @@ pub(super) struct Fields {
 
 impl Fields {
     /// Starts with the fields of a header, as most responses do.
-    pub(super) fn of(header: Option<&ResponseHeader>) -> Fields {
+    pub(super) fn from_header(header: Option<&ResponseHeader>) -> Fields {
         Fields::default().header(header)
     }
 
     fn header(self, header: Option<&ResponseHeader>) -> Fields {
         let header = header.copied().unwrap_or_default();
-        self.member("ClusterID", header.cluster_id)
-            .member("MemberID", header.member_id)
+        self.member_id("ClusterID", header.cluster_id)
+            .member_id("MemberID", header.member_id)
             .plain("Revision", header.revision)
             .plain("RaftTerm", header.raft_term)
     }
@@ -50,7 +50,7 @@ impl Fields {
     }
 
     /// Adds the fields of each item.
-    pub(super) fn each<T>(
+    pub(super) fn add_each<T>(
         self,
         items: impl IntoIterator<Item = T>,
         add: impl FnMut(Fields, T) -> Fields,
@@ -59,18 +59,18 @@ impl Fields {
     }
 
     /// Adds the empty line that ends an item.
-    pub(super) fn end(mut self) -> Fields {
+    pub(super) fn end_item(mut self) -> Fields {
         self.text.push('\n');
         self
     }
 
     /// The ID of a cluster or a member.
-    fn member(self, name: &str, id: u64) -> Fields {
+    fn member_id(self, name: &str, id: u64) -> Fields {
         self.id(name, id.to_string(), format!("{id:x}"))
     }
 
     /// The ID of a lease.
-    pub(super) fn lease(self, name: &str, id: i64) -> Fields {
+    pub(super) fn lease_id(self, name: &str, id: i64) -> Fields {
         self.id(name, id.to_string(), format!("{id:016x}"))
     }
 
@@ -81,17 +81,18 @@ impl Fields {
         fields
     }
 
-    pub(super) fn written(self, notation: Notation) -> String {
+    pub(super) fn render(self, notation: Notation) -> String {
         if notation == Notation::Usual {
             return self.text;
         }
-        let mut written = String::new();
-        let mut copied = 0;
-        for (place, hex) in self.ids {
-            written.extend([&self.text[copied..place.start], &hex]);
-            copied = place.end;
+
+        let mut output = String::new();
+        let mut copied_up_to = 0;
+        for (range, hex) in self.ids {
+            output.extend([&self.text[copied_up_to..range.start], &hex]);
+            copied_up_to = range.end;
         }
-        written + &self.text[copied..]
+        output + &self.text[copied_up_to..]
     }
 
     /// The fields of a key-value pair, whose names start with `prefix`.
@@ -102,56 +103,54 @@ impl Fields {
             .plain(&name("ModRevision"), kv.mod_revision)
             .plain(&name("Version"), kv.version)
             .quoted(&name("Value"), &kv.value)
-            .lease(&name("Lease"), kv.lease)
+            .lease_id(&name("Lease"), kv.lease)
     }
 
-    fn previous<'a>(self, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Fields {
-        self.each(kvs, |fields, kv| fields.key_value("Prev", kv))
+    fn prev_kvs<'a>(self, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Fields {
+        self.add_each(kvs, |fields, kv| fields.key_value("Prev", kv))
     }
 
-    fn range(self, answer: &RangeResponse) -> Fields {
-        self.header(answer.header.as_ref())
-            .each(&answer.kvs, |fields, kv| fields.key_value("", kv))
-            .plain("More", answer.more)
-            .plain("Count", answer.count)
+    fn range(self, response: &RangeResponse) -> Fields {
+        self.header(response.header.as_ref())
+            .add_each(&response.kvs, |fields, kv| fields.key_value("", kv))
+            .plain("More", response.more)
+            .plain("Count", response.count)
     }
 
-    fn put(self, answer: &PutResponse) -> Fields {
-        self.header(answer.header.as_ref())
-            .previous(&answer.prev_kv)
+    fn put(self, response: &PutResponse) -> Fields {
+        self.header(response.header.as_ref())
+            .prev_kvs(&response.prev_kv)
     }
 
-    fn del(self, answer: &DeleteRangeResponse) -> Fields {
-        self.header(answer.header.as_ref())
-            .plain("Deleted", answer.deleted)
-            .previous(&answer.prev_kvs)
+    fn del(self, response: &DeleteRangeResponse) -> Fields {
+        self.header(response.header.as_ref())
+            .plain("Deleted", response.deleted)
+            .prev_kvs(&response.prev_kvs)
     }
 
     /// One endpoint's status.
-    pub(super) fn status(
-        self,
-        endpoint: &str,
-        (answer, downgrade): &(StatusResponse, Downgrade),
-    ) -> Fields {
-        self.header(answer.header.as_ref())
-            .quoted("Version", answer.version.as_bytes())
-            .quoted("StorageVersion", answer.storage_version.as_bytes())
-            .plain("DBSize", answer.db_size)
-            .plain("DBSizeInUse", answer.db_size_in_use)
-            .plain("DBSizeQuota", answer.db_size_quota)
-            .plain("Leader", answer.leader)
-            .plain("IsLearner", answer.is_learner)
-            .plain("RaftIndex", answer.raft_index)
-            .plain("RaftTerm", answer.raft_term)
-            .plain("RaftAppliedIndex", answer.raft_applied_index)
-            .plain("Errors", format_args!("[{}]", answer.errors.join(" ")))
+    pub(super) fn status(self, endpoint: &str, status: &(StatusResponse, Downgrade)) -> Fields {
+        let (response, downgrade) = status;
+
+        self.header(response.header.as_ref())
+            .quoted("Version", response.version.as_bytes())
+            .quoted("StorageVersion", response.storage_version.as_bytes())
+            .plain("DBSize", response.db_size)
+            .plain("DBSizeInUse", response.db_size_in_use)
+            .plain("DBSizeQuota", response.db_size_quota)
+            .plain("Leader", response.leader)
+            .plain("IsLearner", response.is_learner)
+            .plain("RaftIndex", response.raft_index)
+            .plain("RaftTerm", response.raft_term)
+            .plain("RaftAppliedIndex", response.raft_applied_index)
+            .plain("Errors", format_args!("[{}]", response.errors.join(" ")))
             .quoted("Endpoint", endpoint.as_bytes())
             .quoted(
                 "DowngradeTargetVersion",
                 downgrade.target_version.as_bytes(),
             )
             .plain("DowngradeEnabled", downgrade.enabled)
-            .end()
+            .end_item()
     }
 
     /// One endpoint's health, with the time that the read took or the error.
@@ -166,86 +165,87 @@ impl Fields {
             .plain("Health", is_healthy)
             .plain("Took", took)
             .plain("Error", error)
-            .end()
+            .end_item()
     }
 
     /// One endpoint's hash.
-    pub(super) fn hash_kv(self, endpoint: &str, answer: &HashKvResponse) -> Fields {
-        self.header(answer.header.as_ref())
+    pub(super) fn hash_kv(self, endpoint: &str, response: &HashKvResponse) -> Fields {
+        self.header(response.header.as_ref())
             .quoted("Endpoint", endpoint.as_bytes())
-            .plain("Hash", answer.hash)
-            .end()
+            .plain("Hash", response.hash)
+            .end_item()
     }
 
-    fn txn(self, answer: &TxnResponse) -> Fields {
-        let operations = answer
+    fn txn(self, response: &TxnResponse) -> Fields {
+        let operations = response
             .responses
             .iter()
             .filter_map(|op| op.response.as_ref());
-        self.header(answer.header.as_ref())
-            .plain("Succeeded", answer.succeeded)
-            .each(operations, |fields, op| match op {
-                Op::ResponseRange(answer) => fields.range(answer),
-                Op::ResponsePut(answer) => fields.put(answer),
-                Op::ResponseDeleteRange(answer) => fields.del(answer),
-                Op::ResponseTxn(answer) => fields.txn(answer),
+
+        self.header(response.header.as_ref())
+            .plain("Succeeded", response.succeeded)
+            .add_each(operations, |fields, op| match op {
+                Op::ResponseRange(response) => fields.range(response),
+                Op::ResponsePut(response) => fields.put(response),
+                Op::ResponseDeleteRange(response) => fields.del(response),
+                Op::ResponseTxn(response) => fields.txn(response),
             })
     }
 }
 
-pub(super) fn range(answer: &RangeResponse) -> Fields {
-    Fields::default().range(answer)
+pub(super) fn range(response: &RangeResponse) -> Fields {
+    Fields::default().range(response)
 }
 
-pub(super) fn put(answer: &PutResponse) -> Fields {
-    Fields::default().put(answer)
+pub(super) fn put(response: &PutResponse) -> Fields {
+    Fields::default().put(response)
 }
 
-pub(super) fn del(answer: &DeleteRangeResponse) -> Fields {
-    Fields::default().del(answer)
+pub(super) fn del(response: &DeleteRangeResponse) -> Fields {
+    Fields::default().del(response)
 }
 
-pub(super) fn txn(answer: &TxnResponse) -> Fields {
-    Fields::default().txn(answer)
+pub(super) fn txn(response: &TxnResponse) -> Fields {
+    Fields::default().txn(response)
 }
 
-pub(super) fn watch(answer: &WatchResponse) -> Fields {
-    Fields::of(answer.header.as_ref()).each(&answer.events, |fields, event| {
+pub(super) fn watch(response: &WatchResponse) -> Fields {
+    Fields::from_header(response.header.as_ref()).add_each(&response.events, |fields, event| {
         fields
             .plain("Type", event.r#type().as_str_name())
-            .previous(&event.prev_kv)
-            .each(&event.kv, |fields, kv| fields.key_value("", kv))
+            .prev_kvs(&event.prev_kv)
+            .add_each(&event.kv, |fields, kv| fields.key_value("", kv))
     })
 }
 
 pub(super) fn members(header: Option<&ResponseHeader>, members: &[Member]) -> Fields {
-    Fields::of(header).each(members, |fields, member| {
+    Fields::from_header(header).add_each(members, |fields, member| {
         fields
-            .member("ID", member.id)
+            .member_id("ID", member.id)
             .quoted("Name", member.name.as_bytes())
-            .each(&member.peer_ur_ls, |fields, url| {
+            .add_each(&member.peer_ur_ls, |fields, url| {
                 fields.quoted("PeerURL", url.as_bytes())
             })
-            .each(&member.client_ur_ls, |fields, url| {
+            .add_each(&member.client_ur_ls, |fields, url| {
                 fields.quoted("ClientURL", url.as_bytes())
             })
             .plain("IsLearner", member.is_learner)
-            .end()
+            .end_item()
     })
 }
 
-pub(super) fn alarms(answer: &AlarmResponse) -> Fields {
-    Fields::of(answer.header.as_ref()).each(&answer.alarms, |fields, alarm| {
+pub(super) fn alarms(response: &AlarmResponse) -> Fields {
+    Fields::from_header(response.header.as_ref()).add_each(&response.alarms, |fields, alarm| {
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         fields
-            .member("MemberID", alarm.member_id)
+            .member_id("MemberID", alarm.member_id)
             .plain("AlarmType", kind)
-            .end()
+            .end_item()
     })
 }
 
 pub(super) fn role(header: Option<&ResponseHeader>, permissions: &[Permission]) -> Fields {
-    Fields::of(header).each(permissions, |fields, permission| {
+    Fields::from_header(header).add_each(permissions, |fields, permission| {
         fields
             // etcdctl prints two spaces here.
             .plain(
@@ -258,11 +258,11 @@ pub(super) fn role(header: Option<&ResponseHeader>, permissions: &[Permission]) 
 }
 
 pub(super) fn roles(header: Option<&ResponseHeader>, names: &[String]) -> Fields {
-    let mut fields = Fields::of(header);
+    let mut fields = Fields::from_header(header);
     fields.text.push_str("\"Roles\" :");
     for name in names {
         fields.text.push(' ');
         fields.text.push_str(&quoted(name.as_bytes()));
     }
-    fields.end()
+    fields.end_item()
 }

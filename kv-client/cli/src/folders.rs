@@ -8,7 +8,7 @@ use std::io::IsTerminal;
 use kv_process::errln;
 
 use crate::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::Exit,
     key_args::{GetExtra, LsArgs},
     output::print,
@@ -20,27 +20,29 @@ const SCREEN_KEYS: usize = 24;
 const FOLDER_KEYS: usize = 10;
 
 #[derive(Debug, PartialEq, Eq)]
-enum Line<'a> {
+enum ListingLine<'a> {
     Key(&'a [u8]),
     /// A prefix that ends with a slash, and the number of its keys.
     Folder(&'a [u8], usize),
 }
 
 impl Session {
-    pub(super) async fn ls(&self, args: &LsArgs) -> Outcome {
-        let get = args.get();
+    pub(super) async fn ls(&self, args: &LsArgs) -> CommandResult {
+        let get = args.to_get_args();
         if self.write_out.is_some() || !std::io::stdout().is_terminal() {
             return self.get(&get, GetExtra::NONE).await;
         }
 
-        let answer = self.read(&get.range, GetExtra::NONE).await?;
-        let keys: Vec<&[u8]> = answer.kvs.iter().map(|kv| &kv.key[..]).collect();
+        let response = self.read_range(&get.range, GetExtra::NONE).await?;
+        let keys: Vec<&[u8]> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
         let lines = summarize(&keys);
 
         let notation = self.global.notation();
         let text = lines.iter().map(|line| match line {
-            Line::Key(key) => format!("{}\n", notation.key(key)),
-            Line::Folder(prefix, count) => format!("{}  ({count} keys)\n", notation.key(prefix)),
+            ListingLine::Key(key) => format!("{}\n", notation.key(key)),
+            ListingLine::Folder(prefix, count) => {
+                format!("{}  ({count} keys)\n", notation.key(prefix))
+            }
         });
         print(text.collect::<String>())?;
 
@@ -54,28 +56,30 @@ impl Session {
 }
 
 /// The lines for sorted keys. A folder that contains all of them is always opened.
-fn summarize<'a>(keys: &[&'a [u8]]) -> Vec<Line<'a>> {
+fn summarize<'a>(keys: &[&'a [u8]]) -> Vec<ListingLine<'a>> {
     if keys.len() <= SCREEN_KEYS {
-        return keys.iter().copied().map(Line::Key).collect();
+        return keys.iter().copied().map(ListingLine::Key).collect();
     }
 
     let pairs = keys[0].iter().zip(keys[keys.len() - 1]);
-    let shared = pairs.take_while(|(first, last)| first == last).count();
+    let common_prefix_len = pairs.take_while(|(first, last)| first == last).count();
 
     let mut lines = Vec::new();
-    for group in keys.chunk_by(|a, b| folder_of(a, shared) == folder_of(b, shared)) {
-        match folder_of(group[0], shared) {
+    for group in keys
+        .chunk_by(|a, b| folder_prefix(a, common_prefix_len) == folder_prefix(b, common_prefix_len))
+    {
+        match folder_prefix(group[0], common_prefix_len) {
             Some(folder) if group.len() > FOLDER_KEYS => {
-                lines.push(Line::Folder(folder, group.len()))
+                lines.push(ListingLine::Folder(folder, group.len()))
             }
-            _ => lines.extend(group.iter().copied().map(Line::Key)),
+            _ => lines.extend(group.iter().copied().map(ListingLine::Key)),
         }
     }
     lines
 }
 
 /// The key up to and including its first slash at or after `start`.
-fn folder_of(key: &[u8], start: usize) -> Option<&[u8]> {
+fn folder_prefix(key: &[u8], start: usize) -> Option<&[u8]> {
     let slash = key.get(start..)?.iter().position(|byte| *byte == b'/')?;
     Some(&key[..=start + slash])
 }
@@ -85,16 +89,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_large_folder_beside_other_keys_of_a_long_list_is_summarized() {
+    fn large_folder_is_summarized_only_in_long_mixed_listing() {
         let many: Vec<String> = (10..40).map(|number| format!("/jobs/{number}")).collect();
         let mut keys: Vec<&[u8]> = many.iter().map(String::as_bytes).collect();
         assert_eq!(summarize(&keys).len(), 30);
 
         keys.extend([&b"/motto"[..], b"/names/ada"]);
         let expected = [
-            Line::Folder(b"/jobs/", 30),
-            Line::Key(b"/motto"),
-            Line::Key(b"/names/ada"),
+            ListingLine::Folder(b"/jobs/", 30),
+            ListingLine::Key(b"/motto"),
+            ListingLine::Key(b"/names/ada"),
         ];
         assert_eq!(summarize(&keys), expected);
         assert_eq!(summarize(&keys[8..]).len(), SCREEN_KEYS);

@@ -2,7 +2,7 @@
 
 use super::{
     args::Cli,
-    lines::InMemory,
+    lines::MemoryLines,
     program::OWN_NAME,
     repl::{Commands, Line, Words},
     script,
@@ -16,26 +16,32 @@ use clap::Parser;
 /// If an error has no message.
 pub fn line(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    let said = |error: &clap::Error| assert!(!error.render().to_string().is_empty());
+    let assert_has_message = |error: &clap::Error| assert!(!error.render().to_string().is_empty());
     match Commands::new(vec!["--endpoints".into(), "a:1".into()]).read(&text) {
-        Line::Usage(error) => said(&error),
-        Line::Wrong(why) => assert!(!why.is_empty()),
+        Line::Usage(error) => assert_has_message(&error),
+        Line::Wrong(reason) => assert!(!reason.is_empty()),
         Line::Command(_) | Line::Empty | Line::Leave => {}
     }
+
     for candidate in Words(Cli::parser(OWN_NAME)).candidates(&text) {
         let last = text.rsplit(char::is_whitespace).next().unwrap_or_default();
         assert!(candidate.starts_with(last), "{candidate} for {last}");
     }
+
     let words = text.split_whitespace();
     if let Err(error) = Cli::try_parse_from(["kv-client"].into_iter().chain(words)) {
-        said(&error);
+        assert_has_message(&error);
     }
-    match script::read(&mut InMemory::new(input), None) {
+
+    match script::read(&mut MemoryLines::new(input), None) {
         Ok(script) => {
             assert_eq!(script.success_views.len(), script.request.success.len());
             assert_eq!(script.failure_views.len(), script.request.failure.len());
         }
-        Err(why) => assert!(matches!(why, script::ScriptError::Line { .. }), "{why}"),
+        Err(reason) => assert!(
+            matches!(reason, script::ScriptError::Line { .. }),
+            "{reason}"
+        ),
     }
 }
 

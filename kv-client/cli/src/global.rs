@@ -54,7 +54,9 @@ impl Global {
     /// The configuration of the client. As in etcdctl, a token replaces the user.
     pub(crate) fn config(&self) -> Config {
         let mut config = self.released.config();
-        config.credentials.take_if(|_| self.transport.has_token());
+        if self.transport.has_token() {
+            config.credentials = None;
+        }
         config
     }
 
@@ -73,12 +75,12 @@ impl Global {
 
     fn connect_with(&self, config: Config, options: Options) -> Result<Client, Error> {
         // A migration also connects as another user, to whom the file does not belong.
-        let is_own_user = config.credentials == self.credentials();
-        let file = self
-            .transport
-            .password_file
-            .as_deref()
-            .filter(|_| is_own_user && self.is_password_from_file);
+        let is_same_user = config.credentials == self.credentials();
+        let file = if is_same_user && self.is_password_from_file {
+            self.transport.password_file.as_deref()
+        } else {
+            None
+        };
 
         let client = client_with_options(config, options)?;
         set_password_file(&client, file.map(PasswordFile::new));
@@ -94,26 +96,23 @@ impl Global {
     }
 
     /// Finds the endpoints, and prompts for a missing password.
-    pub(crate) async fn complete(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn resolve(&mut self) -> Result<(), Failure> {
         self.released.endpoints = self.transport.endpoints(&self.endpoints).await?;
-        self.ask_password()
+        self.resolve_password()
     }
 
     /// Reads the password file or prompts for the password, if there is a user without one.
-    pub(crate) fn ask_password(&mut self) -> Result<(), Failure> {
-        match &self.user {
-            Some(user)
-                if self.password.is_none()
-                    && !user.contains(':')
-                    && !self.transport.has_token() =>
-            {
-                self.released.password = Some(match &self.transport.password_file {
-                    Some(file) => password::read_file(file)?,
-                    None => password::ask(&format!("Password of {user}: "))?,
-                });
-                self.is_password_from_file = self.transport.password_file.is_some();
-            }
-            _ => {}
+    pub(crate) fn resolve_password(&mut self) -> Result<(), Failure> {
+        if let Some(user) = &self.user
+            && self.password.is_none()
+            && !user.contains(':')
+            && !self.transport.has_token()
+        {
+            self.released.password = Some(match &self.transport.password_file {
+                Some(file) => password::read_file(file)?,
+                None => password::ask(&format!("Password of {user}: "))?,
+            });
+            self.is_password_from_file = self.transport.password_file.is_some();
         }
         Ok(())
     }

@@ -32,23 +32,29 @@ const GROUPS: [(&str, &str); 9] = [
 pub fn with_grouped_help(program: Command) -> Command {
     // clap adds its `help` subcommand only when it parses.
     let help = Command::new("help").about("Print this help, or the help for a command");
-    let mut left: Vec<_> = program.get_subcommands().chain([&help]).collect();
-    left.retain(|command| !command.is_hide_set());
-    let width = left
+    let mut ungrouped: Vec<_> = program.get_subcommands().chain([&help]).collect();
+    ungrouped.retain(|command| !command.is_hide_set());
+    let width = ungrouped
         .iter()
         .map(|command| command.get_name().len())
         .max()
         .unwrap_or(0);
+
     let mut groups = String::new();
     for (heading, names) in GROUPS {
-        let take = |name| {
-            let at = left.iter().position(|command| command.get_name() == name)?;
-            Some(left.remove(at))
-        };
-        let commands: Vec<_> = names.split(' ').filter_map(take).collect();
-        groups += &section(heading, &commands, width);
+        let mut commands = Vec::new();
+        for name in names.split(' ') {
+            if let Some(index) = ungrouped
+                .iter()
+                .position(|command| command.get_name() == name)
+            {
+                commands.push(ungrouped.remove(index));
+            }
+        }
+        groups += &render_section(heading, &commands, width);
     }
-    groups += &section("Other commands", &left, width);
+    groups += &render_section("Other commands", &ungrouped, width);
+
     let style = *program.get_styles().get_header();
     program.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}{style}Options:{style:#}\n{{options}}{{after-help}}"
@@ -57,17 +63,18 @@ pub fn with_grouped_help(program: Command) -> Command {
 
 /// A heading and its commands. Names are padded to `width`, so that all sections have the same
 /// columns.
-fn section(heading: &'static str, commands: &[&Command], width: usize) -> String {
+fn render_section(heading: &'static str, commands: &[&Command], width: usize) -> String {
     if commands.is_empty() {
         return String::new();
     }
-    let row = |command: &&Command| {
+
+    let rows = commands.iter().map(|command| {
         Command::new(format!("{:width$}", command.get_name()))
             .about(command.get_about().cloned().unwrap_or_default())
             .visible_aliases(command.get_visible_aliases().map(str::to_owned))
-    };
+    });
     let mut group = Command::new("group")
-        .subcommands(commands.iter().map(row))
+        .subcommands(rows)
         .subcommand_help_heading(heading)
         .disable_help_flag(true)
         .disable_help_subcommand(true)
@@ -87,7 +94,9 @@ mod tests {
             Command::new("get").about("Read"),
             Command::new("secret").hide(true),
         ]);
+
         let help = with_grouped_help(program).render_help().to_string();
+
         assert!(
             help.contains("\n\nKeys:\n  get    Read\n  put    Write\n\n"),
             "{help}"

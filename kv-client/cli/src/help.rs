@@ -34,7 +34,7 @@ Exit codes:
      Check the current state before you try again";
 
 /// The output formats.
-const OUTPUT: &str = r#"Output:
+const OUTPUT_FORMATS: &str = r#"Output:
   simple    Keys and values as text. Data that is not UTF-8 or contains control
             characters (other than newlines and tabs in values) is printed as
             base64 with the prefix "base64:".
@@ -62,11 +62,14 @@ pub fn after_help() -> &'static str {
 /// its name.
 #[must_use]
 pub fn after_long_help(program: &str) -> String {
-    of_program(&format!("{EXIT_CODES}\n\n{OUTPUT}\n\n{EXAMPLES}"), program)
+    replace_program_name(
+        &format!("{EXIT_CODES}\n\n{OUTPUT_FORMATS}\n\n{EXAMPLES}"),
+        program,
+    )
 }
 
 /// Replaces this program's name in a text.
-fn of_program(text: &str, program: &str) -> String {
+fn replace_program_name(text: &str, program: &str) -> String {
     if program == OWN_NAME {
         return text.to_owned();
     }
@@ -77,7 +80,7 @@ impl Cli {
     /// The parser under a program's name.
     #[must_use]
     pub fn parser(program: &str) -> Command {
-        let parser = named(Cli::command(), program);
+        let parser = with_name_and_help(Cli::command(), program);
         if program == ETCDCTL {
             return parser.mut_args(output_alias::remove);
         }
@@ -87,13 +90,13 @@ impl Cli {
 
 /// Gives a parser a program's name, and the full help for every command. As with etcdctl, empty
 /// environment variables are ignored.
-pub(super) fn named(parser: Command, program: &str) -> Command {
+pub(super) fn with_name_and_help(parser: Command, program: &str) -> Command {
     without_empty_variables(parser)
         .name(program.to_owned())
         .bin_name(program.to_owned())
         .after_help(after_help())
         .after_long_help(after_long_help(program))
-        .mut_subcommands(|command| with_help(command, program))
+        .mut_subcommands(|command| with_help_footer(command, program))
 }
 
 /// Makes `command` treat empty environment variables as missing. Compose files pass on variables
@@ -101,7 +104,14 @@ pub(super) fn named(parser: Command, program: &str) -> Command {
 /// password.
 #[must_use]
 pub fn without_empty_variables(command: Command) -> Command {
-    let forget = |argument: Arg| match argument.get_env().map(std::env::var_os) {
+    command
+        .mut_args(sanitize_env_variable)
+        .mut_subcommands(without_empty_variables)
+}
+
+/// Ignores an argument's environment variable if it is empty, and hides it if it contains a secret.
+fn sanitize_env_variable(argument: Arg) -> Arg {
+    match argument.get_env().map(std::env::var_os) {
         Some(Some(value)) if value.is_empty() => argument.env(None::<&'static str>),
         Some(Some(value))
             if value
@@ -111,26 +121,24 @@ pub fn without_empty_variables(command: Command) -> Command {
             argument.hide_env_values(true)
         }
         _ => argument,
-    };
-    command
-        .mut_args(forget)
-        .mut_subcommands(without_empty_variables)
+    }
 }
 
 /// Adds exit codes and output formats to the help of a command and its subcommands.
-fn with_help(command: Command, program: &str) -> Command {
+fn with_help_footer(command: Command, program: &str) -> Command {
     // `completion` only prints a script: exit codes and output formats do not apply.
     if command.get_name() == "completion" {
         return command;
     }
-    let own = command
+
+    let command_notes = command
         .get_after_help()
-        .map(|text| of_program(&format!("{text}\n\n"), program))
+        .map(|text| replace_program_name(&format!("{text}\n\n"), program))
         .unwrap_or_default();
     command
-        .after_help(format!("{own}{EXIT_CODES_SHORT}"))
-        .after_long_help(format!("{own}{EXIT_CODES}\n\n{OUTPUT}"))
-        .mut_subcommands(|command| with_help(command, program))
+        .after_help(format!("{command_notes}{EXIT_CODES_SHORT}"))
+        .after_long_help(format!("{command_notes}{EXIT_CODES}\n\n{OUTPUT_FORMATS}"))
+        .mut_subcommands(|command| with_help_footer(command, program))
 }
 
 #[cfg(test)]
@@ -139,11 +147,12 @@ mod tests {
 
     use super::Cli;
 
-    fn check(command: &mut Command) {
+    fn assert_help_is_complete(command: &mut Command) {
         let name = command.get_name().to_owned();
         if name == "help" {
             return; // clap's own
         }
+
         let short = command.render_help().to_string();
         let long = command.render_long_help().to_string();
         for help in [&short, &long] {
@@ -152,6 +161,7 @@ mod tests {
                 "{name}: {help}"
             );
         }
+
         if name != "completion" {
             assert!(short.contains("Exit codes: 0 done"), "{name}: {short}");
             assert!(
@@ -159,16 +169,20 @@ mod tests {
                 "{name}: {long}"
             );
         }
-        command.get_subcommands_mut().for_each(check);
+
+        command
+            .get_subcommands_mut()
+            .for_each(assert_help_is_complete);
     }
 
     #[test]
-    fn every_help_has_the_exit_codes_and_the_programs_own_name() {
-        let mut whole = Cli::parser("quorate");
-        whole.build();
-        whole.clone().debug_assert();
-        check(&mut whole);
-        let put = whole.find_subcommand_mut("put").unwrap();
+    fn help_shows_exit_codes_and_invoked_program_name() {
+        let mut parser = Cli::parser("quorate");
+        parser.build();
+        parser.clone().debug_assert();
+        assert_help_is_complete(&mut parser);
+
+        let put = parser.find_subcommand_mut("put").unwrap();
         let help = put.render_long_help().to_string();
         assert!(help.contains("Usage: quorate put "), "{help}");
         assert!(help.contains("quorate put KEY < FILE"), "{help}");

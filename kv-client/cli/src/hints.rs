@@ -69,15 +69,17 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
             "the machine is down, its process hangs, or a firewall drops the packets: try another node in --endpoints",
         ),
     ];
+
     if message.contains("this cluster is empty") {
         return Some("the cluster waits because of its archive: see `status`");
     }
-    // A node that answers knows more than one that does not.
+    // A node's report that there is no leader takes precedence over connection errors.
     if message.contains("no leader") || message.starts_with("no quorum") {
         return None;
     }
-    let found = HINTS.iter().find(|(words, _)| message.contains(words));
-    found.map(|(_, hint)| *hint)
+
+    let entry = HINTS.iter().find(|(pattern, _)| message.contains(pattern));
+    entry.map(|(_, hint)| *hint)
 }
 
 /// What to do about a rejected request.
@@ -186,8 +188,9 @@ fn client_error_hint(message: &str) -> Option<&'static str> {
             "writes are rejected until the cause is fixed: `status` shows the member and what to do",
         ),
     ];
-    let found = HINTS.iter().find(|(words, _)| message.contains(words));
-    found.map(|(_, hint)| *hint)
+
+    let entry = HINTS.iter().find(|(pattern, _)| message.contains(pattern));
+    entry.map(|(_, hint)| *hint)
 }
 
 fn general_hint(code: Code) -> &'static str {
@@ -209,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hint_follows_from_the_error() {
+    fn connection_hint_matches_error_message() {
         for (error, expected) in [
             ("a:1: connection refused", Some("nothing is listening")),
             ("a:1: connection refused; b:1: etcdserver: no leader", None),
@@ -231,7 +234,7 @@ mod tests {
             assert_eq!(hint.is_some(), expected.is_some(), "{error}");
             assert!(
                 hint.zip(expected)
-                    .is_none_or(|(hint, words)| hint.contains(words)),
+                    .is_none_or(|(hint, pattern)| hint.contains(pattern)),
                 "{error}: {hint:?}"
             );
         }

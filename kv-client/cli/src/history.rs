@@ -14,12 +14,11 @@ use kv_proto::{
 };
 
 use crate::{
-    commands::{Outcome, Session},
-    difference,
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     global::WriteOut,
     output::print,
-    text,
+    text, value_diff,
     values::{Grouped, bytes_parser},
     when_text,
 };
@@ -59,36 +58,39 @@ pub(crate) struct HistoryArgs {
 }
 
 impl Session {
-    pub(crate) async fn history(&self, args: &HistoryArgs) -> Outcome {
+    pub(crate) async fn history(&self, args: &HistoryArgs) -> CommandResult {
         self.check_report_form()?;
-        let history = self.pages(args).await?;
+        let history = self.fetch_history(args).await?;
+
         print(match self.write_out {
             Some(WriteOut::Json) => format!("{}\n", serde_json::json!(history)),
-            _ => shown(&history, args.diff, time::local),
+            _ => format_history(&history, args.diff, time::local),
         })?;
         if let Some(next) = history.next {
             errln!(
                 "note: there are older revisions; show them with --until {next}, or all with --limit 0"
             );
         }
+
         if !history.revisions.is_empty() || args.prefix || args.since.or(args.until).is_some() {
-            for note in notes(args, &history) {
+            for note in incompleteness_notes(args, &history) {
                 errln!("note: {note}");
             }
             return Ok(Exit::Ok);
         }
-        let compacted = match history.compacted {
+
+        let compaction_note = match history.compacted {
             0 => String::new(),
             oldest => format!("; keys deleted before revision {oldest} have been compacted"),
         };
         Err(Failure::new(
             Exit::NotFound,
             format!("key {:?} has no history", text::key(&args.key)),
-            format!("add --prefix for all keys that begin with it{compacted}"),
+            format!("add --prefix for all keys that begin with it{compaction_note}"),
         ))
     }
 
-    async fn pages(&self, args: &HistoryArgs) -> Result<History, Failure> {
+    async fn fetch_history(&self, args: &HistoryArgs) -> Result<History, Failure> {
         let mut request = HistoryRequest::key(args.key.clone());
         request.is_prefix = args.prefix;
         request.since = args.since;
@@ -100,11 +102,13 @@ impl Session {
         } else {
             args.limit as usize
         };
+
         let mut revisions = Vec::new();
         loop {
             request.limit = PAGE_REVISIONS.min(limit - revisions.len());
             let mut page = self.client.history(&request).await?;
             revisions.append(&mut page.revisions);
+
             request.until = page.next.map(When::Revision);
             if page.next.is_none() || revisions.len() >= limit {
                 page.revisions = revisions;
@@ -115,21 +119,23 @@ impl Session {
 }
 
 /// Why there may be less than the user expects.
-fn notes(args: &HistoryArgs, history: &History) -> Vec<String> {
+fn incompleteness_notes(args: &HistoryArgs, history: &History) -> Vec<String> {
     let mut notes = Vec::new();
     if history.revisions.is_empty() {
-        let only = if args.prefix {
+        let prefix_note = if args.prefix {
             ""
         } else {
             "; without --prefix, only one key is matched"
         };
         notes.push(format!(
-            "no revision matches; the current one is {}{only}",
+            "no revision matches; the current one is {}{prefix_note}",
             history.revision
         ));
     }
-    let is_later = matches!(args.since, Some(When::Revision(since)) if since >= history.compacted);
-    if history.compacted > 0 && history.next.is_none() && !is_later {
+
+    let starts_after_compaction =
+        matches!(args.since, Some(When::Revision(since)) if since >= history.compacted);
+    if history.compacted > 0 && history.next.is_none() && !starts_after_compaction {
         notes.push(format!(
             "the history before revision {} is compacted",
             history.compacted
@@ -139,58 +145,69 @@ fn notes(args: &HistoryArgs, history: &History) -> Vec<String> {
 }
 
 /// A table with a row for each revision. Its keys follow, if it has several.
-fn shown(history: &History, with_diff: bool, time: fn(u64) -> String) -> String {
+fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> String) -> String {
     if history.revisions.is_empty() {
         return String::new();
     }
-    let head = |one: &Revision| {
-        let time = one.unix_ms.map_or_else(|| "unknown".to_owned(), time);
-        [one.revision.to_string(), time, plain(&one.author)]
-    };
+
+    // The cells before the CHANGE column, which are padded to a common width.
     let title = ["REVISION", "TIME", "AUTHOR"].map(str::to_owned);
-    let heads: Vec<[String; 3]> = history.revisions.iter().map(head).collect();
-    let width = |column: usize| {
-        heads
+    let mut rows = Vec::new();
+    for entry in &history.revisions {
+        let time = entry
+            .unix_ms
+            .map_or_else(|| "unknown".to_owned(), format_time);
+        rows.push([entry.revision.to_string(), time, plain(&entry.author)]);
+    }
+
+    let [revision_width, time_width, author_width] = [0, 1, 2].map(|column: usize| {
+        let widths = rows
             .iter()
             .chain([&title])
-            .map(|head| head[column].chars().count())
-            .max()
+            .map(|cells| cells[column].chars().count());
+        widths.max().unwrap_or(0)
+    });
+    let format_row = |[revision, time, author]: &[String; 3], change: &str| {
+        format!(
+            "{revision:>revision_width$}  {time:time_width$}  {author:author_width$}  {change}\n"
+        )
     };
-    let [a, b, c] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
-    let row = |[revision, time, author]: &[String; 3], change: &str| {
-        format!("{revision:>a$}  {time:b$}  {author:c$}  {change}\n")
-    };
-    let mut out = row(&title, "CHANGE");
-    let indent = " ".repeat(a + 2);
-    for (one, head) in history.revisions.iter().zip(&heads) {
-        let keys = one.created + one.updated + one.deleted;
-        let is_single = keys == 1 && one.changes.len() == 1;
-        let what = if is_single {
-            named(&one.changes[0])
+
+    let mut out = format_row(&title, "CHANGE");
+    let indent = " ".repeat(revision_width + 2);
+    for (entry, cells) in history.revisions.iter().zip(&rows) {
+        let key_count = entry.created + entry.updated + entry.deleted;
+        let is_single = key_count == 1 && entry.changes.len() == 1;
+        let summary = if is_single {
+            describe_change(&entry.changes[0])
         } else {
-            counted(one)
+            describe_counts(entry)
         };
-        let mark = one
+        let rewrite_note = entry
             .rewrite
             .as_ref()
-            .map_or(String::new(), |mark| format!(" ({})", plain(mark)));
-        out += &row(head, &(what + &mark));
-        for change in &one.changes {
+            .map_or(String::new(), |rewrite_note| {
+                format!(" ({})", plain(rewrite_note))
+            });
+        out += &format_row(cells, &(summary + &rewrite_note));
+
+        for change in &entry.changes {
             if !is_single {
-                out += &format!("{indent}{}\n", named(change));
+                out += &format!("{indent}{}\n", describe_change(change));
             }
             if with_diff {
-                out += &difference::indented(change, &format!("{indent}  "));
+                out += &value_diff::format_indented(change, &format!("{indent}  "));
             }
         }
-        if !one.changes.is_empty() && keys > one.changes.len() {
-            out += &format!("{indent}… and {} more\n", keys - one.changes.len());
+
+        if !entry.changes.is_empty() && key_count > entry.changes.len() {
+            out += &format!("{indent}… and {} more\n", key_count - entry.changes.len());
         }
     }
     out
 }
 
-fn named(change: &Change) -> String {
+fn describe_change(change: &Change) -> String {
     let object = change
         .object
         .as_ref()
@@ -202,12 +219,13 @@ fn named(change: &Change) -> String {
     ))
 }
 
-fn counted(revision: &Revision) -> String {
+fn describe_counts(revision: &Revision) -> String {
     let kinds = [
         (revision.created, "created"),
         (revision.updated, "updated"),
         (revision.deleted, "deleted"),
     ];
+
     let parts = kinds.iter().filter(|(keys, _)| *keys > 0);
     list(
         &parts
@@ -221,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revisions_are_rows_and_nothing_controls_the_terminal() {
+    fn history_is_a_table_with_control_characters_escaped() {
         let history = serde_json::json!({"revisions": [
             {"revision": 12, "unix_ms": 2000, "author": {"kind": "client", "user": "a\u{1b}da", "address": "10.0.0.9"}, "deleted": 3,
              "changes": [{"action": "delete", "key": "a", "before": "\u{1b}"}]},
@@ -229,11 +247,13 @@ mod tests {
              "changes": [{"action": "update", "key": "b", "before": "1\n2\n3\n4\n", "after": "1\n2\n3\n5\n"}]},
             {"revision": 2, "author": {"kind": "unknown"}, "updated": 1, "changes": [{"action": "update", "key": "b", "after": "1"}]},
         ]});
-        let shown = shown(&serde_json::from_value(history).unwrap(), true, time::utc);
-        let words: Vec<String> = shown
+
+        let output = format_history(&serde_json::from_value(history).unwrap(), true, time::utc);
+        let lines: Vec<String> = output
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
             .collect();
+
         let expected = [
             "REVISION TIME AUTHOR CHANGE",
             &format!(
@@ -252,7 +272,7 @@ mod tests {
             "+ 1",
             "(the previous value is compacted)",
         ];
-        assert_eq!(words, expected);
-        assert!(!shown.contains('\u{1b}'));
+        assert_eq!(lines, expected);
+        assert!(!output.contains('\u{1b}'));
     }
 }

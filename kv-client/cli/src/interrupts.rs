@@ -21,6 +21,7 @@ impl Interrupts {
                 )
             })
         };
+
         Ok(Interrupts {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
@@ -38,7 +39,7 @@ impl Interrupts {
 
     /// Waits for SIGTERM, which is sent only to this process. A SIGINT from the terminal also
     /// reaches the command that it runs.
-    pub(crate) async fn terminated(&mut self) {
+    pub(crate) async fn wait_for_sigterm(&mut self) {
         self.terminate.recv().await;
     }
 }

@@ -29,7 +29,7 @@ pub(super) enum Json {
 
 impl Json {
     /// As in etcdctl, `--hex` only changes the responses about members.
-    pub(super) fn written(mut self, notation: Notation) -> Json {
+    pub(super) fn with_notation(mut self, notation: Notation) -> Json {
         if let Json::Object(fields) = &self
             && notation == Notation::Hex
             && fields.iter().any(|(name, _)| *name == "members")
@@ -80,16 +80,16 @@ impl Serialize for Json {
             Json::Text(value) => serializer.serialize_str(value),
             Json::List(values) => {
                 let mut list = serializer.serialize_seq(Some(values.len()))?;
-                values
-                    .iter()
-                    .try_for_each(|value| list.serialize_element(value))?;
+                for value in values {
+                    list.serialize_element(value)?;
+                }
                 list.end()
             }
             Json::Object(fields) => {
                 let mut map = serializer.serialize_map(Some(fields.len()))?;
-                fields
-                    .iter()
-                    .try_for_each(|(name, value)| map.serialize_entry(name, value))?;
+                for (name, value) in fields {
+                    map.serialize_entry(name, value)?;
+                }
                 map.end()
             }
         }
@@ -147,7 +147,7 @@ pub(super) fn bytes(bytes: &[u8]) -> Json {
 }
 
 /// An object without its zero fields.
-pub(super) fn lean(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
+pub(super) fn sparse_object(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
     Json::Object(
         fields
             .into_iter()
@@ -157,12 +157,12 @@ pub(super) fn lean(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Js
 }
 
 /// An object with all fields.
-pub(super) fn whole(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
+pub(super) fn object(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
     Json::Object(fields.into_iter().collect())
 }
 
 /// One line of JSON.
-pub(super) fn line(json: &Json) -> String {
+pub(super) fn to_line(json: &Json) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
     let line =
         serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
@@ -178,6 +178,7 @@ pub(super) fn header_fields(header: Option<&ResponseHeader>) -> Vec<(&'static st
         ("revision", header.revision.into()),
         ("raft_term", header.raft_term.into()),
     ];
+
     fields
         .into_iter()
         .filter(|(_, value)| !Json::is_zero(value))
@@ -185,16 +186,18 @@ pub(super) fn header_fields(header: Option<&ResponseHeader>) -> Vec<(&'static st
 }
 
 pub(super) fn header(header: Option<&ResponseHeader>) -> Json {
-    header.map_or(Json::Null, |found| Json::Object(header_fields(Some(found))))
+    header.map_or(Json::Null, |header| {
+        Json::Object(header_fields(Some(header)))
+    })
 }
 
 /// A response that contains only a header.
-pub(super) fn bare(answer: Option<&ResponseHeader>) -> Json {
-    lean([("header", header(answer))])
+pub(super) fn header_only(response_header: Option<&ResponseHeader>) -> Json {
+    sparse_object([("header", header(response_header))])
 }
 
 pub(super) fn key_value(kv: &KeyValue) -> Json {
-    lean([
+    sparse_object([
         ("key", bytes(&kv.key)),
         ("create_revision", kv.create_revision.into()),
         ("mod_revision", kv.mod_revision.into()),
@@ -204,89 +207,93 @@ pub(super) fn key_value(kv: &KeyValue) -> Json {
     ])
 }
 
-pub(super) fn range(answer: &RangeResponse) -> Json {
-    lean([
-        ("header", header(answer.header.as_ref())),
-        ("kvs", answer.kvs.iter().map(key_value).collect()),
-        ("more", answer.more.into()),
-        ("count", answer.count.into()),
+pub(super) fn range(response: &RangeResponse) -> Json {
+    sparse_object([
+        ("header", header(response.header.as_ref())),
+        ("kvs", response.kvs.iter().map(key_value).collect()),
+        ("more", response.more.into()),
+        ("count", response.count.into()),
     ])
 }
 
-pub(super) fn put(answer: &PutResponse) -> Json {
-    lean([
-        ("header", header(answer.header.as_ref())),
-        ("prev_kv", answer.prev_kv.as_ref().map(key_value).into()),
+pub(super) fn put(response: &PutResponse) -> Json {
+    sparse_object([
+        ("header", header(response.header.as_ref())),
+        ("prev_kv", response.prev_kv.as_ref().map(key_value).into()),
     ])
 }
 
-pub(super) fn del(answer: &DeleteRangeResponse) -> Json {
-    lean([
-        ("header", header(answer.header.as_ref())),
-        ("deleted", answer.deleted.into()),
-        ("prev_kvs", answer.prev_kvs.iter().map(key_value).collect()),
+pub(super) fn del(response: &DeleteRangeResponse) -> Json {
+    sparse_object([
+        ("header", header(response.header.as_ref())),
+        ("deleted", response.deleted.into()),
+        (
+            "prev_kvs",
+            response.prev_kvs.iter().map(key_value).collect(),
+        ),
     ])
 }
 
-pub(super) fn txn(answer: &TxnResponse) -> Json {
-    let responses = answer
+pub(super) fn txn(response: &TxnResponse) -> Json {
+    let responses = response
         .responses
         .iter()
         .filter_map(|op| op.response.as_ref());
-    lean([
-        ("header", header(answer.header.as_ref())),
-        ("succeeded", answer.succeeded.into()),
+
+    sparse_object([
+        ("header", header(response.header.as_ref())),
+        ("succeeded", response.succeeded.into()),
         (
             "responses",
             responses
-                .map(|op| whole([("Response", response(op))]))
+                .map(|op| object([("Response", txn_op_response(op))]))
                 .collect(),
         ),
     ])
 }
 
-fn response(op: &Op) -> Json {
-    whole([match op {
-        Op::ResponseRange(answer) => ("response_range", range(answer)),
-        Op::ResponsePut(answer) => ("response_put", put(answer)),
-        Op::ResponseDeleteRange(answer) => ("response_delete_range", del(answer)),
-        Op::ResponseTxn(answer) => ("response_txn", txn(answer)),
+fn txn_op_response(op: &Op) -> Json {
+    object([match op {
+        Op::ResponseRange(response) => ("response_range", range(response)),
+        Op::ResponsePut(response) => ("response_put", put(response)),
+        Op::ResponseDeleteRange(response) => ("response_delete_range", del(response)),
+        Op::ResponseTxn(response) => ("response_txn", txn(response)),
     }])
 }
 
 /// The response of one endpoint, or why there is none. (etcdctl omits such endpoints.)
 pub(super) fn status(
     endpoint: &str,
-    answer: &Result<&StatusResponse, super::output::NoResponse>,
+    response: &Result<&StatusResponse, super::output::NoResponse>,
 ) -> Json {
-    whole([
+    object([
         ("Endpoint", endpoint.into()),
-        match answer {
-            Ok(answer) => ("Status", status_answer(answer)),
+        match response {
+            Ok(response) => ("Status", status_response(response)),
             Err(error) => ("Error", error.0.as_str().into()),
         },
     ])
 }
 
-fn status_answer(answer: &StatusResponse) -> Json {
-    lean([
-        ("header", header(answer.header.as_ref())),
-        ("version", answer.version.as_str().into()),
-        ("dbSize", answer.db_size.into()),
-        ("leader", answer.leader.into()),
-        ("raftIndex", answer.raft_index.into()),
-        ("raftTerm", answer.raft_term.into()),
-        ("raftAppliedIndex", answer.raft_applied_index.into()),
-        ("errors", answer.errors.as_slice().into()),
-        ("dbSizeInUse", answer.db_size_in_use.into()),
-        ("isLearner", answer.is_learner.into()),
-        ("storageVersion", answer.storage_version.as_str().into()),
-        ("dbSizeQuota", answer.db_size_quota.into()),
+fn status_response(response: &StatusResponse) -> Json {
+    sparse_object([
+        ("header", header(response.header.as_ref())),
+        ("version", response.version.as_str().into()),
+        ("dbSize", response.db_size.into()),
+        ("leader", response.leader.into()),
+        ("raftIndex", response.raft_index.into()),
+        ("raftTerm", response.raft_term.into()),
+        ("raftAppliedIndex", response.raft_applied_index.into()),
+        ("errors", response.errors.as_slice().into()),
+        ("dbSizeInUse", response.db_size_in_use.into()),
+        ("isLearner", response.is_learner.into()),
+        ("storageVersion", response.storage_version.as_str().into()),
+        ("dbSizeQuota", response.db_size_quota.into()),
     ])
 }
 
 pub(super) fn member(member: &Member) -> Json {
-    lean([
+    sparse_object([
         ("ID", member.id.into()),
         ("name", member.name.as_str().into()),
         ("peerURLs", member.peer_ur_ls.as_slice().into()),
@@ -295,27 +302,28 @@ pub(super) fn member(member: &Member) -> Json {
     ])
 }
 
-pub(super) fn members(answer: Option<&ResponseHeader>, members: &[Member]) -> Json {
-    lean([
-        ("header", header(answer)),
+pub(super) fn members(response_header: Option<&ResponseHeader>, members: &[Member]) -> Json {
+    sparse_object([
+        ("header", header(response_header)),
         ("members", members.iter().map(member).collect()),
     ])
 }
 
 /// Events of a watch, or the reason why it has ended.
-pub(super) fn watch(answer: &WatchResponse) -> Json {
-    whole([
-        ("Header", header(answer.header.as_ref())),
-        ("Events", answer.events.iter().map(event).collect()),
-        ("CompactRevision", answer.compact_revision.into()),
-        ("Canceled", answer.canceled.into()),
-        ("Created", answer.created.into()),
+pub(super) fn watch(response: &WatchResponse) -> Json {
+    object([
+        ("Header", header(response.header.as_ref())),
+        ("Events", response.events.iter().map(event).collect()),
+        ("CompactRevision", response.compact_revision.into()),
+        ("Canceled", response.canceled.into()),
+        ("Created", response.created.into()),
     ])
 }
 
 fn event(event: &Event) -> Json {
     let is_delete = event.r#type() == EventType::Delete;
-    lean([
+    sparse_object([
+        // The protobuf enum has 0 for a put, and 1 for a delete.
         ("type", i64::from(is_delete).into()),
         ("kv", event.kv.as_ref().map(key_value).into()),
         ("prev_kv", event.prev_kv.as_ref().map(key_value).into()),

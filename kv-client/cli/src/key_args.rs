@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use super::values::{bytes_parser, parse_lease, parse_not_negative, parse_ttl, range_end_parser};
 
 /// The revision that comparisons see for a key that does not exist.
-pub(crate) const ABSENT: i64 = 0;
+pub(crate) const ABSENT_REVISION: i64 = 0;
 
 /// Arguments of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -104,7 +104,7 @@ pub struct LsArgs {
 
 impl LsArgs {
     /// The equivalent `get`.
-    pub(super) fn get(&self) -> GetArgs {
+    pub(super) fn to_get_args(&self) -> GetArgs {
         GetArgs {
             range: RangeArgs {
                 key: self.prefix.clone(),
@@ -248,7 +248,8 @@ pub(crate) struct PutExtra {
 impl PutExtra {
     /// The revision that the key must have, if the put is conditional.
     pub(crate) fn expected_revision(&self) -> Option<i64> {
-        self.if_revision.or(self.if_absent.then_some(ABSENT))
+        self.if_revision
+            .or(self.if_absent.then_some(ABSENT_REVISION))
     }
 }
 

@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use kv_process::{errln, numbers, output::closed, plain::Plain};
-use kv_proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
+use kv_proto::etcdserverpb::{
+    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse,
+    ResponseHeader,
+};
 use kv_proto::internals::ErrorCode;
 
-use super::commands::{Outcome, Session};
+use super::commands::{CommandResult, Session};
 use super::exit::{Exit, Failure};
 use super::fields::Fields;
-use super::forms::Forms;
+use super::formats::OutputFormats;
 use super::json::{self, Json};
 use super::output::table;
 use super::text;
@@ -18,7 +21,7 @@ use super::values::{parse_lease, parse_positive};
 use kv_client::{Error, LeaseLoss};
 
 /// Pause after a failed renewal.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Commands about leases.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -70,30 +73,30 @@ pub enum LeaseCommand {
 }
 
 /// Puts the fields of the header next to the others, as etcdctl does in responses about leases.
-fn with_header(
+fn json_with_header(
     header: Option<&ResponseHeader>,
     fields: impl IntoIterator<Item = (&'static str, Json)>,
 ) -> Json {
-    let mut all = json::header_fields(header);
-    all.extend(fields);
-    Json::Object(all)
+    let mut all_fields = json::header_fields(header);
+    all_fields.extend(fields);
+    Json::Object(all_fields)
 }
 
 /// A lease ID as etcdctl prints it here, with all its digits.
-fn id16(id: i64) -> String {
+fn format_lease_id(id: i64) -> String {
     format!("{:016x}", id.cast_unsigned())
 }
 
-fn not_found(id: i64) -> Failure {
+fn lease_not_found(id: i64) -> Failure {
     Failure::new(
         Exit::NotFound,
-        format!("lease {} does not exist", id16(id)),
+        format!("lease {} does not exist", format_lease_id(id)),
         "it may have expired; `lease list` shows those that exist",
     )
 }
 
 impl Session {
-    pub(super) async fn lease(&self, command: LeaseCommand) -> Outcome {
+    pub(super) async fn run_lease_command(&self, command: LeaseCommand) -> CommandResult {
         let (id, outcome) = match command {
             LeaseCommand::Grant { ttl_s, id } => return self.lease_grant(ttl_s, id).await,
             LeaseCommand::List => return self.lease_list().await,
@@ -114,231 +117,258 @@ impl Session {
         if let Err(failure) = &mut outcome
             && (failure.exit == Exit::NotFound
                 || failure.error_code() == Some(ErrorCode::LeaseNotFound))
-            && let Some(meant) = numbers::id_if_decimal(id.cast_unsigned()).map(u64::cast_signed)
-            && let Ok(found) = self.client.lease_time_to_live(meant, false).await
-            && found.ttl >= 0
+            && let Some(decimal_id) =
+                numbers::id_if_decimal(id.cast_unsigned()).map(u64::cast_signed)
+            && let Ok(lease) = self.client.lease_time_to_live(decimal_id, false).await
+            && lease.ttl >= 0
         {
             failure.hint = format!(
-                "IDs are hexadecimal here: the lease that is {meant} in JSON is {}",
-                id16(meant)
+                "IDs are hexadecimal here: the lease that is {decimal_id} in JSON is {}",
+                format_lease_id(decimal_id)
             );
         }
         outcome
     }
 
-    async fn lease_revoke(&self, id: i64) -> Outcome {
-        let answer = self.client.lease_revoke(id).await?;
-        let json = || json::bare(answer.header.as_ref());
-        let forms = Forms::new(json, || format!("lease {} revoked\n", id16(id)));
-        self.show(forms.fields(|| Fields::of(answer.header.as_ref())))
+    async fn lease_revoke(&self, id: i64) -> CommandResult {
+        let response = self.client.lease_revoke(id).await?;
+        let formats = OutputFormats::new(
+            || json::header_only(response.header.as_ref()),
+            || format!("lease {} revoked\n", format_lease_id(id)),
+        );
+        self.show(formats.fields(|| Fields::from_header(response.header.as_ref())))
     }
 
-    async fn lease_grant(&self, ttl_s: i64, id: i64) -> Outcome {
-        let answer = self.client.lease_grant(ttl_s, id).await?;
-        let json = || {
-            let fields = [
-                ("ID", answer.id.into()),
-                ("TTL", answer.ttl.into()),
-                ("Error", answer.error.as_str().into()),
-            ];
-            with_header(answer.header.as_ref(), fields)
-        };
-        let row = || {
-            let mut table = table(["ID", "TTL S"]);
-            table.add_row([id16(answer.id), answer.ttl.to_string()]);
-            format!("{table}\n")
-        };
-        let lines = || {
-            format!(
-                "lease {} granted with TTL({}s)\n",
-                id16(answer.id),
-                answer.ttl
-            )
-        };
-        let header = answer.header.as_ref();
+    async fn lease_grant(&self, ttl_s: i64, id: i64) -> CommandResult {
+        let response = self.client.lease_grant(ttl_s, id).await?;
+
+        let header = response.header.as_ref();
         self.show(
-            Forms::new(json, lines)
-                .table(row)
+            OutputFormats::new(|| grant_json(&response), || grant_line(&response))
+                .table(|| grant_table(&response))
                 .fields(|| {
-                    Fields::of(header)
-                        .lease("ID", answer.id)
-                        .plain("TTL", answer.ttl)
+                    Fields::from_header(header)
+                        .lease_id("ID", response.id)
+                        .plain("TTL", response.ttl)
                 })
-                .protobuf_of_header(header),
+                .header_protobuf(header),
         )
     }
 
-    async fn lease_time_to_live(&self, id: i64, keys: bool) -> Outcome {
-        let answer = self.client.lease_time_to_live(id, keys).await?;
-        let is_gone = answer.ttl < 0;
-        let json = || {
-            let found = answer.keys.iter().map(|key| json::bytes(key)).collect();
-            let fields = [
-                ("id", answer.id.into()),
-                ("ttl", answer.ttl.into()),
-                ("granted-ttl", answer.granted_ttl.into()),
-                (
-                    "keys",
-                    if answer.keys.is_empty() {
-                        Json::Null
-                    } else {
-                        found
-                    },
-                ),
-            ];
-            with_header(answer.header.as_ref(), fields)
-        };
-        let row = || {
-            let mut table = table(["ID", "GRANTED TTL S", "REMAINING S", "KEYS"]);
-            let [granted, remaining] =
-                [answer.granted_ttl, answer.ttl].map(|seconds| seconds.to_string());
-            table.add_row([id16(id), granted, remaining, keys_of(&answer, "\n")]);
-            format!("{table}\n")
-        };
-        let fields = || {
-            Fields::of(answer.header.as_ref())
-                .lease("ID", answer.id)
-                .plain("TTL", answer.ttl)
-                .plain("GrantedTTL", answer.granted_ttl)
-                .each(&answer.keys, |fields, key| fields.quoted("Key", key))
-        };
-        let lines = || {
-            if is_gone {
-                return format!("lease {} already expired\n", id16(id));
-            }
-            let keys = if keys {
-                format!(", attached keys([{}])", keys_of(&answer, " "))
-            } else {
-                String::new()
-            };
-            let LeaseTimeToLiveResponse {
-                granted_ttl, ttl, ..
-            } = answer;
-            format!(
-                "lease {} granted with TTL({granted_ttl}s), remaining({ttl}s){keys}\n",
-                id16(id)
-            )
-        };
+    async fn lease_time_to_live(&self, id: i64, with_keys: bool) -> CommandResult {
+        let response = self.client.lease_time_to_live(id, with_keys).await?;
+
         self.show(
-            Forms::new(json, lines)
-                .table(row)
-                .fields(fields)
-                .protobuf_of_header(answer.header.as_ref()),
+            OutputFormats::new(
+                || ttl_json(&response),
+                || ttl_line(id, &response, with_keys),
+            )
+            .table(|| ttl_table(id, &response))
+            .fields(|| ttl_fields(&response))
+            .header_protobuf(response.header.as_ref()),
         )?;
-        if is_gone {
-            Err(not_found(id))
+
+        if response.ttl < 0 {
+            Err(lease_not_found(id))
         } else {
             Ok(Exit::Ok)
         }
     }
 
-    async fn lease_list(&self) -> Outcome {
-        let answer = self.client.lease_leases().await?;
-        let json = || {
-            let leases = answer
-                .leases
-                .iter()
-                .map(|lease| json::whole([("id", lease.id.into())]));
-            with_header(answer.header.as_ref(), [("leases", leases.collect())])
-        };
-        let rows = || {
-            let mut table = table(["ID"]);
-            answer.leases.iter().for_each(|lease| {
-                table.add_row([id16(lease.id)]);
-            });
-            format!("{table}\n")
-        };
-        let lines = || {
-            let lines = answer
-                .leases
-                .iter()
-                .map(|lease| format!("{}\n", id16(lease.id)));
-            format!(
-                "found {} leases\n{}",
-                answer.leases.len(),
-                lines.collect::<String>()
-            )
-        };
-        let fields = || {
-            Fields::of(answer.header.as_ref())
-                .each(&answer.leases, |fields, lease| fields.lease("ID", lease.id))
-        };
+    async fn lease_list(&self) -> CommandResult {
+        let response = self.client.lease_leases().await?;
+
         self.show(
-            Forms::new(json, lines)
-                .table(rows)
-                .fields(fields)
-                .protobuf_of_header(answer.header.as_ref()),
+            OutputFormats::new(|| list_json(&response), || list_lines(&response))
+                .table(|| list_table(&response))
+                .fields(|| list_fields(&response))
+                .header_protobuf(response.header.as_ref()),
         )
     }
 
-    async fn lease_keep_alive(&self, id: i64, once: bool) -> Outcome {
+    async fn lease_keep_alive(&self, id: i64, once: bool) -> CommandResult {
         if once {
-            return self.renewed(id, &self.client.lease_keep_alive_once(id).await?);
+            return self.show_renewal(id, &self.client.lease_keep_alive_once(id).await?);
         }
+
         tokio::select! {
-            failed = self.keep_until_gone(id) => failed,
+            result = self.renew_until_expired(id) => result,
             () = closed() => Ok(Exit::Ok),
         }
     }
 
     /// Unlike the holder of a lock, this has no claim to give up when the TTL has passed without a
     /// response. The lease may well exist, because its TTL starts again with each new leader.
-    async fn keep_until_gone(&self, id: i64) -> Outcome {
+    async fn renew_until_expired(&self, id: i64) -> CommandResult {
         loop {
-            let first = through_outages(id, || self.client.lease_keep_alive_once(id)).await?;
-            self.renewed(id, &first)?;
-            let mut lease = through_outages(id, || self.client.keep_alive(id)).await?;
+            let first = retry_renewal(id, || self.client.lease_keep_alive_once(id)).await?;
+            self.show_renewal(id, &first)?;
+
+            let mut lease = retry_renewal(id, || self.client.keep_alive(id)).await?;
             // After a loss, the next renewal asks the store what has become of the lease.
             while let Ok(ttl) = lease.renewed().await {
                 let header = Some(lease.header());
-                self.renewed(id, &LeaseKeepAliveResponse { header, id, ttl })?;
+                self.show_renewal(id, &LeaseKeepAliveResponse { header, id, ttl })?;
             }
         }
     }
 
-    fn renewed(&self, id: i64, answer: &LeaseKeepAliveResponse) -> Outcome {
-        let header = answer.header.unwrap_or_default();
-        let ttl = answer.ttl;
+    fn show_renewal(&self, id: i64, response: &LeaseKeepAliveResponse) -> CommandResult {
+        let header = response.header.unwrap_or_default();
+        let ttl = response.ttl;
         if ttl <= 0 {
-            return Err(not_found(id));
+            return Err(lease_not_found(id));
         }
+
         let header = Some(&header);
-        let json = || with_header(header, [("ID", id.into()), ("TTL", ttl.into())]);
-        let lines = || format!("lease {} keepalived with TTL({ttl})\n", id16(id));
         self.show(
-            Forms::new(json, lines)
-                .fields(|| Fields::of(header).lease("ID", id).plain("TTL", ttl))
-                .protobuf_of_header(header),
+            OutputFormats::new(
+                || json_with_header(header, [("ID", id.into()), ("TTL", ttl.into())]),
+                || format!("lease {} keepalived with TTL({ttl})\n", format_lease_id(id)),
+            )
+            .fields(|| {
+                Fields::from_header(header)
+                    .lease_id("ID", id)
+                    .plain("TTL", ttl)
+            })
+            .header_protobuf(header),
         )
     }
 }
 
 /// Repeats a renewal until the store responds to it.
-async fn through_outages<T, F>(id: i64, renew: impl Fn() -> F) -> Result<T, Failure>
+async fn retry_renewal<T, F>(id: i64, renew: impl Fn() -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let mut is_reported = false;
+    let mut has_warned = false;
     loop {
         match renew().await {
             Ok(renewed) => return Ok(renewed),
-            Err(Error::LeaseLost(LeaseLoss::Ended)) => return Err(not_found(id)),
+            Err(Error::LeaseLost(LeaseLoss::Ended)) => return Err(lease_not_found(id)),
             Err(error) if error.is_refusal() => return Err(error.into()),
-            Err(_) if is_reported => {}
+            Err(_) if has_warned => {}
             Err(error) => {
-                is_reported = true;
+                has_warned = true;
                 errln!(
                     "warning: cannot renew lease {}, still trying: {}",
-                    id16(id),
+                    format_lease_id(id),
                     Plain(error)
                 );
             }
         }
-        tokio::time::sleep(PAUSE).await;
+
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-fn keys_of(answer: &LeaseTimeToLiveResponse, separator: &str) -> String {
-    let keys: Vec<_> = answer.keys.iter().map(|key| text::key(key)).collect();
+fn grant_json(response: &LeaseGrantResponse) -> Json {
+    let fields = [
+        ("ID", response.id.into()),
+        ("TTL", response.ttl.into()),
+        ("Error", response.error.as_str().into()),
+    ];
+    json_with_header(response.header.as_ref(), fields)
+}
+
+fn grant_line(response: &LeaseGrantResponse) -> String {
+    format!(
+        "lease {} granted with TTL({}s)\n",
+        format_lease_id(response.id),
+        response.ttl
+    )
+}
+
+fn grant_table(response: &LeaseGrantResponse) -> String {
+    let mut table = table(["ID", "TTL S"]);
+    table.add_row([format_lease_id(response.id), response.ttl.to_string()]);
+    format!("{table}\n")
+}
+
+fn list_json(response: &LeaseLeasesResponse) -> Json {
+    let leases = response
+        .leases
+        .iter()
+        .map(|lease| json::object([("id", lease.id.into())]));
+    json_with_header(response.header.as_ref(), [("leases", leases.collect())])
+}
+
+fn list_lines(response: &LeaseLeasesResponse) -> String {
+    let lines: String = response
+        .leases
+        .iter()
+        .map(|lease| format!("{}\n", format_lease_id(lease.id)))
+        .collect();
+    format!("found {} leases\n{lines}", response.leases.len())
+}
+
+fn list_table(response: &LeaseLeasesResponse) -> String {
+    let mut table = table(["ID"]);
+    for lease in &response.leases {
+        table.add_row([format_lease_id(lease.id)]);
+    }
+    format!("{table}\n")
+}
+
+fn list_fields(response: &LeaseLeasesResponse) -> Fields {
+    Fields::from_header(response.header.as_ref()).add_each(&response.leases, |fields, lease| {
+        fields.lease_id("ID", lease.id)
+    })
+}
+
+fn ttl_json(response: &LeaseTimeToLiveResponse) -> Json {
+    let keys = if response.keys.is_empty() {
+        Json::Null
+    } else {
+        response.keys.iter().map(|key| json::bytes(key)).collect()
+    };
+
+    let fields = [
+        ("id", response.id.into()),
+        ("ttl", response.ttl.into()),
+        ("granted-ttl", response.granted_ttl.into()),
+        ("keys", keys),
+    ];
+    json_with_header(response.header.as_ref(), fields)
+}
+
+fn ttl_line(id: i64, response: &LeaseTimeToLiveResponse, with_keys: bool) -> String {
+    let id = format_lease_id(id);
+    if response.ttl < 0 {
+        return format!("lease {id} already expired\n");
+    }
+
+    let keys = if with_keys {
+        format!(", attached keys([{}])", join_keys(response, " "))
+    } else {
+        String::new()
+    };
+    format!(
+        "lease {id} granted with TTL({}s), remaining({}s){keys}\n",
+        response.granted_ttl, response.ttl
+    )
+}
+
+fn ttl_table(id: i64, response: &LeaseTimeToLiveResponse) -> String {
+    let mut table = table(["ID", "GRANTED TTL S", "REMAINING S", "KEYS"]);
+    table.add_row([
+        format_lease_id(id),
+        response.granted_ttl.to_string(),
+        response.ttl.to_string(),
+        join_keys(response, "\n"),
+    ]);
+    format!("{table}\n")
+}
+
+fn ttl_fields(response: &LeaseTimeToLiveResponse) -> Fields {
+    Fields::from_header(response.header.as_ref())
+        .lease_id("ID", response.id)
+        .plain("TTL", response.ttl)
+        .plain("GrantedTTL", response.granted_ttl)
+        .add_each(&response.keys, |fields, key| fields.quoted("Key", key))
+}
+
+fn join_keys(response: &LeaseTimeToLiveResponse, separator: &str) -> String {
+    let keys: Vec<_> = response.keys.iter().map(|key| text::key(key)).collect();
     keys.join(separator)
 }

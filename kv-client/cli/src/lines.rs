@@ -17,35 +17,41 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// How long an input that stays open must be silent to count as finished.
-const SILENCE: Timespec = Timespec {
+const IDLE_TIMEOUT: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
 
 /// A source of lines.
-pub(super) trait Lines {
+pub(super) trait LineSource {
     /// The next line without its end, or `None` at the end of the input.
     fn next_line(&mut self) -> io::Result<Option<String>>;
 
-    /// Whether what follows a complete script, if anything, was not written as a part of it.
+    /// Whether reading can stop after a complete script, because no further input belongs to it.
     fn is_finished(&self) -> bool;
 }
 
 /// The lines of bytes in memory.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(super) struct InMemory<'a>(&'a [u8], Encoding);
+pub(super) struct MemoryLines<'a> {
+    bytes: &'a [u8],
+    encoding: Encoding,
+}
 
 #[cfg(any(test, feature = "fuzzing"))]
-impl InMemory<'_> {
-    pub(super) fn new(bytes: &[u8]) -> InMemory<'_> {
-        InMemory(bytes, Encoding::Unknown)
+impl MemoryLines<'_> {
+    pub(super) fn new(bytes: &[u8]) -> MemoryLines<'_> {
+        MemoryLines {
+            bytes,
+            encoding: Encoding::Unknown,
+        }
     }
 }
 
 #[cfg(any(test, feature = "fuzzing"))]
-impl Lines for InMemory<'_> {
+impl LineSource for MemoryLines<'_> {
     fn next_line(&mut self) -> io::Result<Option<String>> {
-        self.1.read_line(&mut self.0)
+        self.encoding.read_line(&mut self.bytes)
     }
 
     fn is_finished(&self) -> bool {
@@ -74,7 +80,7 @@ impl SharedStdin {
     }
 }
 
-impl Lines for SharedStdin {
+impl LineSource for SharedStdin {
     fn next_line(&mut self) -> io::Result<Option<String>> {
         let mut encoding = ENCODING.lock().unwrap_or_else(PoisonError::into_inner);
         encoding.read_line(&mut io::stdin().lock())
@@ -87,27 +93,33 @@ impl Lines for SharedStdin {
 
 /// A file or pipe on standard input that a single command reads. It has a buffer of its own,
 /// because that of [`io::Stdin`] does not tell whether it is empty.
-struct OwnStdin(BufReader<File>, Encoding);
+struct ExclusiveStdin {
+    reader: BufReader<File>,
+    encoding: Encoding,
+}
 
-impl Lines for OwnStdin {
+impl LineSource for ExclusiveStdin {
     fn next_line(&mut self) -> io::Result<Option<String>> {
-        self.1.read_line(&mut self.0)
+        self.encoding.read_line(&mut self.reader)
     }
 
     /// Programs that drive etcdctl may keep its input open while they wait for the response.
     fn is_finished(&self) -> bool {
-        let mut input = [PollFd::new(self.0.get_ref(), PollFlags::IN)];
-        self.0.buffer().is_empty() && poll(&mut input, Some(&SILENCE)) == Ok(0)
+        let mut input = [PollFd::new(self.reader.get_ref(), PollFlags::IN)];
+        self.reader.buffer().is_empty() && poll(&mut input, Some(&IDLE_TIMEOUT)) == Ok(0)
     }
 }
 
 /// The lines of standard input, for a command that reads one script.
-pub(super) fn of_stdin() -> io::Result<Box<dyn Lines>> {
+pub(super) fn open_stdin() -> io::Result<Box<dyn LineSource>> {
     if io::stdin().is_terminal() || SharedStdin::has_commands() {
         return Ok(Box::new(SharedStdin));
     }
     let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    Ok(Box::new(OwnStdin(BufReader::new(file), Encoding::Unknown)))
+    Ok(Box::new(ExclusiveStdin {
+        reader: BufReader::new(file),
+        encoding: Encoding::Unknown,
+    }))
 }
 
 /// The encoding of an input.
@@ -120,23 +132,25 @@ enum Encoding {
     Utf16([u8; 2]),
 }
 
-const LITTLE_ENDIAN: [u8; 2] = [0xff, 0xfe];
-const BIG_ENDIAN: [u8; 2] = [0xfe, 0xff];
+const LITTLE_ENDIAN_BOM: [u8; 2] = [0xff, 0xfe];
+const BIG_ENDIAN_BOM: [u8; 2] = [0xfe, 0xff];
 
 impl Encoding {
     fn read_line(&mut self, input: &mut impl BufRead) -> io::Result<Option<String>> {
         if *self == Encoding::Unknown {
             *self = Encoding::detect(input)?;
         }
+
         let line = match *self {
-            Encoding::Utf16(mark) => read_utf16_line(input, mark)?,
+            Encoding::Utf16(bom) => read_utf16_line(input, bom)?,
             _ => kv_input::read_line(input, INPUT_BYTES_MAX)?
                 .map(decode_utf8)
                 .transpose()?,
         };
+
         // A value may contain NUL, but no line begins with a value.
         match line {
-            Some(line) if line.bytes().take(2).any(|byte| byte == 0) => Err(invalid(
+            Some(line) if line.bytes().take(2).any(|byte| byte == 0) => Err(invalid_data(
                 "it is binary, or UTF-16 without a byte order mark: save the text as UTF-8",
             )),
             line => Ok(line),
@@ -148,31 +162,35 @@ impl Encoding {
         if !matches!(input.fill_buf()?.first(), Some(0xfe | 0xff)) {
             return Ok(Encoding::Utf8);
         }
-        let mut mark = [0; 2];
-        match input.read_exact(&mut mark) {
-            Ok(()) if [LITTLE_ENDIAN, BIG_ENDIAN].contains(&mark) => Ok(Encoding::Utf16(mark)),
-            _ => Err(not_utf8()),
+
+        let mut bom = [0; 2];
+        match input.read_exact(&mut bom) {
+            Ok(()) if [LITTLE_ENDIAN_BOM, BIG_ENDIAN_BOM].contains(&bom) => {
+                Ok(Encoding::Utf16(bom))
+            }
+            _ => Err(not_utf8_error()),
         }
     }
 }
 
 /// Removes a byte order mark from any line, because scripts are put together from files.
 fn decode_utf8(line: Vec<u8>) -> io::Result<String> {
-    let mut line = String::from_utf8(line).map_err(|_| not_utf8())?;
+    let mut line = String::from_utf8(line).map_err(|_| not_utf8_error())?;
     if line.starts_with('\u{feff}') {
         line.remove(0);
     }
     Ok(line)
 }
 
-fn read_utf16_line(input: &mut impl BufRead, mark: [u8; 2]) -> io::Result<Option<String>> {
-    let newline = if mark == BIG_ENDIAN {
+fn read_utf16_line(input: &mut impl BufRead, bom: [u8; 2]) -> io::Result<Option<String>> {
+    let newline = if bom == BIG_ENDIAN_BOM {
         [0, b'\n']
     } else {
         [b'\n', 0]
     };
+
     let mut input = input.take(INPUT_BYTES_MAX as u64);
-    let mut bytes = mark.to_vec();
+    let mut bytes = bom.to_vec();
     // The byte of a newline is also half of other characters.
     while input.read_until(b'\n', &mut bytes)? > 0 {
         input
@@ -183,23 +201,25 @@ fn read_utf16_line(input: &mut impl BufRead, mark: [u8; 2]) -> io::Result<Option
             break;
         }
     }
+
     if input.limit() == 0 {
-        let why = format!(
+        let message = format!(
             "a line is longer than the limit of {} MiB",
             INPUT_BYTES_MAX >> 20
         );
-        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+        return Err(io::Error::new(ErrorKind::FileTooLarge, message));
     }
+
     let text = kv_input::decode(&bytes)?;
     Ok(text.lines().next().map(str::to_owned))
 }
 
-fn not_utf8() -> io::Error {
-    invalid("it is not UTF-8: save the text as UTF-8")
+fn not_utf8_error() -> io::Error {
+    invalid_data("it is not UTF-8: save the text as UTF-8")
 }
 
-fn invalid(why: &'static str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, why)
+fn invalid_data(message: &'static str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
@@ -208,9 +228,9 @@ mod tests {
 
     use super::*;
 
-    /// All lines, from a reader that returns `piece` bytes at a time.
-    fn lines(bytes: impl Read, piece: usize) -> io::Result<Vec<String>> {
-        let mut input = BufReader::with_capacity(piece, bytes);
+    /// All lines, from a reader that returns `chunk_bytes` bytes at a time.
+    fn read_lines(bytes: impl Read, chunk_bytes: usize) -> io::Result<Vec<String>> {
+        let mut input = BufReader::with_capacity(chunk_bytes, bytes);
         let mut encoding = Encoding::Unknown;
         std::iter::from_fn(|| encoding.read_line(&mut input).transpose()).collect()
     }
@@ -221,20 +241,21 @@ mod tests {
         fn every_encoding_gives_the_same_lines(
             expected in prop::collection::vec("[a \u{e9}\u{100}\u{10a}\u{a00}\u{a0a}\u{1f980}]{0,6}", 1..5),
             end in "\r?\n",
-            piece in 1..9_usize,
+            chunk_bytes in 1..9_usize,
         ) {
             let text = expected.join(&end) + &end;
             let marked = format!("\u{feff}{text}");
             let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+
             for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
-                prop_assert_eq!(&lines(bytes, piece).unwrap(), &expected);
+                prop_assert_eq!(&read_lines(bytes, chunk_bytes).unwrap(), &expected);
             }
         }
     }
 
     #[test]
-    fn other_encodings_are_named() {
+    fn unsupported_encoding_error_names_the_cause() {
         for (bytes, cause) in [
             (&b"put caf\xe9 1\n"[..], "not UTF-8"),
             (b"\xffa\n", "not UTF-8"),
@@ -242,14 +263,14 @@ mod tests {
             (b"\n\0p\0u\0t\0", "UTF-16 without a byte order mark"),
             (b"\xff\xfep\0u", "begins as UTF-16"),
         ] {
-            let error = lines(bytes, 64).unwrap_err().to_string();
+            let error = read_lines(bytes, 64).unwrap_err().to_string();
             assert!(error.contains(cause), "{bytes:?}: {error}");
         }
     }
 
     #[test]
-    fn an_endless_line_of_utf16_is_refused() {
-        let error = lines(LITTLE_ENDIAN.chain(io::repeat(b'a')), 1 << 16).unwrap_err();
+    fn utf16_line_over_the_limit_is_rejected() {
+        let error = read_lines(LITTLE_ENDIAN_BOM.chain(io::repeat(b'a')), 1 << 16).unwrap_err();
         assert_eq!(
             error.to_string(),
             "a line is longer than the limit of 64 MiB"

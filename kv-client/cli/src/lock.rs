@@ -8,9 +8,9 @@ use bytes::Bytes;
 use kv_process::{errln, output::closed};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::commands::{Outcome, Session};
+use super::commands::{CommandResult, Session};
 use super::exit::{Exit, Failure};
-use super::forms::Forms;
+use super::formats::OutputFormats;
 use super::interrupts::Interrupts;
 use super::output::kv_table;
 use super::program::Program;
@@ -59,15 +59,16 @@ pub struct ElectArgs {
 }
 
 impl Session {
-    pub(super) async fn lock(&self, args: &LockArgs) -> Outcome {
+    pub(super) async fn lock(&self, args: &LockArgs) -> CommandResult {
         let mut interrupts = Interrupts::listen()?;
         let lease = self.client.lease(args.ttl).await?;
         let lock = tokio::select! {
             lock = self.client.lock(&lease, &args.name) => lock?,
-            () = interrupts.next() => return given_up(lease).await,
-            () = closed(), if args.command.is_empty() => return unread(lease).await,
+            () = interrupts.next() => return revoke_on_interrupt(lease).await,
+            () = closed(), if args.command.is_empty() => return revoke_on_closed_output(lease).await,
         };
-        let held = match Program::of_words(&args.command) {
+
+        let result = match Program::of_words(&args.command) {
             Some(program) => {
                 let variables = [
                     ("ETCD_LOCK_KEY", OsString::from_vec(lock.key().to_vec())),
@@ -75,98 +76,104 @@ impl Session {
                 ];
                 // A program in another process group could not read from the terminal, for example
                 // a password.
-                let as_group = File::open("/dev/tty").is_err();
+                let use_process_group = File::open("/dev/tty").is_err();
                 tokio::select! {
-                    code = program.run_until_asked(variables, &mut interrupts, as_group) => code.map(Exit::Program),
+                    code = program.run_until_asked(variables, &mut interrupts, use_process_group) => code.map(Exit::Program),
                     loss = lease.lost() => Err(Error::LeaseLost(loss).into()),
                 }
             }
-            None => match self.show_held(lock.key(), false).await {
-                Ok(_) => hold(&lease, &mut interrupts).await,
+            None => match self.show_owner_key(lock.key(), false).await {
+                Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
                 failed => failed,
             },
         };
+
         // Even if the outcome of this is unknown, the lock ends with the lease.
-        let unlocked = lease.revoke().await;
-        let exit = held?;
-        match (unlocked, exit) {
+        let unlock_result = lease.revoke().await;
+        let exit = result?;
+        match (unlock_result, exit) {
             // The command has run, and only its own exit code says whether it was successful.
             (Err(error), Exit::Program(_)) => errln!(
                 "others may have to wait until the lease ends: {}",
                 kv_process::plain::Plain(error)
             ),
-            (unlocked, _) => unlocked?,
+            (unlock_result, _) => unlock_result?,
         }
         Ok(exit)
     }
 
-    pub(super) async fn elect(&self, args: &ElectArgs) -> Outcome {
+    pub(super) async fn elect(&self, args: &ElectArgs) -> CommandResult {
         let Some(proposal) = &args.proposal else {
-            return self.listen(&args.name).await;
+            return self.observe_election(&args.name).await;
         };
+
         let mut interrupts = Interrupts::listen()?;
         let lease = self.client.lease(args.ttl).await?;
         let leadership = tokio::select! {
             leadership = self.client.campaign(&lease, &args.name, proposal.clone()) => leadership?,
-            () = interrupts.next() => return given_up(lease).await,
-            () = closed() => return unread(lease).await,
+            () = interrupts.next() => return revoke_on_interrupt(lease).await,
+            () = closed() => return revoke_on_closed_output(lease).await,
         };
-        let held = match self.show_held(leadership.key(), true).await {
-            Ok(_) => hold(&lease, &mut interrupts).await,
+
+        let result = match self.show_owner_key(leadership.key(), true).await {
+            Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
             // Without this program, nobody would lead until the lease ends.
             failed => failed,
         };
-        let resigned = lease.revoke().await;
-        let exit = held?;
-        resigned?;
+
+        let resign_result = lease.revoke().await;
+        let exit = result?;
+        resign_result?;
         Ok(exit)
     }
 
-    async fn listen(&self, name: &[u8]) -> Outcome {
-        let mut observed = self.client.observe(name);
+    async fn observe_election(&self, name: &[u8]) -> CommandResult {
+        let mut observer = self.client.observe(name);
         loop {
             let leader = tokio::select! {
-                leader = observed.next() => leader?,
+                leader = observer.next() => leader?,
                 () = closed() => return Ok(Exit::Ok),
             };
-            let answer = RangeResponse {
-                header: Some(observed.header()),
+
+            let response = RangeResponse {
+                header: Some(observer.header()),
                 kvs: vec![leader],
                 ..Default::default()
             };
-            self.show_keys(&answer, false)?;
+            self.show_keys(&response, false)?;
         }
     }
 
-    /// Prints the key that represents a lock or a leadership and, with `value`, its value.
-    async fn show_held(&self, key: &Bytes, value: bool) -> Outcome {
+    /// Prints the key that represents a lock or a leadership and, with `with_value`, its value.
+    async fn show_owner_key(&self, key: &Bytes, with_value: bool) -> CommandResult {
         let request = RangeRequest {
             key: key.clone(),
             ..Default::default()
         };
-        let answer = self.client.range(request).await?;
-        self.show_keys(&answer, !value)
+        let response = self.client.range(request).await?;
+        self.show_keys(&response, !with_value)
     }
 
-    fn show_keys(&self, answer: &RangeResponse, keys_only: bool) -> Outcome {
+    fn show_keys(&self, response: &RangeResponse, keys_only: bool) -> CommandResult {
         let view = output::RangeView {
             keys_only,
             ..Default::default()
         };
+
         self.show(
-            Forms::new(
-                || json::range(answer),
-                || output::range(answer, view, self.global.notation()),
+            OutputFormats::new(
+                || json::range(response),
+                || output::range(response, view, self.global.notation()),
             )
-            .table(|| kv_table(&answer.kvs))
-            .fields(|| fields::range(answer))
-            .protobuf(answer),
+            .table(|| kv_table(&response.kvs))
+            .fields(|| fields::range(response))
+            .protobuf(response),
         )
     }
 }
 
 /// Waits for an interrupt, for standard output to be closed, or for the lease to be lost.
-async fn hold(lease: &Lease, interrupts: &mut Interrupts) -> Outcome {
+async fn hold_until_interrupted(lease: &Lease, interrupts: &mut Interrupts) -> CommandResult {
     tokio::select! {
         () = interrupts.next() => Ok(Exit::Ok),
         () = closed() => Ok(Exit::Ok),
@@ -175,13 +182,13 @@ async fn hold(lease: &Lease, interrupts: &mut Interrupts) -> Outcome {
 }
 
 /// Standard output was closed.
-async fn unread(lease: Lease) -> Outcome {
+async fn revoke_on_closed_output(lease: Lease) -> CommandResult {
     lease.revoke().await?;
     Ok(Exit::Ok)
 }
 
 /// Interrupted while waiting.
-async fn given_up(lease: Lease) -> Outcome {
+async fn revoke_on_interrupt(lease: Lease) -> CommandResult {
     lease.revoke().await?;
     Err(Failure::new(
         Exit::Other,

@@ -8,13 +8,14 @@ use kv_process::errln;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
-    let line =
+    let cli =
         Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| {
             Cli::mark_rejected_restore(&arguments);
             error.exit()
         });
-    kv_process::log(kv_process::log_filter_of_env(line.log_level()));
-    kv_process::run(None, line.run()).unwrap_or_else(|error| {
+
+    kv_process::log(kv_process::log_filter_of_env(cli.log_level()));
+    kv_process::run(None, cli.run()).unwrap_or_else(|error| {
         errln!("error: cannot start the runtime: {error}");
         ExitCode::FAILURE
     })

@@ -33,39 +33,42 @@ impl MemberRef {
 }
 
 impl Session {
-    pub(crate) async fn member_id(&self, member: &MemberRef) -> Result<u64, Failure> {
+    pub(crate) async fn resolve_member_id(&self, member: &MemberRef) -> Result<u64, Failure> {
         let (id, name) = match member {
             MemberRef::Number(id) => (Some(*id), hex(*id)),
             MemberRef::Text(text) => (numbers::id(text), text.clone()),
         };
+
         if self.caller == Caller::Etcdctl {
-            let what = format!("{name:?} is not a member ID in hexadecimal");
+            let message = format!("{name:?} is not a member ID in hexadecimal");
             return id.ok_or_else(|| {
-                Failure::usage(what, "nothing was sent; `member list` shows the IDs")
+                Failure::usage(message, "nothing was sent; `member list` shows the IDs")
             });
         }
 
         if let Some(id) = id
-            && self.is_meant_as_id(id, &name).await?
+            && self.should_treat_as_id(id, &name).await?
         {
             return Ok(id);
         }
 
         // A stale list could have the predecessor of a member that was replaced under the same
         // name.
-        id_of_name(&self.client.member_list(true).await?.members, &name)
+        resolve_name(&self.client.member_list(true).await?.members, &name)
     }
 
-    async fn is_meant_as_id(&self, id: u64, name: &str) -> Result<bool, Error> {
+    async fn should_treat_as_id(&self, id: u64, name: &str) -> Result<bool, Error> {
         let members = match self.client.member_list(false).await {
-            Ok(answer) => answer.members,
+            Ok(response) => response.members,
             // The command itself gets the server's verdict, and is audited.
             Err(Error::Rejected { .. }) => return Ok(true),
             Err(error) => return Err(error),
         };
 
         let is_id = members.iter().any(|member| member.id == id);
-        let is_name = named(&members, name).iter().any(|other| *other != id);
+        let is_name = ids_with_name(&members, name)
+            .iter()
+            .any(|other| *other != id);
         if is_id && is_name {
             errln!("note: {name:?} is read as an ID, although another member has that name");
         }
@@ -74,21 +77,21 @@ impl Session {
 }
 
 /// The IDs of the members with this name. Spaces around it, as in a cell of a table, are ignored.
-fn named(members: &[Member], name: &str) -> Vec<u64> {
-    let found = members
+fn ids_with_name(members: &[Member], name: &str) -> Vec<u64> {
+    let matching = members
         .iter()
         .filter(|member| member.name.trim() == name.trim());
-    found.map(|member| member.id).collect()
+    matching.map(|member| member.id).collect()
 }
 
-fn id_of_name(members: &[Member], name: &str) -> Result<u64, Failure> {
-    match &named(members, name)[..] {
+fn resolve_name(members: &[Member], name: &str) -> Result<u64, Failure> {
+    match &ids_with_name(members, name)[..] {
         [id] => Ok(*id),
         [] => {
-            let known: Vec<String> = members.iter().map(label).collect();
+            let labels: Vec<String> = members.iter().map(member_label).collect();
             Err(Failure::usage(
                 format!("no member has the name or ID {name:?}"),
-                format!("nothing was changed; the members are {}", known.join(", ")),
+                format!("nothing was changed; the members are {}", labels.join(", ")),
             ))
         }
         several => {
@@ -105,7 +108,7 @@ fn id_of_name(members: &[Member], name: &str) -> Result<u64, Failure> {
     }
 }
 
-fn label(member: &Member) -> String {
+fn member_label(member: &Member) -> String {
     if member.name.is_empty() {
         format!("{:x} (no name until it starts)", member.id)
     } else {
@@ -124,9 +127,9 @@ mod tests {
             name: name.to_owned(),
             ..Member::default()
         });
-        assert_eq!(id_of_name(&members, " n1\r"), Ok(10));
+        assert_eq!(resolve_name(&members, " n1\r"), Ok(10));
 
-        let error = |name| id_of_name(&members, name).unwrap_err().what;
+        let error = |name| resolve_name(&members, name).unwrap_err().message;
         assert_eq!(error("twin"), r#"2 members have the name "twin": b, c"#);
         assert_eq!(error("N1"), r#"no member has the name or ID "N1""#);
         assert!(MemberRef::parse(" ").is_err());

@@ -4,18 +4,18 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use kv_process::{errln, numbers, plain::Plain, settings, shell};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest, MemberListResponse,
-    MemberUpdateRequest, MoveLeaderResponse, ResponseHeader,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest,
+    MemberListResponse, MemberUpdateRequest, MoveLeaderResponse, ResponseHeader,
 };
 
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
     fields,
-    forms::Forms,
+    formats::OutputFormats,
     global::WriteOut,
-    json,
+    json::{self, Json},
     key_args::Consistency,
     member_ref::MemberRef,
     output::{member_lines, member_table, print, table},
@@ -33,7 +33,7 @@ not.";
 const IDENTITY_CHECKS: usize = 8;
 
 /// The characters that end a name in `ETCD_INITIAL_CLUSTER`.
-const NOT_IN_LISTS: [char; 2] = [',', '='];
+const NAME_DELIMITERS: [char; 2] = [',', '='];
 
 /// Commands about members.
 #[derive(Clone, Debug, Subcommand)]
@@ -114,16 +114,20 @@ fn with_added_args(command: Command) -> Command {
 }
 
 fn accept_name(id: Arg) -> Arg {
-    let number = |member| match member {
-        MemberRef::Number(id) => id,
-        MemberRef::Text(_) => 0,
-    };
-    id.value_parser(move |text: &str| MemberRef::parse(text).map(number))
+    id.value_parser(parse_id_or_placeholder)
         .value_name("MEMBER")
         .help("Name or hexadecimal ID of the member")
 }
 
-fn name_of(matches: &ArgMatches) -> Option<String> {
+/// Parses a member's ID. A name gives 0, and is read separately by [`member_name_arg`].
+fn parse_id_or_placeholder(text: &str) -> Result<u64, &'static str> {
+    match MemberRef::parse(text)? {
+        MemberRef::Number(id) => Ok(id),
+        MemberRef::Text(_) => Ok(0),
+    }
+}
+
+fn member_name_arg(matches: &ArgMatches) -> Option<String> {
     let (_, arguments) = matches.subcommand()?;
     let text = arguments.try_get_raw("id").ok()??.next()?.to_str()?;
     match MemberRef::parse(text).ok()? {
@@ -139,7 +143,7 @@ impl FromArgMatches for MemberAction {
             .map(ListArgs::from_arg_matches);
         Ok(MemberAction {
             command: MemberCommand::from_arg_matches(matches)?,
-            name: name_of(matches),
+            name: member_name_arg(matches),
             consistency: list
                 .transpose()?
                 .map_or(Consistency::Linearizable, |list| list.consistency),
@@ -168,11 +172,11 @@ pub(super) fn parse_member(text: &str) -> Result<u64, String> {
 }
 
 impl Session {
-    pub(super) async fn member(&self, action: &MemberAction) -> Outcome {
+    pub(super) async fn run_member_command(&self, action: &MemberAction) -> CommandResult {
         let mut resolved = action.clone();
         let target = match &mut resolved.command {
             MemberCommand::List | MemberCommand::Add { .. } => {
-                return self.member_call(action).await;
+                return self.send_member_request(action).await;
             }
             MemberCommand::Remove { id }
             | MemberCommand::Update { id, .. }
@@ -183,10 +187,10 @@ impl Session {
             .name
             .clone()
             .map_or(MemberRef::Number(*target), MemberRef::Text);
-        let id = self.member_id(&member).await?;
+        let id = self.resolve_member_id(&member).await?;
         *target = id;
 
-        let outcome = self.member_call(&resolved).await;
+        let outcome = self.send_member_request(&resolved).await;
         self.with_member_hint(id, outcome).await
     }
 
@@ -199,34 +203,34 @@ impl Session {
     ) -> Result<T, Failure> {
         if let Err(failure) = &mut outcome
             && failure.exit == Exit::Other
-            && let Some(meant) = numbers::id_if_decimal(id)
+            && let Some(decimal_id) = numbers::id_if_decimal(id)
             && let Ok(MemberListResponse { members, .. }) = self.client.member_list(false).await
             && members.iter().all(|member| member.id != id)
-            && members.iter().any(|member| member.id == meant)
+            && members.iter().any(|member| member.id == decimal_id)
         {
             failure.hint = format!(
-                "IDs are hexadecimal here: the member that is {meant} in JSON is {meant:x}"
+                "IDs are hexadecimal here: the member that is {decimal_id} in JSON is {decimal_id:x}"
             );
         }
         outcome
     }
 
-    async fn member_call(&self, action: &MemberAction) -> Outcome {
+    async fn send_member_request(&self, action: &MemberAction) -> CommandResult {
         match &action.command {
             MemberCommand::List => {
                 let is_linearizable = action.consistency == Consistency::Linearizable;
-                let answer = self
+                let response = self
                     .diagnosis_client()?
                     .member_list(is_linearizable)
                     .await
                     .map_err(|error| {
                         let mut failure = Failure::from(error);
-                        if is_linearizable && failure.is_of_quorum() {
+                        if is_linearizable && failure.is_quorum_error() {
                             failure.hint += "; --consistency s needs no quorum";
                         }
                         failure
                     })?;
-                self.members(&answer)
+                self.show_member_list(&response)
             }
             MemberCommand::Add {
                 name,
@@ -234,10 +238,15 @@ impl Session {
                 learner,
             } => self.member_add(name, peer_urls, *learner).await,
             MemberCommand::Remove { id } => {
-                let answer = self.client.member_remove(*id).await?;
+                let response = self.client.member_remove(*id).await?;
                 self.show(
-                    changed(answer.header.as_ref(), &answer.members, *id, "removed from")
-                        .protobuf(&answer),
+                    membership_change_formats(
+                        response.header.as_ref(),
+                        &response.members,
+                        *id,
+                        "removed from",
+                    )
+                    .protobuf(&response),
                 )
             }
             MemberCommand::Update { id, peer_urls } => {
@@ -245,38 +254,53 @@ impl Session {
                     id: *id,
                     peer_ur_ls: peer_urls.clone(),
                 };
-                let answer = self.client.member_update(request).await?;
+                let response = self.client.member_update(request).await?;
                 self.show(
-                    changed(answer.header.as_ref(), &answer.members, *id, "updated in")
-                        .protobuf(&answer),
+                    membership_change_formats(
+                        response.header.as_ref(),
+                        &response.members,
+                        *id,
+                        "updated in",
+                    )
+                    .protobuf(&response),
                 )
             }
             MemberCommand::Promote { id } => {
-                let answer = self.client.member_promote(*id).await?;
+                let response = self.client.member_promote(*id).await?;
                 self.show(
-                    changed(answer.header.as_ref(), &answer.members, *id, "promoted in")
-                        .protobuf(&answer),
+                    membership_change_formats(
+                        response.header.as_ref(),
+                        &response.members,
+                        *id,
+                        "promoted in",
+                    )
+                    .protobuf(&response),
                 )
             }
         }
     }
 
-    fn members(&self, answer: &MemberListResponse) -> Outcome {
-        let header = answer.header.as_ref();
-        let members = &answer.members;
-        self.show_or(
+    fn show_member_list(&self, response: &MemberListResponse) -> CommandResult {
+        let header = response.header.as_ref();
+        let members = &response.members;
+        self.show_with_default(
             WriteOut::Table,
-            Forms::new(|| json::members(header, members), || member_lines(members))
+            OutputFormats::new(|| json::members(header, members), || member_lines(members))
                 .table(|| member_table(members))
                 .fields(|| fields::members(header, members))
-                .protobuf(answer),
+                .protobuf(response),
         )
     }
 
-    async fn member_add(&self, name: &str, peer_urls: &[String], is_learner: bool) -> Outcome {
+    async fn member_add(
+        &self,
+        name: &str,
+        peer_urls: &[String],
+        is_learner: bool,
+    ) -> CommandResult {
         // JSON and protobuf output do not contain the new member's settings, so any name is safe
         // there.
-        if name.contains(NOT_IN_LISTS)
+        if name.contains(NAME_DELIMITERS)
             && !matches!(self.write_out, Some(WriteOut::Json | WriteOut::Protobuf))
         {
             return Err(Failure::usage(
@@ -284,79 +308,98 @@ impl Session {
                 "nothing was changed; choose a name without ',' and '='",
             ));
         }
+
         if settings::clean(name) != name {
             errln!(
                 "warning: a node removes the spaces and quotes around its name, so this one will be called {:?}",
                 settings::clean(name)
             );
         }
+
         let request = MemberAddRequest {
             peer_ur_ls: peer_urls.to_vec(),
             is_learner,
         };
-        let answer = self.client.member_add(request).await?;
-        let added = answer.member.clone().unwrap_or_default();
-        let cluster = answer.header.as_ref().map_or(0, |header| header.cluster_id);
-        let json = || {
-            json::lean([
-                ("header", json::header(answer.header.as_ref())),
-                ("member", json::member(&added)),
-                ("members", answer.members.iter().map(json::member).collect()),
-            ])
-        };
-        let lines = || {
-            let start = start_flags(name, &added, &answer.members);
-            format!(
-                "Member {:16x} added to cluster {cluster:16x}\n\n{start}",
-                added.id
-            )
-        };
-        self.show(Forms::new(json, lines).protobuf(&answer))
+        let response = self.client.member_add(request).await?;
+        let added = response.member.clone().unwrap_or_default();
+        let cluster_id = response
+            .header
+            .as_ref()
+            .map_or(0, |header| header.cluster_id);
+
+        let formats = OutputFormats::new(
+            || {
+                json::sparse_object([
+                    ("header", json::header(response.header.as_ref())),
+                    ("member", json::member(&added)),
+                    (
+                        "members",
+                        response.members.iter().map(json::member).collect(),
+                    ),
+                ])
+            },
+            || {
+                let variables = startup_variables(name, &added, &response.members);
+                format!(
+                    "Member {:16x} added to cluster {cluster_id:16x}\n\n{variables}",
+                    added.id
+                )
+            },
+        );
+        self.show(formats.protobuf(&response))
     }
 
-    pub(super) async fn move_leader(&self, id: u64) -> Outcome {
-        let (old, answer) = self.with_member_hint(id, self.transfer(id).await).await?;
-        let json = || json::bare(answer.header.as_ref());
-        let lines = || {
-            format!(
-                "Leadership transferred from {} to {}\n",
-                text::hex(old),
-                text::hex(id)
-            )
-        };
-        self.show(Forms::new(json, lines).protobuf(&answer))
+    pub(super) async fn move_leader(&self, id: u64) -> CommandResult {
+        let (old_leader, response) = self
+            .with_member_hint(id, self.transfer_leadership(id).await)
+            .await?;
+
+        let formats = OutputFormats::new(
+            || json::header_only(response.header.as_ref()),
+            || {
+                format!(
+                    "Leadership transferred from {} to {}\n",
+                    text::hex(old_leader),
+                    text::hex(id)
+                )
+            },
+        );
+        self.show(formats.protobuf(&response))
     }
 
     /// Transfers leadership. Also returns the old leader.
-    async fn transfer(&self, id: u64) -> Result<(u64, MoveLeaderResponse), Failure> {
-        let mut failure = None;
-        let mut known = None;
+    async fn transfer_leadership(&self, id: u64) -> Result<(u64, MoveLeaderResponse), Failure> {
+        let mut last_error = None;
+        let mut fallback_result = None;
         for endpoint in &self.endpoints {
             let status = match self.client.status(endpoint).await {
                 Ok(status) => status,
                 Err(error) => {
-                    failure = Some(error);
+                    last_error = Some(error);
                     continue;
                 }
             };
+
             let leader = status.leader;
             let header = status.header;
             let member = header.as_ref().map_or(0, |header| header.member_id);
-            known = Some((leader, MoveLeaderResponse { header }));
+            fallback_result = Some((leader, MoveLeaderResponse { header }));
             if member != leader {
                 continue;
             }
+
             match self.client.move_leader(endpoint, id).await {
-                Ok(answer) => return Ok((leader, answer)),
+                Ok(response) => return Ok((leader, response)),
                 // Behind a balancer, this request may have reached another member.
-                Err(error @ Error::NoQuorum { .. }) => failure = Some(error),
+                Err(error @ Error::NoQuorum { .. }) => last_error = Some(error),
                 Err(error) => return Err(error.into()),
             }
             break;
         }
+
         // Each member of Quorate can pass the request on to the leader. etcd does not know this
         // call.
-        if let Some(known) = known
+        if let Some(fallback_result) = fallback_result
             && let Ok(cluster) = self.client.cluster().await
         {
             if cluster.leader.is_none() {
@@ -365,9 +408,10 @@ impl Session {
                 return Err(Error::NoQuorum { message }.into());
             }
             self.client.make_leader(id).await?;
-            return Ok(known);
+            return Ok(fallback_result);
         }
-        Err(match failure {
+
+        Err(match last_error {
             Some(
                 error @ (Error::NoQuorum { .. } | Error::Timeout { .. } | Error::Rejected { .. }),
             ) => error.into(),
@@ -379,9 +423,9 @@ impl Session {
         })
     }
 
-    pub(super) async fn defrag(&self, args: EndpointArgs) -> Outcome {
-        let mut failed = None;
-        for endpoint in self.to_defragment(args).await? {
+    pub(super) async fn defrag(&self, args: EndpointArgs) -> CommandResult {
+        let mut last_error = None;
+        for endpoint in self.defrag_endpoints(args).await? {
             match self.client.defragment(&endpoint).await {
                 Ok(_) => print(format!(
                     "Finished defragmenting etcd member[{}]\n",
@@ -393,11 +437,12 @@ impl Session {
                         Plain(endpoint),
                         Plain(&error)
                     );
-                    failed = Some(error);
+                    last_error = Some(error);
                 }
             }
         }
-        match failed {
+
+        match last_error {
             None => Ok(Exit::Ok),
             Some(Error::Timeout { message }) => Err(Failure::new(
                 Exit::Timeout,
@@ -409,15 +454,16 @@ impl Session {
     }
 
     /// The endpoints of the members to defragment.
-    async fn to_defragment(&self, args: EndpointArgs) -> Result<Vec<String>, Failure> {
-        let endpoints = self.endpoints(args).await?;
+    async fn defrag_endpoints(&self, args: EndpointArgs) -> Result<Vec<String>, Failure> {
+        let endpoints = self.select_endpoints(args).await?;
         if args.cluster {
             return Ok(endpoints);
         }
+
         for endpoint in &endpoints {
             if self.is_balancer(endpoint).await {
                 errln!("{endpoint} is a load balancer: defragmenting every member of its cluster");
-                return self.endpoints(EndpointArgs { cluster: true }).await;
+                return self.select_endpoints(EndpointArgs { cluster: true }).await;
             }
         }
         Ok(endpoints)
@@ -425,125 +471,137 @@ impl Session {
 
     /// Whether more than one member responds at an endpoint.
     async fn is_balancer(&self, endpoint: &str) -> bool {
-        let mut first = None;
+        let mut first_member = None;
         for _ in 0..IDENTITY_CHECKS {
             // Members that do not respond now will be reported when they are defragmented.
             let Ok(status) = self.client.status(endpoint).await else {
                 return false;
             };
             let member = status.header.map_or(0, |header| header.member_id);
-            if *first.get_or_insert(member) != member {
+            if *first_member.get_or_insert(member) != member {
                 return true;
             }
         }
         false
     }
 
-    pub(super) async fn alarm(&self, command: AlarmCommand) -> Outcome {
-        let ask = |action: AlarmAction, member_id, alarm| AlarmRequest {
+    pub(super) async fn alarm(&self, command: AlarmCommand) -> CommandResult {
+        let alarm_request = |action: AlarmAction, member_id, alarm| AlarmRequest {
             action: action.into(),
             member_id,
             alarm,
         };
-        let found = self.client.alarm(ask(AlarmAction::Get, 0, 0)).await?;
-        let answer = match command {
-            AlarmCommand::List => found,
+
+        let active = self
+            .client
+            .alarm(alarm_request(AlarmAction::Get, 0, 0))
+            .await?;
+        let response = match command {
+            AlarmCommand::List => active,
             AlarmCommand::Disarm => {
-                let mut answer = AlarmResponse {
-                    header: found.header,
+                let mut response = AlarmResponse {
+                    header: active.header,
                     alarms: vec![],
                 };
-                for alarm in found.alarms {
-                    let request = ask(AlarmAction::Deactivate, alarm.member_id, alarm.alarm);
-                    answer
+                for alarm in active.alarms {
+                    let request =
+                        alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm);
+                    response
                         .alarms
                         .extend(self.client.alarm(request).await?.alarms);
                 }
-                answer
+                response
             }
         };
-        let names = || {
-            let name = |alarm: &kv_proto::etcdserverpb::AlarmMember| {
-                let name =
-                    AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
-                (alarm.member_id, name.to_owned())
-            };
-            answer.alarms.iter().map(name)
-        };
-        let json = || {
-            let form = |alarm: &kv_proto::etcdserverpb::AlarmMember| {
-                json::lean([
-                    ("memberID", alarm.member_id.into()),
-                    ("alarm", i64::from(alarm.alarm).into()),
-                ])
-            };
-            json::lean([
-                ("header", json::header(answer.header.as_ref())),
-                ("alarms", answer.alarms.iter().map(form).collect()),
-            ])
-        };
-        let rows = || {
-            let mut table = table(["MEMBER", "ALARM"]);
-            names().for_each(|(member, name)| {
-                table.add_row([text::hex(member), name]);
-            });
-            format!("{table}\n")
-        };
-        let lines = || {
-            names()
-                .map(|(member, name)| format!("memberID:{member} alarm:{name} \n"))
-                .collect()
-        };
+
         self.show(
-            Forms::new(json, lines)
-                .table(rows)
-                .fields(|| fields::alarms(&answer))
-                .protobuf(&answer),
+            OutputFormats::new(
+                || alarms_json(&response),
+                || response.alarms.iter().map(alarm_line).collect(),
+            )
+            .table(|| alarms_table(&response.alarms))
+            .fields(|| fields::alarms(&response))
+            .protobuf(&response),
         )
     }
 }
 
+fn alarms_json(response: &AlarmResponse) -> Json {
+    let alarms = response.alarms.iter().map(|alarm| {
+        json::sparse_object([
+            ("memberID", alarm.member_id.into()),
+            ("alarm", i64::from(alarm.alarm).into()),
+        ])
+    });
+
+    json::sparse_object([
+        ("header", json::header(response.header.as_ref())),
+        ("alarms", alarms.collect()),
+    ])
+}
+
+fn alarms_table(alarms: &[AlarmMember]) -> String {
+    let mut table = table(["MEMBER", "ALARM"]);
+    for alarm in alarms {
+        table.add_row([text::hex(alarm.member_id), alarm_name(alarm).to_owned()]);
+    }
+    format!("{table}\n")
+}
+
+fn alarm_line(alarm: &AlarmMember) -> String {
+    format!(
+        "memberID:{} alarm:{} \n",
+        alarm.member_id,
+        alarm_name(alarm)
+    )
+}
+
+fn alarm_name(alarm: &AlarmMember) -> &'static str {
+    AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name())
+}
+
 /// The output formats of a response to a membership change.
-fn changed<'a>(
+fn membership_change_formats<'a>(
     header: Option<&'a ResponseHeader>,
     members: &'a [Member],
     id: u64,
-    what: &'a str,
-) -> Forms<'a> {
-    let cluster = header.map_or(0, |header| header.cluster_id);
-    Forms::new(
+    verb: &'a str,
+) -> OutputFormats<'a> {
+    let cluster_id = header.map_or(0, |header| header.cluster_id);
+    OutputFormats::new(
         move || json::members(header, members),
-        move || format!("Member {id:16x} {what} cluster {cluster:16x}\n"),
+        move || format!("Member {id:16x} {verb} cluster {cluster_id:16x}\n"),
     )
 }
 
 /// The settings with which to start the new member, as environment variables.
-fn start_flags(name: &str, added: &Member, members: &[Member]) -> String {
+fn startup_variables(name: &str, added: &Member, members: &[Member]) -> String {
     let mut cluster = Vec::new();
     for member in members {
         let name = match &member.name {
             _ if member.id == added.id => name.to_owned(),
             // The other members are recognized by their URLs.
-            name if name.contains(NOT_IN_LISTS) => text::hex(member.id),
+            name if name.contains(NAME_DELIMITERS) => text::hex(member.id),
             name => name.clone(),
         };
         cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
     }
+
     [
-        variable("ETCD_NAME", name),
-        variable("ETCD_INITIAL_CLUSTER", &cluster.join(",")),
-        variable(
+        format_variable("ETCD_NAME", name),
+        format_variable("ETCD_INITIAL_CLUSTER", &cluster.join(",")),
+        format_variable(
             "ETCD_INITIAL_ADVERTISE_PEER_URLS",
             &added.peer_ur_ls.join(","),
         ),
-        variable("ETCD_INITIAL_CLUSTER_STATE", "existing"),
+        format_variable("ETCD_INITIAL_CLUSTER_STATE", "existing"),
     ]
     .concat()
 }
 
 /// A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the
 /// value there.
-fn variable(name: &str, value: &str) -> String {
+fn format_variable(name: &str, value: &str) -> String {
     if value.contains(|c| shell::is_hidden(c) || "\"$`\\!".contains(c)) {
         format!("{name}={}\n", shell::word(value))
     } else {

@@ -22,10 +22,10 @@ use kv_core::{AuthMetadata, Copied, MetadataEntry, Parts, Record, Revision, Stan
 use kv_process::{errln, plain::Plain};
 use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest, internals::ErrorCode};
 
-use self::source::{Source, record};
+use self::source::{SourceCluster, event_to_record};
 use super::{
     Interrupts,
-    commands::Outcome,
+    commands::CommandResult,
     exit::{Exit, Failure, rejection_code},
     global::Global,
     output::print,
@@ -58,33 +58,34 @@ Without --cutover, copies etcd and follows it. Let it run, and run the command w
 over. Then stop etcd immediately: it rejects all writes, but still answers reads, from data that no longer changes.";
 
 /// Pause before a change is sent again, or a comparison repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for copying the last writes, while no cluster accepts new ones.
-const LAST_WRITES_WITHIN: Duration = Duration::from_secs(30);
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for ending a failed cutover.
-const ABANDONED_WITHIN: Duration = Duration::from_secs(10);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the progress is shown without a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the copy is compared with the source while it is followed.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The most responses of a watch whose events are copied together.
 const RESPONSES_MAX: usize = 1024;
 
 /// Runs the command.
-pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
+pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
     let mut interrupts = Interrupts::listen()?;
     let copying = async {
         let mut migration = Migration::begin(global, args).await?;
         if args.abandon {
             return Ok(migration);
         }
+
         if args.cutover {
             migration
                 .source
                 .check_alarms(migration.standby.has_cutover)
                 .await?;
-            let now = migration.source.revision().await?;
-            migration.follow(Some(now)).await?;
+            let source_revision = migration.source.revision().await?;
+            migration.follow(Some(source_revision)).await?;
             migration.copy_leases().await?;
             migration.copy_users().await?;
         } else {
@@ -92,6 +93,7 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
         }
         Ok::<_, Failure>(migration)
     };
+
     // Once the cutover has begun, it must end. Signals are ignored then.
     let mut migration = tokio::select! {
         copied = copying => copied?,
@@ -100,10 +102,12 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
             return Err(Failure::new(Exit::Other, "interrupted", hint));
         }
     };
+
     if migration.standby.source.is_none() {
         errln!("The new cluster accepts writes now. Stop etcd, and do not disarm its alarms.");
         return Ok(Exit::Ok);
     }
+
     if args.abandon {
         // Instead of a cutover that may still be running: only the last one can promote the new
         // cluster.
@@ -112,77 +116,84 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
         print("Clients can write to etcd again.\n")?;
         return Ok(Exit::Ok);
     }
+
     migration.cutover().await
 }
 
 struct Migration {
-    source: Source,
+    source: SourceCluster,
     /// The configuration of the client for the new cluster.
     config: Config,
     global: Global,
     client: Client,
     standby: Standby,
     /// The compacted revision of the source, as far as it was copied.
-    compacted: i64,
-    progress: Progress,
+    compacted_revision: i64,
+    progress: CopyProgress,
 }
 
 /// What to do if the new cluster does not respond while etcd rejects writes.
-const NEW_CLUSTER_LOST: &str = "start its nodes again, and run this with --abandon. If that is impossible, make sure that none of \
+const NEW_CLUSTER_DOWN_HINT: &str = "start its nodes again, and run this with --abandon. If that is impossible, make sure that none of \
     them ever starts again, and run `etcdctl alarm disarm`";
 
 impl Migration {
     /// Copies a backup, unless that was done before.
     async fn begin(global: &Global, args: &MigrateArgs) -> Result<Migration, Failure> {
-        let source = Source::connect(global, &args.from, args.from_user.as_deref()).await?;
+        let source = SourceCluster::connect(global, &args.from, args.from_user.as_deref()).await?;
         let mut config = global.config();
         // The new cluster has no users of its own, but those of etcd once they are copied.
         config.credentials = source.credentials();
         let client = global.connect(config.clone())?;
+
         let standby = client.standby().await.map_err(|error| {
-            let failure = of_new_cluster(error);
+            let failure = new_cluster_failure(error);
             if args.abandon {
-                Failure::new(failure.exit, failure.what, NEW_CLUSTER_LOST)
+                Failure::new(failure.exit, failure.message, NEW_CLUSTER_DOWN_HINT)
             } else {
                 failure
             }
         })?;
+
         let mut migration = Migration {
             source,
             config,
             global: global.clone(),
             client,
             standby,
-            compacted: 0,
-            progress: Progress::new(),
+            compacted_revision: 0,
+            progress: CopyProgress::new(),
         };
+
         let Standby {
-            source: of,
+            source: source_id,
             revision,
             backup_revision,
             ..
         } = &migration.standby;
-        let refused = |what: &str, hint: &str| {
+        let reject = |message: &str, hint: &str| {
             Err(Failure::new(
                 Exit::Other,
-                format!("the new cluster {what}"),
+                format!("the new cluster {message}"),
                 hint,
             ))
         };
-        match of {
-            None if *revision > 1 => refused(
+
+        match source_id {
+            None if *revision > 1 => reject(
                 "already contains data",
                 "if this command has promoted it, the migration is complete: stop etcd. Otherwise check --endpoints",
             ),
-            None if args.abandon => refused(
+            None if args.abandon => reject(
                 "is not a standby",
                 "if etcd rejects writes, and no other cluster was promoted in its place, run `etcdctl alarm disarm`",
             ),
             None => migration.copy_backup().await.map(|()| migration),
-            Some(of) if *of != format!("{:x}", migration.source.cluster_id()) => refused(
-                "is a standby of another cluster",
-                "check --from and --endpoints",
-            ),
+            Some(source_id) if *source_id != format!("{:x}", migration.source.cluster_id()) => {
+                reject(
+                    "is a standby of another cluster",
+                    "check --from and --endpoints",
+                )
+            }
             Some(_) => {
                 if revision < backup_revision {
                     errln!("Continuing after an interrupted copy of a snapshot");
@@ -198,29 +209,32 @@ impl Migration {
     }
 
     async fn copy_backup(&mut self) -> Result<(), Failure> {
-        let backup = Backup::take(&self.source).await?;
+        let backup = SourceBackup::download(&self.source).await?;
         let Summary {
             revision,
             compacted,
             ..
         } = backup.summary;
-        self.change(StandbyChange::Begin(kv_core::Source {
+        self.send_with_retry(StandbyChange::Begin(kv_core::Source {
             cluster_id: self.source.cluster_id(),
             backup_revision: revision,
             cutover: 0,
         }))
         .await?;
+
         // The users come first, so that the data are protected from the beginning.
-        self.copy_users_of(&backup).await?;
+        self.copy_users_from_backup(&backup).await?;
+
         errln!("Copying a snapshot of etcd, at revision {revision}");
         let mut parts = Parts::default();
         for record in backup.database.records() {
-            let (at, record) = record.map_err(unreadable)?;
-            if let Some(part) = parts.add(at, record) {
+            let (position, record) = record.map_err(backup_failure)?;
+            if let Some(part) = parts.add(position, record) {
                 self.copy_records(part).await?;
                 self.progress.show(self.standby.revision, revision);
             }
         }
+
         self.copy(Copied {
             records: parts.finish(),
             revision,
@@ -232,19 +246,21 @@ impl Migration {
 
     /// Copies every write of the source as it happens, up to this revision, or until another
     /// command has promoted the new cluster.
-    async fn follow(&mut self, until: Option<i64>) -> Result<(), Failure> {
-        if until.is_some_and(|until| self.standby.revision >= until) {
+    async fn follow(&mut self, target_revision: Option<i64>) -> Result<(), Failure> {
+        if target_revision.is_some_and(|target_revision| self.standby.revision >= target_revision) {
             return Ok(());
         }
-        if until.is_none() {
+        if target_revision.is_none() {
             errln!(
                 "Following etcd. To switch over, run this command with --cutover in another terminal."
             );
         }
+
         let watch = self.source.watch(self.standby.revision + 1).await?;
         // What has arrived during one request is copied with the next.
         let mut responses = std::pin::pin!(watch.into_stream().ready_chunks(RESPONSES_MAX));
-        let mut compare = tokio::time::interval(COMPARE_INTERVAL);
+        let mut poll_timer = tokio::time::interval(POLL_INTERVAL);
+
         loop {
             tokio::select! {
                 ready = responses.next() => {
@@ -257,14 +273,17 @@ impl Migration {
                     }
                     copied?;
                 }
-                _ = compare.tick(), if until.is_none() => match self.compare().await {
+                _ = poll_timer.tick(), if target_revision.is_none() => match self.poll_clusters().await {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
                     // The next comparison may succeed.
-                    Err(failure) => errln!("{}", failure.what),
+                    Err(failure) => errln!("{}", failure.message),
                 },
             }
-            if until.is_some_and(|until| self.standby.revision >= until) {
+
+            if target_revision
+                .is_some_and(|target_revision| self.standby.revision >= target_revision)
+            {
                 return Ok(());
             }
         }
@@ -272,14 +291,16 @@ impl Migration {
 
     /// Shows how far the copy is, and copies changed users. Returns whether the new cluster has
     /// been promoted.
-    async fn compare(&mut self) -> Result<bool, Failure> {
+    async fn poll_clusters(&mut self) -> Result<bool, Failure> {
         if self.is_promoted().await? {
             return Ok(true);
         }
+
         if self.has_same_users().await? == Some(false) {
             self.copy_users().await?;
         }
         self.copy_compaction().await?;
+
         let revision = self.source.revision().await?;
         self.progress.show(self.standby.revision, revision);
         Ok(false)
@@ -288,26 +309,27 @@ impl Migration {
     /// Compacts what the source has compacted. Otherwise, the copy would grow until it reaches its
     /// quota.
     async fn copy_compaction(&mut self) -> Result<(), Failure> {
-        let Some(revision) = self.source.compacted_after(self.compacted).await? else {
+        let Some(revision) = self.source.compacted_after(self.compacted_revision).await? else {
             return Ok(());
         };
         if revision > self.standby.revision {
             return Ok(());
         }
+
         let request = CompactionRequest {
             revision,
             physical: false,
         };
         match self.client.compact(request).await {
             // An earlier run may have copied it.
-            Err(error) if !is_compacted(&error) => return Err(of_new_cluster(error)),
-            _ => self.compacted = revision,
+            Err(error) if !is_compacted(&error) => return Err(new_cluster_failure(error)),
+            _ => self.compacted_revision = revision,
         }
         Ok(())
     }
 
     async fn is_promoted(&mut self) -> Result<bool, Failure> {
-        self.standby = self.client.standby().await.map_err(of_new_cluster)?;
+        self.standby = self.client.standby().await.map_err(new_cluster_failure)?;
         Ok(self.standby.source.is_none())
     }
 
@@ -318,20 +340,25 @@ impl Migration {
         let mut parts = Parts::default();
         let mut last = None;
         for response in responses {
-            match response.map_err(not_followed)? {
+            match response.map_err(watch_failure)? {
                 WatchItem::Events { events, .. } => {
                     for event in events {
-                        let Some((at, record)) = record(event, last) else {
+                        let Some((position, record)) = event_to_record(event, last) else {
                             continue;
                         };
+
                         // Every revision has an event. If history is compacted at the revision from
                         // which a watch starts, etcd can leave out a deletion without an error.
-                        let copied = last.map_or(0, |last| last.main).max(self.standby.revision);
-                        if at.main > copied + 1 {
-                            return Err(not_followed(Error::Compacted { revision: at.main }));
+                        let copied_revision =
+                            last.map_or(0, |last| last.main).max(self.standby.revision);
+                        if position.main > copied_revision + 1 {
+                            return Err(watch_failure(Error::Compacted {
+                                revision: position.main,
+                            }));
                         }
-                        last = Some(at);
-                        if let Some(part) = parts.add(at, record) {
+
+                        last = Some(position);
+                        if let Some(part) = parts.add(position, record) {
                             self.copy_records(part).await?;
                         }
                     }
@@ -345,15 +372,17 @@ impl Migration {
                 _ => {}
             }
         }
-        match parts.finish() {
-            none if none.is_empty() => Ok(()),
-            records => self.copy_records(records).await,
+
+        let records = parts.finish();
+        if records.is_empty() {
+            return Ok(());
         }
+        self.copy_records(records).await
     }
 
     /// Copies the TTLs of leases, which a watch does not report.
     async fn copy_leases(&mut self) -> Result<(), Failure> {
-        let leases = Some(self.source.leases().await?);
+        let leases = Some(self.source.lease_ttls().await?);
         self.copy(Copied {
             leases,
             ..Copied::default()
@@ -368,22 +397,25 @@ impl Migration {
             if is_same == Some(true) {
                 return Ok(());
             }
-            let backup = Backup::take(&self.source).await?;
-            self.copy_users_of(&backup).await?;
+
+            let backup = SourceBackup::download(&self.source).await?;
+            self.copy_users_from_backup(&backup).await?;
             if is_same.is_none() {
                 return Ok(());
             }
+
             // The member that sent the backup may be behind.
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn copy_users_of(&mut self, backup: &Backup) -> Result<(), Failure> {
+    async fn copy_users_from_backup(&mut self, backup: &SourceBackup) -> Result<(), Failure> {
         self.copy(Copied {
-            auth: Some(backup.users()?),
+            auth: Some(backup.auth_metadata()?),
             ..Copied::default()
         })
         .await?;
+
         // From now on, the new cluster has the passwords of etcd.
         self.config.credentials = self.source.credentials();
         self.client = self.global.connect(self.config.clone())?;
@@ -394,26 +426,31 @@ impl Migration {
     /// tell.
     async fn has_same_users(&self) -> Result<Option<bool>, Failure> {
         let copied = (self.standby.auth_enabled, self.standby.auth_revision);
-        Ok(self.source.auth().await?.map(|auth| auth == copied))
+        Ok(self.source.auth_status().await?.map(|auth| auth == copied))
     }
 
     /// Moves the clients: at every moment, at most one of the clusters accepts writes.
-    async fn cutover(&mut self) -> Outcome {
+    async fn cutover(&mut self) -> CommandResult {
         errln!(
             "Moving. If this is interrupted, etcd rejects writes until you run the same command again."
         );
+
         let id = self.begin_cutover().await?;
-        let began = Instant::now();
-        let copied = tokio::time::timeout(LAST_WRITES_WITHIN, self.copy_last_writes()).await;
-        let moved = match copied.unwrap_or_else(|_| Err(too_slow())) {
-            Ok(last) => self.promote(id, last).await.map(|()| last),
+        let started = Instant::now();
+        let copied = tokio::time::timeout(LAST_WRITES_TIMEOUT, self.copy_last_writes()).await;
+        let result = match copied.unwrap_or_else(|_| Err(cutover_timeout_failure())) {
+            Ok(last_revision) => self
+                .promote(id, last_revision)
+                .await
+                .map(|()| last_revision),
             Err(failure) => Err(failure),
         };
-        match moved {
-            Ok(last) => {
-                let pause = began.elapsed().as_secs_f64();
+
+        match result {
+            Ok(last_revision) => {
+                let pause = started.elapsed().as_secs_f64();
                 print(format!(
-                    "Moved at revision {last}, with a pause of {pause:.2} s. The new cluster accepts writes. \
+                    "Moved at revision {last_revision}, with a pause of {pause:.2} s. The new cluster accepts writes. \
                      Stop etcd now, and do not disarm its alarms.\n"
                 ))?;
                 Ok(Exit::Ok)
@@ -429,56 +466,63 @@ impl Migration {
     /// Replaces any earlier cutover.
     async fn begin_cutover(&mut self) -> Result<u64, Failure> {
         let id = rand::random::<u64>().max(1);
-        self.change(StandbyChange::Cutover { id }).await?;
+        self.send_with_retry(StandbyChange::Cutover { id }).await?;
         Ok(id)
     }
 
     /// Stops writes to etcd, and copies the last ones. Returns the revision of the last one.
     async fn copy_last_writes(&mut self) -> Result<i64, Failure> {
-        let last = self.source.stop_writes().await?;
-        self.follow(Some(last)).await?;
+        let last_revision = self.source.stop_writes().await?;
+        self.follow(Some(last_revision)).await?;
         self.copy_leases().await?;
+
         if self.has_same_users().await? == Some(false) {
-            let what = "users, roles or authentication were changed during the migration";
-            return Err(Failure::new(Exit::Other, what, "try again"));
+            let message = "users, roles or authentication were changed during the migration";
+            return Err(Failure::new(Exit::Other, message, "try again"));
         }
-        Ok(last)
+        Ok(last_revision)
     }
 
     async fn promote(&mut self, id: u64, revision: i64) -> Result<(), Failure> {
         loop {
             // An operator may have stopped waiting, and disarmed the alarms.
             if !self.source.is_stopped_at(revision).await? {
-                let what = "etcd accepts writes again, because its alarms were disarmed during the migration";
-                return Err(Failure::new(Exit::Other, what, "try again"));
+                let message = "etcd accepts writes again, because its alarms were disarmed during the migration";
+                return Err(Failure::new(Exit::Other, message, "try again"));
             }
+
             let Err(error) = self.send(&StandbyChange::Promote { id, revision }).await else {
                 return Ok(());
             };
+
             // Whether the cluster was promoted decides, and not the response, which may have been
             // lost.
             match self.client.standby().await {
                 Ok(standby) if standby.source.is_none() => return Ok(()),
-                Ok(_) if !can_be_repeated(&error) => return Err(of_new_cluster(error)),
+                Ok(_) if !is_retryable(&error) => return Err(new_cluster_failure(error)),
                 _ => {}
             }
+
             errln!(
                 "Waiting for the new cluster: {}. Do not disarm etcd's alarms, unless you have stopped all nodes of the \
                  new cluster and will never start them again.",
                 Plain(error)
             );
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Makes sure that the standby is not promoted any more, and only then lets etcd accept writes.
     async fn abandon(&mut self, id: u64) -> Result<(), Failure> {
-        let abandoned =
-            tokio::time::timeout(ABANDONED_WITHIN, self.change(StandbyChange::Abandon { id }));
+        let abandoned = tokio::time::timeout(
+            ABANDON_TIMEOUT,
+            self.send_with_retry(StandbyChange::Abandon { id }),
+        );
         if let Ok(Ok(())) = abandoned.await {
-            return self.source.accept_writes().await;
+            return self.source.resume_writes().await;
         }
-        let (what, hint) = match self.client.standby().await {
+
+        let (message, hint) = match self.client.standby().await {
             Ok(standby) if standby.source.is_none() => (
                 "another cutover has succeeded: the new cluster accepts writes",
                 "stop etcd, and do not disarm its alarms",
@@ -489,10 +533,10 @@ impl Migration {
             ),
             Err(_) => (
                 "the cutover has failed, and etcd still rejects writes, because the new cluster does not respond",
-                NEW_CLUSTER_LOST,
+                NEW_CLUSTER_DOWN_HINT,
             ),
         };
-        Err(Failure::new(Exit::Other, what, hint))
+        Err(Failure::new(Exit::Other, message, hint))
     }
 
     async fn copy_records(&mut self, records: Vec<(Revision, Record)>) -> Result<(), Failure> {
@@ -504,12 +548,12 @@ impl Migration {
     }
 
     async fn copy(&mut self, copied: Copied) -> Result<(), Failure> {
-        self.change(StandbyChange::Copy(copied)).await
+        self.send_with_retry(StandbyChange::Copy(copied)).await
     }
 
     /// Sends a change until the standby confirms it. All but the promotion have no effect the
     /// second time.
-    async fn change(&mut self, change: StandbyChange) -> Result<(), Failure> {
+    async fn send_with_retry(&mut self, change: StandbyChange) -> Result<(), Failure> {
         loop {
             match self.send(&change).await {
                 Ok(()) => return Ok(()),
@@ -520,12 +564,13 @@ impl Migration {
                         "restart its nodes one after another with a larger --quota-backend-bytes or disk, and run this again",
                     ));
                 }
-                Err(error) if can_be_repeated(&error) => {
+                Err(error) if is_retryable(&error) => {
                     errln!("Waiting for the new cluster: {}", Plain(error))
                 }
-                Err(error) => return Err(of_new_cluster(error)),
+                Err(error) => return Err(new_cluster_failure(error)),
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -538,12 +583,13 @@ impl Migration {
                 StandbyChange::BYTES_MAX >> 20
             ),
         })?;
+
         self.standby = self.client.change_standby(Bytes::from(encoded)).await?;
         Ok(())
     }
 }
 
-fn can_be_repeated(error: &Error) -> bool {
+fn is_retryable(error: &Error) -> bool {
     matches!(
         error,
         Error::NoQuorum { .. } | Error::Timeout { .. } | Error::OutcomeUnknown { .. }
@@ -554,27 +600,27 @@ fn is_compacted(error: &Error) -> bool {
     rejection_code(error) == Some(ErrorCode::Compacted)
 }
 
-fn of_new_cluster(error: Error) -> Failure {
+fn new_cluster_failure(error: Error) -> Failure {
     let failure = Failure::from(error);
     Failure {
-        what: format!("the new cluster: {}", failure.what),
+        message: format!("the new cluster: {}", failure.message),
         ..failure
     }
 }
 
-fn too_slow() -> Failure {
+fn cutover_timeout_failure() -> Failure {
     Failure::new(
         Exit::Timeout,
         format!(
             "the last writes were not copied within {} s",
-            LAST_WRITES_WITHIN.as_secs()
+            LAST_WRITES_TIMEOUT.as_secs()
         ),
         "check the new cluster with the status command, and try again",
     )
 }
 
 /// Why etcd cannot be followed.
-fn not_followed(error: Error) -> Failure {
+fn watch_failure(error: Error) -> Failure {
     match error {
         Error::Compacted { revision } => Failure::new(
             Exit::Other,
@@ -588,29 +634,30 @@ fn not_followed(error: Error) -> Failure {
 }
 
 /// A backup of the source in a file without a name, so that nothing is left of it afterwards.
-struct Backup {
+struct SourceBackup {
     database: Database<File>,
     summary: Summary,
 }
 
-impl Backup {
-    async fn take(source: &Source) -> Result<Backup, Failure> {
+impl SourceBackup {
+    async fn download(source: &SourceCluster) -> Result<SourceBackup, Failure> {
         let path = std::env::temp_dir();
         let file = snapshot::temporary_file(&path).map_err(snapshot::suggest_tmpdir)?;
         source
             .save_backup(&file, &path)
             .await
             .map_err(snapshot::suggest_tmpdir)?;
+
         let opened = Database::open(file).and_then(|database| {
             let summary = database.check()?;
-            Ok(Backup { database, summary })
+            Ok(SourceBackup { database, summary })
         });
-        opened.map_err(unreadable)
+        opened.map_err(backup_failure)
     }
 
     /// The settings, users and roles.
-    fn users(&self) -> Result<Vec<AuthMetadata>, Failure> {
-        let metadata = self.database.metadata().map_err(unreadable)?;
+    fn auth_metadata(&self) -> Result<Vec<AuthMetadata>, Failure> {
+        let metadata = self.database.metadata().map_err(backup_failure)?;
         let auth = metadata.into_iter().filter_map(|entry| match entry {
             MetadataEntry::Auth(entry) => Some(entry),
             _ => None,
@@ -619,45 +666,45 @@ impl Backup {
     }
 }
 
-fn unreadable(error: BackupError) -> Failure {
-    let what = format!("the backup from etcd: {error}");
+fn backup_failure(error: BackupError) -> Failure {
+    let message = format!("the backup from etcd: {error}");
     Failure::new(
         Exit::Other,
-        what,
+        message,
         "try again, or list another member first in --from",
     )
 }
 
 /// Shows how far the copy is.
-struct Progress {
+struct CopyProgress {
     bar: ProgressBar,
-    shown: Instant,
+    last_printed_at: Instant,
 }
 
-impl Progress {
-    fn new() -> Progress {
-        let bar = match (
-            std::io::stderr().is_terminal(),
-            ProgressStyle::with_template("{spinner} {msg}"),
-        ) {
-            (true, Ok(style)) => ProgressBar::new_spinner().with_style(style),
+impl CopyProgress {
+    fn new() -> CopyProgress {
+        let bar = match ProgressStyle::with_template("{spinner} {msg}") {
+            Ok(style) if std::io::stderr().is_terminal() => {
+                ProgressBar::new_spinner().with_style(style)
+            }
             _ => ProgressBar::hidden(),
         };
-        Progress {
+        CopyProgress {
             bar,
-            shown: Instant::now(),
+            last_printed_at: Instant::now(),
         }
     }
 
-    fn show(&mut self, copied: i64, source: i64) {
+    fn show(&mut self, copied_revision: i64, source_revision: i64) {
         let text = format!(
-            "revision {copied}, {} behind etcd",
-            (source - copied).max(0)
+            "revision {copied_revision}, {} behind etcd",
+            (source_revision - copied_revision).max(0)
         );
-        if self.bar.is_hidden() && self.shown.elapsed() > REPORT_INTERVAL {
-            self.shown = Instant::now();
+        if self.bar.is_hidden() && self.last_printed_at.elapsed() > REPORT_INTERVAL {
+            self.last_printed_at = Instant::now();
             errln!("{text}");
         }
+
         self.bar.set_message(text);
         self.bar.tick();
     }

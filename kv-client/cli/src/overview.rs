@@ -14,7 +14,7 @@ use tonic::Code;
 
 use self::survey::Survey;
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
     global::WriteOut,
@@ -32,7 +32,7 @@ const WARNING: Exit = Exit::Program(1);
 const CRITICAL: Exit = Exit::Program(2);
 
 impl Session {
-    pub(super) async fn overview(&self, args: EndpointArgs, is_check: bool) -> Outcome {
+    pub(super) async fn overview(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
         // These are etcdctl's forms of its own status.
         if matches!(self.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
             let hint = "use -w table, simple or json";
@@ -52,7 +52,7 @@ impl Session {
         })
     }
 
-    async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> Outcome {
+    async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
         let client = self.diagnosis_client()?;
         let (report, survey) = tokio::join!(cluster_report(&client), Survey::start(self));
         let worst = match report {
@@ -72,7 +72,7 @@ impl Session {
         args: EndpointArgs,
         is_check: bool,
         survey: Survey<'_>,
-    ) -> Outcome {
+    ) -> CommandResult {
         // Unlike its status, an endpoint's health includes the alarms.
         let shown = if is_check {
             self.health(args).await
@@ -88,7 +88,7 @@ impl Session {
     }
 
     /// Prints the report, and returns the exit code for `--check`.
-    async fn show_cluster(&self, report: ClusterReport, survey: Survey<'_>) -> Outcome {
+    async fn show_cluster(&self, report: ClusterReport, survey: Survey<'_>) -> CommandResult {
         let form = self.write_out.unwrap_or(WriteOut::Table);
         let ClusterReport {
             mut cluster,
@@ -121,7 +121,7 @@ impl Session {
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(unusable);
-                let pasteable = self.pasteable();
+                let pasteable = self.command_formatter();
                 for command in findings
                     .iter_mut()
                     .filter_map(|finding| finding.problem.command.as_mut())
@@ -145,7 +145,7 @@ impl Session {
 
     fn without_report(&self, error: Error) -> Failure {
         let mut failure = Failure::from(error);
-        if failure.is_of_quorum() && self.config.credentials.is_some() {
+        if failure.is_quorum_error() && self.config.credentials.is_some() {
             failure.hint = LOCKED_OUT.to_owned();
         }
         failure

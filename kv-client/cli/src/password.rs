@@ -7,7 +7,7 @@ use std::path::Path;
 use kv_client::internals::read_password;
 
 use super::exit::Failure;
-use super::lines::{Lines, SharedStdin};
+use super::lines::{LineSource, SharedStdin};
 
 /// The longest line that is read as a password, in bytes.
 const PASSWORD_BYTES_MAX: usize = 4096;

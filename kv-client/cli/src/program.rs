@@ -100,7 +100,7 @@ impl Program {
                     interrupts.next().await
                 } else {
                     // Ctrl-C in the terminal reaches the program itself.
-                    interrupts.terminated().await
+                    interrupts.wait_for_sigterm().await
                 }
             };
             tokio::select! {

@@ -14,12 +14,12 @@ use kv_proto::mvccpb::KeyValue;
 use self::value::Source;
 use crate::{
     caller::Caller,
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     fields,
-    forms::Forms,
+    formats::OutputFormats,
     json,
-    key_args::{ABSENT, PutArgs, PutExtra},
+    key_args::{ABSENT_REVISION, PutArgs, PutExtra},
     output,
     text::quoted,
 };
@@ -32,7 +32,7 @@ pub(crate) enum Attempt {
 }
 
 impl Session {
-    pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> Outcome {
+    pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> CommandResult {
         let source = Source::of(args, extra);
         let value = source.read().await?;
         let is_input_empty = value.is_empty() && !matches!(source, Source::Argument(_));
@@ -82,8 +82,8 @@ impl Session {
         }
     }
 
-    pub(crate) fn show_put(&self, answer: &PutResponse, has_prev_kv: bool) -> Outcome {
-        let forms = Forms::new(
+    pub(crate) fn show_put(&self, answer: &PutResponse, has_prev_kv: bool) -> CommandResult {
+        let forms = OutputFormats::new(
             || json::put(answer),
             || output::put(answer, self.global.notation()),
         )
@@ -97,7 +97,7 @@ impl Session {
     }
 }
 
-/// Writes a key if its last change has the revision `expected`, which can be [`ABSENT`].
+/// Writes a key if its last change has the revision `expected`, which can be [`ABSENT_REVISION`].
 pub(crate) async fn put_if(
     client: &Client,
     put: PutRequest,
@@ -166,7 +166,7 @@ fn conflict(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {
     let read_again = "read the key again; `get -w table` shows its value and revision";
     let (state, advice) = match current.map(|kv| kv.mod_revision) {
         None => ("does not exist".to_owned(), "--if-absent creates it"),
-        Some(revision) if expected == ABSENT => (
+        Some(revision) if expected == ABSENT_REVISION => (
             format!("already exists, at revision {revision}"),
             read_again,
         ),

@@ -4,7 +4,7 @@ use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use super::commands::Outcome;
+use super::commands::CommandResult;
 use super::exit::{Exit, Failure};
 use super::program::{NODE_PROGRAM, Program};
 
@@ -22,7 +22,7 @@ pub struct RecoverArgs {
 }
 
 /// Runs the command and returns its exit code.
-pub(super) async fn run(RecoverArgs { args }: &RecoverArgs) -> Outcome {
+pub(super) async fn run(RecoverArgs { args }: &RecoverArgs) -> CommandResult {
     let own = find().ok_or_else(|| {
         Failure::new(
             Exit::Other,

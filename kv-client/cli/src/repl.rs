@@ -20,11 +20,11 @@ use rustyline::{Config, Context, Editor, Helper};
 use super::groups::with_grouped_help;
 use super::{
     args::{Action, BenchAction, Cli},
-    commands::Outcome,
+    commands::CommandResult,
     exit::{Exit, Failure},
     global::Global,
     help::{concise::with_concise_help, suggestions::with_safe_suggestions},
-    lines::{Lines, SharedStdin},
+    lines::{LineSource, SharedStdin},
     words::{self, shell},
 };
 
@@ -37,7 +37,7 @@ const DOUBTFUL: &str = "the value would lose quotes or backslashes: put all of i
 pub(super) type Execute = fn(Cli) -> LocalBoxFuture<'static, Exit>;
 
 /// Reads and runs commands until the end of the input.
-pub(super) async fn run(global: &Global, execute: Execute) -> Outcome {
+pub(super) async fn run(global: &Global, execute: Execute) -> CommandResult {
     let commands = Commands::new(own_flags(std::env::args_os().skip(1)));
     if std::io::stdin().is_terminal() {
         prompt(&commands, global, execute).await
@@ -47,7 +47,7 @@ pub(super) async fn run(global: &Global, execute: Execute) -> Outcome {
 }
 
 /// Runs what is typed. The exit code is 0, because all errors have been seen.
-async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Outcome {
+async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> CommandResult {
     let config = Config::builder()
         .max_history_size(history::LINES_MAX)
         .and_then(|builder| builder.history_ignore_dups(true))
@@ -84,7 +84,7 @@ async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Outco
 }
 
 /// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
-async fn script(commands: &Commands, global: &Global, execute: Execute) -> Outcome {
+async fn script(commands: &Commands, global: &Global, execute: Execute) -> CommandResult {
     let stopped =
         |what: String| Failure::usage(what, "earlier commands have run; later commands have not");
     let mut lines = SharedStdin::for_commands();

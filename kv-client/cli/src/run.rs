@@ -15,7 +15,7 @@ use super::{
     args::{Action, BenchAction, Cli, EndpointAction},
     caller::Caller,
     check,
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     global::{Global, WriteOut},
     help::completion::completion,
@@ -71,7 +71,7 @@ pub(crate) fn report(
     caller: Caller,
 ) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
-        let outcome = match global.complete().await {
+        let outcome = match global.resolve().await {
             Ok(()) => dispatch(&global, action.as_ref(), caller).await,
             Err(failure) => {
                 if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(
@@ -90,7 +90,7 @@ pub(crate) fn report(
         if let Some(action) = action.filter(|_| failure.is_denied())
             && let Some(hint) = missing_right(&global, &action).await
         {
-            failure = Failure::new(failure.exit, failure.what, hint);
+            failure = Failure::new(failure.exit, failure.message, hint);
         }
         explain(&global, failure)
     })
@@ -101,7 +101,7 @@ pub(crate) fn report(
 async fn missing_right(global: &Global, action: &Action) -> Option<String> {
     let needs = match action {
         Action::Get { get, .. } => Needs::of(&Request::RequestRange(get.args.range.request())),
-        Action::Ls(args) => Needs::of(&Request::RequestRange(args.get().range.request())),
+        Action::Ls(args) => Needs::of(&Request::RequestRange(args.to_get_args().range.request())),
         Action::Edit(args) => {
             Needs::of_keys(Type::Readwrite, (args.key.clone(), Default::default()))
         }
@@ -163,7 +163,7 @@ impl Global {
     /// # Errors
     /// The exit code. The reason has been printed.
     pub async fn client(&mut self) -> Result<Client, Exit> {
-        self.complete()
+        self.resolve()
             .await
             .map_err(|failure| explain(self, failure))?;
         self.client_at_endpoints()
@@ -171,7 +171,7 @@ impl Global {
 
     /// Like `client`, but ignores the flags that change the endpoints.
     pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
-        self.ask_password()
+        self.resolve_password()
             .map_err(|failure| explain(self, failure))?;
         self.connect(self.config())
             .map_err(|error| self.report(error))
@@ -186,15 +186,15 @@ impl Global {
 /// Prints a failure, and returns its exit code.
 fn explain(global: &Global, mut failure: Failure) -> Exit {
     // Some hints suggest a serializable read, which logs in as well.
-    if failure.exit == Exit::NoQuorum && failure.is_of_quorum() && global.user.is_some() {
+    if failure.exit == Exit::NoQuorum && failure.is_quorum_error() && global.user.is_some() {
         failure.hint += "; without a majority, --user can see the status, but only a user certificate (--cert) can read keys";
     }
-    errln!("error: {}", failure.what);
+    errln!("error: {}", failure.message);
     errln!("hint: {}", failure.hint);
     failure.exit
 }
 
-async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> Outcome {
+async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> CommandResult {
     if let Some(command) = command {
         check_form(global.write_out, command)?;
     }
@@ -235,7 +235,7 @@ async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> 
 }
 
 /// Runs the commands that need only a few calls.
-async fn in_session(global: &Global, command: &Action, caller: Caller) -> Outcome {
+async fn in_session(global: &Global, command: &Action, caller: Caller) -> CommandResult {
     let session = Session {
         caller,
         ..Session::new(global)?
@@ -290,19 +290,21 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Outcom
             }
             session.watch(&args).await
         }
-        Action::Lease(command) => session.lease(*command).await,
+        Action::Lease(command) => session.run_lease_command(*command).await,
         Action::Lock(args) => Box::pin(session.lock(args)).await,
         Action::Elect(args) => Box::pin(session.elect(args)).await,
-        Action::Member(member) => session.member(member).await,
-        Action::Cluster(command) => session.cluster(*command).await,
+        Action::Member(member) => session.run_member_command(member).await,
+        Action::Cluster(command) => session.run_cluster_command(*command).await,
         Action::MoveLeader { member } => {
-            session.move_leader(session.member_id(member).await?).await
+            session
+                .move_leader(session.resolve_member_id(member).await?)
+                .await
         }
         Action::Defrag(args) => session.defrag(*args).await,
         Action::Alarm(command) => session.alarm(*command).await,
-        Action::User(command) => session.user(command).await,
-        Action::Role(command) => session.role(command).await,
-        Action::Auth(command) => session.auth(*command).await,
+        Action::User(command) => session.run_user_command(command).await,
+        Action::Role(command) => session.run_role_command(command).await,
+        Action::Auth(command) => session.run_auth_command(*command).await,
         Action::History(args) => Box::pin(session.history(args)).await,
         Action::Rewrite(command) => Box::pin(session.rewrite_command(command)).await,
         Action::Archive(command) => Box::pin(archive::run(global, command)).await,
@@ -318,7 +320,7 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Outcom
     }
 }
 
-async fn endpoint(session: &Session, command: EndpointAction) -> Outcome {
+async fn endpoint(session: &Session, command: EndpointAction) -> CommandResult {
     match command {
         EndpointAction::Status(args) => session.status(args, WriteOut::Simple).await,
         EndpointAction::Health(args) => session.health(args).await,

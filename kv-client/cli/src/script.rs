@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 
 use super::{
-    lines::{INPUT_BYTES_MAX, Lines},
+    lines::{INPUT_BYTES_MAX, LineSource},
     output::RangeView,
     words::{self, WordError},
 };
@@ -111,7 +111,7 @@ const PARTS: [(Part, &str); 3] = [
 
 /// Reads a transaction, and asks for each part on `prompt` if there is one.
 pub(super) fn read(
-    lines: &mut dyn Lines,
+    lines: &mut dyn LineSource,
     mut prompt: Option<&mut dyn Write>,
 ) -> Result<Script, ScriptError> {
     let mut input = Input {
@@ -167,7 +167,7 @@ impl Script {
 
 /// Lines, counted and limited.
 struct Input<'a> {
-    lines: &'a mut dyn Lines,
+    lines: &'a mut dyn LineSource,
     /// The number of the last line read, starting with 1.
     number: usize,
     bytes: usize,

@@ -20,7 +20,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_backup::{Backup, internals::BackupOrigin};
 use kv_process::{errln, plain::Plain};
 
-use super::{archive::ReadFlags, commands::Outcome, exit::Failure, global::Global};
+use super::{archive::ReadFlags, commands::CommandResult, exit::Failure, global::Global};
 use files::{beside, put_in_place};
 pub(super) use files::{suggest_tmpdir, temporary_file, unreadable, unwritable};
 use restore::{RESTORE_HELP, Restore};
@@ -62,7 +62,7 @@ pub(crate) enum SnapshotAction {
 }
 
 /// Runs one of the commands.
-pub(super) async fn run(global: &Global, action: &SnapshotAction) -> Outcome {
+pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResult {
     let command = match action {
         SnapshotAction::Basic(command) => command,
         SnapshotAction::Prune(args) => return prune::run(args),

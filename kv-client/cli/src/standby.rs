@@ -15,7 +15,7 @@ use kv_proto::{
 };
 
 use crate::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     confirm::confirm,
     exit::{Exit, Failure},
     output::print,
@@ -57,7 +57,7 @@ impl Session {
     pub(crate) async fn standby_command(
         &self,
         StandbyCommand::Promote { force, yes }: &StandbyCommand,
-    ) -> Outcome {
+    ) -> CommandResult {
         let before = self.client.standby().await?;
         if before.source.is_none() {
             let hint = "nothing was changed; --endpoints must name the nodes of the standby";

@@ -23,7 +23,7 @@ use self::{
     screen::{Action, Pressed, Screen},
 };
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure, rejection_code},
     members::parse_member,
@@ -51,7 +51,7 @@ pub struct TopArgs {
 }
 
 impl Session {
-    pub(super) async fn top(&self, args: TopArgs) -> Outcome {
+    pub(super) async fn top(&self, args: TopArgs) -> CommandResult {
         if args.once {
             return self.top_once().await;
         }
@@ -67,7 +67,7 @@ impl Session {
         ended
     }
 
-    async fn top_once(&self) -> Outcome {
+    async fn top_once(&self) -> CommandResult {
         let client = self.diagnosis_client()?;
         let mut cluster = client.cluster().await?;
         // Only administrators may read the usage statistics.
@@ -105,7 +105,7 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    async fn follow(&self, terminal: &mut ratatui::DefaultTerminal) -> Outcome {
+    async fn follow(&self, terminal: &mut ratatui::DefaultTerminal) -> CommandResult {
         let mut screen = Screen::default();
         let mut keys = keys();
         let mut reports = reports(self.diagnosis_client()?);
@@ -135,7 +135,7 @@ impl Session {
                     Some(Pressed::Nothing) => {}
                     Some(Pressed::Do(action)) => actions.push(Box::pin(self.act(action))),
                 },
-                Some(done) = actions.next() => screen.message = done.unwrap_or_else(|failure| failure.what),
+                Some(done) = actions.next() => screen.message = done.unwrap_or_else(|failure| failure.message),
             }
         }
     }
@@ -176,7 +176,10 @@ impl Session {
             }
             Action::Defragment => {
                 let mut outcome = Ok(());
-                for endpoint in self.endpoints(EndpointArgs { cluster: true }).await? {
+                for endpoint in self
+                    .select_endpoints(EndpointArgs { cluster: true })
+                    .await?
+                {
                     // One member may be down. The others still get their space back.
                     outcome = outcome.and(self.client.defragment(&endpoint).await.map(drop));
                 }

@@ -13,10 +13,10 @@ use kv_proto::mvccpb::{Event, KeyValue};
 use tokio::sync::watch;
 
 use super::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     fields,
-    forms::Forms,
+    formats::OutputFormats,
     global::WriteOut,
     json,
     output::{print, push_kv, table},
@@ -112,7 +112,7 @@ impl WatchArgs {
 }
 
 impl Session {
-    pub(super) async fn watch(&self, args: &WatchArgs) -> Outcome {
+    pub(super) async fn watch(&self, args: &WatchArgs) -> CommandResult {
         if args.interactive {
             Box::pin(self.watch_what_is_read()).await
         } else {
@@ -122,7 +122,7 @@ impl Session {
     }
 
     /// Runs one watch, and requests its progress whenever `asked` changes.
-    async fn watch_one(&self, args: &WatchArgs, mut asked: watch::Receiver<()>) -> Outcome {
+    async fn watch_one(&self, args: &WatchArgs, mut asked: watch::Receiver<()>) -> CommandResult {
         note_range(
             args.key.as_deref().unwrap_or_default(),
             args.range_end.as_ref(),
@@ -208,8 +208,8 @@ impl Session {
 }
 
 /// The output formats of a response, with these lines.
-fn forms<'a>(answer: &'a WatchResponse, lines: impl FnOnce() -> String + 'a) -> Forms<'a> {
-    Forms::new(|| json::watch(answer), lines)
+fn forms<'a>(answer: &'a WatchResponse, lines: impl FnOnce() -> String + 'a) -> OutputFormats<'a> {
+    OutputFormats::new(|| json::watch(answer), lines)
         .fields(|| fields::watch(answer))
         .protobuf(answer)
 }
@@ -231,9 +231,9 @@ async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure
         let code = program.run(variables).await.map_err(|mut failure| {
             let key = text::key(&kv.key);
             let revision = kv.mod_revision;
-            failure.what = format!(
+            failure.message = format!(
                 "the change of {key:.100} at revision {revision} was not handled: {}",
-                failure.what
+                failure.message
             );
             failure.hint += &format!(
                 "; --rev {revision} starts with this revision again, and --rev {} after it",

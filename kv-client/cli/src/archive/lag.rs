@@ -11,9 +11,9 @@ use kv_process::{errln, plain::Plain};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    shortfall::end_of,
+    missing_writes::last_revision,
     source::ReadFlags,
-    verify::{choose_timeline, header_of},
+    verify::{choose_timeline, fetch_header},
 };
 use crate::exit::{Exit, Failure};
 
@@ -21,68 +21,72 @@ use crate::exit::{Exit, Failure};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The revision that an archive must have.
-pub(super) struct Due {
-    revision: i64,
+pub(super) struct LagCheck {
+    required_revision: i64,
     max_lag: Duration,
-    asked_at: Instant,
+    started_at: Instant,
     /// How long the archive may take from then on.
-    grace: Duration,
+    grace_period: Duration,
 }
 
-impl Due {
-    /// The revision that was current `max_lag` ago, by the cluster's clock.
-    pub(super) async fn of(client: &Client, max_lag: Duration) -> Result<Due, Failure> {
-        let (revision, grace) = match client.revision_at(When::Ago(max_lag)).await {
+impl LagCheck {
+    /// Requires the revision that was current `max_lag` ago, by the cluster's clock.
+    pub(super) async fn start(client: &Client, max_lag: Duration) -> Result<LagCheck, Failure> {
+        let (required_revision, grace_period) = match client.revision_at(When::Ago(max_lag)).await {
             Ok(moment) => (moment.revision, Duration::ZERO),
             // The time is compacted, unrecorded or ambiguous. Waiting for the current revision
             // needs no recorded time.
-            Err(_) => (header_of(client).await?.revision, max_lag),
+            Err(_) => (fetch_header(client).await?.revision, max_lag),
         };
-        Ok(Due {
-            revision,
+
+        Ok(LagCheck {
+            required_revision,
             max_lag,
-            asked_at: Instant::now(),
-            grace,
+            started_at: Instant::now(),
+            grace_period,
         })
     }
 
     /// Reads a timeline again until it has the revision, or its time is up. `timeline` was read
     /// before the cluster was asked.
-    pub(super) async fn wait(
+    pub(super) async fn wait_for_revision(
         &self,
         archive: &Archive,
-        read: &ReadFlags,
+        read_flags: &ReadFlags,
         mut timeline: Timeline,
     ) -> Result<Timeline, Failure> {
-        if end_of(&timeline) < self.revision && !self.grace.is_zero() {
+        if last_revision(&timeline) < self.required_revision && !self.grace_period.is_zero() {
             errln!(
                 "Waiting up to {:?} for revision {} to arrive in the archive",
-                self.grace,
-                self.revision
+                self.grace_period,
+                self.required_revision
             );
         }
-        while end_of(&timeline) < self.revision {
-            let left = self.grace.saturating_sub(self.asked_at.elapsed());
-            sleep(left.min(POLL_INTERVAL)).await;
-            timeline = choose_timeline(archive, read).await?;
-            if left <= POLL_INTERVAL {
+
+        while last_revision(&timeline) < self.required_revision {
+            let remaining = self.grace_period.saturating_sub(self.started_at.elapsed());
+            sleep(remaining.min(POLL_INTERVAL)).await;
+            timeline = choose_timeline(archive, read_flags).await?;
+            if remaining <= POLL_INTERVAL {
                 break;
             }
         }
+
         Ok(timeline)
     }
 
     /// Fails unless the newest point of the archive includes the revision.
-    pub(super) fn check(&self, reached: i64) -> Result<(), Failure> {
-        if reached >= self.revision {
+    pub(super) fn check(&self, archived_revision: i64) -> Result<(), Failure> {
+        if archived_revision >= self.required_revision {
             return Ok(());
         }
-        let what = format!(
-            "the archive is behind: it ends at revision {reached}, but the cluster had revision {} more than {:?} ago",
-            self.revision, self.max_lag
+
+        let message = format!(
+            "the archive is behind: it ends at revision {archived_revision}, but the cluster had revision {} more than {:?} ago",
+            self.required_revision, self.max_lag
         );
         let hint = "run `status` to see why, and check that all members have this URL as --archive; meanwhile, save a backup with `snapshot save`";
-        Err(Failure::new(Exit::Other, what, hint))
+        Err(Failure::new(Exit::Other, message, hint))
     }
 
     /// Passes on what the leader reports. Changes of leases, users and roles have no revision, so
@@ -92,6 +96,7 @@ impl Due {
         let Some(archive) = report.and_then(|(_, copies)| copies.archive) else {
             return;
         };
+
         if Duration::from_millis(archive.lag_ms) > self.max_lag {
             errln!(
                 "warning: the leader reports a lag of {} s for {}, which may lack changes to leases, users and roles; `status` shows why",

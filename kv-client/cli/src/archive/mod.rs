@@ -1,9 +1,9 @@
 //! `archive list|verify`, and what other commands read from an archive.
 
-mod choice;
+mod default_timeline;
 mod lag;
-mod own;
-mod shortfall;
+mod lineage;
+mod missing_writes;
 mod source;
 mod verify;
 
@@ -13,13 +13,13 @@ use kv_archive::{Reached, Span, Timeline};
 use kv_process::{errln, plain::Plain, time};
 use serde_json::json;
 
-use self::{lag::Due, shortfall::Shortfall, verify::Drill};
+use self::{lag::LagCheck, missing_writes::MissingWrites, verify::RestoreCheck};
 pub(crate) use self::{
-    own::read_own,
-    source::{ReadFlags, Steps},
+    lineage::restore_from_cluster_lineage,
+    source::{ReadFlags, StepProgress},
 };
 use crate::{
-    commands::Outcome,
+    commands::CommandResult,
     exit::Exit,
     global::{Global, WriteOut},
     output::{print, table},
@@ -66,9 +66,9 @@ pub(crate) enum ArchiveCommand {
     },
 }
 
-pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
-    let (url, all, allow_gaps, max_lag, scratch, read) = match command {
-        ArchiveCommand::List { url } => return list(global, url).await,
+pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> CommandResult {
+    match command {
+        ArchiveCommand::List { url } => list(global, url).await,
         ArchiveCommand::Verify {
             url,
             all,
@@ -77,92 +77,120 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
             max_lag,
             scratch,
             read,
-        } => (
-            url,
-            *all,
-            *allow_gaps,
-            against_cluster.then_some(*max_lag),
-            scratch,
-            read,
-        ),
-    };
-    let archive = &read.open(url)?;
-    let mut timeline = verify::choose_timeline(archive, read).await?;
-    let mut cluster = None;
-    if let Some(max_lag) = max_lag {
-        let client = global.connect(global.config())?;
-        let due = Due::of(&client, max_lag).await?;
-        timeline = due.wait(archive, read, timeline).await?;
-        cluster = Some((client, due));
+        } => {
+            let options = VerifyOptions {
+                check_all_backups: *all,
+                allow_gaps: *allow_gaps,
+                max_lag: against_cluster.then_some(*max_lag),
+                scratch_dir: scratch.clone(),
+            };
+            verify_archive(global, url, read, options).await
+        }
     }
-    let first = verify::first_backup(&mut timeline, all)?;
+}
+
+struct VerifyOptions {
+    check_all_backups: bool,
+    allow_gaps: bool,
+    /// How far the archive may lag behind the cluster. `None` skips the comparison with the
+    /// cluster.
+    max_lag: Option<Duration>,
+    scratch_dir: Option<PathBuf>,
+}
+
+async fn verify_archive(
+    global: &Global,
+    url: &str,
+    read_flags: &ReadFlags,
+    options: VerifyOptions,
+) -> CommandResult {
+    let archive = &read_flags.open(url)?;
+    let mut timeline = verify::choose_timeline(archive, read_flags).await?;
+
+    let mut cluster = None;
+    if let Some(max_lag) = options.max_lag {
+        let client = global.connect(global.config())?;
+        let lag_check = LagCheck::start(&client, max_lag).await?;
+        timeline = lag_check
+            .wait_for_revision(archive, read_flags, timeline)
+            .await?;
+        cluster = Some((client, lag_check));
+    }
+
+    let first_index = verify::first_backup_index(&mut timeline, options.check_all_backups)?;
     let timeline = &timeline;
-    let dir = &scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let (reached, contents) = Drill {
+    let dir = &options.scratch_dir.unwrap_or_else(std::env::temp_dir);
+    let (reached, contents) = RestoreCheck {
         archive,
         timeline,
         dir,
     }
-    .run(&timeline.backups[first..])
+    .run(&timeline.backups[first_index..])
     .await?;
-    if let Some((client, due)) = &cluster {
-        let header = verify::header_of(client).await?;
-        let explain = |failure| verify::explain_other_cluster(failure, timeline, header.cluster_id);
-        due.check(reached.revision).map_err(explain)?;
+
+    if let Some((client, lag_check)) = &cluster {
+        let header = verify::fetch_header(client).await?;
+        let add_hint =
+            |failure| verify::explain_other_cluster(failure, timeline, header.cluster_id);
+        lag_check.check(reached.revision).map_err(add_hint)?;
         verify::compare_with_cluster(client, header.revision, reached.revision, contents)
             .await
-            .map_err(explain)?;
-        due.warn_of_reported_lag(client).await;
+            .map_err(add_hint)?;
+        lag_check.warn_of_reported_lag(client).await;
     }
+
     let spans = archive.spans(timeline).await?;
     verify::check_gaps(
         &spans,
-        timeline.backups[first].position.revision,
-        allow_gaps,
+        timeline.backups[first_index].position.revision,
+        options.allow_gaps,
     )?;
+
     print(format!("Timeline {} can be restored.\n", timeline.number))?;
     Ok(Exit::Ok)
 }
 
-async fn list(global: &Global, url: &str) -> Outcome {
-    let read = ReadFlags::default();
-    let mut listed = Vec::new();
-    let archive = read.open(url)?;
-    let timelines = read.timelines(&archive).await?;
-    let default = choice::default_of(&timelines);
+async fn list(global: &Global, url: &str) -> CommandResult {
+    let read_flags = ReadFlags::default();
+    let mut listing = Vec::new();
+    let archive = read_flags.open(url)?;
+    let timelines = read_flags.timelines(&archive).await?;
+    let default_number = default_timeline::default_number(&timelines);
+
     for timeline in timelines {
-        listed.push((archive.spans(&timeline).await?, timeline));
+        listing.push((archive.spans(&timeline).await?, timeline));
     }
-    listed.sort_by_key(|(_, timeline)| timeline.number);
+    listing.sort_by_key(|(_, timeline)| timeline.number);
+
     print(match global.write_out {
-        Some(WriteOut::Json) => as_json(&listed, default),
-        _ => as_table(&listed, default),
+        Some(WriteOut::Json) => format_json(&listing, default_number),
+        _ => format_table(&listing, default_number),
     })?;
-    for problem in listed
+
+    for problem in listing
         .iter()
-        .flat_map(|(_, timeline)| problems_of(timeline))
+        .flat_map(|(_, timeline)| describe_problems(timeline))
     {
         errln!("warning: {}", Plain(problem));
     }
     Ok(Exit::Ok)
 }
 
-fn problems_of(timeline: &Timeline) -> Vec<String> {
-    let lost_end = timeline
-        .has_lost_newest_segments()
-        .then_some(Shortfall::LostEnd {
+fn describe_problems(timeline: &Timeline) -> Vec<String> {
+    let mut problems: Vec<String> = timeline.problems.iter().map(ToString::to_string).collect();
+    if timeline.has_lost_newest_segments() {
+        let missing = MissingWrites::LostSegments {
             timeline: timeline.number,
-        });
-    let damage = timeline.problems.iter().map(ToString::to_string);
-    damage
-        .chain(lost_end.map(|lost| lost.to_string()))
-        .collect()
+        };
+        problems.push(missing.to_string());
+    }
+    problems
 }
 
-fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
+fn format_json(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -> String {
     let point =
         |point: Reached| json!({"revision": point.revision, "time": time::utc(point.unix_ms)});
-    let timelines = listed.iter().map(|(spans, timeline)| {
+    let timelines = listing.iter().map(|(spans, timeline)| {
         let spans = spans.iter().map(
             |span| json!({"first": point(span.first), "last": point(span.last), "backups": span.backups}),
         );
@@ -171,20 +199,21 @@ fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
             "history": timeline.lineage().map(|lineage| format!("{:x}", lineage.id)),
             "rivals": timeline.conflicts(),
-            "is_default": Some(timeline.number) == default,
+            "is_default": Some(timeline.number) == default_number,
             "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
             "bytes": timeline.bytes(),
             "spans": spans.collect::<Vec<_>>(),
-            "problems": problems_of(timeline),
+            "problems": describe_problems(timeline),
         })
     });
+
     format!("{}\n", json!({"timelines": timelines.collect::<Vec<_>>()}))
 }
 
-fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
+fn format_table(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -> String {
     let mut rows = table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]);
     let mut notes = String::new();
-    for (spans, timeline) in listed {
+    for (spans, timeline) in listing {
         for Span {
             first,
             last,
@@ -200,63 +229,73 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
                 backups.to_string(),
             ]);
         }
-        let rivals: Vec<String> = timeline
-            .conflicts()
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        let beside = format!(
-            ", diverged from {}, so a restore needs --timeline",
-            rivals.join(" and ")
-        );
-        let remarks = [
-            (
-                Some(timeline.number) == default,
-                ", the default for a restore",
-            ),
-            (!rivals.is_empty(), &beside[..]),
-            (
-                default.is_none() && rivals.is_empty(),
-                ", a restore needs --timeline",
-            ),
-            (timeline.replaced_by.is_some(), ", replaced by force"),
-            (spans.is_empty(), ", without a full backup yet"),
-            (spans.len() > 1, ", with gaps"),
-        ];
-        let remarks: String = remarks
-            .iter()
-            .filter(|(applies, _)| *applies)
-            .map(|(_, remark)| *remark)
-            .collect();
+
+        let remarks = format_remarks(timeline, spans, default_number);
         let number = timeline.number;
         let cluster_id = timeline.cluster_id().unwrap_or(0);
         notes += &format!(
             "Timeline {number}: cluster {cluster_id:x}, {}{}{remarks}\n",
-            origin(timeline, listed),
+            describe_origin(timeline, listing),
             size(timeline.bytes())
         );
     }
+
     format!("{rows}\n{notes}")
 }
 
+/// What to know about a timeline before restoring it. Each remark begins with a comma.
+fn format_remarks(timeline: &Timeline, spans: &[Span], default_number: Option<u32>) -> String {
+    let mut remarks = String::new();
+    if Some(timeline.number) == default_number {
+        remarks += ", the default for a restore";
+    }
+
+    let diverged: Vec<String> = timeline
+        .conflicts()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    if !diverged.is_empty() {
+        remarks += &format!(
+            ", diverged from {}, so a restore needs --timeline",
+            diverged.join(" and ")
+        );
+    } else if default_number.is_none() {
+        remarks += ", a restore needs --timeline";
+    }
+
+    if timeline.replaced_by.is_some() {
+        remarks += ", replaced by force";
+    }
+
+    if spans.is_empty() {
+        remarks += ", without a full backup yet";
+    } else if spans.len() > 1 {
+        remarks += ", with gaps";
+    }
+    remarks
+}
+
 /// Describes where a timeline's history forked from another, with a trailing comma.
-fn origin(timeline: &Timeline, listed: &[(Vec<Span>, Timeline)]) -> String {
+fn describe_origin(timeline: &Timeline, listing: &[(Vec<Span>, Timeline)]) -> String {
     let fork = timeline
         .lineage()
         .and_then(|lineage| lineage.ancestors.first());
-    let found = fork.and_then(|fork| {
-        let (_, parent) = listed
+
+    let description = fork.and_then(|fork| {
+        let (_, parent) = listing
             .iter()
             .find(|(_, other)| other.lineage().is_some_and(|other| other.id == fork.id))?;
-        let how = if fork.is_forced {
+
+        let verb = if fork.is_forced {
             "promoted by force"
         } else {
             "restored"
         };
         Some(format!(
-            "{how} from revision {} of timeline {}, ",
+            "{verb} from revision {} of timeline {}, ",
             fork.revision, parent.number
         ))
     });
-    found.unwrap_or_default()
+    description.unwrap_or_default()
 }

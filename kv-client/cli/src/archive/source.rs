@@ -12,14 +12,14 @@ use kv_client::When;
 use kv_process::{errln, plain::Plain, time};
 
 use super::{
-    choice,
-    shortfall::{Shortfall, end_of},
+    default_timeline,
+    missing_writes::{MissingWrites, last_revision},
 };
 use crate::exit::{Exit, Failure};
 
 /// A requested time may be this far ahead of this machine's clock. A later one probably has the
 /// wrong zone.
-const AHEAD_MS_MAX: u64 = 60_000;
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 // How to read an archive.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -61,24 +61,24 @@ impl From<ArchiveError> for Failure {
                 "check the URL, and the endpoint and credential variables, such as AWS_ENDPOINT_URL",
             ),
         };
+
         Failure::new(exit, error.to_string(), hint)
     }
 }
 
-/// Shows how far the current step is, if somebody can see it.
-pub(crate) struct Steps(ProgressBar);
+/// Shows the progress of the current step, if standard error is a terminal.
+pub(crate) struct StepProgress(ProgressBar);
 
-impl Steps {
-    pub(crate) fn new() -> Steps {
+impl StepProgress {
+    pub(crate) fn new() -> StepProgress {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {bytes} of {total_bytes}");
-        Steps(
-            match style.ok().filter(|_| std::io::stderr().is_terminal()) {
-                Some(style) => ProgressBar::new(0)
-                    .with_style(style)
-                    .with_finish(ProgressFinish::AndClear),
-                None => ProgressBar::hidden(),
-            },
-        )
+        let progress_bar = match style {
+            Ok(style) if std::io::stderr().is_terminal() => ProgressBar::new(0)
+                .with_style(style)
+                .with_finish(ProgressFinish::AndClear),
+            _ => ProgressBar::hidden(),
+        };
+        StepProgress(progress_bar)
     }
 
     pub(crate) fn show(&self, step: &'static str, bytes: u64, total: u64) {
@@ -89,69 +89,71 @@ impl Steps {
 }
 
 impl ReadFlags {
-    pub(crate) fn identities(&self) -> Result<Identities, Failure> {
-        Ok(self
-            .identity
-            .as_deref()
-            .map(Identities::load)
-            .transpose()?
-            .unwrap_or_default())
+    pub(crate) fn load_identities(&self) -> Result<Identities, Failure> {
+        match self.identity.as_deref() {
+            Some(path) => Ok(Identities::load(path)?),
+            None => Ok(Identities::default()),
+        }
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<Archive, Failure> {
-        let archive =
-            Archive::open(url)?.with_extended_retries(|why| errln!("warning: {}", Plain(why)))?;
-        Ok(archive.decrypting(self.identities()?))
+        let archive = Archive::open(url)?
+            .with_extended_retries(|reason| errln!("warning: {}", Plain(reason)))?;
+        Ok(archive.decrypting(self.load_identities()?))
     }
 
     /// The timelines that may be read; at least one.
     pub(crate) async fn timelines(&self, archive: &Archive) -> Result<Vec<Timeline>, Failure> {
         let mut timelines = archive.timelines().await?;
         timelines.retain(|timeline| self.timeline.is_none_or(|number| number == timeline.number));
-        let what = match self.timeline {
-            _ if !timelines.is_empty() => return Ok(timelines),
+        if !timelines.is_empty() {
+            return Ok(timelines);
+        }
+
+        let message = match self.timeline {
             Some(number) => format!("{archive} has no timeline {number}"),
             None => format!("there is no archive at {archive}"),
         };
         Err(Failure::new(
             Exit::Other,
-            what,
+            message,
             "use the URL from the nodes' --archive flag",
         ))
     }
 
     /// The state at a point, by default the newest, with its files in a directory.
-    pub(crate) async fn read(
+    pub(crate) async fn restore(
         &self,
         archive: &Archive,
         when: Option<When>,
         dir: &Path,
     ) -> Result<Restored, Failure> {
-        let point = point_of(when)?;
+        let point = resolve_point(when)?;
         let timelines = self.timelines(archive).await?;
-        choice::check_default(&timelines, point)?;
-        read_from(archive, &timelines, point, dir).await
+        default_timeline::check_default(&timelines, point)?;
+        restore_point(archive, &timelines, point, dir).await
     }
 }
 
 /// The state at a point of one of these timelines.
-pub(super) async fn read_from(
+pub(super) async fn restore_point(
     archive: &Archive,
     timelines: &[Timeline],
     point: Point,
     dir: &Path,
 ) -> Result<Restored, Failure> {
-    let steps = Steps::new();
+    let progress = StepProgress::new();
     let restored = archive
         .restore(timelines, point, dir, &|step, bytes, total| {
-            steps.show(step, bytes, total)
+            progress.show(step, bytes, total)
         })
         .await?;
-    drop(steps);
-    for damage in &restored.skipped {
+    drop(progress);
+
+    for corruption in &restored.skipped {
         errln!(
             "warning: {}, so an earlier full backup was used",
-            Plain(damage)
+            Plain(corruption)
         );
     }
     if timelines.len() > 1 {
@@ -161,18 +163,20 @@ pub(super) async fn read_from(
         );
     }
     warn_of_later_writes(timelines, point, &restored);
+
     Ok(restored)
 }
 
 /// Says so if the archive ends before the point that was asked for, or is known to lack writes
 /// after its end.
 fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restored) {
-    let has_ended = |last: &&Timeline| {
-        last.number == restored.timeline && end_of(last) <= restored.reached.revision
-    };
-    let Some(timeline) = timelines.last().filter(has_ended) else {
+    let Some(timeline) = timelines.last() else {
         return;
     };
+    if timeline.number != restored.timeline || last_revision(timeline) > restored.reached.revision {
+        return;
+    }
+
     match point {
         Point::Newest => {}
         Point::Time(unix_ms) if unix_ms > restored.reached.unix_ms => errln!(
@@ -182,13 +186,14 @@ fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restore
         ),
         _ => return,
     }
-    for shortfall in Shortfall::all_of(timeline, timelines) {
-        errln!("warning: {shortfall}");
+
+    for missing in MissingWrites::detect(timeline, timelines) {
+        errln!("warning: {missing}");
     }
 }
 
-pub(super) fn point_of(when: Option<When>) -> Result<Point, Failure> {
-    let ms = |time: SystemTime| {
+pub(super) fn resolve_point(when: Option<When>) -> Result<Point, Failure> {
+    let to_unix_ms = |time: SystemTime| {
         u64::try_from(
             time.duration_since(UNIX_EPOCH)
                 .unwrap_or_default()
@@ -196,16 +201,19 @@ pub(super) fn point_of(when: Option<When>) -> Result<Point, Failure> {
         )
         .unwrap_or(u64::MAX)
     };
+
     let now = SystemTime::now();
     match when {
         Some(When::Revision(revision)) => Ok(Point::Revision(revision)),
-        Some(When::Ago(ago)) => Ok(Point::Time(now.checked_sub(ago).map_or(0, ms))),
-        Some(When::At(time)) if ms(time) <= ms(now) + AHEAD_MS_MAX => Ok(Point::Time(ms(time))),
+        Some(When::Ago(ago)) => Ok(Point::Time(now.checked_sub(ago).map_or(0, to_unix_ms))),
+        Some(When::At(time)) if to_unix_ms(time) <= to_unix_ms(now) + CLOCK_SKEW_MS_MAX => {
+            Ok(Point::Time(to_unix_ms(time)))
+        }
         Some(When::At(time)) => Err(Failure::usage(
             format!(
                 "{} is in the future: it is {} now",
-                time::local(ms(time)),
-                time::local(ms(now))
+                time::local(to_unix_ms(time)),
+                time::local(to_unix_ms(now))
             ),
             "check the time zone",
         )),

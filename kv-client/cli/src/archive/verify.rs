@@ -13,9 +13,9 @@ use kv_process::{errln, plain::Plain, words::count};
 use kv_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
 use super::{
-    choice,
-    shortfall::Shortfall,
-    source::{ReadFlags, Steps},
+    default_timeline,
+    missing_writes::MissingWrites,
+    source::{ReadFlags, StepProgress},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -25,74 +25,99 @@ use crate::{
 /// Keys that are read from a cluster at a time.
 const PAGE_KEYS: i64 = 1_000;
 
-const BACKUP_DIFFERS: &str =
+const BACKUP_MISMATCH_HINT: &str =
     "do not rely on this archive: save a backup, and start a new archive at another URL";
-/// A cluster that was founded again on empty disks has the same ID as the one that wrote the
+/// A cluster that was bootstrapped again on empty disks has the same ID as the one that wrote the
 /// archive.
-const CLUSTER_DIFFERS: &str = "keep this archive: if `status` reports that the cluster has lost data, it may be the only copy. Otherwise \
+const CLUSTER_MISMATCH_HINT: &str = "keep this archive: if `status` reports that the cluster has lost data, it may be the only copy. Otherwise \
                                save a backup, and start a new archive at another URL";
 
 /// The number of keys and their hash.
-type Contents = (usize, u128);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct KeyspaceHash {
+    key_count: usize,
+    hash: u128,
+}
+
+impl From<Digest> for KeyspaceHash {
+    fn from(digest: Digest) -> KeyspaceHash {
+        let (key_count, hash) = digest.finish();
+        KeyspaceHash { key_count, hash }
+    }
+}
+
+/// The result of restoring a point from one full backup.
+struct RestoreResult {
+    backup_contents: KeyspaceHash,
+    reached: Reached,
+    restored_contents: KeyspaceHash,
+}
 
 /// The timeline that a restore of the newest point would take. Fails if the archive shows that it
 /// lacks later writes.
 pub(super) async fn choose_timeline(
     archive: &Archive,
-    read: &ReadFlags,
+    read_flags: &ReadFlags,
 ) -> Result<Timeline, Failure> {
-    let mut timelines = read.timelines(archive).await?;
-    let has_default = choice::default_of(&timelines).is_some();
+    let mut timelines = read_flags.timelines(archive).await?;
+    let has_default = default_timeline::default_number(&timelines).is_some();
     let timeline = timelines.pop().expect("there is one");
-    if let Some(rival) = timeline
-        .conflicts()
-        .first()
-        .filter(|_| read.timeline.is_none())
+
+    if let Some(diverged) = timeline.conflicts().first()
+        && read_flags.timeline.is_none()
     {
-        let what = format!(
-            "timelines {rival} and {} belong to different lineages, and both have continued",
+        let message = format!(
+            "timelines {diverged} and {} belong to different lineages, and both have continued",
             timeline.number
         );
         let hint = "choose one with --timeline, as for a restore; `archive list URL` shows both";
-        return Err(Failure::new(Exit::Other, what, hint));
+        return Err(Failure::new(Exit::Other, message, hint));
     }
-    if !has_default && read.timeline.is_none() {
+
+    if !has_default && read_flags.timeline.is_none() {
         errln!(
             "warning: checking timeline {}, which may be a practice restore; a restore needs --timeline",
             timeline.number
         );
     }
-    for shortfall in Shortfall::all_of(&timeline, &timelines) {
-        if shortfall.is_fault() {
+
+    for missing in MissingWrites::detect(&timeline, &timelines) {
+        if missing.is_archive_fault() {
             let hint = "a running cluster uploads a full backup automatically, and `status` shows why it has not; `archive list URL` shows what can be restored";
-            return Err(Failure::new(Exit::Other, shortfall.to_string(), hint));
+            return Err(Failure::new(Exit::Other, missing.to_string(), hint));
         }
-        errln!("warning: {shortfall}");
+        errln!("warning: {missing}");
     }
+
     Ok(timeline)
 }
 
 /// The position of the full backup to begin with. Fails if objects are known to be damaged from
 /// there on.
-pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usize, Failure> {
+pub(super) fn first_backup_index(
+    timeline: &mut Timeline,
+    check_all: bool,
+) -> Result<usize, Failure> {
     // Damage before a later full backup only costs earlier points.
-    let whole_from = timeline.first_intact_backup_index();
-    let is_healed = !is_all && timeline.is_repaired();
-    if !is_healed && !timeline.problems.is_empty() {
+    let first_intact = timeline.first_intact_backup_index();
+    let is_repaired = !check_all && timeline.is_repaired();
+    if !is_repaired && !timeline.problems.is_empty() {
         // Objects that are missing come last, and may have been healed.
         return Err(timeline.problems.swap_remove(0).into());
     }
-    for damage in &timeline.problems {
+
+    for corruption in &timeline.problems {
         errln!(
             "warning: {}, so only points from {} on are checked",
-            Plain(damage),
-            timeline.backups[whole_from].reached()
+            Plain(corruption),
+            timeline.backups[first_intact].reached()
         );
     }
-    Ok(if is_all {
+
+    Ok(if check_all {
         0
     } else {
-        timeline.backups.len().saturating_sub(2).max(whole_from)
+        timeline.backups.len().saturating_sub(2).max(first_intact)
     })
 }
 
@@ -101,7 +126,7 @@ pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usiz
 pub(super) fn check_gaps(
     spans: &[Span],
     checked_from: i64,
-    are_allowed: bool,
+    allow_gaps: bool,
 ) -> Result<(), Failure> {
     let bounds = spans
         .windows(2)
@@ -110,45 +135,57 @@ pub(super) fn check_gaps(
         let gap = format!(
             "the archive has a gap: no point after revision {before} and before revision {after} can be restored"
         );
-        if after > checked_from && !are_allowed {
+        if after > checked_from && !allow_gaps {
             let hint = "the newest point can be restored; to accept the loss, pass --allow-gaps";
             return Err(Failure::new(Exit::Other, gap, hint));
         }
         errln!("warning: {gap}");
     }
+
     Ok(())
 }
 
-pub(super) struct Drill<'a> {
+/// Restores a timeline in the scratch directory `dir`, to check that it is usable.
+pub(super) struct RestoreCheck<'a> {
     pub(super) archive: &'a Archive,
     pub(super) timeline: &'a Timeline,
     pub(super) dir: &'a Path,
 }
 
-impl Drill<'_> {
+impl RestoreCheck<'_> {
     /// Restores from each of these full backups to the next one, which must have the same keys, and
     /// from the last one to the newest point. Prints a line for each, and returns that point.
-    pub(super) async fn run(&self, backups: &[BackupInfo]) -> Result<(Reached, Contents), Failure> {
+    pub(super) async fn run(
+        &self,
+        backups: &[BackupInfo],
+    ) -> Result<(Reached, KeyspaceHash), Failure> {
         let mut expected = None;
         let mut last = None;
-        for (at, backup) in backups.iter().enumerate() {
-            let next = backups.get(at + 1).map(|next| next.position.revision);
+        for (index, backup) in backups.iter().enumerate() {
+            let next = backups.get(index + 1).map(|next| next.position.revision);
             let point = next.map_or(Point::Newest, Point::UpTo);
-            let (own, reached, contents) = self.restore(backup, point).await?;
+            let RestoreResult {
+                backup_contents,
+                reached,
+                restored_contents,
+            } = self.restore(backup, point).await?;
+
             if let Some(expected) = expected {
                 let name = format!("the full backup {}", backup.name);
-                compare(expected, own, &name, BACKUP_DIFFERS)?;
+                compare_hashes(expected, backup_contents, &name, BACKUP_MISMATCH_HINT)?;
             }
-            // Otherwise a gap is between them.
-            expected = (next == Some(reached.revision)).then_some(contents);
-            let keys = count(contents.0, "key");
-            let hash = contents.1;
+            // The next backup cannot be compared if a gap precedes it.
+            expected = (next == Some(reached.revision)).then_some(restored_contents);
+
+            let keys = count(restored_contents.key_count, "key");
+            let hash = restored_contents.hash;
             let from = backup.position.revision;
             print(format!(
                 "Restored {reached} from the full backup of revision {from}: {keys}, hash {hash:032x}\n"
             ))?;
-            last = Some((reached, contents));
+            last = Some((reached, restored_contents));
         }
+
         last.ok_or_else(|| {
             Failure::new(
                 Exit::Other,
@@ -164,16 +201,18 @@ impl Drill<'_> {
         &self,
         backup: &BackupInfo,
         point: Point,
-    ) -> Result<(Contents, Reached, Contents), ArchiveError> {
-        let steps = Steps::new();
-        let progress = |step, bytes, total| steps.show(step, bytes, total);
+    ) -> Result<RestoreResult, ArchiveError> {
+        let progress_bar = StepProgress::new();
+        let progress = |step, bytes, total| progress_bar.show(step, bytes, total);
         let restored = self
             .archive
             .restore_from(self.timeline, backup, point, self.dir, &progress)
             .await?;
-        let own = Digest::of(restored.backup_records())?.finish();
+        let backup_contents = KeyspaceHash::from(Digest::of(restored.backup_records())?);
+
         let file = scratch_file(self.dir)?;
         restored.write(BufWriter::new(&file), &progress)?;
+
         let mut digest = Digest::default();
         let summary = Database::open(file)?.check_each(|_, record| digest.add(record))?;
         if summary.revision != restored.reached.revision {
@@ -182,51 +221,63 @@ impl Drill<'_> {
                 summary.revision, restored.reached
             )));
         }
-        Ok((own, restored.reached, digest.finish()))
+
+        Ok(RestoreResult {
+            backup_contents,
+            reached: restored.reached,
+            restored_contents: digest.into(),
+        })
     }
 }
 
-/// Fails unless the restored keys are those of something else.
-fn compare(restored: Contents, other: Contents, name: &str, hint: &str) -> Result<(), Failure> {
+/// Fails unless the restored keys equal `other`, which `name` describes.
+fn compare_hashes(
+    restored: KeyspaceHash,
+    other: KeyspaceHash,
+    name: &str,
+    hint: &str,
+) -> Result<(), Failure> {
     if restored == other {
         return print(format!("It has the same hash as {name}\n"));
     }
-    let what = format!(
+
+    let message = format!(
         "{name} differs from the restored data: {}, hash {:032x}",
-        count(other.0, "key"),
-        other.1
+        count(other.key_count, "key"),
+        other.hash
     );
-    Err(Failure::new(Exit::Other, what, hint))
+    Err(Failure::new(Exit::Other, message, hint))
 }
 
 /// The ID and the current revision of a cluster.
-pub(super) async fn header_of(client: &Client) -> Result<ResponseHeader, Failure> {
-    let any_key = RangeRequest {
+pub(super) async fn fetch_header(client: &Client) -> Result<ResponseHeader, Failure> {
+    let request = RangeRequest {
         key: Bytes::from_static(&[0]),
         count_only: true,
         ..RangeRequest::default()
     };
-    Ok(client.range(any_key).await?.header.unwrap_or_default())
+    Ok(client.range(request).await?.header.unwrap_or_default())
 }
 
-/// Fails unless a cluster that is at `current` had the restored keys at that revision. One with
-/// another ID can, such as a restored one.
+/// Fails unless a cluster that is at `cluster_revision` had the restored keys at that revision. One
+/// with another ID can, such as a restored one.
 pub(super) async fn compare_with_cluster(
     client: &Client,
-    current: i64,
+    cluster_revision: i64,
     revision: i64,
-    restored: Contents,
+    restored: KeyspaceHash,
 ) -> Result<(), Failure> {
-    if current < revision {
+    if cluster_revision < revision {
         return Err(Failure::new(
             Exit::Other,
-            format!("the cluster has revision {current}, but the archive has {revision}"),
+            format!("the cluster has revision {cluster_revision}, but the archive has {revision}"),
             "if the cluster has lost its data, restore it from this archive, which may be the only copy. If it was restored, wait \
              until `status` shows an archived revision",
         ));
     }
-    let contents = of_cluster(client, revision).await?;
-    compare(restored, contents, "the cluster", CLUSTER_DIFFERS)
+
+    let contents = hash_cluster(client, revision).await?;
+    compare_hashes(restored, contents, "the cluster", CLUSTER_MISMATCH_HINT)
 }
 
 /// Replaces the hint if another cluster has written the timeline, which is then the likely cause.
@@ -248,19 +299,20 @@ pub(super) fn explain_other_cluster(
 }
 
 /// The contents of a cluster at a revision.
-async fn of_cluster(client: &Client, revision: i64) -> Result<Contents, Failure> {
-    let mut page = RangeRequest {
+async fn hash_cluster(client: &Client, revision: i64) -> Result<KeyspaceHash, Failure> {
+    let mut request = RangeRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
         limit: PAGE_KEYS,
         revision,
         ..RangeRequest::default()
     };
+
     let mut digest = Digest::default();
     loop {
-        let found = client.range(page.clone()).await?;
-        for kv in found.kvs {
-            page.key = [&kv.key[..], &[0]].concat().into();
+        let response = client.range(request.clone()).await?;
+        for kv in response.kvs {
+            request.key = [&kv.key[..], &[0]].concat().into();
             digest.add(&Record::Put(KeyValue {
                 key: kv.key,
                 value: kv.value,
@@ -270,8 +322,9 @@ async fn of_cluster(client: &Client, revision: i64) -> Result<Contents, Failure>
                 lease: kv.lease,
             }));
         }
-        if !found.more {
-            return Ok(digest.finish());
+
+        if !response.more {
+            return Ok(digest.into());
         }
     }
 }

@@ -10,16 +10,16 @@ use crate::{parse_duration, values::Grouped};
 #[derive(Clone, Debug, Subcommand)]
 pub enum BenchCommand {
     /// Write random keys
-    #[command(after_help = CLEANUP)]
+    #[command(after_help = CLEANUP_HELP)]
     Put(BenchArgs),
     /// Create keys, each in a transaction that fails if the key exists, as Kubernetes does
-    #[command(after_help = CLEANUP)]
+    #[command(after_help = CLEANUP_HELP)]
     Create(BenchArgs),
     /// Read random keys, one per request
-    #[command(after_help = CLEANUP)]
+    #[command(after_help = CLEANUP_HELP)]
     Range(RangeBenchArgs),
     /// Read and write random keys
-    #[command(after_help = CLEANUP)]
+    #[command(after_help = CLEANUP_HELP)]
     Mixed(MixedArgs),
     /// Write keys that are watched, and measure how soon the watchers receive the events
     #[command(after_help = WATCH_HELP)]
@@ -38,7 +38,7 @@ const LEASE_HELP: &str = "\
 Sends all grants first, then the renewals, on one stream per client. The leases are revoked afterwards.
 Ctrl-C ends the load and prints the results so far.";
 
-pub(crate) const CLEANUP: &str = "\
+pub(crate) const CLEANUP_HELP: &str = "\
 The keys stay in the store unless --clean is set. To delete them later:
   kv-client del quorate-bench/ --prefix
 Ctrl-C ends the load and prints the results so far.

@@ -26,40 +26,40 @@ use kv_client::internals::{Failure, FailureKind};
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// With two significant digits, a histogram takes about 20 kB, so that those of a thousand clients
 /// stay in the cache.
-const DIGITS: u8 = 2;
+const HISTOGRAM_DIGITS: u8 = 2;
 /// How many kinds of errors are counted separately.
 const ERROR_KINDS_MAX: usize = 32;
 /// Pause of a client after an error, which avoids a busy loop while a server is down.
-pub(super) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// Size of the random buffer from which all values are cut.
 const PAYLOAD_BYTES: usize = 1 << 20;
 
 /// The requests to send. Shared by all clients.
-pub(super) struct Plan {
+pub(super) struct LoadPlan {
     /// The number of writes per 10,000 requests.
     pub(super) writes_per_10_000: u32,
     pub(super) serializable: bool,
-    pub(super) keys: Keys,
-    pub(super) values: Values,
+    pub(super) keys: KeyGenerator,
+    pub(super) values: ValueGenerator,
     /// The timeout of a request.
     pub(super) request_timeout: Duration,
-    pub(super) pace: Pace,
+    pub(super) pacer: Pacer,
     pub(super) order: KeyOrder,
-    pub(super) write: Write,
+    pub(super) write_mode: WriteMode,
     pub(super) auth: Auth,
 }
 
-impl Plan {
+impl LoadPlan {
     /// Whether the load fills the store. Then every key must be written, and a single error ends
     /// it.
-    fn fills(&self) -> bool {
-        self.write == Write::Put && matches!(self.order, KeyOrder::From(_))
+    fn is_fill(&self) -> bool {
+        self.write_mode == WriteMode::Put && matches!(self.order, KeyOrder::Sequential(_))
     }
 }
 
 /// How a key is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Write {
+pub(super) enum WriteMode {
     Put,
     /// Writes the key only if it does not exist.
     Create,
@@ -73,24 +73,25 @@ pub(super) enum Write {
 pub(super) enum KeyOrder {
     Random,
     /// Each key once, starting with this number.
-    From(u64),
+    Sequential(u64),
 }
 
 /// The keys of a load: the prefix, then a number with leading zeros.
-pub(super) struct Keys {
+pub(super) struct KeyGenerator {
     prefix: Bytes,
     digits: usize,
     count: u64,
 }
 
-impl Keys {
+impl KeyGenerator {
     /// Returns `None` if a key of that size is too short for the prefix and the number.
-    pub(super) fn new(prefix: &str, size: usize, count: u64) -> Option<Keys> {
+    pub(super) fn new(prefix: &str, size: usize, count: u64) -> Option<KeyGenerator> {
         let digits = size.checked_sub(prefix.len())?;
-        let needed = (count - 1)
+        let needed_digits = (count - 1)
             .checked_ilog10()
             .map_or(1, |log| log as usize + 1);
-        (digits >= needed).then(|| Keys {
+
+        (digits >= needed_digits).then(|| KeyGenerator {
             prefix: Bytes::copy_from_slice(prefix.as_bytes()),
             digits,
             count,
@@ -101,6 +102,7 @@ impl Keys {
         let mut key = Vec::with_capacity(self.prefix.len() + self.digits);
         key.extend_from_slice(&self.prefix);
         key.resize(self.prefix.len() + self.digits, b'0');
+
         for digit in key[self.prefix.len()..].iter_mut().rev() {
             *digit = b'0' + (number % 10) as u8;
             number /= 10;
@@ -111,68 +113,72 @@ impl Keys {
     /// The ranges that contain `count` keys, starting with this number. Real data can have the same
     /// prefix, followed by a digit, but hardly as many digits.
     pub(super) fn ranges(&self, first: u64, count: u64) -> Vec<(Bytes, Bytes)> {
-        let Some(more) = count.checked_sub(1) else {
+        let Some(last_offset) = count.checked_sub(1) else {
             return Vec::new();
         };
-        let after = |key: Bytes| Bytes::from([&key[..], b"\0"].concat());
+
+        let successor = |key: Bytes| Bytes::from([&key[..], b"\0"].concat());
         let from = self.key(first);
-        let to = self.key(first + more);
+        let to = self.key(first + last_offset);
+
         // The largest number with this many digits is followed by 0.
         let digits = u32::try_from(self.digits).ok();
         match digits.and_then(|digits| 10_u64.checked_pow(digits)) {
-            Some(numbers) if count >= numbers => vec![(self.key(0), after(self.key(numbers - 1)))],
-            Some(numbers) if from > to => {
+            Some(capacity) if count >= capacity => {
+                vec![(self.key(0), successor(self.key(capacity - 1)))]
+            }
+            Some(capacity) if from > to => {
                 vec![
-                    (from, after(self.key(numbers - 1))),
-                    (self.key(0), after(to)),
+                    (from, successor(self.key(capacity - 1))),
+                    (self.key(0), successor(to)),
                 ]
             }
-            _ => vec![(from, after(to))],
+            _ => vec![(from, successor(to))],
         }
     }
 }
 
 /// Incompressible values without the cost of creating them: slices of one random buffer.
-pub(super) struct Values {
+pub(super) struct ValueGenerator {
     payload: Bytes,
     size: usize,
 }
 
-impl Values {
-    pub(super) fn new(size: usize) -> Values {
+impl ValueGenerator {
+    pub(super) fn new(size: usize) -> ValueGenerator {
         let mut payload = vec![0; PAYLOAD_BYTES + size];
         rand::rng().fill(&mut payload[..]);
-        Values {
+        ValueGenerator {
             payload: payload.into(),
             size,
         }
     }
 
-    fn value(&self) -> Bytes {
+    fn random_value(&self) -> Bytes {
         let start = rand::random_range(0..PAYLOAD_BYTES);
         self.payload.slice(start..start + self.size)
     }
 }
 
 /// Numbers the requests, and determines when each is sent.
-pub(super) struct Pace {
-    next: AtomicU64,
+pub(super) struct Pacer {
+    next_number: AtomicU64,
     total: u64,
     started: Instant,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     interval: Option<Duration>,
     stopped: AtomicBool,
 }
 
-impl Pace {
+impl Pacer {
     /// Starts now. Ends after a number of requests or after a duration.
-    pub(super) fn start(total: u64, duration: Option<Duration>, rate: Option<u64>) -> Pace {
+    pub(super) fn start(total: u64, duration: Option<Duration>, rate: Option<u64>) -> Pacer {
         let started = Instant::now();
-        Pace {
-            next: AtomicU64::new(0),
+        Pacer {
+            next_number: AtomicU64::new(0),
             total: if duration.is_some() { u64::MAX } else { total },
             started,
-            until: duration.map(|duration| started + duration),
+            deadline: duration.map(|duration| started + duration),
             interval: rate
                 .map(|rate| Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX)),
             stopped: AtomicBool::new(false),
@@ -185,25 +191,28 @@ impl Pace {
     }
 
     /// How many numbers have been given out, at least one for each request.
-    pub(super) fn begun(&self) -> u64 {
-        self.next.load(Ordering::Relaxed)
+    pub(super) fn issued_count(&self) -> u64 {
+        self.next_number.load(Ordering::Relaxed)
     }
 
     /// The next request and when it is due, or `None` when the load is over.
     pub(super) async fn next(&self) -> Option<(u64, Instant)> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let now = Instant::now();
         let stopped = self.stopped.load(Ordering::Relaxed);
-        if stopped || number >= self.total || self.until.is_some_and(|until| now >= until) {
+        if stopped || number >= self.total || self.deadline.is_some_and(|deadline| now >= deadline)
+        {
             return None;
         }
+
         let Some(interval) = self.interval else {
             return Some((number, now));
         };
         let due = self.started + Duration::from_nanos(interval.as_nanos() as u64 * number);
-        if self.until.is_some_and(|until| due >= until) {
+        if self.deadline.is_some_and(|deadline| due >= deadline) {
             return None;
         }
+
         sleep_until(due).await;
         Some((number, due))
     }
@@ -221,7 +230,7 @@ impl Latencies {
     pub(super) fn new() -> Latencies {
         // The histogram accepts these constant bounds.
         #[allow(clippy::expect_used, reason = "constant arguments")]
-        let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS)
+        let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, HISTOGRAM_DIGITS)
             .expect("constant bounds are valid");
         Latencies {
             histogram,
@@ -230,9 +239,9 @@ impl Latencies {
     }
 
     pub(super) fn record(&mut self, latency: Duration) {
-        let us = latency.as_micros() as u64;
-        self.max_us = self.max_us.max(us);
-        self.histogram.saturating_record(us);
+        let latency_us = latency.as_micros() as u64;
+        self.max_us = self.max_us.max(latency_us);
+        self.histogram.saturating_record(latency_us);
     }
 
     pub(super) fn merge(&mut self, other: &Latencies) {
@@ -244,7 +253,7 @@ impl Latencies {
 
 /// The results of a load.
 #[derive(Clone)]
-pub(super) struct Results {
+pub(super) struct LoadResults {
     pub(super) writes: Latencies,
     pub(super) reads: Latencies,
     pub(super) errors: BTreeMap<String, u64>,
@@ -252,11 +261,11 @@ pub(super) struct Results {
     pub(super) not_found: u64,
 }
 
-impl Results {
-    pub(super) fn new() -> Results {
+impl LoadResults {
+    pub(super) fn new() -> LoadResults {
         let writes = Latencies::new();
         let reads = Latencies::new();
-        Results {
+        LoadResults {
             writes,
             reads,
             errors: BTreeMap::new(),
@@ -264,19 +273,18 @@ impl Results {
         }
     }
 
-    pub(super) fn merge(&mut self, other: &Results) {
+    pub(super) fn merge(&mut self, other: &LoadResults) {
         self.writes.merge(&other.writes);
         self.reads.merge(&other.reads);
         self.not_found += other.not_found;
-        other
-            .errors
-            .iter()
-            .for_each(|(kind, count)| self.count_errors(kind, *count));
+        for (kind, count) in &other.errors {
+            self.count_errors(kind, *count);
+        }
     }
 
     pub(super) fn count_errors(&mut self, kind: &str, count: u64) {
-        if let Some(known) = self.errors.get_mut(kind) {
-            *known += count;
+        if let Some(total) = self.errors.get_mut(kind) {
+            *total += count;
         } else {
             let kind = if self.errors.len() < ERROR_KINDS_MAX {
                 kind
@@ -288,22 +296,23 @@ impl Results {
     }
 }
 
-/// Sends requests until the load is over. `done` counts all that have ended.
-pub(super) async fn client(
-    plan: Arc<Plan>,
+/// Sends requests until the load is over. `completed` counts all that have ended.
+pub(super) async fn run_client(
+    plan: Arc<LoadPlan>,
     connection: Arc<Connection>,
-    done: Arc<AtomicU64>,
-) -> Results {
-    let mut results = Results::new();
-    while let Some((number, due)) = plan.pace.next().await {
+    completed: Arc<AtomicU64>,
+) -> LoadResults {
+    let mut results = LoadResults::new();
+    while let Some((number, due)) = plan.pacer.next().await {
         let is_write = plan.writes_per_10_000 > rand::random_range(0..10_000);
         let key = plan.keys.key(match plan.order {
-            KeyOrder::From(first) => first + number,
+            KeyOrder::Sequential(first) => first + number,
             KeyOrder::Random => rand::random_range(0..plan.keys.count),
         });
-        match within(
+
+        match with_timeout(
             plan.request_timeout,
-            request(&plan, &connection, key, is_write),
+            send_request(&plan, &connection, key, is_write),
         )
         .await
         {
@@ -314,24 +323,27 @@ pub(super) async fn client(
                     &mut results.reads
                 };
                 latencies.record(due.elapsed());
-                results.not_found += u64::from(count == 0);
+                if count == 0 {
+                    results.not_found += 1;
+                }
             }
             Err(error) => {
                 results.count_errors(error.kind(), 1);
-                if plan.fills() {
-                    plan.pace.stop();
+                if plan.is_fill() {
+                    plan.pacer.stop();
                 }
-                sleep(PAUSE_AFTER_ERROR).await;
+                sleep(ERROR_BACKOFF).await;
             }
         }
-        done.fetch_add(1, Ordering::Relaxed);
+
+        completed.fetch_add(1, Ordering::Relaxed);
     }
     results
 }
 
 /// Sends one request. Returns the number of keys read or written.
-async fn request(
-    plan: &Plan,
+async fn send_request(
+    plan: &LoadPlan,
     connection: &Connection,
     key: Bytes,
     is_write: bool,
@@ -341,6 +353,7 @@ async fn request(
     let channel = plan.auth.attach_token(channel, deadline).await?;
     let origin = channel.origin.clone();
     let mut kv = KvClient::with_origin(channel, origin).max_decoding_message_size(usize::MAX);
+
     let read = RangeRequest {
         key: key.clone(),
         serializable: plan.serializable,
@@ -349,19 +362,28 @@ async fn request(
     let write = PutRequest {
         key,
         value: if is_write {
-            plan.values.value()
+            plan.values.random_value()
         } else {
             Bytes::new()
         },
         ..Default::default()
     };
-    match is_write.then_some(plan.write) {
-        None => kv.range(read).await.map(|answer| answer.get_ref().count),
-        Some(Write::Put) => kv.put(write).await.map(|_| 1),
-        Some(Write::Create) => kv.txn(if_unchanged(0, read, write)).await.map(|_| 1),
-        Some(Write::Update) => Box::pin(update(kv, read, write)).await.map(|()| 1),
-    }
-    .map_err(|status| {
+
+    let result = if is_write {
+        match plan.write_mode {
+            WriteMode::Put => kv.put(write).await.map(|_| 1),
+            WriteMode::Create => kv.txn(put_if_unchanged(0, read, write)).await.map(|_| 1),
+            WriteMode::Update => Box::pin(read_modify_write(kv, read, write))
+                .await
+                .map(|()| 1),
+        }
+    } else {
+        kv.range(read)
+            .await
+            .map(|response| response.get_ref().count)
+    };
+
+    result.map_err(|status| {
         let failure = Failure::from(status);
         // Discards an invalid token, so that the next request gets a new one.
         plan.auth.discard_rejected_token(&failure);
@@ -369,17 +391,18 @@ async fn request(
     })
 }
 
-async fn update(
+async fn read_modify_write(
     mut kv: KvClient<Channel>,
     read: RangeRequest,
     write: PutRequest,
 ) -> Result<(), Status> {
     loop {
-        let found = kv.range(read.clone()).await?.into_inner().kvs;
-        let revision = found.first().map_or(0, |found| found.mod_revision);
+        let kvs = kv.range(read.clone()).await?.into_inner().kvs;
+        let revision = kvs.first().map_or(0, |current| current.mod_revision);
+
         let txn = TxnRequest {
             failure: Vec::new(),
-            ..if_unchanged(revision, read.clone(), write.clone())
+            ..put_if_unchanged(revision, read.clone(), write.clone())
         };
         if kv.txn(txn).await?.get_ref().succeeded {
             return Ok(());
@@ -389,7 +412,7 @@ async fn update(
 
 /// A transaction that writes a key if it was last changed at this revision, and reads it otherwise.
 /// 0 means that it does not exist.
-fn if_unchanged(revision: i64, read: RangeRequest, write: PutRequest) -> TxnRequest {
+fn put_if_unchanged(revision: i64, read: RangeRequest, write: PutRequest) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
     };
@@ -406,18 +429,18 @@ fn if_unchanged(revision: i64, read: RangeRequest, write: PutRequest) -> TxnRequ
 }
 
 /// Why a request has no response.
-pub(super) enum Unanswered {
+pub(super) enum RequestError {
     TimedOut,
     Failed(Failure),
 }
 
-impl Unanswered {
+impl RequestError {
     /// The label under which the error is counted: the server's message. Messages of this library
     /// are not used, because they contain ports and system errors.
     pub(super) fn kind(&self) -> &str {
         let failure = match self {
-            Unanswered::TimedOut => return "timeout",
-            Unanswered::Failed(failure) => failure,
+            RequestError::TimedOut => return "timeout",
+            RequestError::Failed(failure) => failure,
         };
         match failure.kind {
             FailureKind::Unreachable => "unreachable",
@@ -430,13 +453,13 @@ impl Unanswered {
 }
 
 /// Waits for a response, at most for this long.
-pub(super) async fn within<T, E: Into<Failure>>(
+pub(super) async fn with_timeout<T, E: Into<Failure>>(
     limit: Duration,
-    answer: impl Future<Output = Result<T, E>>,
-) -> Result<T, Unanswered> {
-    match timeout(limit, answer).await {
-        Ok(answer) => answer.map_err(|error| Unanswered::Failed(error.into())),
-        Err(_) => Err(Unanswered::TimedOut),
+    response: impl Future<Output = Result<T, E>>,
+) -> Result<T, RequestError> {
+    match timeout(limit, response).await {
+        Ok(response) => response.map_err(|error| RequestError::Failed(error.into())),
+        Err(_) => Err(RequestError::TimedOut),
     }
 }
 
@@ -446,56 +469,61 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Keys, Pace, Values};
+    use super::{KeyGenerator, Pacer, ValueGenerator};
 
     #[test]
-    fn keys_have_the_size_asked_for() {
-        let keys = Keys::new("p/", 6, 10_000).unwrap();
+    fn keys_have_requested_size() {
+        let keys = KeyGenerator::new("p/", 6, 10_000).unwrap();
         assert_eq!(&keys.key(0)[..], b"p/0000");
         assert_eq!(&keys.key(9_999)[..], b"p/9999");
-        assert!(Keys::new("p/", 5, 10_000).is_none(), "9999 has no room");
-        assert!(Keys::new("p/", 5, 1_000).is_some());
-        assert!(Keys::new("long-prefix/", 5, 1).is_none());
-        assert!(Keys::new("", 1, 1).is_some());
+        assert!(
+            KeyGenerator::new("p/", 5, 10_000).is_none(),
+            "9999 has no room"
+        );
+        assert!(KeyGenerator::new("p/", 5, 1_000).is_some());
+        assert!(KeyGenerator::new("long-prefix/", 5, 1).is_none());
+        assert!(KeyGenerator::new("", 1, 1).is_some());
     }
 
     #[test]
-    fn real_keys_are_not_among_those_of_a_load() {
-        let keys = Keys::new("p/", 6, 10_000).unwrap();
-        let is_in = |first, count, key: &'static str| {
+    fn key_ranges_exclude_unrelated_keys() {
+        let keys = KeyGenerator::new("p/", 6, 10_000).unwrap();
+        let ranges_contain = |first, count, key: &'static str| {
             let key = Bytes::from(key);
             let ranges = keys.ranges(first, count);
             ranges.iter().any(|(from, end)| *from <= key && key < *end)
         };
-        assert!(is_in(0, 100, "p/0000") && is_in(0, 100, "p/0099"));
-        assert!(!is_in(0, 100, "p/0100") && !is_in(0, 100, "p/42"));
-        assert!(is_in(9_999, 2, "p/9999") && is_in(9_999, 2, "p/0000"));
-        assert!(!is_in(9_999, 2, "p/0001") && !is_in(9_999, 2, "p/42"));
-        assert!(is_in(5, 10_000, "p/0004") && is_in(5, 10_000, "p/9999"));
-        assert!(!is_in(0, 0, "p/0000"));
+
+        assert!(ranges_contain(0, 100, "p/0000") && ranges_contain(0, 100, "p/0099"));
+        assert!(!ranges_contain(0, 100, "p/0100") && !ranges_contain(0, 100, "p/42"));
+        assert!(ranges_contain(9_999, 2, "p/9999") && ranges_contain(9_999, 2, "p/0000"));
+        assert!(!ranges_contain(9_999, 2, "p/0001") && !ranges_contain(9_999, 2, "p/42"));
+        assert!(ranges_contain(5, 10_000, "p/0004") && ranges_contain(5, 10_000, "p/9999"));
+        assert!(!ranges_contain(0, 0, "p/0000"));
     }
 
     #[test]
-    fn values_have_the_size_asked_for() {
+    fn values_have_requested_size() {
         for size in [0, 1, 256] {
-            assert_eq!(Values::new(size).value().len(), size);
+            assert_eq!(ValueGenerator::new(size).random_value().len(), size);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pace_ends_and_keeps_its_rate() {
-        let pace = Pace::start(3, None, Some(10));
+    async fn pacer_keeps_rate_and_stops_at_total_or_deadline() {
+        let pacer = Pacer::start(3, None, Some(10));
         let mut due = Vec::new();
-        while let Some((number, at)) = pace.next().await {
-            due.push((number, at - pace.started));
+        while let Some((number, at)) = pacer.next().await {
+            due.push((number, at - pacer.started));
         }
         assert_eq!(
             due,
             [0, 1, 2].map(|number| (number, Duration::from_millis(100 * number)))
         );
-        let pace = Pace::start(u64::MAX, Some(Duration::from_secs(1)), Some(10));
+
+        let pacer = Pacer::start(u64::MAX, Some(Duration::from_secs(1)), Some(10));
         let mut count = 0;
-        while pace.next().await.is_some() {
+        while pacer.next().await.is_some() {
             count += 1;
         }
         assert_eq!(count, 10);

@@ -12,10 +12,12 @@ use kv_proto::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::lease::revoke_anywhere;
-use super::load::{PAUSE_AFTER_ERROR, Pace, Results, within};
-use super::report::{Sheet, row};
-use super::run::{bar, collect, connect, on_interrupt, verdict, warn_if_unoptimized};
+use super::lease::revoke_with_failover;
+use super::load::{ERROR_BACKOFF, LoadResults, Pacer, with_timeout};
+use super::report::{BenchReport, summarize_latencies};
+use super::run::{
+    connect, exit_status, join_clients, on_interrupt, progress_bar, warn_if_unoptimized,
+};
 use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::Grouped};
 
 /// A client replaces its lease when half of this time has passed.
@@ -47,9 +49,9 @@ pub(crate) struct LockBenchArgs {
     name: String,
 }
 
-struct Plan {
+struct LockPlan {
     name: Bytes,
-    pace: Pace,
+    pacer: Pacer,
     is_interrupted: watch::Sender<bool>,
     /// Revokes the leases.
     client: Client,
@@ -58,7 +60,7 @@ struct Plan {
 }
 
 struct Contender {
-    plan: Arc<Plan>,
+    plan: Arc<LockPlan>,
     connection: Arc<Connection>,
     /// The ID of the client's lease, and when the grant was requested.
     lease: Option<(i64, Instant)>,
@@ -67,81 +69,92 @@ struct Contender {
 pub(crate) async fn run(global: &Global, args: &LockBenchArgs) -> Result<Exit, Failure> {
     warn_if_unoptimized();
     let connections = connect(global, args.conns).await?;
-    let plan = Arc::new(Plan {
+    let plan = Arc::new(LockPlan {
         name: args.name.clone().into(),
         is_interrupted: watch::Sender::new(false),
         client: global.connect(global.config())?,
-        pace: Pace::start(args.total, args.duration, None),
+        pacer: Pacer::start(args.total, args.duration, None),
         auth: Auth::new(global.config().credentials),
         request_timeout: global.command_timeout,
     });
-    let stopped = plan.clone();
-    let _listening = on_interrupt(move || {
-        stopped.pace.stop();
-        stopped.is_interrupted.send_replace(true);
+
+    let handler_plan = plan.clone();
+    let _interrupt_task = on_interrupt(move || {
+        handler_plan.pacer.stop();
+        handler_plan.is_interrupted.send_replace(true);
     })?;
-    let done = Arc::new(AtomicU64::new(0));
-    let contend = |connection: &Arc<Connection>| {
-        let contender = Contender {
-            plan: plan.clone(),
-            connection: connection.clone(),
-            lease: None,
-        };
-        contender.run(done.clone())
-    };
-    let clients = connections.iter().cycle().take(args.clients as usize);
-    let bar = bar("lock", args.duration.is_none().then_some(args.total));
-    let (elapsed, results) = collect(clients.map(contend), &done, bar).await;
+
+    let completed = Arc::new(AtomicU64::new(0));
+    let clients = connections
+        .iter()
+        .cycle()
+        .take(args.clients as usize)
+        .map(|connection| {
+            let contender = Contender {
+                plan: plan.clone(),
+                connection: connection.clone(),
+                lease: None,
+            };
+            contender.run(completed.clone())
+        });
+    let bar = progress_bar("lock", args.duration.is_none().then_some(args.total));
+    let (elapsed, results) = join_clients(clients, &completed, bar).await;
+
     let settings = [
         ("clients", u64::from(args.clients)),
         ("connections", u64::from(args.conns)),
     ];
-    let rows = vec![row("lock", &results.writes, elapsed)];
-    let sheet = Sheet::new("lock", settings, elapsed, rows, &results.errors);
-    print(sheet.show(global.write_out.unwrap_or(WriteOut::Table)))?;
-    verdict(sheet.is_total_failure())
+    let rows = vec![summarize_latencies("lock", &results.writes, elapsed)];
+    let report = BenchReport::new("lock", settings, elapsed, rows, &results.errors);
+    print(report.render(global.write_out.unwrap_or(WriteOut::Table)))?;
+    exit_status(report.is_total_failure())
 }
 
 impl Contender {
-    async fn run(mut self, done: Arc<AtomicU64>) -> Results {
+    async fn run(mut self, completed: Arc<AtomicU64>) -> LoadResults {
         let plan = self.plan.clone();
-        let mut results = Results::new();
+        let mut results = LoadResults::new();
         let mut is_interrupted = plan.is_interrupted.subscribe();
-        while let Some((_, due)) = plan.pace.next().await {
+
+        while let Some((_, due)) = plan.pacer.next().await {
             if self
                 .lease
-                .is_some_and(|(_, asked)| asked.elapsed() > TTL / 2)
+                .is_some_and(|(_, requested_at)| requested_at.elapsed() > TTL / 2)
             {
-                self.revoke(&mut results).await;
+                self.revoke_lease(&mut results).await;
             }
+
             // A grant is not interrupted, because a lease with an unknown ID could not be revoked.
-            let turn = match within(plan.request_timeout, self.lease()).await {
+            let result = match with_timeout(plan.request_timeout, self.ensure_lease()).await {
                 Ok(lease) => tokio::select! {
                     biased;
-                    _ = is_interrupted.wait_for(|is| *is) => break,
-                    turn = within(plan.request_timeout, self.turn(lease)) => turn,
+                    _ = is_interrupted.wait_for(|interrupted| *interrupted) => break,
+                    result = with_timeout(plan.request_timeout, self.lock_and_unlock(lease)) => result,
                 },
                 Err(error) => Err(error),
             };
-            match turn {
+
+            match result {
                 Ok(()) => results.writes.record(due.elapsed()),
                 Err(error) => {
                     results.count_errors(error.kind(), 1);
                     // This client may hold the lock, which would block all others.
-                    self.revoke(&mut results).await;
-                    sleep(PAUSE_AFTER_ERROR).await;
+                    self.revoke_lease(&mut results).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
             }
-            done.fetch_add(1, Ordering::Relaxed);
+            completed.fetch_add(1, Ordering::Relaxed);
         }
-        self.revoke(&mut results).await;
+
+        self.revoke_lease(&mut results).await;
         results
     }
 
-    async fn turn(&self, lease: i64) -> Result<(), internals::Failure> {
+    async fn lock_and_unlock(&self, lease: i64) -> Result<(), internals::Failure> {
         let name = self.plan.name.clone();
         let channel = self.channel().await?;
         let mut locks = LockClient::with_origin(channel.clone(), channel.origin);
+
         let key = locks
             .lock(LockRequest { name, lease })
             .await?
@@ -151,22 +164,24 @@ impl Contender {
         Ok(())
     }
 
-    async fn lease(&mut self) -> Result<i64, internals::Failure> {
+    async fn ensure_lease(&mut self) -> Result<i64, internals::Failure> {
         if let Some((id, _)) = self.lease {
             return Ok(id);
         }
-        let asked = Instant::now();
+
+        let requested_at = Instant::now();
         let ttl = TTL.as_secs().cast_signed();
         let channel = self.channel().await?;
         let mut leases = LeaseClient::with_origin(channel.clone(), channel.origin);
         let granted = leases.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
-        self.lease = Some((granted.get_ref().id, asked));
+
+        self.lease = Some((granted.get_ref().id, requested_at));
         Ok(granted.get_ref().id)
     }
 
-    async fn revoke(&mut self, results: &mut Results) {
+    async fn revoke_lease(&mut self, results: &mut LoadResults) {
         if let Some((id, _)) = self.lease.take() {
-            revoke_anywhere(&self.plan.client, id, results).await;
+            revoke_with_failover(&self.plan.client, id, results).await;
         }
     }
 

@@ -15,11 +15,11 @@ mod report;
 mod run;
 mod watch;
 
-pub(crate) use args::CLEANUP;
+pub(crate) use args::CLEANUP_HELP;
 pub use args::{
     BenchArgs, BenchCommand, LeaseBenchArgs, MixedArgs, RangeBenchArgs, ReadArgs, WatchBenchArgs,
 };
 pub use kube::KubeArgs;
 pub(crate) use kube::run as run_kube;
 pub(crate) use lock::{LockBenchArgs, run as run_lock};
-pub(crate) use run::{Demand, Performance, perform, run, run_update};
+pub(crate) use run::{Performance, WriteWorkload, run, run_update, run_workload};

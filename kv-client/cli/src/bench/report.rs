@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::args::BenchArgs;
-use super::load::{Latencies, Results};
+use super::load::{Latencies, LoadResults};
 use crate::{WriteOut, table};
 
 /// The settings and results of a load. Times are in milliseconds.
 #[derive(Serialize)]
-pub(super) struct Report {
+pub(super) struct KvReport {
     load: &'static str,
     consistency: &'static str,
     clients: u32,
@@ -21,7 +21,7 @@ pub(super) struct Report {
     key_size: u32,
     value_size: u32,
     seconds: f64,
-    rows: Vec<Row>,
+    rows: Vec<ReportRow>,
     /// Reads of keys that do not exist; they count as successes.
     not_found: u64,
     errors: BTreeMap<String, u64>,
@@ -29,7 +29,7 @@ pub(super) struct Report {
 
 /// The results of one kind of request, or of all.
 #[derive(Serialize)]
-pub(super) struct Row {
+pub(super) struct ReportRow {
     name: &'static str,
     ops: u64,
     ops_per_s: f64,
@@ -41,14 +41,14 @@ pub(super) struct Row {
     max_ms: f64,
 }
 
-impl Report {
+impl KvReport {
     pub(super) fn new(
         load: &'static str,
         serializable: bool,
         args: &BenchArgs,
         elapsed: Duration,
-        results: &Results,
-    ) -> Report {
+        results: &LoadResults,
+    ) -> KvReport {
         let mut all = results.writes.clone();
         all.merge(&results.reads);
         let parts: &[(&'static str, &Latencies)] = match load {
@@ -59,7 +59,8 @@ impl Report {
             ],
             _ => &[(load, &all)],
         };
-        Report {
+
+        KvReport {
             load,
             consistency: if serializable {
                 "serializable"
@@ -74,7 +75,7 @@ impl Report {
             seconds: elapsed.as_secs_f64(),
             rows: parts
                 .iter()
-                .map(|(name, latencies)| row(name, latencies, elapsed))
+                .map(|(name, latencies)| summarize_latencies(name, latencies, elapsed))
                 .collect(),
             not_found: results.not_found,
             errors: results.errors.clone(),
@@ -87,30 +88,30 @@ impl Report {
     }
 
     /// One line of JSON.
-    pub(super) fn json(&self) -> String {
-        json_of(self)
+    pub(super) fn to_json(&self) -> String {
+        format_json(self)
     }
 
-    pub(super) fn table(&self) -> String {
+    pub(super) fn to_table(&self) -> String {
         format!(
             "{}\n{}{}",
             self.heading(),
-            table_of(&self.rows),
+            format_table(&self.rows),
             self.remarks()
         )
     }
 
-    pub(super) fn lines(&self) -> String {
+    pub(super) fn to_lines(&self) -> String {
         format!(
             "{}\n{}{}",
             self.heading(),
-            lines_of(&self.rows),
+            format_lines(&self.rows),
             self.remarks()
         )
     }
 
     fn heading(&self) -> String {
-        let Report {
+        let KvReport {
             load,
             consistency,
             clients,
@@ -120,13 +121,14 @@ impl Report {
             seconds,
             ..
         } = self;
-        let reads = if ["put", "create"].contains(load) {
+        let consistency_note = if ["put", "create"].contains(load) {
             String::new()
         } else {
             format!(", {consistency}")
         };
+
         format!(
-            "{load}{reads}: {clients} clients, {conns} connections, {key_count} keys, values of {value_size} B, {seconds:.2} s"
+            "{load}{consistency_note}: {clients} clients, {conns} connections, {key_count} keys, values of {value_size} B, {seconds:.2} s"
         )
     }
 
@@ -139,30 +141,30 @@ impl Report {
                 self.not_found
             );
         }
-        out + &errors_of(&self.errors)
+        out + &format_errors(&self.errors)
     }
 }
 
 /// The results of a load with several kinds of operations.
 #[derive(Serialize)]
-pub(super) struct Sheet {
+pub(super) struct BenchReport {
     load: &'static str,
     #[serde(flatten)]
     settings: BTreeMap<&'static str, u64>,
     seconds: f64,
-    rows: Vec<Row>,
+    rows: Vec<ReportRow>,
     errors: BTreeMap<String, u64>,
 }
 
-impl Sheet {
+impl BenchReport {
     pub(super) fn new(
         load: &'static str,
         settings: impl IntoIterator<Item = (&'static str, u64)>,
         elapsed: Duration,
-        rows: Vec<Row>,
+        rows: Vec<ReportRow>,
         errors: &BTreeMap<String, u64>,
-    ) -> Sheet {
-        Sheet {
+    ) -> BenchReport {
+        BenchReport {
             load,
             settings: settings.into_iter().collect(),
             seconds: elapsed.as_secs_f64(),
@@ -176,7 +178,7 @@ impl Sheet {
         self.rows.iter().all(|row| row.ops == 0)
     }
 
-    pub(super) fn show(&self, write_out: WriteOut) -> String {
+    pub(super) fn render(&self, write_out: WriteOut) -> String {
         let settings: Vec<String> = self
             .settings
             .iter()
@@ -188,18 +190,19 @@ impl Sheet {
             settings.join(", "),
             self.seconds
         );
-        let errors = errors_of(&self.errors);
+        let errors = format_errors(&self.errors);
+
         match write_out {
-            WriteOut::Json => json_of(self),
-            WriteOut::Table => heading + &table_of(&self.rows) + &errors,
+            WriteOut::Json => format_json(self),
+            WriteOut::Table => heading + &format_table(&self.rows) + &errors,
             WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => {
-                heading + &lines_of(&self.rows) + &errors
+                heading + &format_lines(&self.rows) + &errors
             }
         }
     }
 }
 
-fn json_of(report: &impl Serialize) -> String {
+fn format_json(report: &impl Serialize) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
     let mut line =
         serde_json::to_string(report).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
@@ -207,17 +210,17 @@ fn json_of(report: &impl Serialize) -> String {
     line
 }
 
-fn table_of(rows: &[Row]) -> String {
+fn format_table(rows: &[ReportRow]) -> String {
     let mut table = table([
         "LOAD", "OPS", "OPS/S", "MEAN MS", "P50 MS", "P90 MS", "P99 MS", "P99.9 MS", "MAX MS",
     ]);
-    rows.iter().for_each(|row| {
+    for row in rows {
         table.add_row(row.cells());
-    });
+    }
     format!("{table}\n")
 }
 
-fn lines_of(rows: &[Row]) -> String {
+fn format_lines(rows: &[ReportRow]) -> String {
     let mut out = String::new();
     for row in rows {
         let [name, ops, rate, mean, p50, p90, p99, p999, max] = row.cells();
@@ -229,7 +232,7 @@ fn lines_of(rows: &[Row]) -> String {
     out
 }
 
-fn errors_of(errors: &BTreeMap<String, u64>) -> String {
+fn format_errors(errors: &BTreeMap<String, u64>) -> String {
     errors
         .iter()
         .map(|(kind, count)| format!("errors: {count} × {kind}\n"))
@@ -237,15 +240,22 @@ fn errors_of(errors: &BTreeMap<String, u64>) -> String {
 }
 
 /// Computes the results of one kind of request.
-pub(super) fn row(name: &'static str, latencies: &Latencies, elapsed: Duration) -> Row {
+pub(super) fn summarize_latencies(
+    name: &'static str,
+    latencies: &Latencies,
+    elapsed: Duration,
+) -> ReportRow {
     let ops = latencies.histogram.len();
     let quantile = |q| {
-        ms(latencies
-            .histogram
-            .value_at_quantile(q)
-            .min(latencies.max_us))
+        us_to_ms(
+            latencies
+                .histogram
+                .value_at_quantile(q)
+                .min(latencies.max_us),
+        )
     };
-    Row {
+
+    ReportRow {
         name,
         ops,
         ops_per_s: ops as f64 / elapsed.as_secs_f64(),
@@ -254,11 +264,11 @@ pub(super) fn row(name: &'static str, latencies: &Latencies, elapsed: Duration) 
         p90_ms: quantile(0.9),
         p99_ms: quantile(0.99),
         p999_ms: quantile(0.999),
-        max_ms: ms(latencies.max_us),
+        max_ms: us_to_ms(latencies.max_us),
     }
 }
 
-impl Row {
+impl ReportRow {
     fn cells(&self) -> [String; 9] {
         let times = [
             self.mean_ms,
@@ -275,6 +285,7 @@ impl Row {
                 format!("{ms:.1}")
             }
         });
+
         [
             self.name.to_owned(),
             self.ops.to_string(),
@@ -289,6 +300,6 @@ impl Row {
     }
 }
 
-fn ms(us: u64) -> f64 {
+fn us_to_ms(us: u64) -> f64 {
     us as f64 / 1e3
 }

@@ -12,8 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::args::{BenchArgs, BenchCommand};
-use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values, Write};
-use super::report::Report;
+use super::load::{
+    self, KeyGenerator, KeyOrder, LoadPlan, LoadResults, Pacer, ValueGenerator, WriteMode,
+};
+use super::report::KvReport;
 use super::{lease, watch};
 use crate::unoptimized::BUILD_WARNING;
 use crate::{Consistency, Exit, Failure, Global, Interrupts, WriteOut, print};
@@ -28,81 +30,92 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const FILL_CLIENTS: u32 = 128;
 
 /// A load of single keys.
-struct Load<'a> {
+struct KvLoad<'a> {
     name: &'static str,
     args: &'a BenchArgs,
     consistency: Consistency,
     write_percent: u8,
-    write: Write,
+    write_mode: WriteMode,
 }
 
 /// Runs one load and prints its report.
 pub(crate) async fn run(global: &Global, command: &BenchCommand) -> Result<Exit, Failure> {
     warn_if_unoptimized();
     let load = match command {
-        BenchCommand::Put(args) => Load::of_writes("put", args, Write::Put),
-        BenchCommand::Create(args) => Load::of_writes("create", args, Write::Create),
-        BenchCommand::Range(args) => Load {
+        BenchCommand::Put(args) => KvLoad::write_only("put", args, WriteMode::Put),
+        BenchCommand::Create(args) => KvLoad::write_only("create", args, WriteMode::Create),
+        BenchCommand::Range(args) => KvLoad {
             consistency: args.read.consistency,
             write_percent: 0,
-            ..Load::of_writes("range", &args.common, Write::Put)
+            ..KvLoad::write_only("range", &args.common, WriteMode::Put)
         },
-        BenchCommand::Mixed(args) => Load {
+        BenchCommand::Mixed(args) => KvLoad {
             consistency: args.read.consistency,
             write_percent: args.write_percent,
-            ..Load::of_writes("mixed", &args.common, Write::Put)
+            ..KvLoad::write_only("mixed", &args.common, WriteMode::Put)
         },
         BenchCommand::Watch(args) => return Box::pin(watch::run(global, args)).await,
         BenchCommand::Lease(args) => return Box::pin(lease::run(global, args)).await,
     };
+
     load.run(global).await
 }
 
 /// Runs `bench update`.
 pub(crate) async fn run_update(global: &Global, args: &BenchArgs) -> Result<Exit, Failure> {
     warn_if_unoptimized();
-    Load::of_writes("update", args, Write::Update)
+    KvLoad::write_only("update", args, WriteMode::Update)
         .run(global)
         .await
 }
 
-impl<'a> Load<'a> {
-    fn of_writes(name: &'static str, args: &'a BenchArgs, write: Write) -> Load<'a> {
-        Load {
+impl<'a> KvLoad<'a> {
+    fn write_only(name: &'static str, args: &'a BenchArgs, write_mode: WriteMode) -> KvLoad<'a> {
+        KvLoad {
             name,
             args,
             consistency: Consistency::Linearizable,
             write_percent: 100,
-            write,
+            write_mode,
         }
     }
 
-    fn plan(&self, global: &Global, pace: Pace, order: KeyOrder) -> Result<Arc<Plan>, Failure> {
-        Ok(Arc::new(Plan {
+    fn build_plan(
+        &self,
+        global: &Global,
+        pacer: Pacer,
+        order: KeyOrder,
+    ) -> Result<Arc<LoadPlan>, Failure> {
+        Ok(Arc::new(LoadPlan {
             writes_per_10_000: u32::from(self.write_percent) * 100,
             serializable: self.consistency == Consistency::Serializable,
-            keys: keys(self.args)?,
-            values: Values::new(self.args.value_size as usize),
+            keys: key_generator(self.args)?,
+            values: ValueGenerator::new(self.args.value_size as usize),
             request_timeout: global.command_timeout,
-            pace,
+            pacer,
             order,
-            write: self.write,
+            write_mode: self.write_mode,
             auth: Auth::new(global.config().credentials),
         }))
     }
 
     async fn fill(&self, global: &Global, connections: &[Arc<Connection>]) -> Result<(), Failure> {
         let count = self.args.key_count;
-        let puts = Load::of_writes("fill", self.args, Write::Put);
-        let plan = puts.plan(global, Pace::start(count, None, None), KeyOrder::From(0))?;
-        let (_, filled) = run_clients(
+        let puts = KvLoad::write_only("fill", self.args, WriteMode::Put);
+        let plan = puts.build_plan(
+            global,
+            Pacer::start(count, None, None),
+            KeyOrder::Sequential(0),
+        )?;
+        let (_, results) = run_clients(
             &plan,
             connections,
             FILL_CLIENTS,
-            bar(puts.name, Some(count)),
+            progress_bar(puts.name, Some(count)),
         )
         .await;
-        match filled.errors.keys().next() {
+
+        match results.errors.keys().next() {
             Some(kind) => Err(Failure::new(
                 Exit::Other,
                 format!("cannot write all {count} keys: {kind}"),
@@ -114,44 +127,50 @@ impl<'a> Load<'a> {
 
     async fn run(&self, global: &Global) -> Result<Exit, Failure> {
         let args = self.args;
-        keys(args)?;
+        // Reject an invalid key size before connecting.
+        key_generator(args)?;
+
         let connections = connect(global, args.conns).await?;
         if args.fill {
             self.fill(global, &connections).await?;
         }
-        let creates = self.write == Write::Create;
-        let order = if creates {
+
+        let is_create = self.write_mode == WriteMode::Create;
+        let order = if is_create {
             // Start at a random number, to avoid the keys that earlier runs created.
-            KeyOrder::From(rand::random_range(0..u64::MAX / 2))
+            KeyOrder::Sequential(rand::random_range(0..u64::MAX / 2))
         } else {
             KeyOrder::Random
         };
-        let bar = bar(self.name, args.duration.is_none().then_some(args.total));
+        let bar = progress_bar(self.name, args.duration.is_none().then_some(args.total));
         // Creating the plan starts the clock.
-        let plan = self.plan(
+        let plan = self.build_plan(
             global,
-            Pace::start(args.total, args.duration, args.rate),
+            Pacer::start(args.total, args.duration, args.rate),
             order,
         )?;
-        let stopped = plan.clone();
-        let listening = on_interrupt(move || stopped.pace.stop())?;
+
+        let handler_plan = plan.clone();
+        let interrupt_task = on_interrupt(move || handler_plan.pacer.stop())?;
         let (elapsed, results) = run_clients(&plan, &connections, args.clients, bar).await;
-        drop(listening);
+        drop(interrupt_task);
+
         if args.clean {
-            if let KeyOrder::From(first) = plan.order {
-                clean(global, &plan.keys, first, plan.pace.begun()).await?;
+            if let KeyOrder::Sequential(first) = plan.order {
+                delete_keys(global, &plan.keys, first, plan.pacer.issued_count()).await?;
             }
-            if args.fill || !creates {
-                clean(global, &plan.keys, 0, args.key_count).await?;
+            if args.fill || !is_create {
+                delete_keys(global, &plan.keys, 0, args.key_count).await?;
             }
         }
-        let report = Report::new(self.name, plan.serializable, args, elapsed, &results);
+
+        let report = KvReport::new(self.name, plan.serializable, args, elapsed, &results);
         match global.write_out.unwrap_or(WriteOut::Table) {
-            WriteOut::Json => print(report.json())?,
-            WriteOut::Table => print(report.table())?,
-            WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(report.lines())?,
+            WriteOut::Json => print(report.to_json())?,
+            WriteOut::Table => print(report.to_table())?,
+            WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(report.to_lines())?,
         }
-        verdict(report.is_total_failure())
+        exit_status(report.is_total_failure())
     }
 }
 
@@ -159,12 +178,12 @@ impl<'a> Load<'a> {
 /// has been dropped.
 pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinSet<()>, Failure> {
     let mut interrupts = Interrupts::listen()?;
-    let mut listening = JoinSet::new();
-    listening.spawn(async move {
+    let mut interrupt_task = JoinSet::new();
+    interrupt_task.spawn(async move {
         interrupts.next().await;
         stop();
     });
-    Ok(listening)
+    Ok(interrupt_task)
 }
 
 pub(super) fn warn_if_unoptimized() {
@@ -174,7 +193,7 @@ pub(super) fn warn_if_unoptimized() {
 }
 
 /// The exit code of a load.
-pub(super) fn verdict(is_total_failure: bool) -> Result<Exit, Failure> {
+pub(super) fn exit_status(is_total_failure: bool) -> Result<Exit, Failure> {
     if is_total_failure {
         return Err(Failure::new(
             Exit::Other,
@@ -187,7 +206,7 @@ pub(super) fn verdict(is_total_failure: bool) -> Result<Exit, Failure> {
 
 /// A steady load of writes.
 #[derive(Clone, Debug)]
-pub(crate) struct Demand {
+pub(crate) struct WriteWorkload {
     pub(crate) clients: u32,
     /// Writes per second.
     pub(crate) rate: u64,
@@ -195,58 +214,64 @@ pub(crate) struct Demand {
     pub(crate) duration: Duration,
 }
 
-/// The results of a [`Demand`].
+/// The results of a [`WriteWorkload`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Performance {
     pub(crate) writes_per_s: f64,
-    pub(crate) slowest: Duration,
-    pub(crate) deviation: Duration,
+    pub(crate) max_latency: Duration,
+    pub(crate) latency_stddev: Duration,
     pub(crate) errors: u64,
 }
 
-/// The size and number of keys in a [`Demand`], as in etcdctl.
-const DEMAND_KEY_SIZE: usize = 256;
-const DEMAND_KEYS: u64 = 1_000_000;
-const DEMAND_VALUE_SIZE: usize = 1_024;
-/// Connections of a [`Demand`].
-const DEMAND_CONNECTIONS: u32 = 50;
+/// The size and number of keys in a [`WriteWorkload`], as in etcdctl.
+const WORKLOAD_KEY_BYTES: usize = 256;
+const WORKLOAD_KEYS: u64 = 1_000_000;
+const WORKLOAD_VALUE_BYTES: usize = 1_024;
+/// Connections of a [`WriteWorkload`].
+const WORKLOAD_CONNECTIONS: u32 = 50;
 
 /// Runs a load, with progress on a terminal.
-pub(crate) async fn perform(global: &Global, demand: &Demand) -> Result<Performance, Failure> {
-    let keys = Keys::new(&demand.prefix, DEMAND_KEY_SIZE, DEMAND_KEYS)
+pub(crate) async fn run_workload(
+    global: &Global,
+    workload: &WriteWorkload,
+) -> Result<Performance, Failure> {
+    let keys = KeyGenerator::new(&workload.prefix, WORKLOAD_KEY_BYTES, WORKLOAD_KEYS)
         .ok_or_else(|| Failure::usage("the prefix is too long", "choose a shorter --prefix"))?;
-    let connections = connect(global, demand.clients.min(DEMAND_CONNECTIONS)).await?;
-    let total = demand.rate * demand.duration.as_secs().max(1);
-    let plan = Arc::new(Plan {
+    let connections = connect(global, workload.clients.min(WORKLOAD_CONNECTIONS)).await?;
+
+    let total = workload.rate * workload.duration.as_secs().max(1);
+    let plan = Arc::new(LoadPlan {
         writes_per_10_000: 10_000,
         serializable: false,
         keys,
-        values: Values::new(DEMAND_VALUE_SIZE),
+        values: ValueGenerator::new(WORKLOAD_VALUE_BYTES),
         request_timeout: global.command_timeout,
-        pace: Pace::start(total, Some(demand.duration), Some(demand.rate)),
+        pacer: Pacer::start(total, Some(workload.duration), Some(workload.rate)),
         order: KeyOrder::Random,
-        write: Write::Put,
+        write_mode: WriteMode::Put,
         auth: Auth::new(global.config().credentials),
     });
-    let bar = bar("check", Some(total));
-    let (elapsed, results) = run_clients(&plan, &connections, demand.clients, bar).await;
+
+    let bar = progress_bar("check", Some(total));
+    let (elapsed, results) = run_clients(&plan, &connections, workload.clients, bar).await;
+
     let writes = &results.writes;
     Ok(Performance {
-        writes_per_s: writes.histogram.len() as f64 / elapsed.max(demand.duration).as_secs_f64(),
-        slowest: Duration::from_micros(writes.max_us),
-        deviation: Duration::from_secs_f64(writes.histogram.stdev() / 1e6),
+        writes_per_s: writes.histogram.len() as f64 / elapsed.max(workload.duration).as_secs_f64(),
+        max_latency: Duration::from_micros(writes.max_us),
+        latency_stddev: Duration::from_secs_f64(writes.histogram.stdev() / 1e6),
         errors: results.errors.values().sum(),
     })
 }
 
-fn keys(args: &BenchArgs) -> Result<Keys, Failure> {
-    Keys::new(&args.prefix, args.key_size as usize, args.key_count).ok_or_else(|| {
-        let what = format!(
+fn key_generator(args: &BenchArgs) -> Result<KeyGenerator, Failure> {
+    KeyGenerator::new(&args.prefix, args.key_size as usize, args.key_count).ok_or_else(|| {
+        let message = format!(
             "a key of {} bytes is too short for the prefix and {} different numbers",
             args.key_size, args.key_count
         );
         Failure::usage(
-            what,
+            message,
             "make --key-size larger, or --prefix or --key-count smaller",
         )
     })
@@ -257,16 +282,17 @@ fn keys(args: &BenchArgs) -> Result<Keys, Failure> {
 pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
     let dialer = Dialer::new(&global.config())?.with_options(global.transport.options());
     let mut connections = Vec::new();
-    for text in global.endpoints.iter().cycle().take(count as usize) {
-        let connection = Connection::new(Endpoint::parse(text)?, &dialer);
+    for endpoint in global.endpoints.iter().cycle().take(count as usize) {
+        let connection = Connection::new(Endpoint::parse(endpoint)?, &dialer);
         if let Err(error) = connection.channel().await {
             return Err(Error::NoQuorum {
-                message: format!("{text}: {error}"),
+                message: format!("{endpoint}: {error}"),
             }
             .into());
         }
         connections.push(Arc::new(connection));
     }
+
     if connections.is_empty() {
         return Err(Failure::usage(
             "no endpoint given",
@@ -277,52 +303,53 @@ pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Conne
 }
 
 async fn run_clients(
-    plan: &Arc<Plan>,
+    plan: &Arc<LoadPlan>,
     connections: &[Arc<Connection>],
     clients: u32,
     bar: ProgressBar,
-) -> (Duration, Results) {
-    let done = Arc::new(AtomicU64::new(0));
-    let client =
-        |connection: &Arc<Connection>| load::client(plan.clone(), connection.clone(), done.clone());
+) -> (Duration, LoadResults) {
+    let completed = Arc::new(AtomicU64::new(0));
     let running = connections
         .iter()
         .cycle()
         .take(clients as usize)
-        .map(client);
-    collect(running, &done, bar).await
+        .map(|connection| load::run_client(plan.clone(), connection.clone(), completed.clone()));
+    join_clients(running, &completed, bar).await
 }
 
-/// Runs clients, and shows how many requests they have `done`.
-pub(super) async fn collect(
-    clients: impl Iterator<Item: Future<Output = Results> + Send + 'static>,
-    done: &AtomicU64,
+/// Runs clients, and shows how many requests they have `completed`.
+pub(super) async fn join_clients(
+    clients: impl Iterator<Item: Future<Output = LoadResults> + Send + 'static>,
+    completed: &AtomicU64,
     bar: ProgressBar,
-) -> (Duration, Results) {
+) -> (Duration, LoadResults) {
     let started = Instant::now();
-    let mut running: JoinSet<Results> = clients.collect();
-    let mut results = Results::new();
+    let mut running: JoinSet<LoadResults> = clients.collect();
+
+    let mut results = LoadResults::new();
     let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
         tokio::select! {
             joined = running.join_next() => match joined {
-                Some(Ok(one)) => results.merge(&one),
+                Some(Ok(client_results)) => results.merge(&client_results),
                 // A panic is a bug in this program and must not look like a result.
                 Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
                 None => break,
             },
-            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(done.load(Ordering::Relaxed)),
+            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(completed.load(Ordering::Relaxed)),
         }
     }
+
     bar.finish_and_clear();
     (started.elapsed(), results)
 }
 
 /// Shows a progress bar, but only on a terminal.
-pub(super) fn bar(name: &'static str, total: Option<u64>) -> ProgressBar {
+pub(super) fn progress_bar(name: &'static str, total: Option<u64>) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
+
     let (bar, template) = match total {
         Some(total) => (
             ProgressBar::new(total),
@@ -333,6 +360,7 @@ pub(super) fn bar(name: &'static str, total: Option<u64>) -> ProgressBar {
             "{msg} {spinner} {pos}  {per_sec}  {elapsed}",
         ),
     };
+
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
@@ -342,9 +370,9 @@ pub(super) fn bar(name: &'static str, total: Option<u64>) -> ProgressBar {
 
 /// Deletes `count` keys that the load has written, starting with this number. Their prefix may also
 /// be that of real data.
-pub(super) async fn clean(
+pub(super) async fn delete_keys(
     global: &Global,
-    keys: &Keys,
+    keys: &KeyGenerator,
     first: u64,
     count: u64,
 ) -> Result<(), Failure> {

@@ -3,46 +3,51 @@ use std::collections::BTreeSet;
 use super::*;
 
 /// What [`Args`] can express, with every one of its commands.
-const RELEASED: &str = "\
+const RELEASED_COMMANDS: &str = "\
     get k --rev 7 --prefix; put k v --lease 1f; ls p; del a z --prev-kv; txn -i; compact 5 --physical; status --cluster; top; \
     endpoint status; endpoint health --cluster; endpoint hashkv; endpoint hashkv --rev 3; watch k --rev 2 -- true; lease grant 5; \
     lock l; elect e v; member list; member remove 1f; cluster autopilot; move-leader 1f; defrag; alarm list; user list; role list; auth status; \
     check perf; repl; snapshot save f; migrate --from a:1; recover x; bench put; version; completion bash";
 
-const ADDED: &str = "\
+/// Commands and flags that [`Args`] cannot express.
+const NEWER_COMMANDS: &str = "\
     del a --dry-run; put a b --ttl 5s; get k --at 10m; watch k --rev 10m; compact 1h; endpoint hashkv --rev 1h; history k; undo 3; \
     get k --hex; get k --stream; get k --min-mod-rev 2; del a z --range; member list --consistency s; get k --max-recv-bytes 9; \
     status --report f; archive list folder; standby promote; edit k; get k --raw; put k --file f; \
     put k v --if-absent; put k v --if-revision 2; del k --yes; member remove n1; move-leader n1";
 
-fn words(line: &str) -> Vec<OsString> {
+fn argv(line: &str) -> Vec<OsString> {
     let line = format!("q --endpoints a:1 -w json {line}");
     line.split_whitespace().map(OsString::from).collect()
 }
 
 #[track_caller]
 fn assert_runs_as(released: CommandLine, line: &str) {
-    let own = Cli::read("q", "1", &words(line)).unwrap();
-    assert_eq!(format!("{:?}", released.into_cli()), format!("{own:?}"));
+    let expected = Cli::read("q", "1", &argv(line)).unwrap();
+    assert_eq!(
+        format!("{:?}", released.into_cli()),
+        format!("{expected:?}")
+    );
 }
 
 #[test]
 fn released_commands_are_the_same_through_every_parser() {
-    for line in RELEASED
+    for line in RELEASED_COMMANDS
         .split("; ")
         .chain(["", "--data-dir d snapshot restore f"])
     {
-        let args = CommandLine::Args(parse("q", &words(line)).expect(line));
-        let parsed = CommandLine::parse("q", &words(line)).unwrap();
+        let args = CommandLine::Args(parse("q", &argv(line)).expect(line));
+        let parsed = CommandLine::parse("q", &argv(line)).unwrap();
         assert_eq!(format!("{parsed:?}"), format!("{args:?}"));
         assert_runs_as(args, line);
     }
-    let tried: BTreeSet<_> = RELEASED
+
+    let tested_commands: BTreeSet<_> = RELEASED_COMMANDS
         .split("; ")
         .filter_map(|line| line.split(' ').next())
         .collect();
     assert_eq!(
-        tried,
+        tested_commands,
         command("q")
             .get_subcommands()
             .map(clap::Command::get_name)
@@ -51,10 +56,10 @@ fn released_commands_are_the_same_through_every_parser() {
 }
 
 #[test]
-fn args_never_drop_a_flag_that_they_cannot_hold() {
-    for line in ADDED.split("; ") {
-        assert!(parse("q", &words(line)).is_err(), "{line}");
-        let parsed = CommandLine::parse("q", &words(line)).expect(line);
+fn released_parser_rejects_newer_flags() {
+    for line in NEWER_COMMANDS.split("; ") {
+        assert!(parse("q", &argv(line)).is_err(), "{line}");
+        let parsed = CommandLine::parse("q", &argv(line)).expect(line);
         assert!(matches!(parsed, CommandLine::Other(..)), "{line}");
         assert_runs_as(parsed, line);
     }
@@ -62,25 +67,26 @@ fn args_never_drop_a_flag_that_they_cannot_hold() {
 
 #[test]
 fn bench_kube_keeps_its_variant() {
-    let parsed = CommandLine::parse("q", &words("bench kube")).unwrap();
+    let parsed = CommandLine::parse("q", &argv("bench kube")).unwrap();
     assert!(matches!(parsed, CommandLine::BenchKube(..)));
     assert_runs_as(parsed, "bench kube");
 }
 
 #[test]
 fn global_flags_can_be_changed_after_parsing() {
-    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse("q", &words("undo 3"))
-    else {
+    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse("q", &argv("undo 3")) else {
         panic!("Args has no undo");
     };
+
     global.user = Some("alice".to_owned());
     assert_runs_as(CommandLine::Other(global, other), "undo 3 --user alice");
 }
 
 #[tokio::test]
 async fn released_functions_return_the_exit_codes() {
-    let mut args = parse("q", &words("get k --print-value-only")).unwrap();
+    let mut args = parse("q", &argv("get k --print-value-only")).unwrap();
     assert_eq!(run(args.clone()).await, Exit::Usage.into());
+
     assert!(client(&mut args.global).is_ok());
     args.global.endpoints = vec!["a:port".to_owned()];
     assert_eq!(client(&mut args.global).err(), Some(Exit::Usage));

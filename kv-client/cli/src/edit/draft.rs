@@ -28,7 +28,7 @@ pub(super) struct Draft {
 impl Draft {
     pub(super) fn create(key: &[u8], value: &[u8]) -> Result<Draft, Failure> {
         let parent = std::env::temp_dir();
-        let failed = |error: io::Error| {
+        let to_failure = |error: io::Error| {
             Failure::new(
                 Exit::Other,
                 format!("cannot create a file in {}: {error}", parent.display()),
@@ -37,7 +37,10 @@ impl Draft {
         };
 
         let dir = parent.join(format!("quorate-edit-{:016x}", rand::random::<u64>()));
-        DirBuilder::new().mode(0o700).create(&dir).map_err(failed)?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&dir)
+            .map_err(to_failure)?;
 
         let draft = Draft {
             file: dir.join(file_name(key)),
@@ -50,7 +53,7 @@ impl Draft {
             .open(&draft.file);
         if let Err(error) = file.and_then(|mut file| file.write_all(value)) {
             draft.remove();
-            return Err(failed(error));
+            return Err(to_failure(error));
         }
         Ok(draft)
     }
@@ -62,7 +65,7 @@ impl Draft {
     /// Returns the edited value. The file then has exactly these bytes, so that `put --file` stores
     /// the same.
     pub(super) fn finish(&self, original: &[u8]) -> Result<Bytes, Failure> {
-        let failed = |error: io::Error| {
+        let to_failure = |error: io::Error| {
             Failure::new(
                 Exit::Other,
                 format!(
@@ -73,14 +76,14 @@ impl Draft {
             )
         };
 
-        let saved = kv_input::read(&self.file, INPUT_BYTES_MAX).map_err(failed)?;
+        let saved = kv_input::read(&self.file, INPUT_BYTES_MAX).map_err(to_failure)?;
         let value = without_added_newline(&saved, original);
         if value.len() < saved.len() {
             let file = File::options()
                 .write(true)
                 .open(&self.file)
-                .map_err(failed)?;
-            file.set_len(value.len() as u64).map_err(failed)?;
+                .map_err(to_failure)?;
+            file.set_len(value.len() as u64).map_err(to_failure)?;
         }
         Ok(Bytes::copy_from_slice(value))
     }
@@ -104,11 +107,11 @@ impl Draft {
 /// Ends like the key, because editors choose the syntax by the extension.
 fn file_name(key: &[u8]) -> String {
     let tail = &key[key.len().saturating_sub(NAME_TAIL_BYTES)..];
-    let safe = |byte: &u8| match char::from(*byte) {
+    let safe_chars = tail.iter().map(|byte| match char::from(*byte) {
         c if c.is_ascii_alphanumeric() || c == '.' => c,
         _ => '-',
-    };
-    format!("key-{}", tail.iter().map(safe).collect::<String>())
+    });
+    format!("key-{}", safe_chars.collect::<String>())
 }
 
 /// Most editors end the last line, which would turn `blue` into `blue\n`.
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stays_in_its_directory_and_keeps_the_extension() {
+    fn file_name_is_sanitized_and_keeps_extension() {
         assert_eq!(file_name(b"../a b\xff.yaml"), "key-..-a-b-.yaml");
     }
 }

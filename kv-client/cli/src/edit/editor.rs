@@ -13,8 +13,8 @@ use crate::{
 };
 
 /// A shell's exit codes for a command that is not executable, or not found.
-const NOT_STARTED: [u8; 2] = [126, 127];
-const SET_EDITOR: &str =
+const LAUNCH_FAILURE_CODES: [u8; 2] = [126, 127];
+const SET_EDITOR_HINT: &str =
     "nothing was changed; set VISUAL or EDITOR to an editor, such as nano or 'code --wait'";
 
 /// A shell command that edits the file whose name is appended, as in Git.
@@ -32,7 +32,7 @@ impl Editor {
             None if std::io::stdin().is_terminal() => Ok(Editor("vi".to_owned())),
             None => Err(Failure::usage(
                 "no editor is set, and there is no terminal for vi",
-                SET_EDITOR,
+                SET_EDITOR_HINT,
             )),
         }
     }
@@ -57,9 +57,9 @@ impl Editor {
         );
         match shell.run_until_asked([], interrupts, false).await? {
             0 => Ok(()),
-            code if NOT_STARTED.contains(&code) => Err(Failure::usage(
+            code if LAUNCH_FAILURE_CODES.contains(&code) => Err(Failure::usage(
                 format!("the editor `{command}` cannot be run"),
-                SET_EDITOR,
+                SET_EDITOR_HINT,
             )),
             code => Err(Failure::new(
                 Exit::Other,

@@ -26,9 +26,11 @@ pub(crate) fn remove(flag: Arg) -> Arg {
 }
 
 /// Turns the aliases into a separate flag. The result is for listing flags, not for parsing them.
-pub(crate) fn separate(command: Command) -> Command {
-    let has_aliases = |flag: &&Arg| flag.get_id() == WRITE_OUT && flag.get_all_aliases().is_some();
-    let Some(write_out) = command.get_arguments().find(has_aliases).cloned() else {
+pub(crate) fn split_into_flag(command: Command) -> Command {
+    let write_out = command
+        .get_arguments()
+        .find(|flag| flag.get_id() == WRITE_OUT && flag.get_all_aliases().is_some());
+    let Some(write_out) = write_out.cloned() else {
         return command;
     };
 
@@ -44,7 +46,7 @@ mod tests {
 
     use crate::{WriteOut, args::Cli};
 
-    fn format_of(line: &str) -> Result<Option<WriteOut>, clap::Error> {
+    fn parse_format(line: &str) -> Result<Option<WriteOut>, clap::Error> {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
         Ok(Cli::read(words[0].to_str().unwrap(), "1", &words)?
             .global
@@ -52,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_works_anywhere_except_in_etcdctl() {
+    fn aliases_are_accepted_in_any_position_except_by_etcdctl() {
         for flag in [
             "-o json",
             "-ojson",
@@ -62,22 +64,22 @@ mod tests {
         ] {
             for line in [format!("{flag} get k"), format!("member list {flag}")] {
                 assert_eq!(
-                    format_of(&format!("kv-client {line}")).unwrap(),
+                    parse_format(&format!("kv-client {line}")).unwrap(),
                     Some(WriteOut::Json)
                 );
-                assert!(format_of(&format!("etcdctl {line}")).is_err(), "{line}");
+                assert!(parse_format(&format!("etcdctl {line}")).is_err(), "{line}");
             }
         }
     }
 
     #[test]
-    fn values_and_other_programs_keep_their_words() {
+    fn aliases_are_not_parsed_in_values_or_child_commands() {
         for line in [
             "q lock l kubectl get pods -o json",
             "q watch k -- curl -o json",
             "q put k -- -ojson",
         ] {
-            assert_eq!(format_of(line).unwrap(), None, "{line}");
+            assert_eq!(parse_format(line).unwrap(), None, "{line}");
         }
     }
 }

@@ -14,7 +14,7 @@ pub fn completion(shell: Shell, command: Command) -> Vec<u8> {
         Shell::Bash => bash_script(command, &name),
         // The script skips flags to find the subcommand, but does not recognize their aliases
         // there.
-        Shell::Fish => generate(shell, output_alias::separate(command), &name),
+        Shell::Fish => generate(shell, output_alias::split_into_flag(command), &name),
         Shell::Zsh => generate(shell, with_escaped_colons(command), &name),
         _ => generate(shell, command, &name),
     }
@@ -35,16 +35,19 @@ fn bash_script(command: Command, name: &str) -> Vec<u8> {
 
 /// clap_complete does not escape value names, so zsh would take `HOST:PORT` for two values.
 fn with_escaped_colons(command: Command) -> Command {
-    let escape = |flag: Arg| match flag.get_value_names() {
+    command
+        .mut_args(escape_value_name)
+        .mut_subcommands(with_escaped_colons)
+}
+
+fn escape_value_name(flag: Arg) -> Arg {
+    match flag.get_value_names() {
         Some([name]) => {
             let escaped = name.replace(':', r"\:");
             flag.value_name(escaped)
         }
         _ => flag,
-    };
-    command
-        .mut_args(escape)
-        .mut_subcommands(with_escaped_colons)
+    }
 }
 
 fn generate(shell: Shell, mut command: Command, name: &str) -> Vec<u8> {

@@ -7,7 +7,7 @@
 
 use clap::{Arg, Command, builder::Resettable::Reset};
 
-use super::{EXAMPLES, EXIT_CODES, EXIT_CODES_SHORT, OUTPUT, of_program};
+use super::{EXAMPLES, EXIT_CODES, EXIT_CODES_SHORT, OUTPUT_FORMATS, replace_program_name};
 use crate::{args::Cli, global::output_alias};
 
 const PROGRAM_FOOTER: &str = "\
@@ -28,7 +28,7 @@ pub fn with_concise_help(program: Command) -> Command {
     let name = program.get_name().to_owned();
     let is_client = has_client_options(&program);
 
-    let footer = of_program(COMMAND_FOOTER, &name);
+    let footer = replace_program_name(COMMAND_FOOTER, &name);
     let program = program.after_long_help(Reset).mut_subcommands(|command| {
         if is_client || has_client_options(&command) {
             shorten_command(command, &footer)
@@ -37,16 +37,16 @@ pub fn with_concise_help(program: Command) -> Command {
         }
     });
 
-    let end = of_program(&format!("{EXAMPLES}\n\n{PROGRAM_FOOTER}"), &name);
+    let after_help = replace_program_name(&format!("{EXAMPLES}\n\n{PROGRAM_FOOTER}"), &name);
     if !is_client {
-        return program.after_help(end);
+        return program.after_help(after_help);
     }
 
-    let options = global_options(&program);
+    let options = render_global_options(&program);
     program
         .mut_args(shorten_option)
         .override_usage(format!("{name} [OPTIONS] [COMMAND]"))
-        .after_help(format!("{options}\n{end}"))
+        .after_help(format!("{options}\n{after_help}"))
 }
 
 /// The answer to `help options`. Like all of clap's help, it is returned as an error.
@@ -54,7 +54,7 @@ pub(super) fn options_help(program: &str) -> Option<clap::Error> {
     Command::new("options")
         .args(Cli::parser(program).get_arguments())
         .override_usage(format!("{program} [OPTIONS] COMMAND [OPTIONS]"))
-        .after_help(format!("{EXIT_CODES}\n\n{OUTPUT}"))
+        .after_help(format!("{EXIT_CODES}\n\n{OUTPUT_FORMATS}"))
         .try_get_matches_from([program, "--help"])
         .err()
 }
@@ -66,19 +66,20 @@ fn has_client_options(command: &Command) -> bool {
 }
 
 /// The section that lists the global options.
-fn global_options(program: &Command) -> String {
-    let row = |option: &Arg| {
+fn render_global_options(program: &Command) -> String {
+    let rows = program.get_arguments().map(|option| {
         option
             .clone()
             .hide_short_help(false)
             .hide_env(true)
             .hide_possible_values(option.get_action().takes_values())
-    };
+    });
+
     let section = Command::new("section")
-        .args(program.get_arguments().map(row))
+        .args(rows)
         .disable_help_flag(true)
         .help_template("{all-args}");
-    output_alias::separate(section)
+    output_alias::split_into_flag(section)
         .render_help()
         .ansi()
         .to_string()
@@ -94,9 +95,9 @@ fn shorten_command(mut command: Command, footer: &str) -> Command {
     }
 
     if let Some(notes) = command.get_after_help().map(ToString::to_string) {
-        let own_notes = notes.trim_end_matches(EXIT_CODES_SHORT).trim_end();
-        let end = format!("{own_notes}\n\n{footer}");
-        command = command.after_help(end.trim_start_matches('\n').to_owned());
+        let command_notes = notes.trim_end_matches(EXIT_CODES_SHORT).trim_end();
+        let after_help = format!("{command_notes}\n\n{footer}");
+        command = command.after_help(after_help.trim_start_matches('\n').to_owned());
     }
 
     command
@@ -130,6 +131,7 @@ fn shorten_option(option: Arg) -> Arg {
         let description = value.get_help().cloned().unwrap_or_default();
         help += &format!("\n  {}: {description}", value.get_name());
     }
+
     option
         .help(help)
         .hide_possible_values(true)

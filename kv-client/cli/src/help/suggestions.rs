@@ -5,7 +5,7 @@
 //! command that means the same.
 
 mod danger;
-mod habits;
+mod synonyms;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,7 @@ use super::concise::options_help;
 /// program's name. Also answers `help options`, which is an unknown command to clap.
 #[must_use]
 pub fn with_safe_suggestions(mut error: Error, program: &Command, words: &[OsString]) -> Error {
-    let selected = Selected::find(program, words);
+    let selected = SelectedCommand::find(program, words);
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             let typed = error
@@ -43,7 +43,7 @@ pub fn with_safe_suggestions(mut error: Error, program: &Command, words: &[OsStr
 }
 
 /// The innermost command that an invalid command line names.
-struct Selected<'a> {
+struct SelectedCommand<'a> {
     program: &'a Command,
     command: &'a Command,
     /// The names that lead to the command, such as `member add`.
@@ -52,9 +52,9 @@ struct Selected<'a> {
     wants_help: bool,
 }
 
-impl<'a> Selected<'a> {
-    fn find(program: &'a Command, words: &[OsString]) -> Selected<'a> {
-        let mut selected = Selected {
+impl<'a> SelectedCommand<'a> {
+    fn find(program: &'a Command, words: &[OsString]) -> SelectedCommand<'a> {
+        let mut selected = SelectedCommand {
             program,
             command: program,
             path: Vec::new(),
@@ -110,7 +110,7 @@ fn takes_next_word(flag: &Arg, word: &str) -> bool {
     is_named && flag.get_action().takes_values() && !flag.is_require_equals_set()
 }
 
-fn suggest_command(error: &mut Error, selected: &Selected<'_>, typed: &str) {
+fn suggest_command(error: &mut Error, selected: &SelectedCommand<'_>, typed: &str) {
     error.remove(ContextKind::Suggested);
     // clap sorts them by ascending similarity.
     let similar = match error.remove(ContextKind::SuggestedSubcommand) {
@@ -119,9 +119,9 @@ fn suggest_command(error: &mut Error, selected: &Selected<'_>, typed: &str) {
     };
 
     // `put` overwrites a key, but is too common to leave its typos without a pointer.
-    let closest = misspelled(selected.command, typed);
+    let closest = closest_subcommand(selected.command, typed);
     let word = closest.filter(|name| *name == "put").unwrap_or(typed);
-    if let Some((path, command)) = habits::meant(selected.command, word) {
+    if let Some((path, command)) = synonyms::find_equivalent(selected.command, word) {
         let about = command.get_about().cloned().unwrap_or_default();
         let tip = format!("see '{} {path} --help': {about}", selected.full_name());
         error.insert(
@@ -143,7 +143,7 @@ fn suggest_command(error: &mut Error, selected: &Selected<'_>, typed: &str) {
 
 /// The subcommand that `typed` is very close to. clap misses swapped letters in short names, as in
 /// `gte`.
-fn misspelled<'a>(parent: &'a Command, typed: &str) -> Option<&'a str> {
+fn closest_subcommand<'a>(parent: &'a Command, typed: &str) -> Option<&'a str> {
     let sorted_letters = |word: &str| {
         let mut letters: Vec<_> = word.chars().collect();
         letters.sort_unstable();
@@ -161,7 +161,7 @@ fn misspelled<'a>(parent: &'a Command, typed: &str) -> Option<&'a str> {
         .or_else(|| settings::similar(typed, names()))
 }
 
-fn remove_dangerous_flags(error: &mut Error, selected: &Selected<'_>) {
+fn remove_dangerous_flags(error: &mut Error, selected: &SelectedCommand<'_>) {
     let is_dangerous = |flag: &str| {
         danger::is_dangerous_flag(flag) || (danger::selects_more_keys(flag) && !selected.is_safe())
     };

@@ -17,9 +17,9 @@ use super::is_compacted;
 use crate::{Exit, Failure, Global, snapshot};
 
 /// Leases whose TTLs are requested at the same time.
-const LEASES_MAX: usize = 64;
+const CONCURRENT_TTL_REQUESTS_MAX: usize = 64;
 
-pub(super) struct Source {
+pub(super) struct SourceCluster {
     client: Client,
     config: Config,
     cluster_id: u64,
@@ -29,27 +29,28 @@ pub(super) struct Source {
     ttls_s: BTreeMap<i64, i64>,
 }
 
-impl Source {
+impl SourceCluster {
     pub(super) async fn connect(
         global: &Global,
-        from: &[String],
+        endpoints: &[String],
         user: Option<&str>,
-    ) -> Result<Source, Failure> {
+    ) -> Result<SourceCluster, Failure> {
         let config = global.config();
         let config = Config {
-            endpoints: from.to_vec(),
+            endpoints: endpoints.to_vec(),
             credentials: user
                 .map(|user| Credentials::new(user, None))
                 .or(config.credentials.clone()),
             ..config
         };
+
         let client = global.connect(config.clone())?;
-        let listed = client.member_list(true).await.map_err(of_etcd)?;
-        Ok(Source {
+        let response = client.member_list(true).await.map_err(source_failure)?;
+        Ok(SourceCluster {
             client,
             config,
-            cluster_id: listed.header.map_or(0, |header| header.cluster_id),
-            member_id: listed.members.first().map_or(0, |member| member.id),
+            cluster_id: response.header.map_or(0, |header| header.cluster_id),
+            member_id: response.members.first().map_or(0, |member| member.id),
             ttls_s: BTreeMap::new(),
         })
     }
@@ -75,7 +76,7 @@ impl Source {
 
     /// Saves a backup to an open file. `path` is only for error messages.
     pub(super) async fn save_backup(&self, file: &File, path: &Path) -> Result<(), Failure> {
-        let mut failed = None;
+        let mut last_failure = None;
         for endpoint in &self.config.endpoints {
             match snapshot::download(
                 &self.client,
@@ -88,12 +89,14 @@ impl Source {
             {
                 Ok(()) => return Ok(()),
                 // Another member may respond. The file may contain a part of the backup.
-                Err(failure) => failed = Some(failure),
+                Err(failure) => last_failure = Some(failure),
             }
-            let emptied = file.set_len(0).and_then(|()| (&*file).rewind());
-            emptied.map_err(|error| snapshot::unwritable(path, &error))?;
+
+            let truncated = file.set_len(0).and_then(|()| (&*file).rewind());
+            truncated.map_err(|error| snapshot::unwritable(path, &error))?;
         }
-        failed.map_or(Ok(()), Err)
+
+        last_failure.map_or(Ok(()), Err)
     }
 
     /// Watches all keys.
@@ -108,10 +111,13 @@ impl Source {
     }
 
     /// The compacted revision, if it is later than a known one.
-    pub(super) async fn compacted_after(&self, known: i64) -> Result<Option<i64>, Failure> {
+    pub(super) async fn compacted_after(
+        &self,
+        known_revision: i64,
+    ) -> Result<Option<i64>, Failure> {
         let read = RangeRequest {
             key: "\0".into(),
-            revision: known.max(1),
+            revision: known_revision.max(1),
             count_only: true,
             ..RangeRequest::default()
         };
@@ -120,16 +126,18 @@ impl Source {
             Err(error) => return Err(error.into()),
             Ok(_) => return Ok(None),
         }
+
         // Only the error of a watch contains the revision.
         let watch = WatchCreateRequest {
             key: "\0".into(),
-            start_revision: known.max(1),
+            start_revision: known_revision.max(1),
             ..WatchCreateRequest::default()
         };
         let first = match self.client.watch(watch).await {
             Ok(watch) => std::pin::pin!(watch.into_stream()).next().await,
             Err(error) => Some(Err(error)),
         };
+
         match first {
             Some(Err(Error::Compacted { revision })) => Ok(Some(revision)),
             Some(Err(error)) => Err(error.into()),
@@ -138,32 +146,38 @@ impl Source {
     }
 
     /// The TTLs of all leases, by ID.
-    pub(super) async fn leases(&mut self) -> Result<BTreeMap<i64, i64>, Failure> {
-        let listed = self.client.lease_leases().await?.leases;
-        let ids: Vec<i64> = listed.iter().map(|lease| lease.id).collect();
-        let unknown: Vec<i64> = ids
+    pub(super) async fn lease_ttls(&mut self) -> Result<BTreeMap<i64, i64>, Failure> {
+        let leases = self.client.lease_leases().await?.leases;
+        let ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
+        let uncached_ids: Vec<i64> = ids
             .iter()
             .copied()
             .filter(|id| !self.ttls_s.contains_key(id))
             .collect();
+
         let client = &self.client;
-        let asked = stream::iter(unknown).map(|id| async move {
+        let requests = stream::iter(uncached_ids).map(|id| async move {
             let lease = client.lease_time_to_live(id, false).await?;
             Ok::<_, Error>((id, lease.granted_ttl))
         });
-        let found: Vec<(i64, i64)> = asked.buffer_unordered(LEASES_MAX).try_collect().await?;
+        let fetched_ttls: Vec<(i64, i64)> = requests
+            .buffer_unordered(CONCURRENT_TTL_REQUESTS_MAX)
+            .try_collect()
+            .await?;
+
         // A lease that has ended since has no TTL.
         self.ttls_s
-            .extend(found.into_iter().filter(|(_, ttl_s)| *ttl_s > 0));
-        let known = ids
+            .extend(fetched_ttls.into_iter().filter(|(_, ttl_s)| *ttl_s > 0));
+
+        let ttls = ids
             .into_iter()
             .filter_map(|id| Some((id, *self.ttls_s.get(&id)?)));
-        Ok(known.collect())
+        Ok(ttls.collect())
     }
 
     /// Whether authentication is enabled, and the revision of users and roles; `None` before etcd
     /// 3.5, which does not tell.
-    pub(super) async fn auth(&self) -> Result<Option<(bool, u64)>, Failure> {
+    pub(super) async fn auth_status(&self) -> Result<Option<(bool, u64)>, Failure> {
         match self.client.auth_status().await {
             Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
             Err(Error::Rejected {
@@ -176,10 +190,11 @@ impl Source {
 
     /// Rejects a cluster with alarms, unless an interrupted cutover may have raised them.
     pub(super) async fn check_alarms(&self, has_cutover: bool) -> Result<(), Failure> {
-        let listed = self.client.alarm(AlarmRequest::default()).await?;
-        if listed.alarms.is_empty() || has_cutover {
+        let response = self.client.alarm(AlarmRequest::default()).await?;
+        if response.alarms.is_empty() || has_cutover {
             return Ok(());
         }
+
         Err(Failure::new(
             Exit::Other,
             "etcd has raised alarms, so it may not work correctly",
@@ -201,21 +216,21 @@ impl Source {
 
     /// Whether etcd still rejects writes, and this is its last revision.
     pub(super) async fn is_stopped_at(&self, revision: i64) -> Result<bool, Failure> {
-        let raised = self.client.alarm(AlarmRequest::default()).await?.alarms;
-        let is_stopped = raised
+        let alarms = self.client.alarm(AlarmRequest::default()).await?.alarms;
+        let is_stopped = alarms
             .iter()
-            .any(|raised| raised.alarm() == AlarmType::Corrupt);
+            .any(|alarm| alarm.alarm() == AlarmType::Corrupt);
         Ok(is_stopped && self.revision().await? == revision)
     }
 
-    /// Undoes [`Source::stop_writes`].
-    pub(super) async fn accept_writes(&self) -> Result<(), Failure> {
+    /// Undoes [`SourceCluster::stop_writes`].
+    pub(super) async fn resume_writes(&self) -> Result<(), Failure> {
         for alarm in [AlarmType::Corrupt, AlarmType::Nospace] {
             let cleared = self.change_alarm(AlarmAction::Deactivate, alarm).await;
             cleared.map_err(|failure| Failure {
-                what: format!(
+                message: format!(
                     "the cutover has failed, and etcd may still reject writes: {}",
-                    failure.what
+                    failure.message
                 ),
                 hint: "run `etcdctl alarm disarm` if it does".to_owned(),
                 ..failure
@@ -230,34 +245,36 @@ impl Source {
             member_id: self.member_id,
             alarm: alarm.into(),
         };
+
         match self.client.alarm(request).await {
             // The request is idempotent, so retry it. If the retry fails, the first attempt may
             // still have been executed.
             Err(unknown @ Error::OutcomeUnknown { .. }) => {
                 self.client.alarm(request).await.or(Err(unknown))?
             }
-            done => done?,
+            result => result?,
         };
         Ok(())
     }
 }
 
-fn of_etcd(error: Error) -> Failure {
+fn source_failure(error: Error) -> Failure {
     let failure = Failure::from(error);
     Failure {
-        what: format!("etcd: {}", failure.what),
+        message: format!("etcd: {}", failure.message),
         ..failure
     }
 }
 
 /// The record of an event, at its revision. `last` is the place of the record before it.
-pub(super) fn record(event: Event, last: Option<Revision>) -> Option<(Revision, Record)> {
+pub(super) fn event_to_record(event: Event, last: Option<Revision>) -> Option<(Revision, Record)> {
     let is_put = event.r#type() == EventType::Put;
     let kv = event.kv?;
     let main = kv.mod_revision;
     let sub = last
         .filter(|last| last.main == main)
         .map_or(0, |last| last.sub + 1);
+
     let record = if is_put {
         Record::Put(KeyValue {
             key: kv.key,

@@ -76,7 +76,7 @@ fn a_range() {
     | base64:/w== | base64:AAE= | 3       | 2          | 7           | 1234abcd |
     +-------------+-------------+---------+------------+-------------+----------+
     "###);
-    insta::assert_snapshot!(json::line(&json::range(&answer)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"kvs":[{"key":"Z3LDvMOfZQ==","create_revision":2,"mod_revision":7,"version":3,"value":"dHdvCmxpbmVz"},{"key":"/w==","create_revision":2,"mod_revision":7,"version":3,"value":"AAE=","lease":305441741}],"more":true,"count":9}"###);
+    insta::assert_snapshot!(json::to_line(&json::range(&answer)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"kvs":[{"key":"Z3LDvMOfZQ==","create_revision":2,"mod_revision":7,"version":3,"value":"dHdvCmxpbmVz"},{"key":"/w==","create_revision":2,"mod_revision":7,"version":3,"value":"AAE=","lease":305441741}],"more":true,"count":9}"###);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_txn() {
         succeeded: false,
         responses,
     };
-    insta::assert_snapshot!(json::line(&json::txn(&answer)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"responses":[{"Response":{"response_put":{"header":{}}}}]}"###);
+    insta::assert_snapshot!(json::to_line(&json::txn(&answer)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"responses":[{"Response":{"response_put":{"header":{}}}}]}"###);
 }
 
 #[test]
@@ -152,5 +152,5 @@ fn a_status_with_a_node_down() {
         .iter()
         .map(|(endpoint, answer)| json::status(endpoint, answer))
         .collect();
-    insta::assert_snapshot!(json::line(&both), @r###"[{"Endpoint":"127.0.0.1:1","Status":{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"version":"3.5.13","dbSize":20480,"leader":26,"raftIndex":12,"raftTerm":2,"raftAppliedIndex":11}},{"Endpoint":"127.0.0.1:2","Error":"connection refused"}]"###);
+    insta::assert_snapshot!(json::to_line(&both), @r###"[{"Endpoint":"127.0.0.1:1","Status":{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"version":"3.5.13","dbSize":20480,"leader":26,"raftIndex":12,"raftTerm":2,"raftAppliedIndex":11}},{"Endpoint":"127.0.0.1:2","Error":"connection refused"}]"###);
 }

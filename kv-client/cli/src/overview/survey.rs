@@ -10,7 +10,7 @@ use serde_json::Value;
 use tonic::Code;
 
 use super::identity::{Identity, several_clusters};
-use crate::{commands::Session, endpoints::reason, hints::connection_hint};
+use crate::{commands::Session, endpoints::error_reason, hints::connection_hint};
 
 /// Keeps a failed endpoint from delaying the diagnosis.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -188,7 +188,7 @@ impl<'a> Answer<'a> {
     /// Errors other than a failed connection are reported only with a `fallback_hint`.
     fn finding(&self, fallback_hint: Option<&'static str>) -> Option<(String, Finding)> {
         let endpoint = self.endpoint;
-        let why = reason(endpoint, self.error.as_ref()?);
+        let why = error_reason(endpoint, self.error.as_ref()?);
         let hint = connection_hint(&why).or(fallback_hint)?;
 
         let mut finding = Finding::default();

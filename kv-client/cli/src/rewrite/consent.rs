@@ -15,7 +15,7 @@ use super::{
     show::{self, Total},
 };
 use crate::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     confirm::confirm,
     exit::{Exit, Failure, rejection_code},
     global::WriteOut,
@@ -35,7 +35,7 @@ struct Preview {
 }
 
 impl Session {
-    pub(super) async fn with_consent(&self, mut job: Job, consent: Consent) -> Outcome {
+    pub(super) async fn with_consent(&self, mut job: Job, consent: Consent) -> CommandResult {
         let is_asked = !consent.yes || consent.dry_run;
         let may_ask = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
         let preview = loop {
@@ -50,7 +50,7 @@ impl Session {
                         ..
                     },
                 ) if may_ask && failure.error_code() == Some(ErrorCode::ChangedSinceUndone) => {
-                    let why = failure.what.trim_start_matches("rejected: ");
+                    let why = failure.message.trim_start_matches("rejected: ");
                     errln!(
                         "note: {why}. This preview keeps such changes, like --keep-later; --force would overwrite them"
                     );
@@ -64,7 +64,7 @@ impl Session {
                         is_restore: is_restore @ true,
                         ..
                     },
-                ) if failure.what.contains(NO_RESTORE) => {
+                ) if failure.message.contains(NO_RESTORE) => {
                     show::warn_of_leased(spool.remove_leased());
                     *is_restore = false;
                 }
@@ -72,7 +72,7 @@ impl Session {
             }
         };
         let total = self.complete(&job, preview, consent).await?;
-        verdict(&job, &total, consent, &self.pasteable())
+        verdict(&job, &total, consent, &self.command_formatter())
     }
 
     /// Without a question, what fits into one revision needs no preview, and is written at once.
@@ -170,7 +170,7 @@ fn unless_too_large(answer: Result<Report, Error>) -> Result<Option<Report>, Err
 }
 
 /// Says what is left of the mistake. Success must mean that it is gone.
-fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) -> Outcome {
+fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) -> CommandResult {
     let report = &total.report;
     if let (Job::Undo { revision, .. }, true) = (job, report.leaves_other_parts) {
         errln!("note: revision {revision} is one of several parts; --all-parts undoes all of them");

@@ -35,7 +35,7 @@ pub(super) async fn read(
             format!("at revision {revision} of the backup")
         }
         (None, Some(to)) => {
-            let restored = archive::read_own(client, place, read, to).await?;
+            let restored = archive::restore_from_cluster_lineage(client, place, read, to).await?;
             for record in restored.records() {
                 follow(&mut spool, &keys, &record?.1)?;
             }

@@ -6,13 +6,13 @@ use kv_proto::rewrite::Data;
 use serde_json::json;
 
 use super::{parts::progress, show::warn_of_leased};
-use crate::{commands::Outcome, exit::Exit, output::print};
+use crate::{commands::CommandResult, exit::Exit, output::print};
 
 /// What follows the last key. A file that lacks it is refused, so an export that fails halfway
 /// cannot prune the rest.
 pub(super) const END: &str = "\n  ]\n}\n";
 
-pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> Outcome {
+pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> CommandResult {
     let mut pages = RangePages::new(client, prefix, revision);
     // Lines of the file would get between those of the bar.
     let template = if std::io::IsTerminal::is_terminal(&std::io::stdout()) {

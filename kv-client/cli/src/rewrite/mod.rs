@@ -26,7 +26,7 @@ use self::{
 };
 use crate::{
     all_keys::warn_of_empty_prefix,
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
     global::WriteOut,
     key_args::DelArgs,
@@ -38,7 +38,7 @@ use crate::{
 const LISTED_KEYS: i64 = 100;
 
 impl Session {
-    pub(crate) async fn rewrite_command(&self, command: &RewriteCommand) -> Outcome {
+    pub(crate) async fn rewrite_command(&self, command: &RewriteCommand) -> CommandResult {
         self.check_report_form()?;
         if let Some(when) = command.previewed_target() {
             note_moment(when);
@@ -150,7 +150,7 @@ impl Session {
     }
 
     /// Shows what `del` would delete.
-    pub(crate) async fn preview_del(&self, args: &DelArgs) -> Outcome {
+    pub(crate) async fn preview_del(&self, args: &DelArgs) -> CommandResult {
         self.check_report_form()?;
         let delete = args.request();
         let range = RangeRequest {

@@ -228,13 +228,13 @@ fn stopped(session: &Session, cause: Failure, total: &Total, is_unknown: bool) -
     };
     let also = match cause.hint.strip_prefix("nothing was changed; ") {
         Some(cure) if cause.exit == Exit::Other => format!("{cure}. "),
-        _ if cause.what.contains("rejected") => format!("{}. ", cause.hint),
+        _ if cause.message.contains("rejected") => format!("{}. ", cause.hint),
         _ => String::new(),
     };
     let back = total.revisions.as_ref().map(|written| {
         format!(
             ". To undo the parts already written: {}",
-            undo_all_parts(&session.pasteable(), written.first)
+            undo_all_parts(&session.command_formatter(), written.first)
         )
     });
     Failure::new(
@@ -243,7 +243,7 @@ fn stopped(session: &Session, cause: Failure, total: &Total, is_unknown: bool) -
         } else {
             Exit::Other
         },
-        format!("stopped halfway, {done}: {}", cause.what),
+        format!("stopped halfway, {done}: {}", cause.message),
         format!(
             "{also}To continue, run the command again with --in-parts, and the same revision or fixed time{}",
             back.unwrap_or_default()

@@ -8,7 +8,7 @@ use kv_process::{
 use kv_proto::rewrite::{Change, Report};
 use serde::Serialize;
 
-use crate::{difference, text};
+use crate::{text, value_diff};
 
 /// How much of a value is shown on the line of its key, in bytes.
 const SHOWN_BYTES_MAX: usize = 60;
@@ -133,7 +133,7 @@ fn line(change: &Change) -> String {
         }
         _ => format!(
             "~ {key}{named}{lost}\n{}",
-            difference::indented(change, "    ")
+            value_diff::format_indented(change, "    ")
         ),
     }
 }

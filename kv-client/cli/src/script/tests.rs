@@ -7,10 +7,10 @@ use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{Compare, RequestOp};
 
 use super::read;
-use crate::lines::InMemory;
+use crate::lines::MemoryLines;
 
 fn transcript(text: &str) -> String {
-    let script = match read(&mut InMemory::new(text.as_bytes()), None) {
+    let script = match read(&mut MemoryLines::new(text.as_bytes()), None) {
         Ok(script) => script,
         Err(error) => return format!("error: {error}\n"),
     };

@@ -220,7 +220,7 @@ mod tests {
         ] {
             let failure = founder(line).unwrap_err();
             assert!(
-                failure.exit == Exit::Other && failure.what.contains(expected),
+                failure.exit == Exit::Other && failure.message.contains(expected),
                 "{line}: {failure:?}"
             );
         }

@@ -13,7 +13,7 @@ use kv_process::{errln, plain::Plain};
 
 use super::files::{beside, sync_parent, unreadable, unwritable};
 use crate::{
-    commands::Outcome,
+    commands::CommandResult,
     exit::{Exit, Failure},
 };
 
@@ -42,7 +42,7 @@ struct Verified<'a> {
     revision: i64,
 }
 
-pub(super) fn run(args: &Prune) -> Outcome {
+pub(super) fn run(args: &Prune) -> CommandResult {
     let files = in_rotation(&args.files)?;
     let mut intact = files.iter().filter_map(|path| or_skip(path, verify(path)));
     let Some(oldest_kept) = intact.nth_back(args.keep.get() - 1) else {

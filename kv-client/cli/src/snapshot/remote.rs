@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kv_archive::{Archive, ArchiveError, is_encrypted, is_url, scratch_file};
 
 use crate::{
-    archive::{ReadFlags, Steps},
+    archive::{ReadFlags, StepProgress},
     exit::Failure,
 };
 
@@ -41,7 +41,7 @@ pub(super) async fn open(file: &Path, read: &ReadFlags, dir: &Path) -> Result<Pl
                 return Ok(Place::Archive(archive));
             };
             let copy = scratch_file(dir).map_err(ArchiveError::from)?;
-            let steps = Steps::new();
+            let steps = StepProgress::new();
             archive
                 .download("", bytes, &copy, &|done| {
                     steps.show("downloading", done, bytes)
@@ -56,7 +56,7 @@ pub(super) async fn open(file: &Path, read: &ReadFlags, dir: &Path) -> Result<Pl
     match found {
         Some(encrypted) if encrypted.read_exact_at(&mut head, 0).is_ok() && is_encrypted(&head) => {
             let plain = scratch_file(dir).map_err(ArchiveError::from)?;
-            read.identities()?
+            read.load_identities()?
                 .decrypt(rewound(encrypted)?, BufWriter::new(&plain))?;
             Ok(Place::Copy(rewound(plain)?))
         }
@@ -73,7 +73,7 @@ fn rewound(mut file: File) -> Result<File, ArchiveError> {
 /// Uploads a file as the object at a URL.
 pub(super) async fn upload(file: File, to: &Archive) -> Result<(), ArchiveError> {
     let total = file.metadata()?.len();
-    let steps = Steps::new();
+    let steps = StepProgress::new();
     let mut file = rewound(file)?;
     let mut done = 0;
     let pieces = std::iter::from_fn(|| {

@@ -17,8 +17,8 @@ use super::source::Source;
 use super::status::{Checked, check};
 use super::{progress, unreadable, unwritable, warn_of};
 use crate::{
-    archive::{ReadFlags, Steps},
-    commands::Outcome,
+    archive::{ReadFlags, StepProgress},
+    commands::CommandResult,
     exit::{Exit, Failure},
     output::print,
     program::node_command,
@@ -109,7 +109,7 @@ pub(super) fn default_dir(name: &str) -> PathBuf {
     format!("{name}.quorate").into()
 }
 
-pub(super) async fn run(args: &Restore) -> Outcome {
+pub(super) async fn run(args: &Restore) -> CommandResult {
     let data_dir = &args.target();
     let unfinished = begin(data_dir)?;
 
@@ -234,7 +234,7 @@ async fn from_archive(
     data_dir: &Path,
     part: &PendingRestore,
 ) -> Result<Checked, Stopped> {
-    let restored = args.read.read(archive, args.to, data_dir).await;
+    let restored = args.read.restore(archive, args.to, data_dir).await;
     // Any URL without an object was taken for an archive.
     if restored.is_err() && archive.timelines().await.is_ok_and(|all| all.is_empty()) {
         return Err(Stopped::NoBackup(Failure::new(
@@ -244,7 +244,7 @@ async fn from_archive(
         )));
     }
     let restored = restored?;
-    let steps = Steps::new();
+    let steps = StepProgress::new();
     let written = restored.write(io::BufWriter::new(part.file()), &|step, bytes, total| {
         steps.show(step, bytes, total)
     });
@@ -465,7 +465,7 @@ mod tests {
         file
     }
 
-    fn run(args: &Restore) -> Outcome {
+    fn run(args: &Restore) -> CommandResult {
         futures::FutureExt::now_or_never(super::run(args)).expect("a local file is not waited for")
     }
 
@@ -498,7 +498,7 @@ mod tests {
         assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
         let again = run(&into(&file, &data)).unwrap_err();
         assert!(
-            again.exit == Exit::Usage && again.what.contains("is not empty"),
+            again.exit == Exit::Usage && again.message.contains("is not empty"),
             "{again:?}"
         );
 
@@ -507,7 +507,7 @@ mod tests {
         fs::write(&file, bytes).unwrap();
         let data = dir.path().join("n2");
         let damaged = run(&into(&file, &data)).unwrap_err();
-        assert!(damaged.what.contains("it is damaged"), "{damaged:?}");
+        assert!(damaged.message.contains("it is damaged"), "{damaged:?}");
         assert!(PendingRestore::is_marked(&data).unwrap());
     }
 
@@ -518,7 +518,7 @@ mod tests {
         let data = dir.path().join("n1");
         let running = PendingRestore::begin(&data).unwrap();
         let refused = run(&into(&file, &data)).unwrap_err();
-        assert!(refused.what.contains("another process"), "{refused:?}");
+        assert!(refused.message.contains("another process"), "{refused:?}");
         drop(running);
 
         run(&into(&dir.path().join("missing"), &data)).unwrap_err();
@@ -531,7 +531,7 @@ mod tests {
         fs::create_dir(data.join("store")).unwrap();
         fs::write(data.join("identity.json"), "{}").unwrap();
         let refused = run(&into(&file, &data)).unwrap_err();
-        assert!(refused.what.contains("is not empty"), "{refused:?}");
+        assert!(refused.message.contains("is not empty"), "{refused:?}");
         assert!(data.join("identity.json").exists() && !PendingRestore::is_marked(&data).unwrap());
     }
 

@@ -13,9 +13,9 @@ use super::{
     beside, progress, put_in_place, remote, suggest_tmpdir, temporary_file, unreadable, unwritable,
     warn_of,
 };
-use crate::{commands::Outcome, exit::Failure, global::Global};
+use crate::{commands::CommandResult, exit::Failure, global::Global};
 
-pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
+pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     let client = global.connect(global.config())?;
     let endpoint = global.endpoints.first().map_or("", String::as_str);
     let checked = match remote::url_of(file) {
@@ -173,9 +173,9 @@ mod tests {
         assert_eq!(regular_file(&link).unwrap().file_name(), file.file_name());
         let device = regular_file(Path::new("/dev/null")).unwrap_err();
         assert!(
-            device.what.contains("not a regular file"),
+            device.message.contains("not a regular file"),
             "{}",
-            device.what
+            device.message
         );
     }
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{plain_file, progress, unreadable};
 use crate::{
     archive::ReadFlags,
-    commands::Outcome,
+    commands::CommandResult,
     exit::{Exit, Failure},
     fields::Fields,
     global::{Global, WriteOut},
@@ -37,7 +37,7 @@ pub(super) struct Checked {
     pub(super) origin: BackupOrigin,
 }
 
-pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
+pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     let read = ReadFlags {
         identity: std::env::var_os("QUORATE_IDENTITY")
             .filter(|file| !file.is_empty())
@@ -116,7 +116,7 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
     }
 }
 
-pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
+pub(super) fn show(global: &Global, checked: &Checked) -> CommandResult {
     let Checked {
         hash,
         revision,
@@ -145,7 +145,7 @@ pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
                 .plain("Revision", revision)
                 .plain("Keys", keys)
                 .plain("Size", bytes);
-            print(fields.written(crate::text::Notation::Usual))?;
+            print(fields.render(crate::text::Notation::Usual))?;
         }
         WriteOut::Simple | WriteOut::Protobuf => {
             print(format!("{hash}, {revision}, {keys}, {}\n", size(*bytes)))?;

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 
 use super::WatchArgs;
 use crate::{
-    commands::{Outcome, Session},
+    commands::{CommandResult, Session},
     exit::{Exit, Failure},
-    lines::{INPUT_BYTES_MAX, Lines, SharedStdin},
+    lines::{INPUT_BYTES_MAX, LineSource, SharedStdin},
     words::{self, WordError, shell},
 };
 
@@ -43,7 +43,7 @@ enum LineError {
 impl Session {
     /// Runs until the input and all watches have ended. The exit code is that of the last watch
     /// that failed.
-    pub(super) async fn watch_what_is_read(&self) -> Outcome {
+    pub(super) async fn watch_what_is_read(&self) -> CommandResult {
         let mut lines = pin!(stdin_lines().fuse());
         let mut parser = parser();
         let mut running = FuturesUnordered::new();
@@ -71,7 +71,7 @@ impl Session {
                 Some((ended, bytes)) = running.next() => {
                     running_bytes -= bytes;
                     if let Err(failure) = ended {
-                        errln!("error: {}\nhint: {}", failure.what, failure.hint);
+                        errln!("error: {}\nhint: {}", failure.message, failure.hint);
                         exit = failure.exit;
                     }
                 }

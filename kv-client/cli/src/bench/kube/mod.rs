@@ -18,10 +18,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub use self::args::KubeArgs;
-use self::{args::Phase, pods::Pods, reads::Reader, watchers::Watchers, writes::Writes};
-use super::load::{Latencies, Pace, Results};
-use super::report::{Row, Sheet, row};
-use super::run::{PROGRESS_INTERVAL, bar, connect, verdict, warn_if_unoptimized};
+use self::{
+    args::Phase, pods::PodGenerator, reads::PodReader, watchers::Watchers, writes::PodWriter,
+};
+use super::load::{Latencies, LoadResults, Pacer};
+use super::report::{BenchReport, ReportRow, summarize_latencies};
+use super::run::{PROGRESS_INTERVAL, connect, exit_status, progress_bar, warn_if_unoptimized};
 use crate::{Exit, Failure, Global, Interrupts, WriteOut, print};
 
 /// Runs the phases, and prints the results of each when it ends.
@@ -33,66 +35,78 @@ pub(crate) async fn run(global: &Global, args: &KubeArgs) -> Result<Exit, Failur
             "--pods counts all pods, including those that exist",
         ));
     }
+
     warn_if_unoptimized();
     let client = global.connect(global.config())?;
-    let mut load = Load {
+    let mut bench = KubeBench {
         global,
         args,
-        pods: Arc::new(Pods::new(&args.prefix, args.random)),
+        pods: Arc::new(PodGenerator::new(&args.prefix, args.random)),
         client: &client,
-        stop: Stop {
+        interrupt_handler: InterruptHandler {
             interrupts: Interrupts::listen()?,
-            is_asked: false,
+            is_interrupted: false,
         },
     };
+
     for phase in &args.phases {
         match phase {
-            Phase::Create => Box::pin(load.create()).await?,
-            Phase::Update => Box::pin(load.update()).await?,
-            Phase::List => Box::pin(load.list()).await?,
-            Phase::Compact => Box::pin(load.compact()).await?,
+            Phase::Create => Box::pin(bench.create()).await?,
+            Phase::Update => Box::pin(bench.update()).await?,
+            Phase::List => Box::pin(bench.list()).await?,
+            Phase::Compact => Box::pin(bench.compact()).await?,
         }
-        if load.stop.is_asked {
+        if bench.interrupt_handler.is_interrupted {
             break;
         }
     }
     Ok(Exit::Ok)
 }
 
-struct Load<'a> {
+struct KubeBench<'a> {
     global: &'a Global,
     args: &'a KubeArgs,
-    pods: Arc<Pods>,
+    pods: Arc<PodGenerator>,
     client: &'a Client,
-    stop: Stop,
+    interrupt_handler: InterruptHandler,
 }
 
-impl<'a> Load<'a> {
+impl<'a> KubeBench<'a> {
     async fn create(&mut self) -> Result<(), Failure> {
         let global = self.global;
         let args = self.args;
         let connections = connect(global, args.conns).await?;
         let watchers = Watchers::start(global, args).await?;
+
         let count = args.pods - args.existing;
         let started = Instant::now();
-        let writes = self.writes(Pace::start(count, None, None));
+        let writer = self.new_writer(Pacer::start(count, None, None));
         let clients = connections.iter().cycle().take(args.clients as usize);
         let clients =
-            clients.map(|connection| writes.clone().create(connection.clone(), args.existing));
-        let bar = bar("create", Some(count));
-        let mut results = self.stop.collect(clients.collect(), &writes, bar).await;
-        let rows = vec![row("create", &results.writes, started.elapsed())];
-        self.finish_writes(
+            clients.map(|connection| writer.clone().create(connection.clone(), args.existing));
+        let bar = progress_bar("create", Some(count));
+        let mut results = self
+            .interrupt_handler
+            .join_clients(clients.collect(), &writer, bar)
+            .await;
+
+        let rows = vec![summarize_latencies(
+            "create",
+            &results.writes,
+            started.elapsed(),
+        )];
+        self.report_writes(
             "kube create",
-            &writes,
+            &writer,
             watchers,
             started,
             rows,
             &mut results,
         )
         .await?;
-        let missing = count - writes.answered.load(Relaxed);
-        if missing > 0 && !self.stop.is_asked {
+
+        let missing = count - writer.completed.load(Relaxed);
+        if missing > 0 && !self.interrupt_handler.is_interrupted {
             let hint = "check the servers with the status command, and their --quota-backend-bytes";
             return Err(Failure::new(
                 Exit::Other,
@@ -106,11 +120,12 @@ impl<'a> Load<'a> {
     async fn update(&mut self) -> Result<(), Failure> {
         let global = self.global;
         let args = self.args;
-        let Some(known) = self.get().await? else {
+        let Some(working_set) = self.read_working_set().await? else {
             return Ok(());
         };
         let connections = connect(global, args.conns).await?;
         let watchers = Watchers::start(global, args).await?;
+
         let (total, duration) = match (args.duration, args.rate) {
             // Updates that are late at the end are still sent. Without them, a server would look
             // better the more it lags.
@@ -120,94 +135,109 @@ impl<'a> Load<'a> {
             _ => (args.total, args.duration),
         };
         let started = Instant::now();
-        let writes = self.writes(Pace::start(total, duration, args.rate));
-        let count = known.len().min(args.clients as usize);
-        let clients =
-            connections
-                .iter()
-                .cycle()
-                .take(count)
-                .enumerate()
-                .map(|(index, connection)| {
-                    let own = known.iter().skip(index).step_by(count).copied().collect();
-                    writes.clone().update(connection.clone(), own)
-                });
-        let bar = bar("update", duration.is_none().then_some(total));
-        let mut lists = Results::new();
-        let mut compactions = Results::new();
+        let writer = self.new_writer(Pacer::start(total, duration, args.rate));
+
+        let client_count = working_set.len().min(args.clients as usize);
+        let clients = connections
+            .iter()
+            .cycle()
+            .take(client_count)
+            .enumerate()
+            .map(|(index, connection)| {
+                let assigned_pods = working_set
+                    .iter()
+                    .skip(index)
+                    .step_by(client_count)
+                    .copied()
+                    .collect();
+                writer.clone().update(connection.clone(), assigned_pods)
+            });
+        let bar = progress_bar("update", duration.is_none().then_some(total));
+
+        // Lists and compactions run until the updates are done.
+        let mut lists = LoadResults::new();
+        let mut compactions = LoadResults::new();
         let reader = self.reader();
         let background = async {
             let listing = args
                 .list_every
-                .map(|every| reader.keep_listing(every, &mut lists));
+                .map(|interval| reader.list_periodically(interval, &mut lists));
             let compacting = args
                 .compact_every
-                .map(|every| reader.keep_compacting(every, &mut compactions));
+                .map(|interval| reader.compact_periodically(interval, &mut compactions));
             join(OptionFuture::from(listing), OptionFuture::from(compacting)).await;
             std::future::pending().await
         };
         let mut results = tokio::select! {
-            results = self.stop.collect(clients.collect(), &writes, bar) => results,
+            results = self.interrupt_handler.join_clients(clients.collect(), &writer, bar) => results,
             never = background => never,
         };
+
         let elapsed = started.elapsed();
-        let mut rows = vec![row("update", &results.writes, elapsed)];
-        rows.extend(args.list_every.map(|_| row("page", &lists.reads, elapsed)));
-        rows.extend(
-            args.compact_every
-                .map(|_| row("compact", &compactions.writes, elapsed)),
-        );
-        for (kind, count) in lists.errors.iter().chain(&compactions.errors) {
-            results.count_errors(kind, *count);
+        let mut rows = vec![summarize_latencies("update", &results.writes, elapsed)];
+        if args.list_every.is_some() {
+            rows.push(summarize_latencies("page", &lists.reads, elapsed));
         }
-        self.finish_writes(
+        if args.compact_every.is_some() {
+            rows.push(summarize_latencies("compact", &compactions.writes, elapsed));
+        }
+        for (kind, error_count) in lists.errors.iter().chain(&compactions.errors) {
+            results.count_errors(kind, *error_count);
+        }
+
+        self.report_writes(
             "kube update",
-            &writes,
+            &writer,
             watchers,
             started,
             rows,
             &mut results,
         )
         .await?;
-        verdict(results.writes.histogram.is_empty() && !results.errors.is_empty()).map(drop)
+        exit_status(results.writes.histogram.is_empty() && !results.errors.is_empty()).map(drop)
     }
 
     /// The pods to update, or `None` if the load was interrupted.
-    async fn get(&mut self) -> Result<Option<Vec<writes::Known>>, Failure> {
+    async fn read_working_set(&mut self) -> Result<Option<Vec<writes::CachedPod>>, Failure> {
         let started = Instant::now();
         let mut latencies = Latencies::new();
         let reader = self.reader();
-        let known = self
-            .stop
-            .or(reader.working_set(&self.pods, &mut latencies))
+        let working_set = self
+            .interrupt_handler
+            .run_until_interrupted(reader.read_working_set(&self.pods, &mut latencies))
             .await;
-        let Some(known) = known.transpose()? else {
+        let Some(working_set) = working_set.transpose()? else {
             return Ok(None);
         };
-        self.finish_reads(
+
+        self.report_reads(
             "kube get",
-            ("pods", known.len() as u64),
+            "pods",
+            working_set.len() as u64,
             "get",
             &latencies,
             started.elapsed(),
         )?;
-        Ok(Some(known))
+        Ok(Some(working_set))
     }
 
     async fn list(&mut self) -> Result<(), Failure> {
         let started = Instant::now();
         let mut pages = Latencies::new();
-        let bar = bar("list", Some(self.args.pods));
+        let bar = progress_bar("list", Some(self.args.pods));
         let reader = self.reader();
+
         let listed = self
-            .stop
-            .or(reader.list(&mut pages, |count| bar.set_position(count)))
+            .interrupt_handler
+            .run_until_interrupted(reader.list(&mut pages, |count| bar.set_position(count)))
             .await;
         bar.finish_and_clear();
+
         match listed.transpose()? {
-            Some(count) => self.finish_reads(
+            Some(count) => self.report_reads(
                 "kube list",
-                ("pods", count),
+                "pods",
+                count,
                 "page",
                 &pages,
                 started.elapsed(),
@@ -218,63 +248,66 @@ impl<'a> Load<'a> {
 
     async fn compact(&mut self) -> Result<(), Failure> {
         let reader = self.reader();
-        let revision = reader.revision().await?;
+        let revision = reader.current_revision().await?;
+
         let started = Instant::now();
         let mut latencies = Latencies::new();
         let compacted = self
-            .stop
-            .or(reader.compact(revision, true, &mut latencies))
+            .interrupt_handler
+            .run_until_interrupted(reader.compact(revision, true, &mut latencies))
             .await;
         if compacted.transpose()?.is_none() {
             return Ok(());
         }
-        let count = ("revisions", revision.unsigned_abs());
-        self.finish_reads(
+
+        self.report_reads(
             "kube compact",
-            count,
+            "revisions",
+            revision.unsigned_abs(),
             "compact",
             &latencies,
             started.elapsed(),
         )
     }
 
-    fn reader(&self) -> Reader<'a> {
-        Reader::new(self.client, self.args)
+    fn reader(&self) -> PodReader<'a> {
+        PodReader::new(self.client, self.args)
     }
 
-    fn writes(&self, pace: Pace) -> Arc<Writes> {
-        Arc::new(Writes {
+    fn new_writer(&self, pacer: Pacer) -> Arc<PodWriter> {
+        Arc::new(PodWriter {
             pods: self.pods.clone(),
             auth: Auth::new(self.global.config().credentials),
             request_timeout: self.global.command_timeout,
-            pace,
-            answered: AtomicU64::new(0),
-            bytes: AtomicU64::new(0),
-            revision: AtomicI64::new(0),
+            pacer,
+            completed: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
+            latest_revision: AtomicI64::new(0),
         })
     }
 
     /// Prints the results of a phase of writes, once the watchers have all its events.
-    async fn finish_writes(
+    async fn report_writes(
         &self,
         load: &'static str,
-        writes: &Writes,
+        writer: &PodWriter,
         watchers: Watchers,
         started: Instant,
-        rows: Vec<Row>,
-        results: &mut Results,
+        rows: Vec<ReportRow>,
+        results: &mut LoadResults,
     ) -> Result<(), Failure> {
         let events = watchers
-            .finish(writes.revision.load(Relaxed), results)
+            .finish(writer.latest_revision.load(Relaxed), results)
             .await;
+
         let settings = [
             ("pods", self.args.pods),
             ("clients", u64::from(self.args.clients)),
             ("watchers", u64::from(self.args.watchers)),
             ("events", events),
-            ("value_bytes", writes.bytes.load(Relaxed)),
+            ("value_bytes", writer.written_bytes.load(Relaxed)),
         ];
-        self.show(&Sheet::new(
+        self.show(&BenchReport::new(
             load,
             settings,
             started.elapsed(),
@@ -284,68 +317,70 @@ impl<'a> Load<'a> {
     }
 
     /// Prints the results of a phase that any error ends.
-    fn finish_reads(
+    fn report_reads(
         &self,
         load: &'static str,
-        count: (&'static str, u64),
-        name: &'static str,
+        unit: &'static str,
+        count: u64,
+        row_name: &'static str,
         latencies: &Latencies,
         elapsed: Duration,
     ) -> Result<(), Failure> {
-        let rows = vec![row(name, latencies, elapsed)];
-        self.show(&Sheet::new(
+        let rows = vec![summarize_latencies(row_name, latencies, elapsed)];
+        self.show(&BenchReport::new(
             load,
-            [count],
+            [(unit, count)],
             elapsed,
             rows,
             &Default::default(),
         ))
     }
 
-    fn show(&self, sheet: &Sheet) -> Result<(), Failure> {
-        print(sheet.show(self.global.write_out.unwrap_or(WriteOut::Table)))
+    fn show(&self, report: &BenchReport) -> Result<(), Failure> {
+        print(report.render(self.global.write_out.unwrap_or(WriteOut::Table)))
     }
 }
 
 /// Ends the load after Ctrl-C.
-struct Stop {
+struct InterruptHandler {
     interrupts: Interrupts,
-    is_asked: bool,
+    is_interrupted: bool,
 }
 
-impl Stop {
+impl InterruptHandler {
     /// The result of `work`, unless it is interrupted.
-    async fn or<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    async fn run_until_interrupted<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let result = tokio::select! {
             result = work => Some(result),
             () = self.interrupts.next() => None,
         };
-        self.is_asked |= result.is_none();
+        self.is_interrupted |= result.is_none();
         result
     }
 
     /// Waits for the clients, with progress on a terminal. If they are interrupted, they finish
     /// their current writes.
-    async fn collect(
+    async fn join_clients(
         &mut self,
-        mut clients: JoinSet<Results>,
-        writes: &Writes,
+        mut clients: JoinSet<LoadResults>,
+        writer: &PodWriter,
         bar: ProgressBar,
-    ) -> Results {
-        let mut results = Results::new();
+    ) -> LoadResults {
+        let mut results = LoadResults::new();
         let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
         loop {
             tokio::select! {
-                joined = self.or(clients.join_next()) => match joined {
-                    Some(Some(Ok(one))) => results.merge(&one),
+                joined = self.run_until_interrupted(clients.join_next()) => match joined {
+                    Some(Some(Ok(client_results))) => results.merge(&client_results),
                     // A panic is a bug in this program and must not look like a result.
                     Some(Some(Err(error))) => std::panic::resume_unwind(error.into_panic()),
                     Some(None) => break,
-                    None => writes.pace.stop(),
+                    None => writer.pacer.stop(),
                 },
-                _ = tick.tick(), if !bar.is_hidden() => bar.set_position(writes.answered.load(Relaxed)),
+                _ = tick.tick(), if !bar.is_hidden() => bar.set_position(writer.completed.load(Relaxed)),
             }
         }
+
         bar.finish_and_clear();
         results
     }

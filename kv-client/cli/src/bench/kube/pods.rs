@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::sample::{Part, SECONDS_BYTES, Sample};
+use super::sample::{FieldKind, SECONDS_BYTES, Sample};
 
 const REPLICAS: u64 = 20;
 /// This many workloads create their pods at once, so that consecutive writes are not more alike
@@ -22,113 +22,122 @@ const PERIOD_S: u64 = 90 * 24 * HOUR_S;
 const HOUR_S: u64 = 3_600;
 
 /// The characters of generated names in Kubernetes.
-const GENERATED: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// Has no factor in common with the number of suffixes, so that 14 million consecutive pods have
 /// different ones.
 const SUFFIX_STEP: u64 = 8_868_113;
 
-pub(super) struct Pods {
+pub(super) struct PodGenerator {
     samples: [[Sample; 2]; 4],
     prefix: String,
     /// Whether values are random bytes of the same length.
     is_random: bool,
 }
 
-impl Pods {
-    pub(super) fn new(prefix: &str, is_random: bool) -> Pods {
-        Pods {
-            samples: Sample::all(),
+impl PodGenerator {
+    pub(super) fn new(prefix: &str, is_random: bool) -> PodGenerator {
+        PodGenerator {
+            samples: Sample::load_all(),
             prefix: prefix.to_owned(),
             is_random,
         }
     }
 
     /// The key and value of a pod. It is ready in odd versions, each time with a new container.
-    pub(super) fn pod(&self, number: u64, version: u64) -> (Bytes, Bytes) {
+    pub(super) fn generate(&self, number: u64, version: u64) -> (Bytes, Bytes) {
         let workload = number / (REPLICAS * CONCURRENT_WORKLOADS) * CONCURRENT_WORKLOADS
             + number % CONCURRENT_WORKLOADS;
         let kind = workload % self.samples.len() as u64;
         let sample = &self.samples[kind as usize][version as usize % 2];
-        let pod = Pod {
+        let pod = PodIdentity {
             number,
             version,
             workload,
             kind,
         };
+
         let mut value = sample.bytes.to_vec();
-        for text in &sample.texts {
+        for text in &sample.strings {
             let first = text.offsets[0]..text.offsets[0] + text.length;
-            pod.write(text.part, &mut value[first.clone()]);
+            pod.write_field(text.kind, &mut value[first.clone()]);
             for offset in &text.offsets[1..] {
                 value.copy_within(first.clone(), *offset);
             }
         }
-        for time in &sample.times {
-            write_seconds(
-                pod.time(time.age_s),
+        for time in &sample.timestamps {
+            write_seconds_varint(
+                pod.timestamp_s(time.age_s),
                 &mut value[time.offset..][..SECONDS_BYTES],
             );
         }
+
         let namespace = &value[sample.namespace.clone()];
         let name = &value[sample.name.clone()];
         let key = [self.prefix.as_bytes(), namespace, b"/", name].concat();
         if self.is_random {
-            Random::of([number, version]).fill(&mut value);
+            SplitMix64::from_seeds([number, version]).fill(&mut value);
         }
+
         (key.into(), value.into())
     }
 }
 
-struct Pod {
+/// The numbers from which all variable fields of a pod are derived.
+struct PodIdentity {
     number: u64,
     version: u64,
     workload: u64,
     kind: u64,
 }
 
-impl Pod {
+impl PodIdentity {
     /// Replaces the sample's text.
-    fn write(&self, part: Part, text: &mut [u8]) {
-        let random = |scope| Random::of([part as u64, scope]);
-        match part {
-            Part::Namespace => {
-                let namespace = random(self.workload).next() % NAMESPACES_PER_KIND;
-                random(self.kind * NAMESPACES_PER_KIND + namespace).spell(LETTERS, text);
+    fn write_field(&self, field_kind: FieldKind, text: &mut [u8]) {
+        let rng_for = |scope| SplitMix64::from_seeds([field_kind as u64, scope]);
+        match field_kind {
+            FieldKind::Namespace => {
+                let namespace = rng_for(self.workload).next() % NAMESPACES_PER_KIND;
+                rng_for(self.kind * NAMESPACES_PER_KIND + namespace)
+                    .fill_from_alphabet(LETTERS, text);
             }
-            Part::App => random(self.workload).spell(LETTERS, text),
-            Part::TemplateHash => random(self.workload).spell(GENERATED, text),
-            Part::OwnerUid => random(self.workload).uid(text),
-            Part::ImageDigest => random(self.workload).spell(HEX, text),
-            Part::NameSuffix => write_digits(self.number * SUFFIX_STEP, GENERATED, text),
-            Part::Uid => random(self.number).uid(text),
-            Part::VolumeSuffix => random(self.number).spell(GENERATED, text),
-            Part::Node => random(random(self.number).next() % NODES).octets(text),
-            Part::PodIp => random(self.number).octets(text),
-            Part::ContainerId => {
-                Random::of([part as u64, self.number, self.version.div_ceil(2)]).spell(HEX, text);
+            FieldKind::App => rng_for(self.workload).fill_from_alphabet(LETTERS, text),
+            FieldKind::TemplateHash => {
+                rng_for(self.workload).fill_from_alphabet(NAME_ALPHABET, text)
+            }
+            FieldKind::OwnerUid => rng_for(self.workload).fill_uuid(text),
+            FieldKind::ImageDigest => rng_for(self.workload).fill_from_alphabet(HEX, text),
+            FieldKind::NameSuffix => write_digits(self.number * SUFFIX_STEP, NAME_ALPHABET, text),
+            FieldKind::Uid => rng_for(self.number).fill_uuid(text),
+            FieldKind::VolumeSuffix => rng_for(self.number).fill_from_alphabet(NAME_ALPHABET, text),
+            FieldKind::Node => rng_for(rng_for(self.number).next() % NODES).fill_ip_octets(text),
+            FieldKind::PodIp => rng_for(self.number).fill_ip_octets(text),
+            FieldKind::ContainerId => {
+                SplitMix64::from_seeds([field_kind as u64, self.number, self.version.div_ceil(2)])
+                    .fill_from_alphabet(HEX, text);
             }
         }
     }
 
     /// The seconds since 1970 of a step of the pod's start, or of its latest change.
-    fn time(&self, age_s: Option<u64>) -> u64 {
-        let mut random = Random::of([self.number]);
-        let created =
-            EPOCH_S + Random::of([self.workload]).next() % PERIOD_S + random.next() % HOUR_S;
+    fn timestamp_s(&self, age_s: Option<u64>) -> u64 {
+        let mut rng = SplitMix64::from_seeds([self.number]);
+        let created = EPOCH_S
+            + SplitMix64::from_seeds([self.workload]).next() % PERIOD_S
+            + rng.next() % HOUR_S;
         match age_s {
-            Some(age_s) => created + age_s * (1 + random.next() % 20),
+            Some(age_s) => created + age_s * (1 + rng.next() % 20),
             None => {
                 created
                     + self.version * HOUR_S
-                    + Random::of([self.number, self.version]).next() % HOUR_S
+                    + SplitMix64::from_seeds([self.number, self.version]).next() % HOUR_S
             }
         }
     }
 }
 
-fn write_seconds(seconds: u64, varint: &mut [u8]) {
+fn write_seconds_varint(seconds: u64, varint: &mut [u8]) {
     for (index, byte) in varint.iter_mut().enumerate() {
         *byte = (seconds >> (7 * index)) as u8 | 0x80;
     }
@@ -145,14 +154,14 @@ fn write_digits<const BASE: usize>(mut number: u64, digits: &[u8; BASE], text: &
 
 /// SplitMix64. The generators of `rand` may change between its releases, and the keys would change
 /// with them.
-struct Random(u64);
+struct SplitMix64(u64);
 
-impl Random {
-    fn of<const N: usize>(seeds: [u64; N]) -> Random {
-        Random(
+impl SplitMix64 {
+    fn from_seeds<const N: usize>(seeds: [u64; N]) -> SplitMix64 {
+        SplitMix64(
             seeds
                 .iter()
-                .fold(0, |state, seed| Random(state ^ seed).next()),
+                .fold(0, |state, seed| SplitMix64(state ^ seed).next()),
         )
     }
 
@@ -169,7 +178,7 @@ impl Random {
         }
     }
 
-    fn spell<const BASE: usize>(mut self, digits: &[u8; BASE], text: &mut [u8]) {
+    fn fill_from_alphabet<const BASE: usize>(mut self, digits: &[u8; BASE], text: &mut [u8]) {
         // 64 bits have 13 digits of the largest base.
         for chunk in text.chunks_mut(13) {
             write_digits(self.next(), digits, chunk);
@@ -177,15 +186,15 @@ impl Random {
     }
 
     /// A UUID of version 4.
-    fn uid(mut self, text: &mut [u8]) {
+    fn fill_uuid(mut self, text: &mut [u8]) {
         let variant = HEX[8 + self.next() as usize % 4];
-        self.spell(HEX, text);
+        self.fill_from_alphabet(HEX, text);
         text[14] = b'4';
         text[19] = variant;
     }
 
     /// Numbers from 100 to 249, between the separators that the text has.
-    fn octets(mut self, text: &mut [u8]) {
+    fn fill_ip_octets(mut self, text: &mut [u8]) {
         for octet in text.chunks_mut(4) {
             write_digits(100 + self.next() % 150, b"0123456789", &mut octet[..3]);
             octet[..3].reverse();
@@ -200,7 +209,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::sample::{CONTAINER_ID, HOST_IP, NODE_NAME, UID, field};
+    use super::super::sample::{CONTAINER_ID, HOST_IP, NODE_NAME, UID, find_field};
     use super::*;
 
     fn deflated_length(bytes: &[u8]) -> usize {
@@ -211,49 +220,59 @@ mod tests {
     }
 
     #[test]
-    fn pods_have_their_own_keys_and_ids() {
-        let pods = Pods::new("p/", false);
+    fn pod_keys_and_ids_are_unique() {
+        let pods = PodGenerator::new("p/", false);
         let mut seen = HashSet::new();
         for number in (0..2_000).chain(99_999_000..100_000_000) {
-            let (key, value) = pods.pod(number, 1);
-            for text in [&key[..], field(&value, UID), field(&value, CONTAINER_ID)] {
+            let (key, value) = pods.generate(number, 1);
+            for text in [
+                &key[..],
+                find_field(&value, UID),
+                find_field(&value, CONTAINER_ID),
+            ] {
                 assert!(seen.insert(text.to_vec()), "{}", text.escape_ascii());
             }
         }
     }
 
     #[test]
-    fn an_update_keeps_the_pod_and_changes_its_status() {
-        let pods = Pods::new("p/", false);
+    fn update_keeps_pod_identity_and_changes_status() {
+        let pods = PodGenerator::new("p/", false);
         let config = ProptestConfig {
             rng_seed: proptest::test_runner::RngSeed::Fixed(1),
             ..ProptestConfig::default()
         };
+
         proptest!(config, |(number in 0..100_000_000_u64, version in 1..10_000_u64)| {
-            let (key, old) = pods.pod(number, version);
-            let (same_key, new) = pods.pod(number, version + 1);
+            let (key, old) = pods.generate(number, version);
+            let (same_key, new) = pods.generate(number, version + 1);
+
             prop_assert_eq!(key, same_key);
             prop_assert_ne!(&old, &new);
             for path in [UID, NODE_NAME, HOST_IP] {
-                prop_assert_eq!(field(&old, path), field(&new, path));
+                prop_assert_eq!(find_field(&old, path), find_field(&new, path));
             }
-            let is_restarted = field(&old, CONTAINER_ID) != field(&new, CONTAINER_ID);
+
+            let is_restarted = find_field(&old, CONTAINER_ID) != find_field(&new, CONTAINER_ID);
             prop_assert_eq!(is_restarted, version.is_multiple_of(2));
-            let address: std::net::Ipv4Addr = str::from_utf8(field(&new, HOST_IP)).unwrap().parse().unwrap();
+
+            let address: std::net::Ipv4Addr = str::from_utf8(find_field(&new, HOST_IP)).unwrap().parse().unwrap();
             let node = format!("ip-{address}").replace('.', "-");
-            prop_assert_eq!(field(&new, NODE_NAME), node.as_bytes());
+            prop_assert_eq!(find_field(&new, NODE_NAME), node.as_bytes());
         });
     }
 
     #[test]
     fn only_random_values_do_not_compress() {
         let values = |is_random| {
-            let pods = Pods::new("p/", is_random);
-            let versions = (0..8).flat_map(|number| [pods.pod(number, 1).1, pods.pod(number, 2).1]);
+            let pods = PodGenerator::new("p/", is_random);
+            let versions =
+                (0..8).flat_map(|number| [pods.generate(number, 1).1, pods.generate(number, 2).1]);
             versions.collect::<Vec<_>>().concat()
         };
         let real = values(false);
         let random = values(true);
+
         assert_eq!(real.len(), random.len());
         assert!(deflated_length(&real) < real.len() / 2);
         assert!(deflated_length(&random) >= random.len());

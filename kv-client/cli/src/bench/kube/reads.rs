@@ -12,84 +12,91 @@ use kv_proto::etcdserverpb::{
 use kv_proto::internals::ErrorCode;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::{args::KubeArgs, pods::Pods, writes::Known};
+use super::{args::KubeArgs, pods::PodGenerator, writes::CachedPod};
 use crate::Failure;
-use crate::bench::load::{Latencies, Results};
-use crate::bench::run::bar;
-use crate::bench::watch::kind_of;
+use crate::bench::load::{Latencies, LoadResults};
+use crate::bench::run::progress_bar;
+use crate::bench::watch::error_kind;
 use crate::exit::rejection_code;
 
 /// The most operations that etcd accepts in a transaction by default.
 const READS_PER_TXN: u64 = 128;
 
-pub(super) struct Reader<'a> {
+pub(super) struct PodReader<'a> {
     client: &'a Client,
     args: &'a KubeArgs,
     /// The revision of the list that is running.
-    listing: Cell<Option<i64>>,
+    list_revision: Cell<Option<i64>>,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(client: &'a Client, args: &'a KubeArgs) -> Reader<'a> {
-        Reader {
+impl<'a> PodReader<'a> {
+    pub(super) fn new(client: &'a Client, args: &'a KubeArgs) -> PodReader<'a> {
+        PodReader {
             client,
             args,
-            listing: Cell::new(None),
+            list_revision: Cell::new(None),
         }
     }
 
     /// Chooses the pods to update, and reads their revisions, which an API server has in its cache.
-    pub(super) async fn working_set(
+    pub(super) async fn read_working_set(
         &self,
-        pods: &Pods,
+        pods: &PodGenerator,
         latencies: &mut Latencies,
-    ) -> Result<Vec<Known>, Failure> {
-        let all = self.args.pods;
+    ) -> Result<Vec<CachedPod>, Failure> {
+        let pod_count = self.args.pods;
         let count = self.args.working_set.min(self.args.pods);
-        let bar = bar("get", Some(count));
-        let mut known = Vec::new();
+        let bar = progress_bar("get", Some(count));
+
+        let mut working_set = Vec::new();
         for first in (0..count).step_by(READS_PER_TXN as usize) {
+            // Choose one random pod from each of `count` equal slices.
             let numbers: Vec<u64> = (first..count.min(first + READS_PER_TXN))
-                .map(|index| rand::random_range(index * all / count..(index + 1) * all / count))
+                .map(|index| {
+                    rand::random_range(index * pod_count / count..(index + 1) * pod_count / count)
+                })
                 .collect();
             let request = TxnRequest {
                 success: numbers
                     .iter()
-                    .map(|number| read_key(pods.pod(*number, 1).0))
+                    .map(|number| read_key_op(pods.generate(*number, 1).0))
                     .collect(),
                 ..Default::default()
             };
+
             let started = Instant::now();
             let response = self.client.txn(request).await?;
             latencies.record(started.elapsed());
+
             for (index, number) in numbers.into_iter().enumerate() {
                 let pod = response
                     .responses
                     .get(index)
-                    .and_then(|read| Known::of(number, read));
-                known.push(pod.ok_or_else(|| missing(number))?);
+                    .and_then(|read| CachedPod::from_response(number, read));
+                working_set.push(pod.ok_or_else(|| pod_not_found(number))?);
             }
-            bar.set_position(known.len() as u64);
+            bar.set_position(working_set.len() as u64);
         }
+
         bar.finish_and_clear();
-        Ok(known)
+        Ok(working_set)
     }
 
     /// Reads all pods at the revision of the first page, and returns their number. Calls `progress`
     /// after each page.
     pub(super) async fn list(
         &self,
-        pages: &mut Latencies,
+        page_latencies: &mut Latencies,
         progress: impl Fn(u64),
     ) -> Result<u64, Error> {
-        let count = self.read_pages(pages, progress).await;
-        self.listing.set(None);
+        let count = self.read_pages(page_latencies, progress).await;
+        self.list_revision.set(None);
         count
     }
 
     async fn read_pages(
         &self,
-        pages: &mut Latencies,
+        page_latencies: &mut Latencies,
         progress: impl Fn(u64),
     ) -> Result<u64, Error> {
         let mut request = RangeRequest {
@@ -98,46 +105,50 @@ impl<'a> Reader<'a> {
             limit: self.args.page_size,
             ..Default::default()
         };
+
         let mut count = 0;
         loop {
             let started = Instant::now();
             let page = self.client.range(request.clone()).await?;
-            pages.record(started.elapsed());
+            page_latencies.record(started.elapsed());
             count += page.kvs.len() as u64;
             progress(count);
+
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 return Ok(count);
             };
             request.key = [&last.key[..], b"\0"].concat().into();
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
-                self.listing.set(Some(request.revision));
+                self.list_revision.set(Some(request.revision));
             }
         }
     }
 
     /// Lists until the future is dropped, and records the pages as reads.
-    pub(super) async fn keep_listing(&self, every: Duration, results: &mut Results) {
-        let mut tick = interval(every);
+    pub(super) async fn list_periodically(&self, period: Duration, results: &mut LoadResults) {
+        let mut tick = interval(period);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             tick.tick().await;
             if let Err(error) = self.list(&mut results.reads, |_| ()).await {
-                results.count_errors(kind_of(&error), 1);
+                results.count_errors(error_kind(&error), 1);
             }
         }
     }
 
     /// Compacts until the future is dropped, each time to the revision of the previous tick, and
-    /// records the compactions as writes. Unlike an API server's interval, `every` may be shorter
+    /// records the compactions as writes. Unlike an API server's interval, `period` may be shorter
     /// than a list, so the revision of a running list is kept.
-    pub(super) async fn keep_compacting(&self, every: Duration, results: &mut Results) {
+    pub(super) async fn compact_periodically(&self, period: Duration, results: &mut LoadResults) {
         let mut compacted = 0;
         loop {
-            let seen = self.revision().await;
-            sleep(every).await;
+            let previous_revision = self.current_revision().await;
+            sleep(period).await;
+
             let compact = async {
-                let revision = seen?.min(self.listing.get().unwrap_or(i64::MAX));
+                let revision = previous_revision?.min(self.list_revision.get().unwrap_or(i64::MAX));
                 if revision > compacted {
                     self.compact(revision, false, &mut results.writes).await?;
                     compacted = revision;
@@ -145,7 +156,7 @@ impl<'a> Reader<'a> {
                 Ok::<_, Error>(())
             };
             if let Err(error) = compact.await {
-                results.count_errors(kind_of(&error), 1);
+                results.count_errors(error_kind(&error), 1);
             }
         }
     }
@@ -171,7 +182,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    pub(super) async fn revision(&self) -> Result<i64, Error> {
+    pub(super) async fn current_revision(&self) -> Result<i64, Error> {
         let request = RangeRequest {
             key: self.args.prefix.clone().into(),
             ..Default::default()
@@ -181,7 +192,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn read_key(key: Bytes) -> RequestOp {
+fn read_key_op(key: Bytes) -> RequestOp {
     RequestOp {
         request: Some(Request::RequestRange(RangeRequest {
             key,
@@ -191,7 +202,7 @@ fn read_key(key: Bytes) -> RequestOp {
     }
 }
 
-fn missing(number: u64) -> Failure {
+fn pod_not_found(number: u64) -> Failure {
     Failure::new(
         crate::Exit::Other,
         format!("pod number {number} does not exist"),

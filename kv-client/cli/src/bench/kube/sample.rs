@@ -30,6 +30,8 @@ const SAMPLES: [[&[u8]; 2]; 4] = [
     ],
 ];
 const MAGIC: &[u8] = b"k8s\0";
+/// The protobuf wire type of strings and nested messages.
+const LENGTH_DELIMITED: usize = 2;
 
 // Paths of field numbers, from `runtime.Unknown` into the `Pod` that it wraps.
 const NAME: &[usize] = &[2, 1, 1];
@@ -55,7 +57,7 @@ pub(super) const SECONDS_BYTES: usize = 5;
 
 /// A string field that differs between pods.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Part {
+pub(super) enum FieldKind {
     Namespace,
     App,
     TemplateHash,
@@ -70,14 +72,14 @@ pub(super) enum Part {
 }
 
 /// All occurrences of one string in a sample.
-pub(super) struct Text {
-    pub(super) part: Part,
+pub(super) struct StringField {
+    pub(super) kind: FieldKind,
     pub(super) length: usize,
     pub(super) offsets: Vec<usize>,
 }
 
 /// The offset of a timestamp's seconds in a sample.
-pub(super) struct Time {
+pub(super) struct TimestampField {
     pub(super) offset: usize,
     /// The seconds since the creation, or `None` for the time of the latest change.
     pub(super) age_s: Option<u64>,
@@ -87,75 +89,87 @@ pub(super) struct Sample {
     pub(super) bytes: &'static [u8],
     pub(super) namespace: Range<usize>,
     pub(super) name: Range<usize>,
-    pub(super) texts: Vec<Text>,
-    pub(super) times: Vec<Time>,
+    pub(super) strings: Vec<StringField>,
+    pub(super) timestamps: Vec<TimestampField>,
 }
 
 impl Sample {
-    pub(super) fn all() -> [[Sample; 2]; 4] {
+    pub(super) fn load_all() -> [[Sample; 2]; 4] {
         SAMPLES.map(|versions| versions.map(Sample::new))
     }
 
     fn new(bytes: &'static [u8]) -> Sample {
-        let first = |path| {
-            let text = field(bytes, path);
-            let offset = offsets(bytes, text)[0];
+        let first_occurrence = |path| {
+            let text = find_field(bytes, path);
+            let offset = find_offsets(bytes, text)[0];
             offset..offset + text.len()
         };
+
         Sample {
             bytes,
-            namespace: first(NAMESPACE),
-            name: first(NAME),
-            texts: texts(bytes),
-            times: times(bytes),
+            namespace: first_occurrence(NAMESPACE),
+            name: first_occurrence(NAME),
+            strings: find_strings(bytes),
+            timestamps: find_timestamps(bytes),
         }
     }
 }
 
-fn texts(pod: &[u8]) -> Vec<Text> {
-    let end = |path, length: usize| {
-        let text = field(pod, path);
+fn find_strings(pod: &[u8]) -> Vec<StringField> {
+    let field_suffix = |path, length: usize| {
+        let text = find_field(pod, path);
         &text[text.len() - length..]
     };
-    let after = |marker: &[u8]| Some(&pod[offsets(pod, marker).first()? + marker.len()..]);
+    let bytes_after =
+        |marker: &[u8]| Some(&pod[find_offsets(pod, marker).first()? + marker.len()..]);
+
     // The value of the label pod-template-hash or controller-revision-hash, after its length.
-    let hash = after(b"-hash\x12").map(|rest| &rest[1..=usize::from(rest[0])]);
-    let volume = after(b"kube-api-access-").map(|rest| &rest[..SUFFIX_BYTES]);
-    let in_all = [
-        (Part::Namespace, field(pod, NAMESPACE)),
-        (Part::App, field(pod, FIRST_LABEL)),
-        (Part::OwnerUid, field(pod, OWNER_UID)),
-        (Part::ImageDigest, end(IMAGE_ID, SHA256_DIGITS)),
-        (Part::NameSuffix, end(NAME, SUFFIX_BYTES)),
-        (Part::Uid, field(pod, UID)),
-        (Part::Node, end(NODE_NAME, OCTETS_BYTES)),
-        (Part::Node, end(HOST_IP, OCTETS_BYTES)),
-        (Part::PodIp, end(POD_IP, OCTETS_BYTES)),
-        (Part::ContainerId, end(CONTAINER_ID, SHA256_DIGITS)),
+    let hash = bytes_after(b"-hash\x12").map(|rest| &rest[1..=usize::from(rest[0])]);
+    let volume = bytes_after(b"kube-api-access-").map(|rest| &rest[..SUFFIX_BYTES]);
+
+    let common_fields = [
+        (FieldKind::Namespace, find_field(pod, NAMESPACE)),
+        (FieldKind::App, find_field(pod, FIRST_LABEL)),
+        (FieldKind::OwnerUid, find_field(pod, OWNER_UID)),
+        (
+            FieldKind::ImageDigest,
+            field_suffix(IMAGE_ID, SHA256_DIGITS),
+        ),
+        (FieldKind::NameSuffix, field_suffix(NAME, SUFFIX_BYTES)),
+        (FieldKind::Uid, find_field(pod, UID)),
+        (FieldKind::Node, field_suffix(NODE_NAME, OCTETS_BYTES)),
+        (FieldKind::Node, field_suffix(HOST_IP, OCTETS_BYTES)),
+        (FieldKind::PodIp, field_suffix(POD_IP, OCTETS_BYTES)),
+        (
+            FieldKind::ContainerId,
+            field_suffix(CONTAINER_ID, SHA256_DIGITS),
+        ),
     ];
-    in_all
+
+    common_fields
         .into_iter()
-        .chain(hash.map(|text| (Part::TemplateHash, text)))
-        .chain(volume.map(|text| (Part::VolumeSuffix, text)))
-        .map(|(part, text)| Text {
-            part,
+        .chain(hash.map(|text| (FieldKind::TemplateHash, text)))
+        .chain(volume.map(|text| (FieldKind::VolumeSuffix, text)))
+        .map(|(kind, text)| StringField {
+            kind,
             length: text.len(),
-            offsets: offsets(pod, text),
+            offsets: find_offsets(pod, text),
         })
         .collect()
 }
 
-fn times(pod: &[u8]) -> Vec<Time> {
-    let seconds = |mut bytes: &[u8]| varint(&mut bytes) as u64;
-    let [created, started] = [CREATED, STARTED].map(|path| seconds(&field(pod, path)[1..]));
+fn find_timestamps(pod: &[u8]) -> Vec<TimestampField> {
+    let decode_seconds = |mut bytes: &[u8]| read_varint(&mut bytes) as u64;
+    let [created, started] =
+        [CREATED, STARTED].map(|path| decode_seconds(&find_field(pod, path)[1..]));
+
     // A timestamp has 8 bytes: field 1 with the seconds, and field 2 with no nanoseconds.
-    let is_time = |bytes: &[u8]| matches!(bytes, [8, 8, .., 0x10, 0]);
     let windows = pod.windows(SECONDS_BYTES + 4).enumerate();
     windows
-        .filter(|(_, bytes)| is_time(bytes))
+        .filter(|(_, bytes)| matches!(bytes, [8, 8, .., 0x10, 0]))
         .map(|(offset, bytes)| {
-            let time = seconds(&bytes[2..]);
-            Time {
+            let time = decode_seconds(&bytes[2..]);
+            TimestampField {
                 offset: offset + 2,
                 age_s: (time <= started).then(|| time - created),
             }
@@ -163,7 +177,7 @@ fn times(pod: &[u8]) -> Vec<Time> {
         .collect()
 }
 
-fn offsets(pod: &[u8], text: &[u8]) -> Vec<usize> {
+fn find_offsets(pod: &[u8], text: &[u8]) -> Vec<usize> {
     let windows = pod.windows(text.len()).enumerate();
     windows
         .filter(|(_, bytes)| *bytes == text)
@@ -173,16 +187,19 @@ fn offsets(pod: &[u8], text: &[u8]) -> Vec<usize> {
 
 /// The first field with this path. Panics if there is none: this is only for the samples, and pods
 /// made from them.
-pub(super) fn field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
+pub(super) fn find_field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
     path.iter()
         .fold(&pod[MAGIC.len()..], |mut message, number| {
             loop {
                 // Pods have only varints, and fields with a length.
-                let tag = varint(&mut message);
-                let length = varint(&mut message);
-                if tag & 7 == 2 {
+                let tag = read_varint(&mut message);
+                let length = read_varint(&mut message);
+                let field_number = tag >> 3;
+                let wire_type = tag & 7;
+
+                if wire_type == LENGTH_DELIMITED {
                     let (content, rest) = message.split_at(length);
-                    if tag >> 3 == *number {
+                    if field_number == *number {
                         return content;
                     }
                     message = rest;
@@ -192,6 +209,6 @@ pub(super) fn field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
 }
 
 #[allow(clippy::expect_used, reason = "the samples are constants")]
-fn varint(bytes: &mut &[u8]) -> usize {
+fn read_varint(bytes: &mut &[u8]) -> usize {
     prost::decode_length_delimiter(bytes).expect("the samples are valid")
 }

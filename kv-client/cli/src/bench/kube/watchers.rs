@@ -7,21 +7,21 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::args::KubeArgs;
-use crate::bench::load::Results;
-use crate::bench::watch::{SILENCE_MAX, clients, open};
+use crate::bench::load::LoadResults;
+use crate::bench::watch::{EVENT_TIMEOUT, create_clients, open_watches};
 use crate::{Failure, Global};
 
 pub(super) struct Watchers {
-    tasks: JoinSet<Followed>,
+    tasks: JoinSet<WatcherStats>,
     /// The revision of the last write, once it is known.
-    last: watch::Sender<Option<i64>>,
+    final_revision: watch::Sender<Option<i64>>,
 }
 
 #[derive(Default)]
-struct Followed {
+struct WatcherStats {
     events: u64,
     /// Updates whose event has no previous value. An API server would list all pods again.
-    incomplete: u64,
+    missing_prev_kv: u64,
     has_caught_up: bool,
 }
 
@@ -35,26 +35,36 @@ impl Watchers {
             progress_notify: true,
             ..Default::default()
         };
-        let watches = open(&clients(global, args.watchers)?, args.watchers, &request).await?;
-        let last = watch::Sender::new(None);
+        let watches = open_watches(
+            &create_clients(global, args.watchers)?,
+            args.watchers,
+            &request,
+        )
+        .await?;
+
+        let final_revision = watch::Sender::new(None);
         let tasks = watches
             .into_iter()
-            .map(|watch| follow(watch, last.subscribe()))
+            .map(|watch| receive_events(watch, final_revision.subscribe()))
             .collect();
-        Ok(Watchers { tasks, last })
+        Ok(Watchers {
+            tasks,
+            final_revision,
+        })
     }
 
     /// Waits until all watchers have received this revision, and returns the number of their
     /// events.
-    pub(super) async fn finish(self, revision: i64, results: &mut Results) -> u64 {
-        self.last.send_replace(Some(revision));
+    pub(super) async fn finish(self, revision: i64, results: &mut LoadResults) -> u64 {
+        self.final_revision.send_replace(Some(revision));
+
         let mut events = 0;
-        for followed in self.tasks.join_all().await {
-            events += followed.events;
-            if followed.incomplete > 0 {
-                results.count_errors("previous value missing", followed.incomplete);
+        for stats in self.tasks.join_all().await {
+            events += stats.events;
+            if stats.missing_prev_kv > 0 {
+                results.count_errors("previous value missing", stats.missing_prev_kv);
             }
-            if !followed.has_caught_up {
+            if !stats.has_caught_up {
                 results.count_errors("watch did not catch up", 1);
             }
         }
@@ -62,31 +72,37 @@ impl Watchers {
     }
 }
 
-async fn follow(mut watch: Watch, mut last: watch::Receiver<Option<i64>>) -> Followed {
-    let mut followed = Followed::default();
-    let mut reached = 0;
+async fn receive_events(
+    mut watch: Watch,
+    mut final_revision: watch::Receiver<Option<i64>>,
+) -> WatcherStats {
+    let mut stats = WatcherStats::default();
+    let mut received_revision = 0;
     loop {
-        let awaited = *last.borrow_and_update();
-        if awaited.is_some_and(|awaited| reached >= awaited) {
-            followed.has_caught_up = true;
-            return followed;
+        let target = *final_revision.borrow_and_update();
+        if target.is_some_and(|target| received_revision >= target) {
+            stats.has_caught_up = true;
+            return stats;
         }
+
         let item = tokio::select! {
             item = watch.next() => item,
-            Ok(()) = last.changed() => continue,
-            () = sleep(SILENCE_MAX), if awaited.is_some() => None,
+            Ok(()) = final_revision.changed() => continue,
+            () = sleep(EVENT_TIMEOUT), if target.is_some() => None,
         };
         match item {
             Some(Ok(WatchItem::Events { events, .. })) => {
                 for event in &events {
                     let Some(kv) = &event.kv else { continue };
-                    reached = kv.mod_revision;
-                    followed.events += 1;
-                    followed.incomplete += u64::from(kv.version > 1 && event.prev_kv.is_none());
+                    received_revision = kv.mod_revision;
+                    stats.events += 1;
+                    if kv.version > 1 && event.prev_kv.is_none() {
+                        stats.missing_prev_kv += 1;
+                    }
                 }
             }
             Some(Ok(_)) => {}
-            Some(Err(_)) | None => return followed,
+            Some(Err(_)) | None => return stats,
         }
     }
 }

@@ -14,28 +14,28 @@ use kv_proto::etcdserverpb::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::pods::Pods;
-use crate::bench::load::{PAUSE_AFTER_ERROR, Pace, Results, within};
+use super::pods::PodGenerator;
+use crate::bench::load::{ERROR_BACKOFF, LoadResults, Pacer, with_timeout};
 
 /// A failed creation is retried, so that one election does not end a run of an hour.
 const CREATE_ATTEMPTS: u32 = 10;
-const CREATE_PAUSE: Duration = Duration::from_millis(500);
+const CREATE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// What a client knows of a pod.
 #[derive(Clone, Copy)]
-pub(super) struct Known {
+pub(super) struct CachedPod {
     pub(super) number: u64,
     mod_revision: i64,
     version: u64,
 }
 
-impl Known {
+impl CachedPod {
     /// Parses the response to a read of the pod. Returns `None` if the pod does not exist.
-    pub(super) fn of(number: u64, response: &ResponseOp) -> Option<Known> {
+    pub(super) fn from_response(number: u64, response: &ResponseOp) -> Option<CachedPod> {
         let Some(Response::ResponseRange(range)) = &response.response else {
             return None;
         };
-        range.kvs.first().map(|kv| Known {
+        range.kvs.first().map(|kv| CachedPod {
             number,
             mod_revision: kv.mod_revision,
             version: kv.version.unsigned_abs(),
@@ -44,30 +44,30 @@ impl Known {
 }
 
 /// The state shared by the clients of one phase.
-pub(super) struct Writes {
-    pub(super) pods: Arc<Pods>,
+pub(super) struct PodWriter {
+    pub(super) pods: Arc<PodGenerator>,
     pub(super) auth: Auth,
     pub(super) request_timeout: Duration,
-    pub(super) pace: Pace,
+    pub(super) pacer: Pacer,
     /// The number of writes whose outcome is known.
-    pub(super) answered: AtomicU64,
+    pub(super) completed: AtomicU64,
     /// The size of all values that were written.
-    pub(super) bytes: AtomicU64,
+    pub(super) written_bytes: AtomicU64,
     /// The revision of the latest write.
-    pub(super) revision: AtomicI64,
+    pub(super) latest_revision: AtomicI64,
 }
 
-impl Writes {
+impl PodWriter {
     /// Creates pods, starting with this number. All clients stop if one pod cannot be created.
     pub(super) async fn create(
         self: Arc<Self>,
         connection: Arc<Connection>,
-        first: u64,
-    ) -> Results {
-        let mut results = Results::new();
-        'pods: while let Some((number, due)) = self.pace.next().await {
+        first_number: u64,
+    ) -> LoadResults {
+        let mut results = LoadResults::new();
+        'pods: while let Some((number, due)) = self.pacer.next().await {
             for _ in 0..CREATE_ATTEMPTS {
-                let (key, value) = self.pods.pod(first + number, 1);
+                let (key, value) = self.pods.generate(first_number + number, 1);
                 if self
                     .write(&connection, key, value, 0, due, &mut results)
                     .await
@@ -75,9 +75,10 @@ impl Writes {
                 {
                     continue 'pods;
                 }
-                sleep(CREATE_PAUSE).await;
+                sleep(CREATE_RETRY_DELAY).await;
             }
-            self.pace.stop();
+
+            self.pacer.stop();
         }
         results
     }
@@ -87,29 +88,30 @@ impl Writes {
     pub(super) async fn update(
         self: Arc<Self>,
         connection: Arc<Connection>,
-        mut own: Vec<Known>,
-    ) -> Results {
-        let mut results = Results::new();
-        while let Some((_, due)) = self.pace.next().await {
-            let index = rand::random_range(0..own.len());
-            let pod = &mut own[index];
-            let (key, value) = self.pods.pod(pod.number, pod.version + 1);
+        mut assigned_pods: Vec<CachedPod>,
+    ) -> LoadResults {
+        let mut results = LoadResults::new();
+        while let Some((_, due)) = self.pacer.next().await {
+            let index = rand::random_range(0..assigned_pods.len());
+            let pod = &mut assigned_pods[index];
+            let (key, value) = self.pods.generate(pod.number, pod.version + 1);
+
             match self
                 .write(&connection, key, value, pod.mod_revision, due, &mut results)
                 .await
             {
                 Some(response) if response.succeeded => {
-                    pod.mod_revision = revision_of(&response);
+                    pod.mod_revision = response_revision(&response);
                     pod.version += 1;
                 }
                 Some(response) => {
                     results.count_errors("conflict", 1);
                     let current = response.responses.first();
                     *pod = current
-                        .and_then(|read| Known::of(pod.number, read))
+                        .and_then(|read| CachedPod::from_response(pod.number, read))
                         .unwrap_or(*pod);
                 }
-                None => sleep(PAUSE_AFTER_ERROR).await,
+                None => sleep(ERROR_BACKOFF).await,
             }
         }
         results
@@ -123,19 +125,24 @@ impl Writes {
         value: Bytes,
         mod_revision: i64,
         due: Instant,
-        results: &mut Results,
+        results: &mut LoadResults,
     ) -> Option<TxnResponse> {
         let bytes = value.len() as u64;
-        let response = self.send(connection, transaction(key, value, mod_revision));
-        let response = within(self.request_timeout, response).await;
-        let response = response
-            .map_err(|error| results.count_errors(error.kind(), 1))
-            .ok()?;
-        self.answered.fetch_add(1, Relaxed);
+        let response = self.send(connection, conditional_put(key, value, mod_revision));
+        let response = match with_timeout(self.request_timeout, response).await {
+            Ok(response) => response,
+            Err(error) => {
+                results.count_errors(error.kind(), 1);
+                return None;
+            }
+        };
+
+        self.completed.fetch_add(1, Relaxed);
         if response.succeeded {
             results.writes.record(due.elapsed());
-            self.bytes.fetch_add(bytes, Relaxed);
-            self.revision.fetch_max(revision_of(&response), Relaxed);
+            self.written_bytes.fetch_add(bytes, Relaxed);
+            self.latest_revision
+                .fetch_max(response_revision(&response), Relaxed);
         }
         Some(response)
     }
@@ -151,6 +158,7 @@ impl Writes {
             .attach_token(channel, Instant::now() + self.request_timeout)
             .await?;
         let origin = channel.origin.clone();
+
         let response = KvClient::with_origin(channel, origin).txn(request).await;
         response.map(tonic::Response::into_inner).map_err(|status| {
             let failure = Failure::from(status);
@@ -161,13 +169,13 @@ impl Writes {
     }
 }
 
-fn revision_of(response: &TxnResponse) -> i64 {
+fn response_revision(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
 /// A write if the key has this revision. Otherwise an update reads the key, and a creation does
 /// nothing.
-fn transaction(key: Bytes, value: Bytes, mod_revision: i64) -> TxnRequest {
+fn conditional_put(key: Bytes, value: Bytes, mod_revision: i64) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
     };
@@ -175,6 +183,7 @@ fn transaction(key: Bytes, value: Bytes, mod_revision: i64) -> TxnRequest {
         key: key.clone(),
         ..Default::default()
     });
+
     TxnRequest {
         compare: vec![Compare {
             key: key.clone(),

@@ -9,7 +9,7 @@ const SAFE_COMMANDS: &str = "\
     snapshot save, snapshot status, user add, user get, user list";
 
 /// Words that mark a flag as one that overrides a safeguard.
-const OVERRIDES: [&str; 7] = [
+const OVERRIDE_WORDS: [&str; 7] = [
     "force", "yes", "unsafe", "insecure", "skip", "allow", "without",
 ];
 
@@ -34,7 +34,7 @@ pub(super) fn is_safe_command(path: &str) -> bool {
 }
 
 pub(super) fn is_dangerous_flag(flag: &str) -> bool {
-    DANGEROUS_FLAGS.contains(&flag) || flag.split('-').any(|word| OVERRIDES.contains(&word))
+    DANGEROUS_FLAGS.contains(&flag) || flag.split('-').any(|word| OVERRIDE_WORDS.contains(&word))
 }
 
 /// Such a flag is dangerous if its command is.

@@ -4,24 +4,25 @@ use crate::args::Cli;
 use crate::repl::{Commands, Line};
 
 /// The error for a line on the command line, and at the prompt.
-fn errors(line: &str) -> [String; 2] {
+fn parse_errors(line: &str) -> [String; 2] {
     let words: Vec<_> = ["q"]
         .into_iter()
         .chain(line.split(' '))
         .map(OsString::from)
         .collect();
-    let Line::Usage(at_prompt) = Commands::new(vec!["--user".into(), "role".into()]).read(line)
+    let Line::Usage(prompt_error) = Commands::new(vec!["--user".into(), "role".into()]).read(line)
     else {
         panic!("the prompt accepts {line}");
     };
+
     [
         Cli::read("q", "1", &words).unwrap_err().to_string(),
-        at_prompt.to_string(),
+        prompt_error.to_string(),
     ]
 }
 
 #[test]
-fn habits_and_typos_get_one_useful_tip() {
+fn synonyms_and_typos_get_exactly_one_tip() {
     for (line, tip) in [
         ("remove k", " del --help': Delete"),
         ("help remove", " del --help'"),
@@ -40,7 +41,7 @@ fn habits_and_typos_get_one_useful_tip() {
         ("del k --dryrun", "'--dry-run'"),
         ("put k -x", "'-- -x'"),
     ] {
-        for error in errors(line) {
+        for error in parse_errors(line) {
             assert!(error.contains(tip), "{line}: {error}");
             assert_eq!(error.matches("tip:").count(), 1, "{line}: {error}");
         }
@@ -48,7 +49,7 @@ fn habits_and_typos_get_one_useful_tip() {
 }
 
 #[test]
-fn dangerous_guesses_are_left_out() {
+fn dangerous_commands_and_flags_are_not_suggested() {
     for (line, dangerous) in [
         ("remove k", "recover"),
         ("compare a b", "compact"),
@@ -59,7 +60,7 @@ fn dangerous_guesses_are_left_out() {
         ("del k --prefer", "--prefix"),
         ("del -r app", "-- -r"),
     ] {
-        for error in errors(line) {
+        for error in parse_errors(line) {
             assert!(!error.contains(dangerous), "{line}: {error}");
         }
     }

@@ -6,7 +6,7 @@ use kv_archive::{
 };
 use kv_process::errln;
 
-use super::shortfall::end_of;
+use super::missing_writes::last_revision;
 use crate::exit::{Exit, Failure};
 
 /// Fails if only the operator can know which timeline is meant, and warns if the default passes
@@ -31,16 +31,16 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
         errln!(
             "warning: timeline {number} is the latest, but timeline {0} may have other writes, up to revision {1}; to restore those, pass --timeline {0}",
             other.number,
-            end_of(other)
+            last_revision(other)
         );
     }
     Ok(())
 }
 
 /// The timeline from which the newest point is restored without `--timeline`, if there is one.
-pub(super) fn default_of(timelines: &[Timeline]) -> Option<u32> {
+pub(super) fn default_number(timelines: &[Timeline]) -> Option<u32> {
     let last = timelines.last()?;
-    let is_clear = last.conflicts().is_empty()
+    let is_unambiguous = last.conflicts().is_empty()
         && alternative_timelines(timelines, last, Point::Newest).is_empty();
-    is_clear.then_some(last.number)
+    is_unambiguous.then_some(last.number)
 }

@@ -4,23 +4,29 @@ use kv_process::plain::plain;
 use kv_proto::rewrite::{Change, Data};
 
 /// The lines that differ, each after `indent`.
-pub(crate) fn indented(change: &Change, indent: &str) -> String {
+pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
     fn bytes(value: &Option<Data>) -> Option<&[u8]> {
         value.as_ref().map(|value| &value.0[..])
     }
+
     // The node compares values that it does not send whole.
     let mut diff = match (&change.diff, change.cut) {
         (Some(diff), _) => diff.clone(),
         (None, true) if change.before == change.after => String::new(),
         (None, _) => kv_values::internals::diff(bytes(&change.before), bytes(&change.after)),
     };
+
     if change.cut && change.diff.is_none() {
         diff += "(too long: at most the beginning is compared)\n";
     } else if change.action != "create" && change.before.is_none() {
         diff += "(the previous value is compacted)\n";
     }
-    let shown = |line: &str| line.split('\t').map(plain).collect::<Vec<_>>().join("\t");
+
     diff.lines()
-        .map(|line| format!("{indent}{}\n", shown(line)))
+        .map(|line| format!("{indent}{}\n", escape_except_tabs(line)))
         .collect()
+}
+
+fn escape_except_tabs(line: &str) -> String {
+    line.split('\t').map(plain).collect::<Vec<_>>().join("\t")
 }

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// Typed words, and our commands with the same meaning. The first one that exists in the group
 /// applies.
-const HABITS: [(&str, &[&str]); 15] = [
+const SYNONYMS: [(&str, &[&str]); 15] = [
     (
         "remove rm rmdir del delete erase unset unlink drop",
         &["del", "delete", "remove", "revoke"],
@@ -32,10 +32,14 @@ const HABITS: [(&str, &[&str]); 15] = [
 ];
 
 /// The command below `parent` that `typed` means, with its path from there.
-pub(super) fn meant<'a>(parent: &'a Command, typed: &str) -> Option<(&'static str, &'a Command)> {
-    let (_, paths) = HABITS
+pub(super) fn find_equivalent<'a>(
+    parent: &'a Command,
+    typed: &str,
+) -> Option<(&'static str, &'a Command)> {
+    let (_, paths) = SYNONYMS
         .iter()
         .find(|(words, _)| words.split(' ').any(|word| word == typed))?;
+
     paths.iter().find_map(|path| {
         let command = path
             .split(' ')
