@@ -8,11 +8,11 @@ use kv_client::LoginArgs;
 use kv_tls::address::AddressError;
 
 use crate::access_log::Format;
+use crate::client_info::AddressRange;
 use crate::files::Files;
 use crate::seed::Seed;
-use crate::services::is_name;
+use crate::services::is_service_name;
 use crate::tls::TlsArgs;
-use crate::visitor::AddressRange;
 
 /// Default port of storage nodes in `--seed`.
 const NODE_PORT: u16 = 2379;
@@ -202,7 +202,7 @@ pub struct Options {
 }
 
 fn parse_service(text: &str) -> Result<String, String> {
-    if !is_name(text) {
+    if !is_service_name(text) {
         return Err("a name can contain only letters, digits, '-', '.' and '_'".into());
     }
     Ok(text.to_owned())

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, futures::OwnedNotified};
 
 use crate::health::{FailureKind, Health, State, Thresholds};
 use crate::history::RateHistory;
-use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits};
+use crate::upstream::{Dialer, Http1Pool, Http2Pool, Limits};
 
 /// Kind of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -137,14 +137,14 @@ pub(crate) struct Backend {
     /// When the backend was discovered.
     epoch: Instant,
     /// How to connect to it.
-    pub dial: Dial,
+    pub dial: Dialer,
 }
 
 impl Backend {
     /// A newly discovered backend.
     #[must_use]
     pub(crate) fn new(
-        dial: Dial,
+        dial: Dialer,
         kind: Kind,
         thresholds: Thresholds,
         limits: &Limits,
@@ -156,7 +156,7 @@ impl Backend {
             counters: BackendCounters::default(),
             history: Mutex::new(RateHistory::default()),
             http2: Http2Pool::new(dial.clone(), limits),
-            http2_with_grace: Http2Pool::new(dial.clone(), limits).with_grace(),
+            http2_with_grace: Http2Pool::new(dial.clone(), limits).with_silence_grace(),
             http1: Arc::new(Http1Pool::new(dial.clone(), limits)),
             in_flight: AtomicUsize::new(0),
             in_flight_max: limits.in_flight_max,

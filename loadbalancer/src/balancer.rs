@@ -25,9 +25,9 @@ use crate::proxy::Proxy;
 use crate::redirect::redirect_to_https;
 use crate::resolve::Resolve;
 use crate::routes::Routes;
-use crate::search::Search;
 use crate::service_health::ServiceHealth;
-use crate::stats::{Certificates, PublishedPorts, Stats, StatsPool};
+use crate::stats::{Certificates, MonitoredListener, PublishedPorts, Stats};
+use crate::tasks::DiscoveryTasks;
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
 const RESERVED_FILES: usize = 32;
@@ -179,7 +179,7 @@ impl Settings {
 
         let draining = CancellationToken::new();
         let stop = CancellationToken::new();
-        let background = Search::new(self, bound.addrs, resolver);
+        let background = DiscoveryTasks::new(self, bound.addrs, resolver);
         let new_port = |tls| port_config(&background.settings, tls, connections_max);
 
         // Start discovery and a proxy for each pool.
@@ -205,10 +205,10 @@ impl Settings {
             let default_pool = config.has_default_backends().then(|| Arc::clone(&pool));
             let routes = Arc::new(Routes::new(config.files.clone(), default_pool));
             if kind == Kind::Web {
-                health.report_on(&pool, &routes);
+                health.set_listener(&pool, &routes);
             }
-            background.begin(config, &pool, &routes, &stop);
-            pools.push(StatsPool {
+            background.start(config, &pool, &routes, &stop);
+            pools.push(MonitoredListener {
                 pool: Arc::clone(&pool),
                 listen,
                 routes: Arc::clone(&routes),
@@ -237,7 +237,7 @@ impl Settings {
                 stop: draining.clone(),
                 ..new_port(None)
             };
-            spawn_redirect_server(&background.tasks, port, redirect);
+            spawn_redirect_server(&background.tracker, port, redirect);
         }
 
         let published = PublishedPorts {
@@ -252,7 +252,7 @@ impl Settings {
             ..new_port(None)
         };
         spawn_stats_server(
-            &background.tasks,
+            &background.tracker,
             port,
             bound.stats_listener,
             Arc::clone(&stats),
@@ -267,7 +267,7 @@ impl Settings {
             nodes,
             web,
             stop,
-            tasks: background.tasks,
+            tasks: background.tracker,
         })
     }
 }

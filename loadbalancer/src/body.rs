@@ -16,7 +16,7 @@ use hyper::body::Incoming;
 use crate::backend::{BackendLease, Kind};
 use crate::grpc_status::broken_stream_trailers;
 use crate::replay::{BoxError, ReplayBuffer, UploadProgress};
-use crate::shares::Share;
+use crate::shares::ShareGuard;
 use crate::upstream::{Http1Connection, Http2Body};
 
 type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
@@ -96,7 +96,7 @@ pub(crate) struct BackendBody {
     /// The body of the request, which may still be arriving.
     request: ReplayBuffer,
     /// Held until both the request and the response have ended.
-    in_flight: Option<(BackendLease, Option<Share>)>,
+    in_flight: Option<(BackendLease, Option<ShareGuard>)>,
     /// The bytes that are still to come, if that is known.
     remaining_bytes: Option<u64>,
     ended: bool,
@@ -121,7 +121,7 @@ impl BackendBody {
         source: BodySource,
         request: ReplayBuffer,
         lease: BackendLease,
-        share: Option<Share>,
+        share: Option<ShareGuard>,
         is_gateway: bool,
     ) -> Self {
         let remaining_bytes = match &source {
@@ -206,7 +206,7 @@ impl BackendBody {
                 error.into()
             }),
             BodySource::Http2(body, _) | BodySource::Grpc(body) => {
-                let frame = ready!(body.poll(cx));
+                let frame = ready!(body.poll_frame(cx));
                 Poll::Ready(
                     frame.map(|frame| frame.or_else(|error| self.handle_stream_error(&error))),
                 )

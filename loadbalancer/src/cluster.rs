@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::backend::{Backend, LastCheck};
 use crate::health::State;
-use crate::terms::Terms;
+use crate::terms::TermTracker;
 
 /// The cluster that is served, once it is known.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ struct ClusterChoice {
     is_confirmed: bool,
     /// The member ids that a healthy node of this cluster has last reported.
     members: Vec<u64>,
-    terms: Terms,
+    terms: TermTracker,
 }
 
 impl ClusterChoice {
@@ -130,7 +130,7 @@ impl ClusterSelector {
         choice.is_confirmed |= choice.id == Some(id);
 
         let lists_members = !backend.members.lock().is_empty();
-        let is_doubtful = choice.excludes(backend) || choice.terms.contradicts(check);
+        let is_doubtful = choice.excludes(backend) || choice.terms.has_conflicting_term(check);
         if lists_members && choice.id == Some(id) && !is_doubtful {
             choice.members.clone_from(&backend.members.lock());
         }
@@ -143,7 +143,7 @@ impl ClusterSelector {
     pub(crate) fn record_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let mut choice = self.choice.lock();
         if choice.has_other_id(backend) {
-            choice.terms.forget(backend.addr);
+            choice.terms.remove(backend.addr);
         } else {
             let has_other_members = choice.has_other_members(backend);
             choice.terms.record(backend.addr, check, has_other_members);
@@ -156,7 +156,7 @@ impl ClusterSelector {
     pub(crate) fn should_defer_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let choice = self.choice.lock();
         matches!(backend.state().0, State::Unchecked | State::Down)
-            && choice.terms.contradicts(check)
+            && choice.terms.has_conflicting_term(check)
     }
 
     /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend

@@ -12,12 +12,12 @@ use kv_tls::{ClientTls, ServerTls};
 
 use crate::access_log::AccessLog;
 use crate::check::CheckTiming;
+use crate::client_info::AddressRange;
 use crate::files::Files;
 use crate::health::Thresholds;
 use crate::login::Login;
 use crate::seed::Seed;
 use crate::upstream::Limits;
-use crate::visitor::AddressRange;
 
 /// Limits of one listener.
 #[derive(Debug, Clone, Copy)]

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use http::request::Parts;
 use parking_lot::Mutex;
 
-use crate::turns::hash_pattern;
+use crate::round_robin::hash_pattern;
 
 /// Clients choose the paths, so a set of this size is cleared.
 const FAILING_PATHS_MAX: usize = 256;

@@ -65,7 +65,7 @@ impl AllFlags {
             client_restrictions,
         } = self;
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
-        let [nodes_tls, web_tls] = args.tls.listeners(client_restrictions)?;
+        let [nodes_tls, web_tls] = args.tls.load_for_listeners(client_restrictions)?;
 
         let credentials = args.login.credentials()?;
         let has_user = credentials.is_some();

@@ -21,8 +21,8 @@ use crate::headers;
 use crate::pool::{BackendPicker, PickError, Pool};
 use crate::protocol::Protocol;
 use crate::replay::{ReplayBody, UploadProgress};
-use crate::shares::Share;
-use crate::upstream::Failure;
+use crate::shares::ShareGuard;
+use crate::upstream::UpstreamError;
 
 mod attempt;
 mod hold;
@@ -96,7 +96,7 @@ type AttemptResult = Result<Option<Response<ProxyBody>>, ProxyError>;
 struct Delivery<'a> {
     pool: &'a Pool,
     picker: BackendPicker<'a>,
-    share: Option<Share>,
+    share: Option<ShareGuard>,
     attempt: Attempt<'a>,
     last_attempt: &'a mut Option<LastAttempt>,
     /// The error to report if no further attempt succeeds.
@@ -178,7 +178,7 @@ impl Delivery<'_> {
         let result = tokio::select! {
             biased;
             result = self.attempt.send(backend, body) => result,
-            () = wait_until_replaceable(backend, &self.picker), if may_abandon => Err(Failure::Frozen),
+            () = wait_until_replaceable(backend, &self.picker), if may_abandon => Err(UpstreamError::Frozen),
             () = end_streams.cancelled(), if self.attempt.is_open_ended => return Err(ProxyError::Broken),
         };
         let response = match result {
@@ -199,8 +199,8 @@ impl Delivery<'_> {
         )))
     }
 
-    fn handle_failure(&mut self, backend: &Backend, failure: &Failure) -> AttemptResult {
-        if matches!(failure, Failure::TooLarge) {
+    fn handle_failure(&mut self, backend: &Backend, failure: &UpstreamError) -> AttemptResult {
+        if matches!(failure, UpstreamError::TooLarge) {
             let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
             return Ok(Some(local_response(
                 status,
@@ -214,7 +214,7 @@ impl Delivery<'_> {
         if is_aborted && self.attempt.parts.version != Version::HTTP_2 {
             return Err(ProxyError::BadBody);
         }
-        if matches!(failure, Failure::Timeout(_)) {
+        if matches!(failure, UpstreamError::Timeout(_)) {
             return Err(ProxyError::Timeout);
         }
 
@@ -226,7 +226,7 @@ impl Delivery<'_> {
             self.error = ProxyError::Full;
         }
 
-        if !failure.is_certain() || self.attempt.has_lost_connection {
+        if !failure.is_not_executed() || self.attempt.has_lost_connection {
             if !self.may_execute_again() || is_aborted {
                 return Err(ProxyError::Broken);
             }
@@ -303,7 +303,7 @@ fn into_client_response(
     response: Response<BodySource>,
     attempt: &Attempt<'_>,
     lease: BackendLease,
-    share: Option<Share>,
+    share: Option<ShareGuard>,
 ) -> Response<ProxyBody> {
     attempt.replay.commit();
 

@@ -14,7 +14,7 @@ use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, Method, Request, Uri, Version};
 
-use crate::visitor::Visitor;
+use crate::client_info::ClientInfo;
 
 pub(crate) const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
@@ -181,7 +181,7 @@ pub(crate) struct ForwardedRequest<'a> {
     pub parts: &'a Parts,
     /// The length of the body, if the client has announced it.
     pub length: Option<u64>,
-    pub client: &'a Visitor,
+    pub client: &'a ClientInfo,
     pub backend: SocketAddr,
 }
 
@@ -299,7 +299,7 @@ impl ForwardedRequest<'_> {
                 _ if HOP_BY_HOP.contains(name) => {}
                 _ if connection_options.contains(name)
                     && !BALANCER_HEADERS.contains(&name.as_str()) => {}
-                _ if self.client.replaces(name) => {}
+                _ if self.client.should_strip_header(name) => {}
                 COOKIE => cookies.push(value.as_bytes()),
                 _ => drop(headers.append(name, value.clone())),
             }
@@ -326,7 +326,7 @@ impl ForwardedRequest<'_> {
         }
 
         self.client
-            .describe(self.parts, host.clone(), |name, value| {
+            .add_forwarding_headers(self.parts, host.clone(), |name, value| {
                 headers.append(name, value);
             });
         headers
@@ -343,11 +343,11 @@ mod tests {
 
     const BACKEND: ([u8; 4], u16) = ([10, 0, 0, 7], 3000);
 
-    fn client() -> Visitor {
-        Visitor::new([10, 0, 0, 9].into(), false)
+    fn client() -> ClientInfo {
+        ClientInfo::new([10, 0, 0, 9].into(), false)
     }
 
-    fn forwarded_request<'a>(parts: &'a Parts, client: &'a Visitor) -> ForwardedRequest<'a> {
+    fn forwarded_request<'a>(parts: &'a Parts, client: &'a ClientInfo) -> ForwardedRequest<'a> {
         ForwardedRequest {
             parts,
             length: Some(0),

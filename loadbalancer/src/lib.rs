@@ -23,6 +23,7 @@ mod body;
 mod budget;
 mod cache;
 mod check;
+mod client_info;
 mod cluster;
 pub mod commands;
 mod compat;
@@ -48,28 +49,28 @@ mod proxy;
 mod redirect;
 mod replay;
 mod request_path;
+mod request_trace;
 mod resend;
 mod resolve;
+mod round_robin;
 mod route_path;
 mod routes;
-mod search;
 mod seed;
 mod service_health;
 mod services;
 mod shares;
 mod stats;
+mod tasks;
 mod terms;
 mod tls;
-mod traced;
-mod turns;
 mod upstream;
-mod visitor;
 
 pub use access_log::{AccessLog, Format};
 pub use args::Options;
 pub use backend::Kind;
 pub use balancer::{Balancer, StartError};
 pub use check::CheckTiming;
+pub use client_info::{AddressRange, InvalidRange};
 pub use compat::{Config, run};
 pub use config::{ListenerLimits, PoolConfig, Redirect};
 pub use files::Files;
@@ -80,13 +81,12 @@ pub use seed::Seed;
 pub use stats::{BackendSnapshot, PoolSnapshot, Snapshot, Stats};
 pub use tls::TlsArgs;
 pub use upstream::Limits;
-pub use visitor::{AddressRange, InvalidRange};
 
 /// The command line of `quorate balancer`.
 pub mod cli {
     pub use crate::args::{Args, Options};
+    pub use crate::client_info::{AddressRange, InvalidRange};
     pub use crate::compat::Flags;
-    pub use crate::visitor::{AddressRange, InvalidRange};
 }
 
 /// For the program `quorate`, and for tests. Not part of the public interface.

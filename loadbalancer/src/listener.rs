@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::backend::Kind;
+use crate::client_info::ClientInfo;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
-use crate::visitor::Visitor;
 
 /// How long streams continue after their port has closed. In that time, a call for a free lock
 /// finishes, and clients of HTTP/2 learn that they must resume on another connection.
@@ -39,7 +39,7 @@ impl ProxyListener {
 
         let shared_proxy = Arc::clone(&proxy);
         let task = tokio::spawn(port.serve(listener, move |sender: Sender| {
-            let visitor = Visitor::new(sender.address.ip(), sender.is_secure);
+            let visitor = ClientInfo::new(sender.address.ip(), sender.is_secure);
             let connection = Arc::new((Arc::clone(&shared_proxy), visitor));
             move |request| {
                 let connection = Arc::clone(&connection);

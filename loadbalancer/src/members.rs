@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 use crate::login::Login;
 use crate::seed::Seed;
-use crate::upstream::Dial;
+use crate::upstream::Dialer;
 
 /// etcd's client port, for client URLs without one.
 const CLIENT_PORT: u16 = 2379;
@@ -42,10 +42,10 @@ pub(crate) struct MemberSource {
 impl MemberSource {
     /// Uses this node. Connects with the first request.
     #[must_use]
-    pub(crate) fn new(dial: &Dial, timeout: Duration) -> Option<Self> {
+    pub(crate) fn new(dial: &Dialer, timeout: Duration) -> Option<Self> {
         Some(MemberSource {
             addr: dial.addr,
-            channel: dial.channel(timeout)?,
+            channel: dial.grpc_channel(timeout)?,
         })
     }
 

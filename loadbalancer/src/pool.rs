@@ -5,7 +5,7 @@
 //! Requests are distributed evenly over the usable backends. If there are none, the unhealthy ones
 //! are tried as well: at worst, the client gets the error that it would get anyway.
 //!
-//! [`Turns`] decides which requests share a rotation.
+//! [`RoundRobin`] decides which requests share a rotation.
 //!
 //! Each announced path has its own pool, so that a slow path does not use up the limit or open the
 //! circuit of another.
@@ -25,8 +25,8 @@ use crate::error_response::ProxyError;
 use crate::failing_paths::FailingPaths;
 use crate::health::State;
 use crate::histogram::Histogram;
-use crate::shares::{Share, Shares};
-use crate::turns::Turns;
+use crate::round_robin::RoundRobin;
+use crate::shares::{ClientShares, ShareGuard};
 
 /// Maximum number of backends in a pool. Discovery ignores further ones and logs a warning.
 pub(crate) const BACKENDS_MAX: usize = 64;
@@ -97,11 +97,11 @@ pub(crate) struct Pool {
     /// Maximum number of requests in flight to all backends together.
     in_flight_max: usize,
     /// How the clients share that limit.
-    shares: Shares,
+    shares: ClientShares,
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
-    round_robin: Turns,
+    round_robin: RoundRobin,
 }
 
 impl Pool {
@@ -127,10 +127,10 @@ impl Pool {
             retry_budget: RetryBudget::default(),
             failing_paths: FailingPaths::default(),
             in_flight_max,
-            shares: Shares::default(),
+            shares: ClientShares::default(),
             response_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
-            round_robin: Turns::default(),
+            round_robin: RoundRobin::default(),
         }
     }
 
@@ -229,14 +229,14 @@ impl Pool {
     ///
     /// # Errors
     /// [`ProxyError::Full`] if the client has used up its share.
-    pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<Share>, ProxyError> {
+    pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<ShareGuard>, ProxyError> {
         if self.clients.is_some() {
             return Ok(None);
         }
 
         let free = self.in_flight_max.saturating_sub(self.in_flight());
         self.shares
-            .take(client, free)
+            .try_acquire(client, free)
             .map(Some)
             .ok_or(ProxyError::Full)
     }
@@ -253,7 +253,7 @@ impl Pool {
         BackendPicker {
             pool: self,
             backends: self.backends.load_full(),
-            position: self.round_robin.take(self.kind, request, is_read_only),
+            position: self.round_robin.next_turn(self.kind, request, is_read_only),
             tried_mask: 0,
             on_trial_mask: 0,
         }

@@ -57,9 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
-        let show =
-            |text| Seed::parse(text, 2379).map_or_else(|e| e.to_string(), |seed| seed.to_string());
+    fn address_is_parsed_with_optional_scheme_and_port() {
         for (text, expected) in [
             ("kv-node", "kv-node:2379"),
             ("[::1]", "[::1]:2379"),
@@ -70,7 +68,11 @@ mod tests {
                 "\"0\" is not a port (1 to 65535): expected HOST:PORT",
             ),
         ] {
-            assert_eq!(show(text), expected, "{text:?}");
+            let actual = match Seed::parse(text, 2379) {
+                Ok(seed) => seed.to_string(),
+                Err(error) => error.to_string(),
+            };
+            assert_eq!(actual, expected, "{text:?}");
         }
     }
 }

@@ -22,14 +22,16 @@ pub(crate) const PATH: &str = "/v1/balancer/health";
 pub(crate) struct ServiceHealth(OnceLock<(Arc<Pool>, Arc<Routes>)>);
 
 impl ServiceHealth {
-    pub(crate) fn report_on(&self, pool: &Arc<Pool>, routes: &Arc<Routes>) {
+    pub(crate) fn set_listener(&self, pool: &Arc<Pool>, routes: &Arc<Routes>) {
         self.0
             .get_or_init(|| (Arc::clone(pool), Arc::clone(routes)));
     }
 
+    /// Responds with the states of each instance, by its tag.
+    ///
     /// An instance can have several backends: one for each address of its host, and for each of its
     /// paths.
-    pub(crate) fn answer(&self) -> Response<ProxyBody> {
+    pub(crate) fn respond(&self) -> Response<ProxyBody> {
         let mut states: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
         if let Some((pool, routes)) = self.0.get() {
             let pools = routes.table().into_iter().map(|route| route.pool);
@@ -37,21 +39,25 @@ impl ServiceHealth {
                 for backend in pool.backends().iter() {
                     if let Some(key) = backend.announcement() {
                         states
-                            .entry(tag(&key))
+                            .entry(instance_tag(&key))
                             .or_default()
                             .insert(backend.state().0.as_str());
                     }
                 }
             }
         }
+
         let json = serde_json::json!({ "instances": states });
         local_response(StatusCode::OK, "application/json", json.to_string())
     }
 }
 
 /// FNV-1a. Without HTTPS, browsers offer pages no hash function.
-fn tag(key: &[u8]) -> u32 {
-    key.iter().fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+fn instance_tag(key: &[u8]) -> u32 {
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const PRIME: u32 = 0x0100_0193;
+
+    key.iter().fold(OFFSET_BASIS, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(PRIME)
     })
 }

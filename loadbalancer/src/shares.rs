@@ -9,37 +9,39 @@ use parking_lot::Mutex;
 
 /// The number of requests in flight, by client. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shares(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+pub(crate) struct ClientShares(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 /// One request of a client. It counts until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Share {
-    shares: Shares,
+pub(crate) struct ShareGuard {
+    shares: ClientShares,
     client: IpAddr,
 }
 
-impl Shares {
-    /// Counts a request; `None` if its client already has as many as are `free`. This is the rule
-    /// of [`kv_serve`] for a whole listener: a client gets at most half of what was free.
-    pub(crate) fn take(&self, address: IpAddr, free: usize) -> Option<Share> {
+impl ClientShares {
+    /// Counts a request; `None` if its client already has `free_slots` or more in flight. This is
+    /// the rule of [`kv_serve`] for a whole listener: a client gets at most half of what was free.
+    pub(crate) fn try_acquire(&self, address: IpAddr, free_slots: usize) -> Option<ShareGuard> {
         let client = kv_serve::client_of(address);
         let mut counts = self.0.lock();
-        let own = counts.get(&client).copied().unwrap_or(0);
-        (own < free).then(|| {
-            counts.insert(client, own + 1);
-            Share {
-                shares: self.clone(),
-                client,
-            }
+        let in_flight = counts.get(&client).copied().unwrap_or(0);
+        if in_flight >= free_slots {
+            return None;
+        }
+
+        counts.insert(client, in_flight + 1);
+        Some(ShareGuard {
+            shares: self.clone(),
+            client,
         })
     }
 }
 
-impl Drop for Share {
+impl Drop for ShareGuard {
     fn drop(&mut self) {
         let mut counts = self.shares.0.lock();
         match counts.get_mut(&self.client) {
-            Some(own) if *own > 1 => *own -= 1,
+            Some(in_flight) if *in_flight > 1 => *in_flight -= 1,
             _ => drop(counts.remove(&self.client)),
         }
     }
@@ -50,16 +52,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_client_gets_half_of_what_is_free() {
-        let shares = Shares::default();
-        let mut taken = Vec::new();
+    fn each_client_gets_half_of_the_free_slots() {
+        let shares = ClientShares::default();
+        let mut guards = Vec::new();
+
         for (client, expected) in [(1, 8), (2, 12), (3, 14), (1, 14)] {
-            while let Some(share) = shares.take([10, 0, 0, client].into(), 16 - taken.len()) {
-                taken.push(share);
+            while let Some(share) = shares.try_acquire([10, 0, 0, client].into(), 16 - guards.len())
+            {
+                guards.push(share);
             }
-            assert_eq!(taken.len(), expected, "client {client}");
+            assert_eq!(guards.len(), expected, "client {client}");
         }
-        taken.clear();
+
+        guards.clear();
         assert!(shares.0.lock().is_empty());
     }
 }

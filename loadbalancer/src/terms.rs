@@ -19,7 +19,7 @@ use crate::backend::LastCheck;
 
 /// Whether a node belongs to the served cluster.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum ClusterMembership {
     #[default]
     Undecided,
     Served,
@@ -28,97 +28,111 @@ enum Standing {
 
 /// When a node was seen to serve in a term.
 #[derive(Debug, Clone, Copy)]
-struct Term {
+struct ObservedTerm {
     id: u64,
     first_response: Instant,
     last_request: Instant,
 }
 
-impl Term {
-    fn overlaps(&self, other: &Term) -> bool {
+impl ObservedTerm {
+    fn overlaps(&self, other: &ObservedTerm) -> bool {
         self.last_request > other.first_response && other.last_request > self.first_response
     }
 }
 
 #[derive(Debug, Default)]
-struct Node {
-    standing: Standing,
+struct NodeState {
+    membership: ClusterMembership,
     /// `None` if its last check has failed.
-    term: Option<Term>,
+    term: Option<ObservedTerm>,
     /// Since when it has been served without a sign of a restart. After a restart, it may have
     /// other data.
     served_since: Option<Instant>,
 }
 
-impl Node {
+impl NodeState {
     fn record(&mut self, check: &LastCheck) {
         if check.term_id.is_none() {
             self.served_since = None;
         }
 
-        let continued = self.term.filter(|term| Some(term.id) == check.term_id);
-        self.term = check.term_id.filter(|_| check.passed).map(|id| Term {
-            id,
-            first_response: continued.map_or(check.finished_at, |term| term.first_response),
-            last_request: check.finished_at - check.latency,
-        });
+        self.term = match check.term_id {
+            Some(id) if check.passed => {
+                let same_term = self.term.filter(|term| term.id == id);
+                Some(ObservedTerm {
+                    id,
+                    first_response: same_term.map_or(check.finished_at, |term| term.first_response),
+                    last_request: check.finished_at - check.latency,
+                })
+            }
+            _ => None,
+        };
     }
 }
 
 /// The terms of the nodes that have the served cluster's ID.
 #[derive(Debug, Default)]
-pub(crate) struct Terms {
-    nodes: BTreeMap<SocketAddr, Node>,
+pub(crate) struct TermTracker {
+    nodes: BTreeMap<SocketAddr, NodeState>,
 }
 
-impl Terms {
+impl TermTracker {
     /// Records a health check, and judges the node if it has passed. `has_other_members` is whether
     /// its member list excludes it.
     pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, has_other_members: bool) {
         if check.passed && check.term_id.is_none() {
-            return self.forget(addr);
+            return self.remove(addr);
         }
+
         let node = self.nodes.entry(addr).or_default();
         node.record(check);
-        if has_other_members && node.standing == Standing::Served {
-            node.standing = Standing::Undecided;
+        if has_other_members && node.membership == ClusterMembership::Served {
+            node.membership = ClusterMembership::Undecided;
             node.served_since = None;
         }
         let Some(term) = node.term else { return };
 
-        let standing = match self.served_term() {
-            Some(served) if served.id == term.id => Standing::Served,
-            Some(served) if served.overlaps(&term) => Standing::Copy,
+        let membership = match self.served_term() {
+            Some(served) if served.id == term.id => ClusterMembership::Served,
+            Some(served) if served.overlaps(&term) => ClusterMembership::Copy,
             Some(_) => return,
-            None if self.has_served_node() && self.belongs_to_copy(addr, term.id) => Standing::Copy,
-            None if has_other_members => Standing::Undecided,
-            None => Standing::Served,
+            None if self.has_served_node() && self.belongs_to_copy(addr, term.id) => {
+                ClusterMembership::Copy
+            }
+            None if has_other_members => ClusterMembership::Undecided,
+            None => ClusterMembership::Served,
         };
-        if standing == Standing::Served && self.is_copy(addr) && !self.has_served_node() {
+        if membership == ClusterMembership::Served && self.is_copy(addr) && !self.has_served_node()
+        {
             tracing::warn!(backend = %addr, "switching to a cluster with the same id and another history");
         }
 
         let node = self.nodes.entry(addr).or_default();
-        node.standing = standing;
-        node.served_since = (standing == Standing::Served)
-            .then_some(node.served_since.unwrap_or(check.finished_at));
+        node.membership = membership;
+        if membership != ClusterMembership::Served {
+            node.served_since = None;
+        } else if node.served_since.is_none() {
+            node.served_since = Some(check.finished_at);
+        }
     }
 
     /// Whether a node is proven to belong to another cluster.
     pub(crate) fn is_copy(&self, addr: SocketAddr) -> bool {
         self.nodes
             .get(&addr)
-            .is_some_and(|node| node.standing == Standing::Copy)
+            .is_some_and(|node| node.membership == ClusterMembership::Copy)
     }
 
     /// Whether a successful check reports another term than the served one. Later checks show
     /// whether an election explains that.
-    pub(crate) fn contradicts(&self, check: &LastCheck) -> bool {
-        let terms = check.term_id.zip(self.served_term());
-        check.passed && terms.is_some_and(|(id, served)| id != served.id)
+    pub(crate) fn has_conflicting_term(&self, check: &LastCheck) -> bool {
+        match (check.term_id, self.served_term()) {
+            (Some(id), Some(served)) => check.passed && id != served.id,
+            _ => false,
+        }
     }
 
-    pub(crate) fn forget(&mut self, addr: SocketAddr) {
+    pub(crate) fn remove(&mut self, addr: SocketAddr) {
         self.nodes.remove(&addr);
     }
 
@@ -127,7 +141,7 @@ impl Terms {
         self.nodes.retain(|addr, _| addrs.contains(addr));
     }
 
-    fn served_term(&self) -> Option<Term> {
+    fn served_term(&self) -> Option<ObservedTerm> {
         let healthy = self
             .nodes
             .values()
@@ -140,7 +154,7 @@ impl Terms {
     fn has_served_node(&self) -> bool {
         self.nodes
             .values()
-            .any(|node| node.standing == Standing::Served)
+            .any(|node| node.membership == ClusterMembership::Served)
     }
 
     /// Whether a node is a proven copy, or follows the leader of one. A served node that does so
@@ -149,9 +163,10 @@ impl Terms {
         let copies = self
             .nodes
             .values()
-            .filter(|node| node.standing == Standing::Copy);
+            .filter(|node| node.membership == ClusterMembership::Copy);
         let mut terms = copies.filter_map(|node| node.term);
-        self.nodes[&addr].standing != Standing::Served && terms.any(|term| term.id == term_id)
+        self.nodes[&addr].membership != ClusterMembership::Served
+            && terms.any(|term| term.id == term_id)
     }
 }
 
@@ -166,8 +181,9 @@ mod tests {
     /// and does not respond. `a1*`: it lists other members. `ax`: it is no backend any more.
     fn copies_after(checks: &str) -> String {
         let addr = |name: u8| SocketAddr::from(([127, 0, 0, 1], u16::from(name)));
-        let mut terms = Terms::default();
+        let mut terms = TermTracker::default();
         let mut finished_at = Instant::now();
+
         for word in checks.split(' ') {
             finished_at += Duration::from_secs(1);
             let check = LastCheck {
@@ -179,13 +195,15 @@ mod tests {
                 is_concurrent: false,
                 term_id: word[1..2].parse().ok(),
             };
+
             let node = addr(word.as_bytes()[0]);
             if word.ends_with('x') {
-                terms.forget(node);
+                terms.remove(node);
             } else {
                 terms.record(node, &check, word.ends_with('*'));
             }
         }
+
         (b'a'..=b'c')
             .filter(|name| terms.is_copy(addr(*name)))
             .map(char::from)
@@ -193,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn only_terms_that_serve_at_the_same_time_are_two_clusters() {
-        for (what, checks, copies) in [
+    fn copy_is_detected_only_by_overlapping_terms() {
+        for (scenario, checks, copies) in [
             ("a copy", "a1 b2 a1 b2", "b"),
             ("a copy with other members", "a1 b2* a1 b2* a- b2*", "b"),
             (
@@ -215,13 +233,13 @@ mod tests {
                 "b",
             ),
         ] {
-            assert_eq!(copies_after(checks), copies, "{what}");
+            assert_eq!(copies_after(checks), copies, "{scenario}");
         }
     }
 
     #[test]
     fn a_copy_stays_excluded_until_it_joins_or_no_served_node_is_left() {
-        for (what, checks, copies) in [
+        for (scenario, checks, copies) in [
             ("a lost quorum", "a1! b2", "b"),
             ("a restart", "a?! b2 a3 b2", "b"),
             ("a restart of the copy", "b- a1! b4", "b"),
@@ -236,7 +254,7 @@ mod tests {
             assert_eq!(
                 copies_after(&format!("a1 b2 a1 b2 {checks}")),
                 copies,
-                "{what}"
+                "{scenario}"
             );
         }
     }

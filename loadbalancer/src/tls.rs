@@ -9,13 +9,13 @@ use kv_tls::{
 
 use crate::seed::Seed;
 
-const BACKEND: Flags = Flags {
+const BACKEND_FLAGS: Flags = Flags {
     cert: "--backend-cert",
     key: "--backend-key",
     ca: "--backend-cacert",
     client_auth: "",
 };
-const LISTEN: Flags = Flags {
+const LISTENER_FLAGS: Flags = Flags {
     cert: "--cert-file",
     key: "--key-file",
     ca: "--trusted-ca-file",
@@ -64,8 +64,12 @@ pub(crate) struct ClientRestrictions {
 
 /// An empty name is ignored, as on a node.
 fn parse_host(text: &str) -> Result<Option<ServerName<'static>>, &'static str> {
-    let host = (!text.is_empty()).then(|| ServerName::try_from(text.to_owned()));
-    host.transpose()
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    ServerName::try_from(text.to_owned())
+        .map(Some)
         .map_err(|_| "expected a host name or an address")
 }
 
@@ -87,12 +91,13 @@ impl ClientRestrictions {
 
         let given = match &allowed.revoked {
             Some(file) => Some(file.flag),
-            None => (!allowed.is_everybody()).then_some("--client-cert-allowed-hostname"),
+            None if allowed.is_everybody() => None,
+            None => Some("--client-cert-allowed-hostname"),
         };
         match given {
             Some(given) if !has_ca => Err(TlsError::Half {
                 given,
-                missing: LISTEN.ca,
+                missing: LISTENER_FLAGS.ca,
             }),
             _ => Ok(allowed),
         }
@@ -110,18 +115,19 @@ impl TlsArgs {
         web_seeds: &[Seed],
     ) -> Result<Option<ClientTls>, TlsError> {
         let files = [&self.backend_cacert, &self.backend_cert, &self.backend_key];
-        let is_wanted = files.iter().any(|file| file.is_some())
+        let needs_tls = files.iter().any(|file| file.is_some())
             || seeds.iter().chain(web_seeds).any(|seed| seed.tls);
-        if !is_wanted {
+        if !needs_tls {
             return Ok(None);
         }
+
         let files = ClientFiles {
             ca: self.backend_cacert.clone(),
             allowed: Allowed::default(),
             cert: self.backend_cert.clone(),
             key: self.backend_key.clone(),
             insecure_skip_verify: false,
-            flags: BACKEND,
+            flags: BACKEND_FLAGS,
         };
         ClientTls::load_for_proxy(files).map(Some)
     }
@@ -130,26 +136,32 @@ impl TlsArgs {
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub(crate) fn listeners(
+    pub(crate) fn load_for_listeners(
         &self,
         restrictions: ClientRestrictions,
     ) -> Result<[Option<ServerTls>; 2], TlsError> {
         let allowed = restrictions.into_allowed(self.trusted_ca_file.is_some())?;
         let cert = self.cert_file.as_ref();
         let key = self.key_file.as_ref();
-        let files = ServerFiles::of_flags(LISTEN, cert, key, self.trusted_ca_file.as_ref(), false)?;
+        let files = ServerFiles::of_flags(
+            LISTENER_FLAGS,
+            cert,
+            key,
+            self.trusted_ca_file.as_ref(),
+            false,
+        )?;
         let Some(files) = files else {
             return Ok([None, None]);
         };
 
-        let browsers = ServerFiles {
+        let web_files = ServerFiles {
             trusted_ca: None,
             ..files.clone()
         };
-        let clients = ServerFiles { allowed, ..files };
+        let node_files = ServerFiles { allowed, ..files };
         Ok([
-            Some(ServerTls::load(clients)?),
-            Some(ServerTls::load(browsers)?),
+            Some(ServerTls::load(node_files)?),
+            Some(ServerTls::load(web_files)?),
         ])
     }
 }

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use tokio::time::Instant;
 
 use super::rules::{self, Freshness};
-use crate::visitor::Visitor;
+use crate::client_info::ClientInfo;
 
 /// Tells how a response was found (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
@@ -36,7 +36,7 @@ pub(crate) struct CacheLookup<'a> {
     /// The head of the request.
     pub request: &'a Parts,
     /// The client that sent the request.
-    pub visitor: &'a Visitor,
+    pub visitor: &'a ClientInfo,
 }
 
 /// What requests for one address must have in common to get the same page.
@@ -82,7 +82,7 @@ impl CachedPage {
             variant: VariantKey {
                 pool_id: lookup.pool_id,
                 is_secure: lookup.visitor.is_secure,
-                site: lookup.visitor.site().to_vec(),
+                site: lookup.visitor.site_key().to_vec(),
                 headers: vary_headers,
             },
             status,
@@ -136,7 +136,7 @@ impl CachedPage {
         let headers = &lookup.request.headers;
         variant.pool_id == lookup.pool_id
             && variant.is_secure == lookup.visitor.is_secure
-            && variant.site.as_slice() == lookup.visitor.site()
+            && variant.site.as_slice() == lookup.visitor.site_key()
             && variant
                 .headers
                 .iter()

@@ -9,8 +9,8 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 
+use crate::client_info::is_client_address_header;
 use crate::headers::tokens;
-use crate::visitor::names_client;
 
 /// Services can allow years, for caches that they can empty after a release. This one cannot be
 /// emptied.
@@ -94,7 +94,7 @@ pub(super) fn vary_header_names(response: &HeaderMap) -> Option<Vec<HeaderName>>
         .map(|name| {
             name.parse()
                 .ok()
-                .filter(|name| name != "*" && !names_client(name))
+                .filter(|name| name != "*" && !is_client_address_header(name))
         })
         .collect()
 }

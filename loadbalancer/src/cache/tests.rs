@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use proptest::prelude::*;
 
 use super::*;
-use crate::visitor::Visitor;
+use crate::client_info::ClientInfo;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
@@ -17,7 +17,7 @@ const CACHEABLE: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5");
 /// A request that is ready to be looked up.
 struct TestRequest {
     parts: Parts,
-    visitor: Visitor,
+    visitor: ClientInfo,
 }
 
 impl TestRequest {
@@ -30,7 +30,7 @@ impl TestRequest {
             request = request.header(*name, *value);
         }
 
-        let visitor = Visitor::new([192, 0, 2, 1].into(), false);
+        let visitor = ClientInfo::new([192, 0, 2, 1].into(), false);
         let (parts, ()) = request.body(()).unwrap().into_parts();
         TestRequest { parts, visitor }
     }

@@ -22,7 +22,7 @@ use crate::backend::{Backend, Kind, LastCheck};
 use crate::cluster::ClusterSelector;
 use crate::login::{Login, is_auth_error};
 use crate::services::{HealthPath, protocol_name};
-use crate::upstream::Dial;
+use crate::upstream::Dialer;
 
 /// A healthy node is asked for its ids again after this many checks, because another node may have
 /// taken over its address.
@@ -39,7 +39,7 @@ pub struct CheckTiming {
 
 /// Checks a web backend once.
 pub(crate) async fn run_once(
-    dial: &Dial,
+    dial: &Dialer,
     health: Option<&HealthPath>,
     timeout: Duration,
 ) -> LastCheck {
@@ -82,7 +82,7 @@ impl HealthChecks {
     #[must_use]
     pub(crate) fn subscribe(
         self: &Arc<Self>,
-        dial: &Dial,
+        dial: &Dialer,
         health: Option<&HealthPath>,
     ) -> CheckResults {
         let target = CheckTarget {
@@ -157,7 +157,7 @@ pub(crate) async fn apply_results(
             continue;
         };
 
-        backend.http1.sweep();
+        backend.http1.close_expired();
         let is_unresponsive = !check.passed && check.latency >= timing.timeout;
         backend.set_unresponsive(is_unresponsive);
         if is_unresponsive {
@@ -213,11 +213,11 @@ pub(crate) struct NodeIdentity {
 
 /// Asks a node for its ids. `None` if it does not report them.
 pub(crate) async fn identify(
-    dial: &Dial,
+    dial: &Dialer,
     timeout: Duration,
     login: &Login,
 ) -> Option<NodeIdentity> {
-    let channel = dial.channel(timeout)?;
+    let channel = dial.grpc_channel(timeout)?;
     let (header, members) = match login.fetch_members(&channel).await {
         Ok(response) => (response.header?, response.members),
         // A node of another cluster rejects this cluster's tokens, so its ids must come from a call

@@ -25,7 +25,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::backend::{Kind, LastCheck};
 use crate::protocol::Protocol;
 use crate::services::HealthPath;
-use crate::upstream::Dial;
+use crate::upstream::Dialer;
 
 /// How much of a response body is read. A server whose response is cut off logs an error, and error
 /// pages can be large.
@@ -45,7 +45,7 @@ const READYZ: &str = "/readyz";
 #[derive(Debug)]
 pub(super) struct Probe {
     kind: Kind,
-    dial: Dial,
+    dial: Dialer,
     path: PathAndQuery,
     is_path_announced: bool,
 }
@@ -101,7 +101,7 @@ enum CheckError {
 }
 
 impl Probe {
-    pub(super) fn new(kind: Kind, dial: Dial, health: Option<&HealthPath>) -> Probe {
+    pub(super) fn new(kind: Kind, dial: Dialer, health: Option<&HealthPath>) -> Probe {
         Probe {
             kind,
             dial,
@@ -222,10 +222,10 @@ impl Probe {
     async fn send_request(&self) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
         let is_http1 = self.dial.protocol == Protocol::Http;
         let alpn = if is_http1 { Alpn::Http1 } else { Alpn::Http2 };
-        let stream = self.dial.tcp().await.map_err(CheckError::Connect)?;
+        let stream = self.dial.connect_tcp().await.map_err(CheckError::Connect)?;
         let stream = self
             .dial
-            .secure(stream, alpn)
+            .start_tls(stream, alpn)
             .await
             .map_err(CheckError::Tls)?;
 
@@ -287,9 +287,9 @@ impl Probe {
 type ConnectionTask = AbortOnDropHandle<hyper::Result<()>>;
 
 /// Asks gRPC's health service about the server as a whole.
-async fn check_grpc(dial: &Dial, timeout: Duration) -> CheckOutcome {
+async fn check_grpc(dial: &Dialer, timeout: Duration) -> CheckOutcome {
     // The caller's timeout must come first: it tells a silent server from one that fails.
-    let Some(channel) = dial.channel(timeout * 2) else {
+    let Some(channel) = dial.grpc_channel(timeout * 2) else {
         return CheckOutcome::fail("gRPC: the address does not form a URL".to_owned());
     };
 

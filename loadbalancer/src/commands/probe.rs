@@ -10,7 +10,7 @@ use crate::check;
 use crate::resolve::{Resolve, SystemResolver};
 use crate::seed::Seed;
 use crate::services::Instance;
-use crate::upstream::Dial;
+use crate::upstream::Dialer;
 
 /// How many addresses of a host name are tried.
 const ADDRESSES_MAX: usize = 4;
@@ -95,7 +95,7 @@ impl Probe {
                 let tls = tls.clone();
                 let protocol = instance.protocol;
                 async move {
-                    let dial = Dial {
+                    let dial = Dialer {
                         addr,
                         tls,
                         protocol,

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::probe::Probe;
 use crate::routes;
-use crate::services::{self, Announced, SERVICES};
+use crate::services::{self, Announcements, SERVICES_PREFIX};
 
 /// How many keys are listed.
 pub const KEYS_MAX: u32 = 1 << 16;
@@ -139,20 +139,20 @@ pub(super) async fn fetch_warnings(
 
 fn services_range_request() -> RangeRequest {
     RangeRequest {
-        key: SERVICES.into(),
-        range_end: prefix_end(SERVICES.as_bytes()),
+        key: SERVICES_PREFIX.into(),
+        range_end: prefix_end(SERVICES_PREFIX.as_bytes()),
         limit: KEYS_MAX.into(),
         ..RangeRequest::default()
     }
 }
 
 /// Returns the valid announcements, and why the other keys are rejected.
-fn parse_announcements(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
-    let mut valid = Announced::new();
+fn parse_announcements(kvs: &[KeyValue]) -> (Announcements, Vec<Problem>) {
+    let mut valid = Announcements::new();
     let mut rejected = Vec::new();
     for kv in kvs {
         let key = kv.key.clone();
-        match services::parse(kv) {
+        match services::parse_announcement(kv) {
             Ok(announced) => drop(valid.insert(key, Arc::new(announced))),
             Err(error) => rejected.push(Problem::new(&key, error.to_string())),
         }
@@ -160,12 +160,12 @@ fn parse_announcements(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
     (valid, rejected)
 }
 
-fn collect_warnings(valid: &Announced) -> Vec<Problem> {
-    let mut warnings = routes::refused(valid);
+fn collect_warnings(valid: &Announcements) -> Vec<Problem> {
+    let mut warnings = routes::rejected_claims(valid);
     for (key, announced) in valid {
         warnings.extend(
             announced
-                .ignored
+                .warnings
                 .iter()
                 .map(|reason| (key.clone(), reason.clone())),
         );

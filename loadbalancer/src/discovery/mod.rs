@@ -35,8 +35,8 @@ use crate::members::{Member, MemberSource, is_balancer_addr, is_reachable};
 use crate::pool::{BACKENDS_MAX, Pool};
 use crate::resolve::Resolve;
 use crate::seed::Seed;
-use crate::services::{Announced, HealthPath, Instance, Part, Rejection, Rejections};
-use crate::upstream::{Dial, Limits};
+use crate::services::{Announcements, HealthPath, Instance, RejectedPart, Rejection, Rejections};
+use crate::upstream::{Dialer, Limits};
 
 /// Timeout for asking a node that fails its health checks, because the discovery of the others
 /// waits for it.
@@ -58,7 +58,7 @@ pub(crate) struct DiscoveryConfig {
     /// Limits per backend.
     pub limits: Limits,
     /// Announced instances, used in addition to the seeds.
-    pub instances: watch::Receiver<Announced>,
+    pub instances: watch::Receiver<Announcements>,
     /// Where announced addresses that cannot be used are reported.
     pub rejections: Arc<Rejections>,
     /// TLS for connections to backends.
@@ -75,7 +75,7 @@ impl DiscoveryConfig {
         let Announcement { key, instance } = announcement;
         let key = String::from_utf8_lossy(key);
         self.rejections
-            .report(Part::Address, Some(&instance.service), key, reason)
+            .report(RejectedPart::Address, Some(&instance.service), key, reason)
     }
 }
 
@@ -104,7 +104,7 @@ impl std::fmt::Display for Origin {
 /// What is known about an address that should be a backend.
 struct Candidate {
     origin: Origin,
-    dial: Dial,
+    dial: Dialer,
     announcement: Option<Announcement>,
 }
 
@@ -280,14 +280,15 @@ impl Discovery {
         }
     }
 
-    fn add_instances(&mut self, candidates: &mut Candidates, announced: Announced) {
+    fn add_instances(&mut self, candidates: &mut Candidates, announced: Announcements) {
         let mut announced: Vec<_> = announced
             .into_iter()
             .map(|(key, instance)| Announcement { key, instance })
             .collect();
         // The key of an instance that has crashed can outlast the start of its successor at the
         // same address.
-        announced.sort_by_key(|announcement| std::cmp::Reverse(announcement.instance.since));
+        announced
+            .sort_by_key(|announcement| std::cmp::Reverse(announcement.instance.create_revision));
 
         for announcement in &announced {
             let Some(seed) = &announcement.instance.seed else {
@@ -501,7 +502,7 @@ impl Discovery {
         let tls = self.config.tls.clone().filter(|_| seed.tls);
         Candidate {
             origin,
-            dial: Dial {
+            dial: Dialer {
                 addr,
                 tls: tls.map(|tls| (tls, seed.host.clone())),
                 protocol: announcement

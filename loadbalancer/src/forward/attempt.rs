@@ -16,19 +16,19 @@ use super::hold::CallHold;
 use super::streams;
 use crate::backend::{Backend, Kind};
 use crate::body::BodySource;
+use crate::client_info::ClientInfo;
 use crate::error_response::ErrorFormat;
 use crate::headers::{self, ForwardedRequest};
 use crate::pool::Pool;
 use crate::protocol::Protocol;
 use crate::replay::{ReplayBody, ReplayBuffer, UploadProgress};
 use crate::resend;
-use crate::upstream::{Failure, Reuse, open_tunnel};
-use crate::visitor::Visitor;
+use crate::upstream::{ReusePolicy, UpstreamError, open_tunnel};
 
 /// What all attempts to deliver a request have in common.
 pub(crate) struct Attempt<'a> {
     pub parts: Cow<'a, Parts>,
-    pub visitor: &'a Visitor,
+    pub visitor: &'a ClientInfo,
     pub replay: &'a ReplayBuffer,
     /// Cancelled when the balancer stops waiting for requests that may never finish.
     pub end_streams: &'a CancellationToken,
@@ -52,7 +52,7 @@ impl<'a> Attempt<'a> {
     pub(crate) fn new(
         pool: &Pool,
         parts: &'a Parts,
-        visitor: &'a Visitor,
+        visitor: &'a ClientInfo,
         replay: &'a ReplayBuffer,
         format: ErrorFormat,
         end_streams: &'a CancellationToken,
@@ -131,16 +131,16 @@ impl<'a> Attempt<'a> {
         &mut self,
         backend: &Backend,
         mut body: ReplayBody,
-    ) -> Result<Response<BodySource>, Failure> {
+    ) -> Result<Response<BodySource>, UpstreamError> {
         let is_http1 = match backend.dial.protocol {
             Protocol::Http => !self.is_grpc,
             Protocol::Http2 => self.is_websocket,
             Protocol::Grpc => false,
         };
         let mut reuse = if self.is_read_only {
-            Reuse::Any
+            ReusePolicy::Any
         } else {
-            Reuse::Recent
+            ReusePolicy::Recent
         };
 
         self.has_lost_connection = false;
@@ -153,20 +153,20 @@ impl<'a> Attempt<'a> {
 
             let is_repeatable = match &result {
                 // A node only sends GOAWAY when it stops.
-                Err(Failure::Closing(_)) => is_http1 || backend.kind == Kind::Web,
-                Err(Failure::Stale(_)) => self.is_idempotent,
+                Err(UpstreamError::Closing(_)) => is_http1 || backend.kind == Kind::Web,
+                Err(UpstreamError::Stale(_)) => self.is_idempotent,
                 _ => false,
             };
-            if !is_repeatable || reuse == Reuse::Never {
+            if !is_repeatable || reuse == ReusePolicy::Never {
                 return result;
             }
             let Some(next_body) = self.replay.next_attempt() else {
                 return result;
             };
             body = next_body;
-            reuse = Reuse::Never;
+            reuse = ReusePolicy::Never;
 
-            if matches!(result, Err(Failure::Stale(_))) {
+            if matches!(result, Err(UpstreamError::Stale(_))) {
                 self.has_lost_connection = true;
                 self.mark_as_resent();
             }
@@ -186,8 +186,8 @@ impl<'a> Attempt<'a> {
         &self,
         backend: &Backend,
         body: ReplayBody,
-        reuse: Reuse,
-    ) -> Result<Response<BodySource>, Failure> {
+        reuse: ReusePolicy,
+    ) -> Result<Response<BodySource>, UpstreamError> {
         let mut request = self
             .forwarded_request(backend, &body)
             .to_http1(self.is_websocket)
@@ -206,12 +206,14 @@ impl<'a> Attempt<'a> {
         if is_upgrade
             && !(self.is_websocket && headers::has_token(response.headers(), &UPGRADE, "websocket"))
         {
-            return Err(Failure::Broken(
+            return Err(UpstreamError::Broken(
                 "status 101 for a protocol that was not requested".into(),
             ));
         }
         if headers::has_unsupported_transfer_coding(response.headers()) {
-            return Err(Failure::Broken("unsupported Transfer-Encoding".into()));
+            return Err(UpstreamError::Broken(
+                "unsupported Transfer-Encoding".into(),
+            ));
         }
 
         headers::strip_hop_by_hop(response.headers_mut());
@@ -234,8 +236,8 @@ impl<'a> Attempt<'a> {
         &self,
         backend: &Backend,
         body: ReplayBody,
-        reuse: Reuse,
-    ) -> Result<Response<BodySource>, Failure> {
+        reuse: ReusePolicy,
+    ) -> Result<Response<BodySource>, UpstreamError> {
         let forwarded = self.forwarded_request(backend, &body);
         let mut head = match (backend.kind, &backend.dial.tls) {
             (Kind::Node, _) => forwarded.to_node_grpc(),
@@ -246,7 +248,7 @@ impl<'a> Attempt<'a> {
             hold.add_headers(head.headers_mut());
         }
         if backend.kind == Kind::Web && headers::is_too_large(&head) {
-            return Err(Failure::TooLarge);
+            return Err(UpstreamError::TooLarge);
         }
 
         let pool = if self.needs_grace_period() {
@@ -254,13 +256,13 @@ impl<'a> Attempt<'a> {
         } else {
             &backend.http2
         };
-        let connection = pool.connection(reuse == Reuse::Never).await?;
+        let connection = pool.get_or_connect(reuse == ReusePolicy::Never).await?;
         let pending_response = connection.send(head, body);
         if self.is_grpc {
             // No timeout: the head of a stream may come with its first message. Calls have
             // deadlines of their own.
             return match pending_response.await {
-                Err(Failure::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
+                Err(UpstreamError::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
                     let mut response = Response::new(BodySource::Cancelled);
                     let grpc = HeaderValue::from_static("application/grpc");
                     response.headers_mut().insert(CONTENT_TYPE, grpc);
@@ -274,7 +276,7 @@ impl<'a> Attempt<'a> {
             .timeout
             .unwrap_or(backend.http2.limits.response_timeout);
         let response = Box::pin(self.replay.with_idle_timeout(timeout, pending_response)).await;
-        let mut response = response.ok_or(Failure::Timeout(timeout))??;
+        let mut response = response.ok_or(UpstreamError::Timeout(timeout))??;
 
         headers::strip_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;

@@ -11,7 +11,7 @@ use crate::health::FailureKind;
 use crate::pool::Pool;
 use crate::protocol::Protocol;
 use crate::replay::UploadProgress;
-use crate::upstream::Failure;
+use crate::upstream::UpstreamError;
 
 /// Records that a backend has responded.
 pub(super) fn record_response(
@@ -43,7 +43,7 @@ pub(super) fn record_failure(
     pool: &Pool,
     backend: &Backend,
     attempt: &Attempt<'_>,
-    failure: &Failure,
+    failure: &UpstreamError,
 ) {
     tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
     let is_upload_interrupted = match attempt.replay.progress() {
@@ -54,19 +54,26 @@ pub(super) fn record_failure(
     };
 
     match failure {
-        Failure::Connect(_) => backend.record_failure(FailureKind::Connect, failure),
+        UpstreamError::Connect(_) => backend.record_failure(FailureKind::Connect, failure),
         // A graceful shutdown is not a fault.
-        Failure::NotExecuted(_) | Failure::Closing(_) | Failure::Upload(_) | Failure::TooLarge => {}
+        UpstreamError::NotExecuted(_)
+        | UpstreamError::Closing(_)
+        | UpstreamError::Upload(_)
+        | UpstreamError::TooLarge => {}
         _ if is_upload_interrupted => {}
         // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
         _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
         // A call for a lock waits for as long as another client holds it.
-        Failure::Timeout(_) if attempt.is_open_ended => backend.count_error(),
-        Failure::Timeout(_) | Failure::Broken(_) | Failure::Reset(Reason::INTERNAL_ERROR) => {
+        UpstreamError::Timeout(_) if attempt.is_open_ended => backend.count_error(),
+        UpstreamError::Timeout(_)
+        | UpstreamError::Broken(_)
+        | UpstreamError::Reset(Reason::INTERNAL_ERROR) => {
             record_request_failure(pool, backend, attempt, failure);
         }
         // The first two happen to healthy backends too, and a frozen one is down already.
-        Failure::Stale(_) | Failure::Reset(_) | Failure::Frozen => backend.count_error(),
+        UpstreamError::Stale(_) | UpstreamError::Reset(_) | UpstreamError::Frozen => {
+            backend.count_error()
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use crate::access_log::{AccessLog, LoggedBody, PendingLine};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::cache::{Cache, CacheLookup, CacheSlot, RecordingBody};
+use crate::client_info::{AddressRange, ClientInfo};
 use crate::error_page::Advice;
 use crate::error_response::{
     ErrorFormat, ProxyError, error_page_response, error_response, event_source_error_response,
@@ -28,11 +29,10 @@ use crate::headers;
 use crate::pool::Pool;
 use crate::redirect::{redirect_to_https, redirect_to_https_host};
 use crate::replay::ReplayBuffer;
+use crate::request_trace::RequestTrace;
 use crate::resend::SavedForm;
-use crate::routes::{Routes, Target};
+use crate::routes::{RouteTarget, Routes};
 use crate::service_health::{self, ServiceHealth};
-use crate::traced::Traced;
-use crate::visitor::{AddressRange, Visitor};
 
 /// Lists the proxies that a request has passed through (RFC 8586).
 const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
@@ -119,13 +119,13 @@ impl Proxy {
     pub(crate) async fn handle(
         &self,
         mut request: Request<Incoming>,
-        peer: &Visitor,
+        peer: &ClientInfo,
     ) -> Response<LoggedBody<RecordingBody<ProxyBody>>> {
-        let client = peer.on_behalf_of(request.headers(), &self.trusted_proxies);
+        let client = peer.forwarded_client(request.headers(), &self.trusted_proxies);
         if self.kind == Kind::Node {
             // Nodes take the last address for the client's, and their clients do not follow
             // redirects.
-            let client = client.map(|client| Visitor::new(client.ip, peer.is_secure));
+            let client = client.map(|client| ClientInfo::new(client.ip, peer.is_secure));
             return self
                 .route_request(request, client.as_ref().unwrap_or(peer))
                 .await
@@ -133,7 +133,7 @@ impl Proxy {
         }
 
         let visitor = client.as_ref().unwrap_or(peer);
-        let trace = Traced::start(&mut request, visitor);
+        let trace = RequestTrace::start(&mut request, visitor);
         let pending_line = self
             .log
             .clone()
@@ -153,7 +153,7 @@ impl Proxy {
             self.route_request(request, visitor).await
         };
 
-        trace.answered(&mut response);
+        trace.finish(&mut response);
         match pending_line {
             Some(pending_line) => pending_line.wrap_response(response),
             None => response.map(LoggedBody::passthrough),
@@ -163,7 +163,7 @@ impl Proxy {
     async fn route_request(
         &self,
         request: Request<Incoming>,
-        visitor: &Visitor,
+        visitor: &ClientInfo,
     ) -> Response<RecordingBody<ProxyBody>> {
         let (mut parts, body) = request.into_parts();
         let format = ErrorFormat::from_request(&parts);
@@ -183,18 +183,18 @@ impl Proxy {
             && parts.method == Method::GET
             && parts.uri.path() == service_health::PATH
         {
-            return health.answer().map(RecordingBody::passthrough);
+            return health.respond().map(RecordingBody::passthrough);
         }
 
         let is_loading = self.routes.is_loading();
         let result = match self.routes.find(target::routed_path(&parts.uri)) {
-            Some(Target::Pool(pool)) => {
+            Some(RouteTarget::Pool(pool)) => {
                 return self
                     .serve_from_pool(&pool, &parts, body, format, visitor)
                     .await;
             }
             // In a box, because every request would otherwise need room for this future.
-            Some(Target::Files(files)) => Box::pin(files.serve(&parts)).await,
+            Some(RouteTarget::Files(files)) => Box::pin(files.serve(&parts)).await,
             None => Err(ProxyError::NoRoute),
         };
 
@@ -224,7 +224,7 @@ impl Proxy {
         &self,
         parts: &mut Parts,
         format: ErrorFormat,
-        visitor: &Visitor,
+        visitor: &ClientInfo,
     ) -> Option<Response<ProxyBody>> {
         if self.is_secure && !visitor.is_secure {
             return Some(match visitor.forwarded_host() {
@@ -279,7 +279,7 @@ impl Proxy {
         parts: &Parts,
         body: Incoming,
         format: ErrorFormat,
-        visitor: &Visitor,
+        visitor: &ClientInfo,
     ) -> Response<RecordingBody<ProxyBody>> {
         let started = Instant::now();
         let lookup = CacheLookup {

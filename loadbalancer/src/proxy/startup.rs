@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::health::State;
 use crate::pool::Pool;
-use crate::routes::{Routes, Target};
+use crate::routes::{RouteTarget, Routes};
 
 /// For how long after the start requests can be held.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -52,8 +52,8 @@ impl StartupPeriod {
     fn is_route_known(&self, routes: &Routes, path: &str) -> bool {
         match routes.find(path) {
             _ if routes.is_loading() => false,
-            Some(Target::Pool(pool)) => has_finished_first_checks(&pool),
-            Some(Target::Files(_)) => true,
+            Some(RouteTarget::Pool(pool)) => has_finished_first_checks(&pool),
+            Some(RouteTarget::Files(_)) => true,
             None => self.started_at.elapsed() >= ANNOUNCEMENT_WAIT,
         }
     }

@@ -9,7 +9,7 @@ use http::{Method, Uri, Version};
 
 use crate::error_response::ProxyError;
 use crate::request_path::{self, AmbiguousPath};
-use crate::routes::{Routes, Target};
+use crate::routes::{RouteTarget, Routes};
 
 /// The path by which a request is routed. `OPTIONS *` concerns the whole site.
 pub(super) fn routed_path(uri: &Uri) -> &str {
@@ -79,13 +79,13 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
 }
 
 /// Equal for the paths of one route.
-struct RouteIdentity(Target);
+struct RouteIdentity(RouteTarget);
 
 impl PartialEq for RouteIdentity {
     fn eq(&self, other: &RouteIdentity) -> bool {
         match (&self.0, &other.0) {
-            (Target::Pool(left), Target::Pool(right)) => Arc::ptr_eq(left, right),
-            (Target::Files(left), Target::Files(right)) => Arc::ptr_eq(left, right),
+            (RouteTarget::Pool(left), RouteTarget::Pool(right)) => Arc::ptr_eq(left, right),
+            (RouteTarget::Files(left), RouteTarget::Files(right)) => Arc::ptr_eq(left, right),
             _ => false,
         }
     }

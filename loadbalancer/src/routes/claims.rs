@@ -17,140 +17,177 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::route_path::{Path, covering_prefixes, paths_below};
-use crate::services::{Announced, Change};
+use crate::services::{AnnouncementChange, Announcements};
 
 /// The instances and reservations that name each path. A change costs only as much as the paths
 /// that it concerns.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(super) struct PathClaims {
     /// By path and service.
-    all: BTreeMap<Path, BTreeMap<String, Announced>>,
+    by_path: BTreeMap<Path, BTreeMap<String, Announcements>>,
     /// The service for which each path is reserved.
     reserved: BTreeMap<Path, String>,
 }
 
-impl Claims {
-    /// Records a change. [`Claims::reserve`] must follow for its paths.
-    pub(super) fn apply(&mut self, Change { key, old, new }: &Change) {
-        for (old, path) in old
-            .iter()
-            .flat_map(|old| old.paths.iter().map(move |path| (old, path)))
-        {
-            let Some(services) = self.all.get_mut(path) else {
-                continue;
-            };
-            let Some(own) = services.get_mut(&old.service) else {
-                continue;
-            };
-            own.remove(key);
-            if own.is_empty() {
-                services.remove(&old.service);
-            }
-            if services.is_empty() {
-                self.all.remove(path);
+impl PathClaims {
+    /// Records a change. [`PathClaims::update_reservation`] must follow for its paths.
+    pub(super) fn apply(&mut self, change: &AnnouncementChange) {
+        if let Some(old) = &change.old {
+            for path in &old.paths {
+                self.remove_claim(path, &old.service, &change.key);
             }
         }
-        let Some(new) = new else { return };
-        for path in &new.paths {
-            let services = self.all.entry(path.clone()).or_default();
-            let own = services.entry(new.service.clone()).or_default();
-            own.insert(key.clone(), Arc::clone(new));
+
+        if let Some(new) = &change.new {
+            for path in &new.paths {
+                let services = self.by_path.entry(path.clone()).or_default();
+                let announcements = services.entry(new.service.clone()).or_default();
+                announcements.insert(change.key.clone(), Arc::clone(new));
+            }
+        }
+    }
+
+    fn remove_claim(&mut self, path: &Path, service: &str, key: &Bytes) {
+        let Some(services) = self.by_path.get_mut(path) else {
+            return;
+        };
+        let Some(announcements) = services.get_mut(service) else {
+            return;
+        };
+
+        announcements.remove(key);
+        if announcements.is_empty() {
+            services.remove(service);
+        }
+        if services.is_empty() {
+            self.by_path.remove(path);
         }
     }
 
     /// Decides whose reservation of a path applies. Returns whether that has changed.
-    pub(super) fn reserve(&mut self, path: &Path, holder: Option<&str>) -> bool {
+    pub(super) fn update_reservation(&mut self, path: &Path, current_owner: Option<&str>) -> bool {
         // The reservation comes first, because its key is the shortest.
         let reservations = self
-            .services(path)
-            .filter_map(|(_, own)| own.values().next());
-        let first = reservations
-            .filter(|first| first.seed.is_none())
-            .min_by_key(|it| (holder != Some(&it.service), it.since, &it.service));
-        match first.map(|it| it.service.clone()) {
+            .claimants(path)
+            .filter_map(|(_, announcements)| announcements.values().next())
+            .filter(|announcement| announcement.seed.is_none());
+
+        // The current owner's reservation wins, and otherwise the oldest.
+        let winner = reservations.min_by_key(|reservation| {
+            let changes_owner = current_owner != Some(&reservation.service);
+            (
+                changes_owner,
+                reservation.create_revision,
+                &reservation.service,
+            )
+        });
+
+        match winner.map(|reservation| reservation.service.clone()) {
             Some(service) => self.reserved.insert(path.clone(), service.clone()) != Some(service),
             None => self.reserved.remove(path).is_some(),
         }
     }
 
     /// The service for which a path, or else the next one above it, is reserved.
-    pub(super) fn reserved_for(&self, path: &Path) -> Option<&str> {
+    pub(super) fn reserving_service(&self, path: &Path) -> Option<&str> {
         covering_prefixes(path.as_str())
             .find_map(|path| self.reserved.get(path))
             .map(String::as_str)
     }
 
-    /// The service that gets a path that `holder` has now. `None` if nobody who may have it claims
-    /// it.
-    pub(super) fn owner(&self, path: &Path, holder: Option<&str>) -> Option<&str> {
-        let claimant = |service: &str| Some(self.all.get(path)?.get_key_value(service)?.0.as_str());
-        if let Some(service) = self.reserved_for(path) {
-            return claimant(service);
+    /// The service that should own a path. `None` if no eligible service claims it.
+    pub(super) fn owner(&self, path: &Path, current_owner: Option<&str>) -> Option<&str> {
+        let find_claimant =
+            |service: &str| Some(self.by_path.get(path)?.get_key_value(service)?.0.as_str());
+        if let Some(service) = self.reserving_service(path) {
+            return find_claimant(service);
         }
-        holder.and_then(claimant).or_else(|| {
-            let oldest =
-                |(service, own): (_, &Announced)| (own.values().map(|it| it.since).min(), service);
-            Some(self.services(path).map(oldest).min()?.1)
-        })
+        if let Some(service) = current_owner.and_then(find_claimant) {
+            return Some(service);
+        }
+
+        let (_, oldest_claimant) = self
+            .claimants(path)
+            .map(|(service, announcements)| {
+                let revisions = announcements
+                    .values()
+                    .map(|instance| instance.create_revision);
+                (revisions.min(), service)
+            })
+            .min()?;
+        Some(oldest_claimant)
     }
 
     /// The announcements whose claim of a path is rejected, by service, and the reason.
-    pub(super) fn refused(
+    pub(super) fn rejections(
         &self,
         path: &Path,
-        holder: Option<&str>,
-    ) -> impl Iterator<Item = (&str, &Announced, String)> {
-        let (how, owner) = match self.reserved_for(path) {
+        current_owner: Option<&str>,
+    ) -> impl Iterator<Item = (&str, &Announcements, String)> {
+        let (relation, owner) = match self.reserving_service(path) {
             Some(owner) => ("is reserved for", owner),
-            None => ("belongs to", self.owner(path, holder).unwrap_or_default()),
+            None => (
+                "belongs to",
+                self.owner(path, current_owner).unwrap_or_default(),
+            ),
         };
+
         let others = self
-            .services(path)
+            .claimants(path)
             .filter(move |(service, _)| *service != owner);
-        others.map(move |(service, own)| (service, own, format!("{how} the service {owner}")))
+        others.map(move |(service, announcements)| {
+            (
+                service,
+                announcements,
+                format!("{relation} the service {owner}"),
+            )
+        })
     }
 
     /// The services that claim a path, each with its announcements that do.
-    fn services(&self, path: &Path) -> impl Iterator<Item = (&str, &Announced)> {
-        let services = self.all.get(path).into_iter().flatten();
-        services.map(|(service, own)| (service.as_str(), own))
+    fn claimants(&self, path: &Path) -> impl Iterator<Item = (&str, &Announcements)> {
+        let services = self.by_path.get(path).into_iter().flatten();
+        services.map(|(service, announcements)| (service.as_str(), announcements))
     }
 
     /// The announcements of a service that claim a path.
-    pub(super) fn of(&self, path: &Path, service: &str) -> Option<&Announced> {
-        self.all.get(path)?.get(service)
+    pub(super) fn announcements(&self, path: &Path, service: &str) -> Option<&Announcements> {
+        self.by_path.get(path)?.get(service)
     }
 
     /// The claimed paths below a path.
-    pub(super) fn below(&self, path: &Path) -> impl Iterator<Item = &Path> {
-        paths_below(&self.all, path)
+    pub(super) fn paths_below(&self, path: &Path) -> impl Iterator<Item = &Path> {
+        paths_below(&self.by_path, path)
     }
 }
 
 /// The claims that a balancer would refuse if it started now: the key of each, and the reason.
-pub(crate) fn refused(announced: &Announced) -> Vec<(Bytes, String)> {
-    let mut claims = Claims::default();
+pub(crate) fn rejected_claims(announced: &Announcements) -> Vec<(Bytes, String)> {
+    let mut claims = PathClaims::default();
     for (key, instance) in announced {
         let key = key.clone();
         let new = Some(Arc::clone(instance));
-        claims.apply(&Change {
+        claims.apply(&AnnouncementChange {
             key,
             old: None,
             new,
         });
     }
-    let paths: Vec<Path> = claims.all.keys().cloned().collect();
+
+    let paths: Vec<Path> = claims.by_path.keys().cloned().collect();
     for path in &paths {
-        claims.reserve(path, None);
+        claims.update_reservation(path, None);
     }
-    let mut refused = Vec::new();
+
+    let mut rejected = Vec::new();
     for path in &paths {
-        for (_, own, why) in claims.refused(path, None) {
-            refused.extend(
-                own.keys()
-                    .map(|key| (key.clone(), format!("the path {path} {why}"))),
+        for (_, announcements, reason) in claims.rejections(path, None) {
+            rejected.extend(
+                announcements
+                    .keys()
+                    .map(|key| (key.clone(), format!("the path {path} {reason}"))),
             );
         }
     }
-    refused
+    rejected
 }

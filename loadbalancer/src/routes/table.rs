@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::files::Files;
 use crate::pool::Pool;
 use crate::route_path::{Path, covering_prefixes};
-use crate::services::{Change, Instance, Rejections};
+use crate::services::{AnnouncementChange, Instance, Rejections};
 
 /// A path and the service that it belongs to.
 #[derive(Debug, Clone)]
@@ -31,17 +31,17 @@ pub(crate) struct Routes {
     /// Static files, longest path first.
     files: Vec<Arc<Files>>,
     /// Backends for requests that match no path.
-    rest: Option<Arc<Pool>>,
+    default_pool: Option<Arc<Pool>>,
     /// Whether the announcements are still to be read for the first time.
     is_loading: AtomicBool,
     rejections: Arc<Rejections>,
     /// Number of instances without a path, by service.
-    pathless: Mutex<BTreeMap<String, usize>>,
+    pathless_counts: Mutex<BTreeMap<String, usize>>,
 }
 
 /// What answers a request.
 #[derive(Debug, Clone)]
-pub(crate) enum Target {
+pub(crate) enum RouteTarget {
     /// The instances of a service.
     Pool(Arc<Pool>),
     /// Static files.
@@ -49,34 +49,36 @@ pub(crate) enum Target {
 }
 
 impl Routes {
-    /// Starts without paths: all requests go to `rest`.
+    /// Starts without paths: all requests go to `default_pool`.
     #[must_use]
-    pub(crate) fn new(files: Vec<Files>, rest: Option<Arc<Pool>>) -> Routes {
+    pub(crate) fn new(files: Vec<Files>, default_pool: Option<Arc<Pool>>) -> Routes {
         let mut files: Vec<Arc<Files>> = files.into_iter().map(Arc::new).collect();
         files.sort_by_key(|files| Reverse(files.path.as_str().len()));
+
         Routes {
             table: ArcSwap::default(),
             files,
-            rest,
+            default_pool,
             is_loading: AtomicBool::new(false),
             rejections: Arc::default(),
-            pathless: Mutex::default(),
+            pathless_counts: Mutex::default(),
         }
     }
 
     /// What answers a request for this path. Static files win against a service with the same path.
     #[must_use]
-    pub(crate) fn find(&self, path: &str) -> Option<Target> {
+    pub(crate) fn find(&self, path: &str) -> Option<RouteTarget> {
         let table = self.table.load();
         let route = covering_prefixes(path).find_map(|path| table.get(path));
         let files = self.files.iter().find(|files| files.path.covers(path));
+
         match (route, files) {
             (Some(route), Some(files)) if route.path.as_str().len() > files.path.as_str().len() => {
-                Some(Target::Pool(Arc::clone(&route.pool)))
+                Some(RouteTarget::Pool(Arc::clone(&route.pool)))
             }
-            (_, Some(files)) => Some(Target::Files(Arc::clone(files))),
-            (Some(route), None) => Some(Target::Pool(Arc::clone(&route.pool))),
-            (None, None) => self.rest.clone().map(Target::Pool),
+            (_, Some(files)) => Some(RouteTarget::Files(Arc::clone(files))),
+            (Some(route), None) => Some(RouteTarget::Pool(Arc::clone(&route.pool))),
+            (None, None) => self.default_pool.clone().map(RouteTarget::Pool),
         }
     }
 
@@ -88,8 +90,8 @@ impl Routes {
 
     /// Whether there are backends for requests that match no path.
     #[must_use]
-    pub(crate) fn has_rest(&self) -> bool {
-        self.rest.is_some()
+    pub(crate) fn has_default_pool(&self) -> bool {
+        self.default_pool.is_some()
     }
 
     /// The paths of services, longest path first.
@@ -109,13 +111,18 @@ impl Routes {
     /// The services that have instances without a path: internal ones, or those whose path was
     /// forgotten.
     #[must_use]
-    pub(crate) fn pathless(&self) -> Vec<String> {
-        self.pathless.lock().keys().cloned().collect()
+    pub(crate) fn pathless_services(&self) -> Vec<String> {
+        self.pathless_counts.lock().keys().cloned().collect()
     }
 
-    pub(super) fn count_pathless(&self, Change { old, new, .. }: &Change) {
-        let is_pathless = |it: &&Instance| it.seed.is_some() && it.paths.is_empty();
-        let mut counts = self.pathless.lock();
+    pub(super) fn update_pathless_counts(
+        &self,
+        AnnouncementChange { old, new, .. }: &AnnouncementChange,
+    ) {
+        let is_pathless =
+            |instance: &&Instance| instance.seed.is_some() && instance.paths.is_empty();
+        let mut counts = self.pathless_counts.lock();
+
         if let Some(new) = new.as_deref().filter(is_pathless) {
             *counts.entry(new.service.clone()).or_default() += 1;
         }

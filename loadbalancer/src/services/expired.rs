@@ -11,7 +11,7 @@ use kv_client::{Client, Error, HistoryRequest};
 use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
 use kv_proto::mvccpb::KeyValue;
 
-use super::list::range_of;
+use super::list::prefix_range_request;
 
 /// How many revisions of the history are searched, and how many keys of each.
 const REVISIONS_MAX: usize = 1000;
@@ -28,7 +28,10 @@ pub(super) async fn has_alarm(client: &Client) -> Result<bool, Error> {
 
 /// The keys that have expired since the last put below `prefix`. That put shows that instances
 /// which expired before it could have announced themselves again.
-pub(super) async fn since_last_put(client: &Client, prefix: &str) -> Result<Vec<KeyValue>, Error> {
+pub(super) async fn find_since_last_put(
+    client: &Client,
+    prefix: &str,
+) -> Result<Vec<KeyValue>, Error> {
     let mut request = HistoryRequest::prefix(prefix.to_owned());
     request.limit = REVISIONS_MAX;
     request.keys = KEYS_PER_REVISION_MAX;
@@ -37,21 +40,23 @@ pub(super) async fn since_last_put(client: &Client, prefix: &str) -> Result<Vec<
     let expiries: Vec<_> = history
         .revisions
         .iter()
-        .take_while(|it| it.created + it.updated == 0 && it.revision > history.compacted)
-        .filter(|it| it.author.lease.is_some())
+        .take_while(|entry| {
+            entry.created + entry.updated == 0 && entry.revision > history.compacted
+        })
+        .filter(|entry| entry.author.lease.is_some())
         .collect();
     let Some(oldest) = expiries.last() else {
         return Ok(Vec::new());
     };
 
-    let before = RangeRequest {
+    let before_expiry = RangeRequest {
         revision: oldest.revision - 1,
         serializable: true,
-        ..range_of(prefix)
+        ..prefix_range_request(prefix)
     };
     let changes = expiries.iter().flat_map(|expiry| &expiry.changes);
     let keys: BTreeSet<_> = changes.map(|change| &change.key.0).collect();
-    let mut kvs = client.range(before).await?.kvs;
+    let mut kvs = client.range(before_expiry).await?.kvs;
     kvs.retain(|kv| keys.contains(&kv.key));
     Ok(kvs)
 }

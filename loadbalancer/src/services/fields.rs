@@ -19,13 +19,13 @@ use crate::protocol::Protocol;
 /// The largest announcement: more than a store accepts by default.
 const BYTES_MAX: usize = 2 << 20;
 /// Maximum number of unknown fields that are reported for one announcement.
-const UNKNOWN_MAX: usize = 16;
+const UNKNOWN_FIELDS_MAX: usize = 16;
 /// Number of characters of an unknown field that are reported.
 const UNKNOWN_CHARS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 128;
 const HEALTH_BYTES_MAX: usize = 1024;
 /// The fields, each with other names that people try.
-const KNOWN: [(&str, &[&str]); 7] = [
+const KNOWN_FIELDS: [(&str, &[&str]); 7] = [
     (
         "address",
         &["addr", "url", "uri", "endpoint", "ip", "port", "scheme"],
@@ -43,7 +43,7 @@ const KNOWN: [(&str, &[&str]); 7] = [
 
 /// What an announcement says.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Fields {
+pub(super) struct AnnouncementFields {
     pub address: Option<String>,
     pub paths: Vec<String>,
     pub timeout: Option<String>,
@@ -51,7 +51,7 @@ pub(super) struct Fields {
     pub health: Option<HealthPath>,
     pub protocol: Protocol,
     /// A sentence for each field that has no effect.
-    pub ignored: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The path of a health check, optionally with a query.
@@ -64,7 +64,7 @@ pub(crate) enum InvalidHealthPath {
     #[error("the path is longer than the limit of {HEALTH_BYTES_MAX} bytes")]
     TooLong,
     #[error("{0:?} is not a path: use one such as /healthz, in ASCII and without spaces")]
-    Form(String),
+    Malformed(String),
 }
 
 impl HealthPath {
@@ -83,10 +83,12 @@ impl FromStr for HealthPath {
         if text.len() > HEALTH_BYTES_MAX {
             return Err(InvalidHealthPath::TooLong);
         }
+
         let is_path = text.starts_with('/') && text.is_ascii() && !text.contains('#');
-        let path = text.parse().ok().filter(|_| is_path);
-        path.map(HealthPath)
-            .ok_or_else(|| InvalidHealthPath::Form(text.to_owned()))
+        match text.parse() {
+            Ok(path) if is_path => Ok(HealthPath(path)),
+            _ => Err(InvalidHealthPath::Malformed(text.to_owned())),
+        }
     }
 }
 
@@ -149,7 +151,7 @@ pub(crate) enum FieldsError {
 /// The fields with any type, because serde's errors would not name the field.
 #[derive(serde::Deserialize)]
 #[serde(expecting = "an object")]
-struct Untyped {
+struct UntypedFields {
     address: Option<Value>,
     path: Option<Value>,
     timeout: Option<Value>,
@@ -164,18 +166,19 @@ struct Optional {
     protocol: Option<Value>,
 }
 
-impl Fields {
+impl AnnouncementFields {
     /// Reads the value of a key.
-    pub(super) fn parse(value: &[u8]) -> Result<Fields, FieldsError> {
+    pub(super) fn parse(value: &[u8]) -> Result<AnnouncementFields, FieldsError> {
         if value.len() > BYTES_MAX {
             return Err(FieldsError::TooLarge);
         }
+
         // Only after a byte order mark: fields that have no effect need not be UTF-8.
         let json: Cow<'_, [u8]> = match value {
             [0xef | 0xfe | 0xff, ..] => kv_input::decode(value)?.into_bytes().into(),
             _ => value.into(),
         };
-        let Untyped {
+        let UntypedFields {
             address,
             path,
             timeout,
@@ -184,52 +187,61 @@ impl Fields {
             Some(Value::Array(paths)) => paths,
             path => Vec::from_iter(path),
         };
-        let address =
-            address.map(|it| text(it, "address", r#"a string such as "http://10.0.0.7:3000""#));
-        let path = |it| {
-            text(
-                it,
+
+        let address = address.map(|value| {
+            parse_string(
+                value,
+                "address",
+                r#"a string such as "http://10.0.0.7:3000""#,
+            )
+        });
+        let paths = paths.into_iter().map(|value| {
+            parse_string(
+                value,
                 "path",
                 r#"a string such as "/admin", or a list of them"#,
             )
-        };
-        let timeout =
-            timeout.map(|it| text(it, "timeout", r#"a string with a unit, such as "5s""#));
-        let mut fields = Fields {
+        });
+        let timeout = timeout
+            .map(|value| parse_string(value, "timeout", r#"a string with a unit, such as "5s""#));
+
+        let mut fields = AnnouncementFields {
             address: address.transpose()?,
-            paths: paths.into_iter().map(path).collect::<Result<_, _>>()?,
+            paths: paths.collect::<Result<_, _>>()?,
             timeout: timeout.transpose()?,
-            ..Fields::default()
+            ..AnnouncementFields::default()
         };
-        fields.read_optional(&String::from_utf8_lossy(&json));
+        fields.read_optional_fields(&String::from_utf8_lossy(&json));
         Ok(fields)
     }
 
-    fn read_optional(&mut self, json: &str) {
-        self.ignored.extend(unknown(json));
+    fn read_optional_fields(&mut self, json: &str) {
+        self.warnings.extend(unknown_field_warnings(json));
         let optional: Optional = serde_json::from_str(json).unwrap_or_else(|error| {
-            let sentence = format!("the fields name, health and protocol have no effect: {error}");
-            self.ignored.push(sentence);
+            let warning = format!("the fields name, health and protocol have no effect: {error}");
+            self.warnings.push(warning);
             Optional::default()
         });
+
         let host = optional.host.filter(Value::is_string);
         self.name = self
-            .read("name", optional.name, parse_name)
-            .or_else(|| self.read("host", host, parse_name));
+            .read_field("name", optional.name, parse_name)
+            .or_else(|| self.read_field("host", host, parse_name));
         self.protocol = self
-            .read("protocol", optional.protocol, parse_protocol)
+            .read_field("protocol", optional.protocol, parse_protocol)
             .unwrap_or_default();
-        self.health = self.read("health", optional.health, str::parse);
+        self.health = self.read_field("health", optional.health, str::parse);
+
         if self.protocol == Protocol::Grpc && self.health.take().is_some() {
-            let why =
+            let reason =
                 "the protocol grpc is checked with gRPC's health service; for a path, use http2";
-            self.ignored.push(no_effect("health", why));
+            self.warnings.push(ignored_field_warning("health", reason));
         }
     }
 
     /// Reads an optional field. An empty text, as templates produce for an unset variable, counts
     /// as absent.
-    fn read<T, E: fmt::Display>(
+    fn read_field<T, E: fmt::Display>(
         &mut self,
         field: &str,
         value: Option<Value>,
@@ -237,18 +249,29 @@ impl Fields {
     ) -> Option<T> {
         let parsed = match value?.as_str().map(str::trim) {
             Some("") => return None,
-            Some(text) => parse(text).map_err(|error| no_effect(field, error)),
-            None => Err(no_effect(field, "it must be a string")),
+            Some(text) => parse(text).map_err(|error| ignored_field_warning(field, error)),
+            None => Err(ignored_field_warning(field, "it must be a string")),
         };
-        parsed.map_err(|sentence| self.ignored.push(sentence)).ok()
+
+        match parsed {
+            Ok(value) => Some(value),
+            Err(warning) => {
+                self.warnings.push(warning);
+                None
+            }
+        }
     }
 }
 
-fn no_effect(field: &str, why: impl fmt::Display) -> String {
-    format!("the field {field:?} of an announcement has no effect: {why}")
+fn ignored_field_warning(field: &str, reason: impl fmt::Display) -> String {
+    format!("the field {field:?} of an announcement has no effect: {reason}")
 }
 
-fn text(value: Value, field: &'static str, expected: &'static str) -> Result<String, FieldsError> {
+fn parse_string(
+    value: Value,
+    field: &'static str,
+    expected: &'static str,
+) -> Result<String, FieldsError> {
     match value {
         Value::String(text) => Ok(text.trim().to_owned()),
         _ => Err(FieldsError::Type(field, expected)),
@@ -256,62 +279,67 @@ fn text(value: Value, field: &'static str, expected: &'static str) -> Result<Str
 }
 
 /// A sentence for each unknown field.
-fn unknown(json: &str) -> Vec<String> {
-    let all: BTreeMap<String, IgnoredAny> = serde_json::from_str(json).unwrap_or_default();
-    let unknown = all
+fn unknown_field_warnings(json: &str) -> Vec<String> {
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(json).unwrap_or_default();
+    let unknown = fields
         .keys()
-        .filter(|name| KNOWN.iter().all(|(known, _)| known != name));
-    let sentence = |name: &String| {
+        .filter(|name| KNOWN_FIELDS.iter().all(|(known, _)| known != name));
+
+    let mut warnings = Vec::new();
+    for name in unknown.take(UNKNOWN_FIELDS_MAX) {
         let name: String = name.chars().take(UNKNOWN_CHARS_MAX).collect();
-        match meant(&name) {
-            Some(known) => no_effect(&name, format_args!("did you mean {known:?}?")),
-            None => no_effect(
+        warnings.push(match suggest_field(&name) {
+            Some(known) => ignored_field_warning(&name, format_args!("did you mean {known:?}?")),
+            None => ignored_field_warning(
                 &name,
                 "the balancer reads address, path, timeout, name, health and protocol",
             ),
-        }
-    };
-    unknown.take(UNKNOWN_MAX).map(sentence).collect()
+        });
+    }
+    warnings
 }
 
 /// The field that was probably meant.
-fn meant(unknown: &str) -> Option<&'static str> {
+fn suggest_field(unknown: &str) -> Option<&'static str> {
     let name = unknown.trim().to_lowercase();
-    let is_meant = |(known, others): &(&str, &[&str])| {
-        others.contains(&&*name)
+
+    // From the end, so that `health_path` leads to `health`.
+    let (field, _) = KNOWN_FIELDS.into_iter().rfind(|(known, aliases)| {
+        aliases.contains(&&*name)
             || name.split(['_', '-']).any(|part| part == *known)
             || strsim::damerau_levenshtein(&name, known) <= known.len() / 3
-    };
-    // From the end, so that `health_path` leads to `health`.
-    KNOWN.into_iter().rfind(is_meant).map(|(known, _)| known)
+    })?;
+    Some(field)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const CLEAN: &str = r#"{"address": "http://a:1", "path": "/a", "timeout": "5s", "host": "a"}"#;
+    const VALID_JSON: &str =
+        r#"{"address": "http://a:1", "path": "/a", "timeout": "5s", "host": "a"}"#;
 
     #[test]
-    fn a_value_is_read_as_editors_save_it() {
-        let expected = Fields {
+    fn byte_order_marks_encodings_and_whitespace_are_tolerated() {
+        let expected = AnnouncementFields {
             address: Some("http://a:1".to_owned()),
             paths: vec!["/a".to_owned()],
             timeout: Some("5s".to_owned()),
             name: Some("a".to_owned()),
-            ..Fields::default()
+            ..AnnouncementFields::default()
         };
-        let marked = format!("\u{feff}{CLEAN}\r\n");
-        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let with_bom = format!("\u{feff}{VALID_JSON}\r\n");
+        let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let latin1 = b"{\"address\": \" http://a:1\\r\", \"path\": [\"/a\"], \"timeout\": \"5s\", \"name\": \" a\", \"health\": \"\", \"host\": \"k\xf6ln\"}";
-        for value in [CLEAN.as_bytes(), marked.as_bytes(), &utf16, latin1] {
-            assert_eq!(Fields::parse(value).unwrap(), expected);
+
+        for value in [VALID_JSON.as_bytes(), with_bom.as_bytes(), &utf16, latin1] {
+            assert_eq!(AnnouncementFields::parse(value).unwrap(), expected);
         }
     }
 
     #[test]
     fn errors_name_the_cause() {
-        let large = format!("{CLEAN}{}", " ".repeat(BYTES_MAX));
+        let large = format!("{VALID_JSON}{}", " ".repeat(BYTES_MAX));
         for (value, expected) in [
             (
                 r#"{"timeout": 5}"#,
@@ -323,7 +351,9 @@ mod tests {
             ("http://a:1", "must be JSON such as"),
             (&large, "limit of 2 MiB"),
         ] {
-            let error = Fields::parse(value.as_bytes()).unwrap_err().to_string();
+            let error = AnnouncementFields::parse(value.as_bytes())
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -344,9 +374,10 @@ mod tests {
             ("version", None),
             ("zone", None),
         ] {
-            let fields = Fields::parse(format!(r#"{{"{field}": 1}}"#).as_bytes()).unwrap();
-            assert!(fields.ignored[0].contains(field), "{fields:?}");
-            assert_eq!(meant(field), expected, "{field}");
+            let fields =
+                AnnouncementFields::parse(format!(r#"{{"{field}": 1}}"#).as_bytes()).unwrap();
+            assert!(fields.warnings[0].contains(field), "{fields:?}");
+            assert_eq!(suggest_field(field), expected, "{field}");
         }
     }
 
@@ -354,26 +385,30 @@ mod tests {
     fn name_health_and_protocol_are_read() {
         let json =
             r#"{"name": "Köln 1", "host": "a", "health": "/up?full=1", "protocol": " HTTP2"}"#;
-        let expected = Fields {
+        let expected = AnnouncementFields {
             name: Some("Köln 1".to_owned()),
             health: Some("/up?full=1".parse().unwrap()),
             protocol: Protocol::Http2,
-            ..Fields::default()
+            ..AnnouncementFields::default()
         };
-        assert_eq!(Fields::parse(json.as_bytes()).unwrap(), expected);
+
+        assert_eq!(
+            AnnouncementFields::parse(json.as_bytes()).unwrap(),
+            expected
+        );
     }
 
     #[test]
-    fn their_faults_are_named_and_leave_the_announcement_valid() {
-        let long = |field| format!(r#""{field}": "/{}""#, "a".repeat(HEALTH_BYTES_MAX));
+    fn invalid_optional_field_causes_only_a_warning() {
+        let oversized_field = |field| format!(r#""{field}": "/{}""#, "a".repeat(HEALTH_BYTES_MAX));
         for (fields, expected) in [
             (
                 r#""name": 1"#,
                 r#""name" of an announcement has no effect: it must be a string"#,
             ),
             (r#""name": "a\u001b[2J""#, "contains a control character"),
-            (&long("name"), "limit of 128 characters"),
-            (&long("health"), "limit of 1024 bytes"),
+            (&oversized_field("name"), "limit of 128 characters"),
+            (&oversized_field("health"), "limit of 1024 bytes"),
             (r#""health": "ok""#, r#""ok" is not a path"#),
             (r#""health": "/a b""#, "is not a path"),
             (
@@ -387,15 +422,17 @@ mod tests {
             (r#""protocol": "https""#, "use http, http2 or grpc"),
         ] {
             let parsed =
-                Fields::parse(format!(r#"{{"address": "a:1", {fields}}}"#).as_bytes()).unwrap();
+                AnnouncementFields::parse(format!(r#"{{"address": "a:1", {fields}}}"#).as_bytes())
+                    .unwrap();
+
             assert_eq!(
                 (parsed.address.as_deref(), parsed.name, parsed.health),
                 (Some("a:1"), None, None)
             );
             assert!(
-                matches!(&parsed.ignored[..], [why] if why.contains(expected)),
+                matches!(&parsed.warnings[..], [reason] if reason.contains(expected)),
                 "{:?}",
-                parsed.ignored
+                parsed.warnings
             );
         }
     }

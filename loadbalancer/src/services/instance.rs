@@ -6,13 +6,13 @@ use std::time::Duration;
 use kv_proto::mvccpb::KeyValue;
 use kv_tls::address::{Address, AddressError};
 
-use super::fields::{Fields, FieldsError, HealthPath};
+use super::fields::{AnnouncementFields, FieldsError, HealthPath};
 use crate::protocol::Protocol;
 use crate::route_path::{InvalidPath, Path};
 use crate::seed::Seed;
 
 /// The prefix of the keys of all services.
-pub(crate) const SERVICES: &str = "services/";
+pub(crate) const SERVICES_PREFIX: &str = "services/";
 /// Maximum number of paths in one announcement or reservation.
 const PATHS_MAX: usize = 1 << 14;
 /// Default ports of announced addresses.
@@ -31,7 +31,7 @@ pub(crate) struct Instance {
     /// How long the service may take to respond.
     pub response_timeout: Option<Duration>,
     /// The revision at which it was announced.
-    pub since: i64,
+    pub create_revision: i64,
     /// Whether its key has a lease, which means that a program maintains it.
     pub has_lease: bool,
     /// The display name: the field `name`, or else `host`.
@@ -41,7 +41,7 @@ pub(crate) struct Instance {
     /// The protocol that the instance speaks.
     pub protocol: Protocol,
     /// A sentence for each field that has no effect.
-    pub ignored: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Why a key does not describe an instance.
@@ -56,7 +56,7 @@ pub(crate) enum ParseError {
     #[error("the address is missing")]
     NoAddress,
     #[error("an address is allowed only below services/NAME/")]
-    AddressOfReservation,
+    AddressInReservation,
     #[error(transparent)]
     Address(#[from] AddressError),
     #[error(transparent)]
@@ -69,45 +69,49 @@ pub(crate) enum ParseError {
 
 /// Whether this is a valid name for a service.
 #[must_use]
-pub(crate) fn is_name(text: &str) -> bool {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    !text.is_empty() && text.chars().all(is_valid)
+pub(crate) fn is_service_name(text: &str) -> bool {
+    !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
 }
 
 /// The service that a key belongs to, if it names a valid one.
-pub(super) fn service_of(key: &str) -> Option<&str> {
-    key.strip_prefix(SERVICES)?
+pub(super) fn service_name_from_key(key: &str) -> Option<&str> {
+    key.strip_prefix(SERVICES_PREFIX)?
         .split('/')
         .next()
-        .filter(|name| is_name(name))
+        .filter(|name| is_service_name(name))
 }
 
 /// Reads a key and its value.
-pub(crate) fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
+pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<Instance, ParseError> {
     let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
-    let service = service_of(key).ok_or(ParseError::Key)?;
-    let is_instance = key.len() > SERVICES.len() + service.len();
-    let fields = Fields::parse(&kv.value)?;
+    let service = service_name_from_key(key).ok_or(ParseError::Key)?;
+    let is_instance = key.len() > SERVICES_PREFIX.len() + service.len();
+
+    let fields = AnnouncementFields::parse(&kv.value)?;
     let seed = match (is_instance, fields.address) {
-        (true, Some(address)) => Some(locate(&address)?),
+        (true, Some(address)) => Some(parse_address(&address)?),
         (true, None) => return Err(ParseError::NoAddress),
-        (false, Some(_)) => return Err(ParseError::AddressOfReservation),
+        (false, Some(_)) => return Err(ParseError::AddressInReservation),
         (false, None) => None,
     };
+
     Ok(Instance {
         service: service.to_owned(),
         seed,
         paths: parse_paths(&fields.paths)?,
         response_timeout: fields
             .timeout
-            .map(|timeout| parse_time(&timeout))
+            .map(|timeout| parse_timeout(&timeout))
             .transpose()?,
-        since: kv.create_revision,
+        create_revision: kv.create_revision,
         has_lease: kv.lease != 0,
         name: fields.name,
         health: fields.health,
         protocol: fields.protocol,
-        ignored: fields.ignored,
+        warnings: fields.warnings,
     })
 }
 
@@ -115,6 +119,7 @@ fn parse_paths(texts: &[String]) -> Result<Vec<Path>, ParseError> {
     if texts.len() > PATHS_MAX {
         return Err(ParseError::TooManyPaths);
     }
+
     let paths: BTreeSet<Path> = texts
         .iter()
         .map(|text| text.parse())
@@ -122,12 +127,12 @@ fn parse_paths(texts: &[String]) -> Result<Vec<Path>, ParseError> {
     Ok(paths.into_iter().collect())
 }
 
-fn parse_time(text: &str) -> Result<Duration, ParseError> {
+fn parse_timeout(text: &str) -> Result<Duration, ParseError> {
     let time = kv_process::duration::parse(text).filter(|time| !time.is_zero());
     time.ok_or_else(|| ParseError::Timeout(text.to_owned()))
 }
 
-fn locate(address: &str) -> Result<Seed, AddressError> {
+fn parse_address(address: &str) -> Result<Seed, AddressError> {
     let is_tls = address.parse::<Address>()?.tls == Some(true);
     let port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
     Seed::parse(address, port)

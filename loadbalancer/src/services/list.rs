@@ -8,8 +8,8 @@ use kv_client::prefix_end;
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
 
-use super::instance::{Instance, parse, service_of};
-use super::rejections::{Part, Rejection, Rejections};
+use super::instance::{Instance, parse_announcement, service_name_from_key};
+use super::rejections::{RejectedPart, Rejection, Rejections};
 
 /// Maximum number of keys.
 pub(super) const KEYS_MAX: u32 = 1 << 16;
@@ -18,18 +18,18 @@ pub(super) const KEYS_MAX: u32 = 1 << 16;
 const INSTANCES_MAX: usize = 1024;
 
 /// Announcements by key.
-pub(crate) type Announced = BTreeMap<Bytes, Arc<Instance>>;
+pub(crate) type Announcements = BTreeMap<Bytes, Arc<Instance>>;
 
 /// An announcement has come, changed or gone.
 #[derive(Debug)]
-pub(crate) struct Change {
+pub(crate) struct AnnouncementChange {
     pub key: Bytes,
     pub old: Option<Arc<Instance>>,
     pub new: Option<Arc<Instance>>,
 }
 
 /// What has been learned from the store.
-pub(super) enum Update {
+pub(super) enum ListUpdate {
     /// All keys.
     All(Vec<KeyValue>),
     /// All keys of a restored store. Missing instances that had a lease are retained.
@@ -48,50 +48,55 @@ pub(super) enum Update {
     EndRetention,
 }
 
+/// The accepted announcements, and the rejections of the others.
 #[derive(Debug)]
-pub(crate) struct List {
-    accepted: Announced,
+pub(crate) struct AnnouncementList {
+    accepted: Announcements,
     /// The keys in `accepted` that the store has lost.
     retained: BTreeSet<Bytes>,
     /// Number of instances of each service.
-    instances: HashMap<String, usize>,
+    instance_counts: HashMap<String, usize>,
     rejections: Arc<Rejections>,
     rejected: HashMap<Bytes, Vec<Rejection>>,
 }
 
-impl List {
+impl AnnouncementList {
     #[must_use]
-    pub(crate) fn new(rejections: Arc<Rejections>) -> List {
-        List {
-            accepted: Announced::new(),
+    pub(crate) fn new(rejections: Arc<Rejections>) -> AnnouncementList {
+        AnnouncementList {
+            accepted: Announcements::new(),
             retained: BTreeSet::new(),
-            instances: HashMap::new(),
+            instance_counts: HashMap::new(),
             rejections,
             rejected: HashMap::new(),
         }
     }
 
-    pub(super) fn update(&mut self, update: Update) -> Vec<Change> {
+    pub(super) fn update(&mut self, update: ListUpdate) -> Vec<AnnouncementChange> {
         let mut changes = match update {
-            Update::All(kvs) => self.replace(&kvs),
-            Update::Restored(kvs) => self.replace_after_restore(&kvs),
-            Update::Reset { kvs, expired } => self.reset(&kvs, expired),
-            Update::Events(events) => events
+            ListUpdate::All(kvs) => self.replace(&kvs),
+            ListUpdate::Restored(kvs) => self.replace_after_restore(&kvs),
+            ListUpdate::Reset { kvs, expired } => self.reset(&kvs, expired),
+            ListUpdate::Events(events) => events
                 .iter()
                 .filter_map(|event| self.apply(event))
                 .collect(),
-            Update::Expired(kvs) => kvs
+            ListUpdate::Expired(kvs) => kvs
                 .into_iter()
                 .filter_map(|kv| self.retain_expired(kv))
                 .collect(),
-            Update::EndRetention => self.remove_all(&self.retained.clone()),
+            ListUpdate::EndRetention => self.remove_all(&self.retained.clone()),
         };
-        changes.extend(self.remove_all(&self.superseded()));
+
+        changes.extend(self.remove_all(&self.superseded_keys()));
         changes
     }
 
-    fn replace_after_restore(&mut self, kvs: &[KeyValue]) -> Vec<Change> {
-        let leased = self.accepted.iter().filter(|(_, it)| it.has_lease);
+    fn replace_after_restore(&mut self, kvs: &[KeyValue]) -> Vec<AnnouncementChange> {
+        let leased = self
+            .accepted
+            .iter()
+            .filter(|(_, instance)| instance.has_lease);
         self.retained = leased.map(|(key, _)| key.clone()).collect();
 
         let changes = self.replace(kvs);
@@ -102,15 +107,15 @@ impl List {
         changes
     }
 
-    fn reset(&mut self, kvs: &[KeyValue], expired: Vec<KeyValue>) -> Vec<Change> {
+    fn reset(&mut self, kvs: &[KeyValue], expired: Vec<KeyValue>) -> Vec<AnnouncementChange> {
         self.retained.clear();
         let mut changes = self.replace(kvs);
         changes.extend(expired.into_iter().filter_map(|kv| self.retain_expired(kv)));
         changes
     }
 
-    fn retain_expired(&mut self, mut kv: KeyValue) -> Option<Change> {
-        if self.accepted.contains_key(&kv.key) || parse(&kv).is_err() {
+    fn retain_expired(&mut self, mut kv: KeyValue) -> Option<AnnouncementChange> {
+        if self.accepted.contains_key(&kv.key) || parse_announcement(&kv).is_err() {
             return None;
         }
 
@@ -124,7 +129,7 @@ impl List {
 
     /// The retained keys whose addresses the store has under other keys. They would outlast the
     /// withdrawal of those, or lead to another service.
-    fn superseded(&self) -> BTreeSet<Bytes> {
+    fn superseded_keys(&self) -> BTreeSet<Bytes> {
         if self.retained.is_empty() {
             return BTreeSet::new();
         }
@@ -132,9 +137,10 @@ impl List {
         let instances = self
             .accepted
             .iter()
-            .filter_map(|(key, it)| Some((key, it.seed.as_ref()?)));
+            .filter_map(|(key, instance)| Some((key, instance.seed.as_ref()?)));
         let (retained, stored): (Vec<_>, Vec<_>) =
             instances.partition(|(key, _)| self.retained.contains(*key));
+
         let addresses: BTreeSet<_> = stored.into_iter().map(|(_, seed)| seed).collect();
         let superseded = retained
             .into_iter()
@@ -142,30 +148,35 @@ impl List {
         superseded.map(|(key, _)| key.clone()).collect()
     }
 
-    fn remove_all(&mut self, keys: &BTreeSet<Bytes>) -> Vec<Change> {
+    fn remove_all(&mut self, keys: &BTreeSet<Bytes>) -> Vec<AnnouncementChange> {
         keys.iter().filter_map(|key| self.remove(key)).collect()
     }
 
-    fn remove(&mut self, key: &Bytes) -> Option<Change> {
+    fn remove(&mut self, key: &Bytes) -> Option<AnnouncementChange> {
         self.rejected.remove(key);
         self.set(key, None)
     }
 
     /// Replaces everything that is known, except for the retained announcements.
-    pub(crate) fn replace(&mut self, kvs: &[KeyValue]) -> Vec<Change> {
+    pub(crate) fn replace(&mut self, kvs: &[KeyValue]) -> Vec<AnnouncementChange> {
         let listed: BTreeSet<&Bytes> = kvs.iter().map(|kv| &kv.key).collect();
         self.rejected.retain(|key, _| listed.contains(key));
-        let gone = self
+
+        let deleted = self
             .accepted
             .keys()
             .filter(|key| !listed.contains(key) && !self.retained.contains(*key));
-        let gone: Vec<Bytes> = gone.cloned().collect();
-        let mut changes: Vec<Change> = gone.iter().filter_map(|key| self.set(key, None)).collect();
+        let deleted: Vec<Bytes> = deleted.cloned().collect();
+        let mut changes: Vec<AnnouncementChange> = deleted
+            .iter()
+            .filter_map(|key| self.set(key, None))
+            .collect();
+
         changes.extend(kvs.iter().filter_map(|kv| self.put(kv)));
         changes
     }
 
-    pub(crate) fn apply(&mut self, event: &Event) -> Option<Change> {
+    pub(crate) fn apply(&mut self, event: &Event) -> Option<AnnouncementChange> {
         let kv = event.kv.as_ref()?;
         if event.r#type() == EventType::Put {
             return self.put(kv);
@@ -173,25 +184,32 @@ impl List {
         self.remove(&kv.key)
     }
 
-    fn put(&mut self, kv: &KeyValue) -> Option<Change> {
+    fn put(&mut self, kv: &KeyValue) -> Option<AnnouncementChange> {
         let key = String::from_utf8_lossy(&kv.key);
         let report =
             |part, service, reason: &str| self.rejections.report(part, service, &key, reason);
-        let service = service_of(&key);
-        let (instance, rejected) = match parse(kv) {
-            Err(error) => (None, vec![report(Part::Key, service, &error.to_string())]),
-            Ok(instance) => match self.limit(&kv.key, &instance) {
-                Some((service, reason)) => (None, vec![report(Part::Key, service, &reason)]),
+        let service = service_name_from_key(&key);
+
+        let (instance, rejected) = match parse_announcement(kv) {
+            Err(error) => (
+                None,
+                vec![report(RejectedPart::Key, service, &error.to_string())],
+            ),
+            Ok(instance) => match self.exceeded_limit(&kv.key, &instance) {
+                Some((service, reason)) => {
+                    (None, vec![report(RejectedPart::Key, service, &reason)])
+                }
                 None => {
-                    let fields = instance
-                        .ignored
+                    let field_rejections = instance
+                        .warnings
                         .iter()
-                        .map(|why| report(Part::Field, service, why));
-                    let fields = fields.collect();
-                    (Some(Arc::new(instance)), fields)
+                        .map(|warning| report(RejectedPart::Field, service, warning));
+                    let field_rejections = field_rejections.collect();
+                    (Some(Arc::new(instance)), field_rejections)
                 }
             },
         };
+
         // The old rejections go only now, so that a cause that remains does not look new.
         self.rejected.remove(&kv.key);
         if !rejected.is_empty() && self.rejected.len() < KEYS_MAX as usize {
@@ -202,12 +220,18 @@ impl List {
     }
 
     /// The limit that an announcement exceeds, and the service if the limit is its own.
-    fn limit<'a>(&self, key: &Bytes, new: &'a Instance) -> Option<(Option<&'a str>, String)> {
+    fn exceeded_limit<'a>(
+        &self,
+        key: &Bytes,
+        new: &'a Instance,
+    ) -> Option<(Option<&'a str>, String)> {
         if self.accepted.contains_key(key) {
             None
         } else if self.accepted.len() >= KEYS_MAX as usize {
-            Some((None, too_many_keys()))
-        } else if new.seed.is_some() && self.instances.get(&new.service) >= Some(&INSTANCES_MAX) {
+            Some((None, too_many_keys_message()))
+        } else if new.seed.is_some()
+            && self.instance_counts.get(&new.service) >= Some(&INSTANCES_MAX)
+        {
             let reason = format!("the service has reached the limit of {INSTANCES_MAX} instances");
             Some((Some(&new.service), reason))
         } else {
@@ -215,30 +239,35 @@ impl List {
         }
     }
 
-    fn set(&mut self, key: &Bytes, new: Option<Arc<Instance>>) -> Option<Change> {
+    fn set(&mut self, key: &Bytes, new: Option<Arc<Instance>>) -> Option<AnnouncementChange> {
         self.retained.remove(key);
+
         // The key shares its memory with the whole response of the store.
         let key = Bytes::copy_from_slice(key);
         let old = match &new {
             Some(new) => self.accepted.insert(key.clone(), Arc::clone(new)),
             None => self.accepted.remove(&key),
         };
+
         match (&old, &new) {
             (None, Some(new)) if new.seed.is_some() => {
-                *self.instances.entry(new.service.clone()).or_default() += 1;
+                *self.instance_counts.entry(new.service.clone()).or_default() += 1;
             }
-            (Some(old), None) if old.seed.is_some() => match self.instances.get_mut(&old.service) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => drop(self.instances.remove(&old.service)),
-            },
+            (Some(old), None) if old.seed.is_some() => {
+                match self.instance_counts.get_mut(&old.service) {
+                    Some(count) if *count > 1 => *count -= 1,
+                    _ => drop(self.instance_counts.remove(&old.service)),
+                }
+            }
             _ => {}
         }
-        (old != new).then_some(Change { key, old, new })
+
+        (old != new).then_some(AnnouncementChange { key, old, new })
     }
 }
 
 /// The request for the keys with a prefix.
-pub(super) fn range_of(prefix: &str) -> RangeRequest {
+pub(super) fn prefix_range_request(prefix: &str) -> RangeRequest {
     RangeRequest {
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()),
@@ -247,7 +276,7 @@ pub(super) fn range_of(prefix: &str) -> RangeRequest {
     }
 }
 
-pub(super) fn too_many_keys() -> String {
+pub(super) fn too_many_keys_message() -> String {
     format!("the limit of {KEYS_MAX} keys below services/ has been reached")
 }
 
@@ -269,12 +298,14 @@ mod tests {
         }
     }
 
-    fn take(known: &mut List, event: &Event) -> bool {
-        known.apply(event).is_some()
+    /// Applies an event, and returns whether the list has changed.
+    fn apply_event(list: &mut AnnouncementList, event: &Event) -> bool {
+        list.apply(event).is_some()
     }
 
-    fn shown(known: &List) -> Vec<String> {
-        let show = |instance: &Arc<Instance>| {
+    fn accepted_lines(list: &AnnouncementList) -> Vec<String> {
+        let mut lines = Vec::new();
+        for instance in list.accepted.values() {
             let seed = instance
                 .seed
                 .as_ref()
@@ -284,25 +315,26 @@ mod tests {
                 .iter()
                 .map(|path| format!(" {path}"))
                 .collect();
-            format!("{} {seed}{paths}", instance.service)
-        };
-        known.accepted.values().map(show).collect()
+            lines.push(format!("{} {seed}{paths}", instance.service));
+        }
+        lines
     }
 
     #[test]
-    fn instances_come_move_and_go() {
+    fn events_add_update_and_remove_instances() {
         let put = |key, value| event(EventType::Put, key, value);
-        let mut known = List::new(Arc::default());
-        assert!(take(
-            &mut known,
+        let mut list = AnnouncementList::new(Arc::default());
+
+        assert!(apply_event(
+            &mut list,
             &put(
                 "services/web/a",
                 r#"{"address":"http://web-1:3000","host":"web-1"}"#
             )
         ));
         assert!(
-            !take(
-                &mut known,
+            !apply_event(
+                &mut list,
                 &put(
                     "services/web/a",
                     r#"{"address":"web-1:3000","name":"web-1"}"#
@@ -310,49 +342,62 @@ mod tests {
             ),
             "nothing has changed"
         );
-        assert!(take(
-            &mut known,
+        assert!(apply_event(
+            &mut list,
             &put("services/web/b", r#"{"address":"HTTPS://web-2"}"#)
         ));
-        assert_eq!(shown(&known), ["web web-1:3000", "web https://web-2:443"]);
-        assert!(take(
-            &mut known,
+        assert_eq!(
+            accepted_lines(&list),
+            ["web web-1:3000", "web https://web-2:443"]
+        );
+
+        assert!(apply_event(
+            &mut list,
             &put("services/web/a", r#"{"address":"http://web-3:3000"}"#)
         ));
-        assert!(take(
-            &mut known,
+        assert!(apply_event(
+            &mut list,
             &event(EventType::Delete, "services/web/b", "")
         ));
-        assert_eq!(shown(&known), ["web web-3:3000"]);
+        assert_eq!(accepted_lines(&list), ["web web-3:3000"]);
+
         // An invalid announcement removes the instance.
-        assert!(take(&mut known, &put("services/web/a", "nonsense")));
-        assert!(!take(
-            &mut known,
+        assert!(apply_event(&mut list, &put("services/web/a", "nonsense")));
+        assert!(!apply_event(
+            &mut list,
             &put("services/web/a", r#"{"address":""}"#)
         ));
-        assert!(known.accepted.is_empty());
+        assert!(list.accepted.is_empty());
+
         let slow = r#"{"address":"http://a:1","timeout":"1.5s"}"#;
-        assert!(take(&mut known, &put("services/slow/a", slow)));
-        let timeout = known.accepted.values().next().unwrap().response_timeout;
+        assert!(apply_event(&mut list, &put("services/slow/a", slow)));
+        let timeout = list.accepted.values().next().unwrap().response_timeout;
         assert_eq!(timeout, Some(Duration::from_millis(1500)));
-        let wrong = slow.replace("1.5s", "soon");
-        assert!(take(&mut known, &put("services/slow/a", &wrong)));
-        assert!(known.accepted.is_empty());
+
+        let invalid_timeout = slow.replace("1.5s", "soon");
+        assert!(apply_event(
+            &mut list,
+            &put("services/slow/a", &invalid_timeout)
+        ));
+        assert!(list.accepted.is_empty());
+
         let admin = r#"{"address":"http://a:1","path":"/admin/"}"#;
-        assert!(take(&mut known, &put("services/admin/a", admin)));
-        assert_eq!(shown(&known), ["admin a:1 /admin"]);
+        assert!(apply_event(&mut list, &put("services/admin/a", admin)));
+        assert_eq!(accepted_lines(&list), ["admin a:1 /admin"]);
+
         let relative = admin.replace("/admin", "admin");
-        assert!(take(&mut known, &put("services/admin/a", &relative)));
+        assert!(apply_event(&mut list, &put("services/admin/a", &relative)));
         assert!(
-            !take(&mut known, &put("services/admin", admin)),
+            !apply_event(&mut list, &put("services/admin", admin)),
             "an address in a reservation"
         );
-        assert!(known.accepted.is_empty());
+        assert!(list.accepted.is_empty());
+
         let reserved = r#"{"path":["/admin","/staff"]}"#;
-        assert!(take(&mut known, &put("services/admin", reserved)));
-        assert_eq!(shown(&known), ["admin reserved /admin /staff"]);
+        assert!(apply_event(&mut list, &put("services/admin", reserved)));
+        assert_eq!(accepted_lines(&list), ["admin reserved /admin /staff"]);
         assert!(
-            !take(&mut known, &put("services/admin/a", reserved)),
+            !apply_event(&mut list, &put("services/admin/a", reserved)),
             "an instance without an address"
         );
     }
@@ -367,89 +412,95 @@ mod tests {
     }
 
     #[test]
-    fn lost_announcements_are_retained_until_they_could_have_returned() {
+    fn lost_announcements_are_kept_until_retention_ends() {
         let [a, b, c] = ["a", "b", "c"].map(|name| announcement(name, name, 7));
-        let mut known = List::new(Arc::default());
-        known.update(Update::All(vec![
+        let mut list = AnnouncementList::new(Arc::default());
+        list.update(ListUpdate::All(vec![
             a.clone(),
             b,
             announcement("manual", "m", 0),
         ]));
 
-        known.update(Update::Restored(Vec::new()));
-        known.update(Update::Expired(vec![c]));
-        known.update(Update::All(vec![a]));
-        assert_eq!(shown(&known), ["web a:1", "web b:1", "web c:1"]);
+        list.update(ListUpdate::Restored(Vec::new()));
+        list.update(ListUpdate::Expired(vec![c]));
+        list.update(ListUpdate::All(vec![a]));
+        assert_eq!(accepted_lines(&list), ["web a:1", "web b:1", "web c:1"]);
 
-        known.update(Update::EndRetention);
-        assert_eq!(shown(&known), ["web a:1"]);
+        list.update(ListUpdate::EndRetention);
+        assert_eq!(accepted_lines(&list), ["web a:1"]);
     }
 
     #[test]
-    fn a_retained_announcement_does_not_outlast_the_withdrawal_of_its_successor() {
-        let mut known = List::new(Arc::default());
-        known.update(Update::Expired(vec![announcement("old", "a", 7)]));
-        known.update(Update::All(vec![announcement("new", "a", 8)]));
-        assert_eq!(shown(&known), ["web a:1"]);
+    fn retained_announcement_is_superseded_by_one_with_the_same_address() {
+        let mut list = AnnouncementList::new(Arc::default());
+        list.update(ListUpdate::Expired(vec![announcement("old", "a", 7)]));
+        list.update(ListUpdate::All(vec![announcement("new", "a", 8)]));
+        assert_eq!(accepted_lines(&list), ["web a:1"]);
 
-        known.update(Update::Events(vec![event(
+        list.update(ListUpdate::Events(vec![event(
             EventType::Delete,
             "services/web/new",
             "",
         )]));
-        assert!(known.accepted.is_empty());
+        assert!(list.accepted.is_empty());
     }
 
     #[test]
     fn the_number_of_instances_is_limited() {
-        let mut known = List::new(Arc::default());
-        for at in 0..INSTANCES_MAX + 5 {
-            let value = format!(r#"{{"address":"http://web-{at}:3000"}}"#);
-            take(
-                &mut known,
-                &event(EventType::Put, &format!("services/web/{at}"), &value),
+        let mut list = AnnouncementList::new(Arc::default());
+        for index in 0..INSTANCES_MAX + 5 {
+            let value = format!(r#"{{"address":"http://web-{index}:3000"}}"#);
+            apply_event(
+                &mut list,
+                &event(EventType::Put, &format!("services/web/{index}"), &value),
             );
         }
-        assert_eq!(known.accepted.len(), INSTANCES_MAX);
-        let rejected = known.rejections.lines();
+
+        assert_eq!(list.accepted.len(), INSTANCES_MAX);
+        let rejected = list.rejections.lines();
         assert!(
             matches!(&rejected[..], [line] if line.ends_with("web/1028: the service has reached the limit of 1024 instances")),
             "{rejected:?}"
         );
+
         assert!(
-            take(&mut known, &event(EventType::Put, "services/web", "{}")),
+            apply_event(&mut list, &event(EventType::Put, "services/web", "{}")),
             "a reservation is no instance"
         );
-        take(&mut known, &event(EventType::Delete, "services/web/0", ""));
-        assert!(take(
-            &mut known,
+
+        apply_event(&mut list, &event(EventType::Delete, "services/web/0", ""));
+        assert!(apply_event(
+            &mut list,
             &event(EventType::Put, "services/web/1028", r#"{"address":"a:1"}"#)
         ));
     }
 
     #[test]
-    fn a_rejection_ends_with_its_cause() {
-        let mut known = List::new(Arc::default());
+    fn rejection_is_removed_when_its_key_is_fixed_or_deleted() {
+        let mut list = AnnouncementList::new(Arc::default());
         let paths = serde_json::json!({"path": vec!["/a"; 20_000]}).to_string();
-        take(&mut known, &event(EventType::Put, "services/a/1", "{}"));
-        take(&mut known, &event(EventType::Put, "services/b/1", "{}"));
-        take(&mut known, &event(EventType::Put, "services/c", &paths));
+
+        apply_event(&mut list, &event(EventType::Put, "services/a/1", "{}"));
+        apply_event(&mut list, &event(EventType::Put, "services/b/1", "{}"));
+        apply_event(&mut list, &event(EventType::Put, "services/c", &paths));
         assert_eq!(
-            known.rejections.lines(),
+            list.rejections.lines(),
             [
                 "services/a/1: the address is missing",
                 "services/b/1: the address is missing",
                 "services/c: there are more paths than the limit of 16384",
             ]
         );
+
         let fixed = event(EventType::Put, "services/a/1", r#"{"address":"a:1"}"#);
-        take(&mut known, &fixed);
-        take(&mut known, &event(EventType::Delete, "services/b/1", ""));
-        assert_eq!(known.rejections.lines().len(), 1);
+        apply_event(&mut list, &fixed);
+        apply_event(&mut list, &event(EventType::Delete, "services/b/1", ""));
+        assert_eq!(list.rejections.lines().len(), 1);
+
         assert!(
-            known.replace(fixed.kv.as_slice()).is_empty(),
+            list.replace(fixed.kv.as_slice()).is_empty(),
             "nothing has changed"
         );
-        assert!(known.rejections.lines().is_empty());
+        assert!(list.rejections.lines().is_empty());
     }
 }

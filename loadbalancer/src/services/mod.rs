@@ -18,66 +18,77 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use self::fields::{HealthPath, protocol_name};
-pub(crate) use self::instance::{Instance, SERVICES, is_name, parse};
-pub(crate) use self::list::{Announced, Change, List};
-use self::list::{KEYS_MAX, Update, too_many_keys};
-use self::reader::Reader;
-pub(crate) use self::rejections::{Listed, Part, Rejection, Rejections, Summary};
-pub(crate) use self::source::{Nodes, Sources};
+pub(crate) use self::instance::{Instance, SERVICES_PREFIX, is_service_name, parse_announcement};
+pub(crate) use self::list::{AnnouncementChange, AnnouncementList, Announcements};
+use self::list::{KEYS_MAX, ListUpdate, too_many_keys_message};
+use self::reader::AnnouncementReader;
+pub(crate) use self::rejections::{
+    CauseSummary, RejectedPart, Rejection, RejectionSummary, Rejections,
+};
+pub(crate) use self::source::{AnnouncementSources, StorageNodes};
 
 /// Follows the keys with a prefix. The first list is sent even if it is empty, because the receiver
 /// waits for it.
-pub(crate) async fn follow(
-    sources: Sources,
+pub(crate) async fn follow_announcements(
+    sources: AnnouncementSources,
     prefix: String,
     rejections: Arc<Rejections>,
-    found: mpsc::Sender<Vec<Change>>,
+    change_sender: mpsc::Sender<Vec<AnnouncementChange>>,
 ) {
     let (sender, updates) = mpsc::channel(1);
-    let reader = Reader::new(sources, prefix.clone(), sender);
+    let reader = AnnouncementReader::new(sources, prefix.clone(), sender);
     tokio::select! {
         () = Box::pin(reader.run()) => {}
-        () = apply_updates(updates, &prefix, rejections, found) => {}
+        () = apply_updates(updates, &prefix, rejections, change_sender) => {}
     }
 }
 
 async fn apply_updates(
-    mut updates: mpsc::Receiver<Update>,
+    mut updates: mpsc::Receiver<ListUpdate>,
     prefix: &str,
     rejections: Arc<Rejections>,
-    found: mpsc::Sender<Vec<Change>>,
+    change_sender: mpsc::Sender<Vec<AnnouncementChange>>,
 ) {
-    let mut list = List::new(Arc::clone(&rejections));
-    let mut _truncated = None;
+    let mut list = AnnouncementList::new(Arc::clone(&rejections));
+    // Keeps the rejection listed for as long as the list is truncated.
+    let mut _truncation_rejection = None;
+
     while let Some(update) = updates.recv().await {
-        if let Update::All(kvs) | Update::Restored(kvs) | Update::Reset { kvs, .. } = &update {
-            _truncated = (kvs.len() == KEYS_MAX as usize).then(|| {
-                rejections.report(Part::Key, None, format_args!("{prefix}…"), too_many_keys())
+        if let ListUpdate::All(kvs) | ListUpdate::Restored(kvs) | ListUpdate::Reset { kvs, .. } =
+            &update
+        {
+            _truncation_rejection = (kvs.len() == KEYS_MAX as usize).then(|| {
+                rejections.report(
+                    RejectedPart::Key,
+                    None,
+                    format_args!("{prefix}…"),
+                    too_many_keys_message(),
+                )
             });
         }
 
-        let Some((changes, updated)) = off_the_workers(move || (list.update(update), list)).await
+        let Some((changes, updated)) = run_blocking(move || (list.update(update), list)).await
         else {
             return;
         };
         list = updated;
-        if found.send(changes).await.is_err() {
+        if change_sender.send(changes).await.is_err() {
             return;
         }
     }
 }
 
-/// Keeps all announcements in one place, until the channel is closed.
-pub(crate) async fn collect(
-    mut changes: mpsc::Receiver<Vec<Change>>,
-    all: watch::Sender<Announced>,
+/// Applies changes to the published announcements, until the channel is closed.
+pub(crate) async fn collect_announcements(
+    mut changes: mpsc::Receiver<Vec<AnnouncementChange>>,
+    announcements: watch::Sender<Announcements>,
 ) {
     while let Some(changes) = changes.recv().await {
-        all.send_if_modified(|all| {
-            for Change { key, new, .. } in &changes {
+        announcements.send_if_modified(|announcements| {
+            for AnnouncementChange { key, new, .. } in &changes {
                 match new {
-                    Some(new) => all.insert(key.clone(), Arc::clone(new)),
-                    None => all.remove(key),
+                    Some(new) => announcements.insert(key.clone(), Arc::clone(new)),
+                    None => announcements.remove(key),
                 };
             }
             !changes.is_empty()
@@ -87,7 +98,7 @@ pub(crate) async fn collect(
 
 /// Does work that grows with the announcements on a thread that serves no requests. `None` if the
 /// runtime is shutting down.
-pub(crate) async fn off_the_workers<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     match tokio::task::spawn_blocking(work).await {

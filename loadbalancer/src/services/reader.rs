@@ -6,8 +6,8 @@
 //! never undoes a change.
 //!
 //! Announcements that a restore has lost, or that have expired and cannot be written again, are
-//! retained until the store has accepted writes for [`GRACE`]. Until then, health checks alone
-//! decide whether their instances get requests.
+//! retained until the store has accepted writes for [`RETENTION_GRACE`]. Until then, health checks
+//! alone decide whether their instances get requests.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -23,16 +23,16 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::expired;
-use super::list::{Update, range_of};
-use super::source::{Source, Sources};
+use super::list::{ListUpdate, prefix_range_request};
+use super::source::{AnnouncementSources, SourceNode};
 
 /// Time that instances have to announce themselves again, once the store accepts writes.
-const GRACE: Duration = Duration::from_secs(30);
+const RETENTION_GRACE: Duration = Duration::from_secs(30);
 /// Pause after a failure.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause while no node is known, or before another one is used. Requests may be waiting for the
 /// list.
-const SHORT_PAUSE: Duration = Duration::from_millis(20);
+const NODE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a starting balancer waits for a usable node before it reads from the others.
 const QUORUM_WAIT: Duration = Duration::from_millis(200);
 /// Interval at which alarms are checked while announcements are retained.
@@ -48,26 +48,30 @@ enum ReadError {
 
 /// The state of the store that the list reflects.
 #[derive(Clone, Copy)]
-struct Position {
+struct ListPosition {
     cluster_id: u64,
     revision: i64,
     is_linearizable: bool,
 }
 
-pub(super) struct Reader {
-    sources: Sources,
+pub(super) struct AnnouncementReader {
+    sources: AnnouncementSources,
     prefix: String,
-    updates: mpsc::Sender<Update>,
-    position: Mutex<Option<Position>>,
+    updates: mpsc::Sender<ListUpdate>,
+    position: Mutex<Option<ListPosition>>,
     /// Whether the list may contain announcements that the store lacks.
     is_retaining: AtomicBool,
     /// Whether a failure has been logged since the list was last read.
     has_warned: AtomicBool,
 }
 
-impl Reader {
-    pub(super) fn new(sources: Sources, prefix: String, updates: mpsc::Sender<Update>) -> Reader {
-        Reader {
+impl AnnouncementReader {
+    pub(super) fn new(
+        sources: AnnouncementSources,
+        prefix: String,
+        updates: mpsc::Sender<ListUpdate>,
+    ) -> AnnouncementReader {
+        AnnouncementReader {
             sources,
             prefix,
             updates,
@@ -83,36 +87,37 @@ impl Reader {
     }
 
     async fn follow_any_node(&self) {
-        let mut turn = 0;
+        let mut attempt = 0;
         loop {
             let candidates = self.sources.candidates();
             if !candidates.is_empty() {
-                let source = &candidates[turn % candidates.len()];
-                turn += 1;
+                let source = &candidates[attempt % candidates.len()];
+                attempt += 1;
                 tokio::select! {
-                    () = self.follow_or_pause(&source.client) => {}
-                    () = self.sources.superseded(source) => {}
+                    () = self.follow_with_backoff(&source.client) => {}
+                    () = self.sources.wait_until_superseded(source) => {}
                 }
             }
-            sleep(SHORT_PAUSE).await;
+            sleep(NODE_POLL_INTERVAL).await;
         }
     }
 
-    async fn follow_or_pause(&self, client: &Client) {
+    async fn follow_with_backoff(&self, client: &Client) {
         let started = Instant::now();
         if let Err(error) = self.follow(client).await
             && !self.has_warned.swap(true, Relaxed)
         {
             tracing::warn!(prefix = self.prefix, %error, "cannot read the list of instances; keeping the last one");
         }
-        tokio::time::sleep_until(started + PAUSE).await;
+        tokio::time::sleep_until(started + RETRY_INTERVAL).await;
     }
 
     /// Reads the list and follows it, until the watch is interrupted.
     async fn follow(&self, client: &Client) -> Result<(), ReadError> {
-        let range = range_of(&self.prefix);
+        let range = prefix_range_request(&self.prefix);
         let list = client.range(range.clone()).await?;
         let header = list.header.unwrap_or_default();
+
         let request = WatchCreateRequest {
             key: range.key,
             range_end: range.range_end,
@@ -120,7 +125,7 @@ impl Reader {
             ..WatchCreateRequest::default()
         };
         let watch = client.watch(request).await?;
-        if self.sources.is_foreign(header.cluster_id)
+        if self.sources.is_foreign_cluster(header.cluster_id)
             || watch.header().cluster_id != header.cluster_id
         {
             return Err(ReadError::OtherCluster);
@@ -131,7 +136,7 @@ impl Reader {
 
         let deleted = Notify::new();
         tokio::select! {
-            ended = self.send_events(watch, &deleted) => Ok(ended?),
+            result = self.send_events(watch, &deleted) => Ok(result?),
             () = self.manage_retention(client, &deleted) => Ok(()),
         }
     }
@@ -141,10 +146,11 @@ impl Reader {
             if let Some(position) = &mut *self.position.lock() {
                 position.revision = revision;
             }
+
             let has_deletion = events
                 .iter()
                 .any(|event| event.r#type() == EventType::Delete);
-            self.send(Update::Events(events)).await;
+            self.send(ListUpdate::Events(events)).await;
             if has_deletion {
                 deleted.notify_one();
             }
@@ -152,23 +158,26 @@ impl Reader {
         Ok(())
     }
 
-    /// Retains what expires during an alarm, and ends the retention after [`GRACE`]. Never returns.
-    /// It runs beside the watch, so that a withdrawal never waits for its requests.
+    /// Retains what expires during an alarm, and ends the retention after [`RETENTION_GRACE`].
+    /// Never returns. It runs beside the watch, so that a withdrawal never waits for its requests.
     async fn manage_retention(&self, client: &Client, deleted: &Notify) {
         let mut writable_since = Instant::now();
         let mut needs_search = true;
+
         loop {
             match expired::has_alarm(client).await {
                 Ok(true) => {
                     writable_since = Instant::now();
-                    needs_search = needs_search && !self.retain_expired(client).await;
+                    if needs_search && self.retain_expired(client).await {
+                        needs_search = false;
+                    }
                 }
                 Err(error) if !error.is_refusal() => writable_since = Instant::now(),
                 Ok(false) | Err(_) => needs_search = false,
             }
 
-            if self.is_retaining.load(Relaxed) && writable_since.elapsed() >= GRACE {
-                self.send(Update::EndRetention).await;
+            if self.is_retaining.load(Relaxed) && writable_since.elapsed() >= RETENTION_GRACE {
+                self.send(ListUpdate::EndRetention).await;
                 self.is_retaining.store(false, Relaxed);
             }
 
@@ -179,12 +188,12 @@ impl Reader {
         }
     }
 
-    /// Returns false if it should be tried again.
+    /// Finds the expired announcements and retains them. Returns false if that should be retried.
     async fn retain_expired(&self, client: &Client) -> bool {
         match self.find_expired(client).await {
             Ok(kvs) => {
                 self.is_retaining.fetch_or(!kvs.is_empty(), Relaxed);
-                self.send(Update::Expired(kvs)).await;
+                self.send(ListUpdate::Expired(kvs)).await;
                 true
             }
             Err(error) => error.is_refusal(),
@@ -192,7 +201,7 @@ impl Reader {
     }
 
     async fn find_expired(&self, client: &Client) -> Result<Vec<KeyValue>, Error> {
-        let found = expired::since_last_put(client, &self.prefix).await;
+        let found = expired::find_since_last_put(client, &self.prefix).await;
         found.inspect_err(
             |error| tracing::debug!(%error, "cannot search the history for expired announcements"),
         )
@@ -201,6 +210,7 @@ impl Reader {
     /// Uses the newest list that any node has, until there is a linearizable one.
     async fn read_without_quorum(&self) {
         sleep(QUORUM_WAIT).await;
+
         while self
             .position
             .lock()
@@ -208,24 +218,25 @@ impl Reader {
         {
             let candidates = self.sources.candidates();
             if candidates.is_empty() || self.sources.has_usable_node() {
-                sleep(SHORT_PAUSE).await;
+                sleep(NODE_POLL_INTERVAL).await;
                 continue;
             }
 
             let reads: FuturesUnordered<_> = candidates
                 .iter()
-                .map(|source| self.read_local(source))
+                .map(|source| self.read_serializable(source))
                 .collect();
             reads.count().await;
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn read_local(&self, source: &Source) {
+    async fn read_serializable(&self, source: &SourceNode) {
         let request = RangeRequest {
             serializable: true,
-            ..range_of(&self.prefix)
+            ..prefix_range_request(&self.prefix)
         };
+
         let client = without_login(&source.client);
         match client.range(request).await {
             Ok(list) => self.send_list(&client, list, false).await,
@@ -238,18 +249,18 @@ impl Reader {
     /// Sends a complete list, unless a better one is known.
     async fn send_list(&self, client: &Client, list: RangeResponse, is_linearizable: bool) {
         let header = list.header.unwrap_or_default();
-        let new = Position {
+        let new = ListPosition {
             cluster_id: header.cluster_id,
             revision: header.revision,
             is_linearizable,
         };
-        let known = *self.position.lock();
-        if !new.replaces(known, self.sources.cluster_id()) {
+        let current = *self.position.lock();
+        if !new.should_replace(current, self.sources.cluster_id()) {
             return;
         }
 
         let mut expired = Vec::new();
-        if new.needs_reset(known) {
+        if new.needs_reset(current) {
             expired = self.find_expired(client).await.unwrap_or_default();
         }
 
@@ -257,15 +268,20 @@ impl Reader {
         let Ok(permit) = self.updates.reserve().await else {
             return;
         };
-        if let Some(update) = self.advance(new, list.kvs, expired) {
+        if let Some(update) = self.advance_position(new, list.kvs, expired) {
             permit.send(update);
         }
     }
 
     /// Records the position of a list. `None` if another node has supplied a better one meanwhile.
-    fn advance(&self, new: Position, kvs: Vec<KeyValue>, expired: Vec<KeyValue>) -> Option<Update> {
+    fn advance_position(
+        &self,
+        new: ListPosition,
+        kvs: Vec<KeyValue>,
+        expired: Vec<KeyValue>,
+    ) -> Option<ListUpdate> {
         let mut position = self.position.lock();
-        if !new.replaces(*position, self.sources.cluster_id()) {
+        if !new.should_replace(*position, self.sources.cluster_id()) {
             return None;
         }
         if !new.is_linearizable {
@@ -279,42 +295,47 @@ impl Reader {
         let old = position.replace(new);
         if new.needs_reset(old) {
             self.is_retaining.store(!expired.is_empty(), Relaxed);
-            Some(Update::Reset { kvs, expired })
+            Some(ListUpdate::Reset { kvs, expired })
         } else if old.is_some_and(|old| new.is_restore_of(old)) {
             self.is_retaining.store(true, Relaxed);
-            Some(Update::Restored(kvs))
+            Some(ListUpdate::Restored(kvs))
         } else {
-            Some(Update::All(kvs))
+            Some(ListUpdate::All(kvs))
         }
     }
 
-    async fn send(&self, update: Update) {
+    async fn send(&self, update: ListUpdate) {
         // The receiver ends only together with the reader.
         let _ = self.updates.send(update).await;
     }
 }
 
-impl Position {
+impl ListPosition {
     /// Whether a list at this position should replace the known one.
-    fn replaces(self, known: Option<Position>, served_cluster: Option<u64>) -> bool {
+    fn should_replace(self, current: Option<ListPosition>, served_cluster: Option<u64>) -> bool {
         if served_cluster.is_some_and(|id| id != self.cluster_id) {
             return false;
         }
-        match known {
+
+        match current {
             None => true,
-            Some(known) if self.is_linearizable || known.is_linearizable => self.is_linearizable,
-            Some(known) if known.cluster_id == self.cluster_id => self.revision > known.revision,
+            Some(current) if self.is_linearizable || current.is_linearizable => {
+                self.is_linearizable
+            }
+            Some(current) if current.cluster_id == self.cluster_id => {
+                self.revision > current.revision
+            }
             Some(_) => served_cluster.is_some(),
         }
     }
 
     /// Nothing is carried over from a list that was read without a quorum: it may have come from a
     /// lagging node, or from a stray node of another cluster.
-    fn needs_reset(self, old: Option<Position>) -> bool {
+    fn needs_reset(self, old: Option<ListPosition>) -> bool {
         !old.unwrap_or(self).is_linearizable
     }
 
-    fn is_restore_of(self, old: Position) -> bool {
+    fn is_restore_of(self, old: ListPosition) -> bool {
         self.cluster_id != old.cluster_id || self.revision < old.revision
     }
 }
@@ -323,16 +344,16 @@ impl Position {
 mod tests {
     use super::*;
 
-    fn local(cluster_id: u64, revision: i64) -> Position {
-        Position {
+    fn serializable(cluster_id: u64, revision: i64) -> ListPosition {
+        ListPosition {
             cluster_id,
             revision,
             is_linearizable: false,
         }
     }
 
-    fn linearizable(cluster_id: u64, revision: i64) -> Position {
-        Position {
+    fn linearizable(cluster_id: u64, revision: i64) -> ListPosition {
+        ListPosition {
             cluster_id,
             revision,
             is_linearizable: true,
@@ -341,15 +362,15 @@ mod tests {
 
     #[test]
     fn a_list_is_never_replaced_by_a_stale_or_foreign_one() {
-        assert!(local(1, 5).replaces(None, None));
-        assert!(local(1, 6).replaces(Some(local(1, 5)), None));
-        assert!(!local(1, 4).replaces(Some(local(1, 5)), None));
-        assert!(!local(1, 9).replaces(Some(linearizable(1, 5)), Some(1)));
-        assert!(linearizable(1, 2).replaces(Some(local(1, 5)), Some(1)));
+        assert!(serializable(1, 5).should_replace(None, None));
+        assert!(serializable(1, 6).should_replace(Some(serializable(1, 5)), None));
+        assert!(!serializable(1, 4).should_replace(Some(serializable(1, 5)), None));
+        assert!(!serializable(1, 9).should_replace(Some(linearizable(1, 5)), Some(1)));
+        assert!(linearizable(1, 2).should_replace(Some(serializable(1, 5)), Some(1)));
 
-        assert!(!local(2, 9).replaces(Some(local(1, 5)), None));
-        assert!(!linearizable(2, 9).replaces(None, Some(1)));
-        assert!(local(2, 1).replaces(Some(local(1, 5)), Some(2)));
+        assert!(!serializable(2, 9).should_replace(Some(serializable(1, 5)), None));
+        assert!(!linearizable(2, 9).should_replace(None, Some(1)));
+        assert!(serializable(2, 1).should_replace(Some(serializable(1, 5)), Some(2)));
     }
 
     #[test]

@@ -14,20 +14,20 @@ use tokio::time::Instant;
 
 /// A cause that returns within this time of its warning, as with an instance that keeps restarting,
 /// gets no new one.
-const QUIET: Duration = Duration::from_secs(60 * 60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Number of warnings that are remembered to suppress repetitions.
 const WARNED_MAX: usize = 4096;
 /// Longer texts are shortened.
 const TEXT_CHARS_MAX: usize = 300;
-/// Number of causes in a [`Summary`].
-const CAUSES_SHOWN: usize = 100;
+/// Number of causes in a [`RejectionSummary`].
+const SUMMARY_CAUSES_MAX: usize = 100;
 /// Number of keys or paths that a summary names for each cause.
-const SUBJECTS_SHOWN: usize = 5;
+const SUMMARY_SUBJECTS_MAX: usize = 5;
 
-/// What has no effect, the most serious first.
+/// The part of an announcement that is rejected, the most serious first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Part {
+pub(crate) enum RejectedPart {
     /// The whole announcement.
     Key,
     /// The address was rejected, so the instance gets no requests.
@@ -39,9 +39,9 @@ pub(crate) enum Part {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
-pub(crate) struct Cause {
+pub(crate) struct RejectionCause {
     #[serde(rename = "ignored")]
-    pub part: Part,
+    pub part: RejectedPart,
     /// `None` if the key names no service, or if the cause is a limit that all services share.
     pub service: Option<String>,
     pub reason: String,
@@ -49,39 +49,39 @@ pub(crate) struct Cause {
 
 /// The rejections of one listener.
 #[derive(Debug, Default)]
-pub(crate) struct Rejections(Mutex<State>);
+pub(crate) struct Rejections(Mutex<RejectionsState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct RejectionsState {
     /// The keys or paths that each cause concerns, and how many [`Rejection`]s are held for each.
-    current: BTreeMap<Arc<Cause>, BTreeMap<String, usize>>,
-    warned: HashMap<Arc<Cause>, Instant>,
+    current: BTreeMap<Arc<RejectionCause>, BTreeMap<String, usize>>,
+    warned_at: HashMap<Arc<RejectionCause>, Instant>,
 }
 
 /// Keeps a rejection listed until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct Rejection {
-    all: Arc<Rejections>,
-    cause: Arc<Cause>,
+    rejections: Arc<Rejections>,
+    cause: Arc<RejectionCause>,
     subject: String,
 }
 
 /// The rejections at one point in time.
 #[derive(Debug, Default, serde::Serialize)]
-pub(crate) struct Summary {
+pub(crate) struct RejectionSummary {
     /// Number of rejected keys, addresses and paths. Fields do not count.
     pub count: usize,
-    pub causes: Vec<Listed>,
+    pub causes: Vec<CauseSummary>,
     /// Number of further causes.
     pub causes_omitted: usize,
 }
 
 /// A cause with what it concerns.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct Listed {
+pub(crate) struct CauseSummary {
     #[serde(flatten)]
-    pub cause: Cause,
+    pub cause: RejectionCause,
     /// The first keys or paths.
     pub subjects: Vec<String>,
     /// The total number of affected keys or paths.
@@ -92,80 +92,92 @@ impl Rejections {
     /// Lists a key or a path as rejected, and logs the cause if it is new.
     pub(crate) fn report(
         self: &Arc<Self>,
-        part: Part,
+        part: RejectedPart,
         service: Option<&str>,
         subject: impl Display,
         reason: impl Display,
     ) -> Rejection {
-        let subject = shortened(subject);
-        let cause = Arc::new(Cause {
+        let subject = sanitize(subject);
+        let cause = Arc::new(RejectionCause {
             part,
-            service: service.map(shortened),
-            reason: shortened(reason),
+            service: service.map(sanitize),
+            reason: sanitize(reason),
         });
+
         let mut state = self.0.lock();
-        let known = state
+        let existing = state
             .current
             .get_key_value(&cause)
-            .map(|(known, _)| Arc::clone(known));
-        let is_news = known.is_none() && state.is_due(&cause);
-        let cause = known.unwrap_or(cause);
+            .map(|(existing, _)| Arc::clone(existing));
+        let should_warn = existing.is_none() && state.try_record_warning(&cause);
+        let cause = existing.unwrap_or(cause);
         let subjects = state.current.entry(Arc::clone(&cause)).or_default();
         *subjects.entry(subject.clone()).or_default() += 1;
         drop(state);
-        if is_news {
-            warn(&cause, &subject);
+
+        if should_warn {
+            log_rejection(&cause, &subject);
         }
         Rejection {
-            all: Arc::clone(self),
+            rejections: Arc::clone(self),
             cause,
             subject,
         }
     }
 
     #[must_use]
-    pub(crate) fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> RejectionSummary {
         let current = &self.0.lock().current;
-        let listed = |(cause, subjects): (&Arc<Cause>, &BTreeMap<String, usize>)| Listed {
-            cause: Cause::clone(cause),
-            subjects: subjects.keys().take(SUBJECTS_SHOWN).cloned().collect(),
-            count: subjects.len(),
-        };
+        let causes = current
+            .iter()
+            .take(SUMMARY_CAUSES_MAX)
+            .map(|(cause, subjects)| CauseSummary {
+                cause: RejectionCause::clone(cause),
+                subjects: subjects
+                    .keys()
+                    .take(SUMMARY_SUBJECTS_MAX)
+                    .cloned()
+                    .collect(),
+                count: subjects.len(),
+            });
         let serious = current
             .iter()
-            .filter(|(cause, _)| cause.part != Part::Field);
-        Summary {
+            .filter(|(cause, _)| cause.part != RejectedPart::Field);
+
+        RejectionSummary {
             count: serious.map(|(_, subjects)| subjects.len()).sum(),
-            causes: current.iter().take(CAUSES_SHOWN).map(listed).collect(),
-            causes_omitted: current.len().saturating_sub(CAUSES_SHOWN),
+            causes: causes.collect(),
+            causes_omitted: current.len().saturating_sub(SUMMARY_CAUSES_MAX),
         }
     }
 }
 
-impl State {
-    /// Whether a cause that has just appeared gets a warning.
-    fn is_due(&mut self, cause: &Arc<Cause>) -> bool {
+impl RejectionsState {
+    /// Records a warning about a cause. Returns false if there has been a recent one.
+    fn try_record_warning(&mut self, cause: &Arc<RejectionCause>) -> bool {
         if self
-            .warned
+            .warned_at
             .get(cause)
-            .is_some_and(|at| at.elapsed() < QUIET)
+            .is_some_and(|warned_at| warned_at.elapsed() < WARNING_INTERVAL)
         {
             return false;
         }
-        if self.warned.len() >= WARNED_MAX {
-            self.warned.clear();
+
+        if self.warned_at.len() >= WARNED_MAX {
+            self.warned_at.clear();
         }
-        self.warned.insert(Arc::clone(cause), Instant::now());
+        self.warned_at.insert(Arc::clone(cause), Instant::now());
         true
     }
 }
 
 impl Drop for Rejection {
     fn drop(&mut self) {
-        let current = &mut self.all.0.lock().current;
+        let current = &mut self.rejections.0.lock().current;
         let Some(subjects) = current.get_mut(&self.cause) else {
             return;
         };
+
         match subjects.get_mut(&self.subject) {
             Some(holders) if *holders > 1 => *holders -= 1,
             _ => drop(subjects.remove(&self.subject)),
@@ -176,36 +188,45 @@ impl Drop for Rejection {
     }
 }
 
-fn warn(cause: &Cause, subject: &str) {
+fn log_rejection(cause: &RejectionCause, subject: &str) {
     let service = cause.service.as_deref();
     let reason = Plain(&cause.reason);
     match cause.part {
-        Part::Key => tracing::warn!(service, key = subject, "key ignored: {reason}"),
-        Part::Address => tracing::warn!(service, key = subject, "backend ignored: {reason}"),
-        Part::Path => tracing::warn!(service, path = subject, "route ignored: {reason}"),
-        Part::Field => tracing::warn!(service, key = subject, "{reason}"),
+        RejectedPart::Key => tracing::warn!(service, key = subject, "key ignored: {reason}"),
+        RejectedPart::Address => {
+            tracing::warn!(service, key = subject, "backend ignored: {reason}")
+        }
+        RejectedPart::Path => tracing::warn!(service, path = subject, "route ignored: {reason}"),
+        RejectedPart::Field => tracing::warn!(service, key = subject, "{reason}"),
     }
 }
 
 /// Without control characters, and without the middle if it is long: errors quote the input first
 /// and explain it then.
-fn shortened(text: impl Display) -> String {
+fn sanitize(text: impl Display) -> String {
     let text = plain(text);
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
         return text;
     }
+
     let half = TEXT_CHARS_MAX / 2;
     let head: String = text.chars().take(half).collect();
-    let tail = text.char_indices().nth_back(half).map_or(0, |(at, _)| at);
-    format!("{head}…{}", &text[tail..])
+    let tail_start = text
+        .char_indices()
+        .nth_back(half)
+        .map_or(0, |(offset, _)| offset);
+    format!("{head}…{}", &text[tail_start..])
 }
 
 #[cfg(test)]
 impl Rejections {
     /// One line for each cause.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let line = |it: Listed| format!("{}: {}", it.subjects.join(" "), it.cause.reason);
-        self.summary().causes.into_iter().map(line).collect()
+        self.summary()
+            .causes
+            .into_iter()
+            .map(|entry| format!("{}: {}", entry.subjects.join(" "), entry.cause.reason))
+            .collect()
     }
 }
 
@@ -214,48 +235,54 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejection_is_listed_while_anybody_holds_it() {
-        let all = Arc::new(Rejections::default());
-        let report = |key| all.report(Part::Key, Some("web"), key, "wrong");
+    fn rejection_is_listed_until_its_last_guard_is_dropped() {
+        let rejections = Arc::new(Rejections::default());
+        let report = |key| rejections.report(RejectedPart::Key, Some("web"), key, "wrong");
         let a = report("a");
-        let again = report("a");
+        let duplicate = report("a");
         let b = report("b");
+
         drop(a);
-        assert_eq!(all.lines(), ["a b: wrong"]);
-        drop(again);
-        assert_eq!(all.lines(), ["b: wrong"]);
+        assert_eq!(rejections.lines(), ["a b: wrong"]);
+
+        drop(duplicate);
+        assert_eq!(rejections.lines(), ["b: wrong"]);
+
         drop(b);
-        assert!(all.lines().is_empty());
+        assert!(rejections.lines().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cause_that_returns_is_logged_again_only_after_a_while() {
-        let all = Arc::new(Rejections::default());
-        let cause = Arc::clone(&all.report(Part::Key, None, "a", "wrong").cause);
-        assert!(!all.0.lock().is_due(&cause));
-        tokio::time::advance(QUIET).await;
-        assert!(all.0.lock().is_due(&cause));
+    async fn recurring_cause_is_logged_once_per_interval() {
+        let rejections = Arc::new(Rejections::default());
+        let cause = Arc::clone(
+            &rejections
+                .report(RejectedPart::Key, None, "a", "wrong")
+                .cause,
+        );
+        assert!(!rejections.0.lock().try_record_warning(&cause));
+
+        tokio::time::advance(WARNING_INTERVAL).await;
+        assert!(rejections.0.lock().try_record_warning(&cause));
     }
 
     #[test]
-    fn a_summary_is_small() {
-        let all = Arc::new(Rejections::default());
-        let reason = |at: usize| {
-            format!(
-                "{} {}\n{} is wrong",
-                at % 150,
-                "é".repeat(200),
-                "é".repeat(200)
-            )
-        };
-        let _held: Vec<_> = (0..1500)
-            .map(|at| all.report(Part::Path, None, at, reason(at)))
+    fn summary_limits_causes_subjects_and_text_length() {
+        let rejections = Arc::new(Rejections::default());
+        let padding = "é".repeat(200);
+        let _guards: Vec<_> = (0..1500usize)
+            .map(|index| {
+                let reason = format!("{} {padding}\n{padding} is wrong", index % 150);
+                rejections.report(RejectedPart::Path, None, index, reason)
+            })
             .collect();
-        let summary = all.summary();
+
+        let summary = rejections.summary();
         assert_eq!(
             (summary.count, summary.causes.len(), summary.causes_omitted),
             (1500, 100, 50)
         );
+
         let first = &summary.causes[0];
         assert_eq!((first.subjects.len(), first.count), (5, 10));
         let reason = &first.cause.reason;

@@ -16,36 +16,36 @@ use crate::pool::Pool;
 use crate::seed::Seed;
 
 /// Interval at which the node in use is compared with the others.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The storage nodes that the balancer knows.
 #[derive(Clone)]
-pub(crate) struct Nodes {
+pub(crate) struct StorageNodes {
     pub pool: Arc<Pool>,
     pub cluster: Arc<ClusterSelector>,
 }
 
 /// Where announcements can be read.
-pub(crate) struct Sources {
+pub(crate) struct AnnouncementSources {
     /// Has the credentials and the TLS settings.
     pub store: Client,
     /// `None` if the balancer does not serve this store. Then the client chooses among its own
     /// endpoints.
-    pub nodes: Option<Nodes>,
+    pub nodes: Option<StorageNodes>,
 }
 
 /// A node to read from.
-pub(super) struct Source {
+pub(super) struct SourceNode {
     pub client: Client,
     backend: Option<Arc<Backend>>,
 }
 
-impl Sources {
+impl AnnouncementSources {
     /// The usable nodes or, if there are none, those that have failed a health check.
-    pub(super) fn candidates(&self) -> Vec<Source> {
+    pub(super) fn candidates(&self) -> Vec<SourceNode> {
         let Some(nodes) = &self.nodes else {
             let client = self.store.clone();
-            return vec![Source {
+            return vec![SourceNode {
                 client,
                 backend: None,
             }];
@@ -57,20 +57,22 @@ impl Sources {
         } else {
             backends.retain(|backend| !backend.is_excluded() && backend.last_check().is_some());
         }
+
         backends
             .into_iter()
-            .filter_map(|backend| self.source(backend))
+            .filter_map(|backend| self.create_source(backend))
             .collect()
     }
 
-    fn source(&self, backend: Arc<Backend>) -> Option<Source> {
+    fn create_source(&self, backend: Arc<Backend>) -> Option<SourceNode> {
         let name = backend.dial.server_name();
         let seed = Seed {
             host: name.map_or_else(|| backend.addr.ip().to_string(), str::to_owned),
             port: backend.addr.port(),
             tls: name.is_some(),
         };
-        Some(Source {
+
+        Some(SourceNode {
             client: single_node_client(&self.store, &seed.url(), backend.addr).ok()?,
             backend: Some(backend),
         })
@@ -88,17 +90,17 @@ impl Sources {
     }
 
     /// Whether the balancer serves another cluster than this one.
-    pub(super) fn is_foreign(&self, cluster_id: u64) -> bool {
+    pub(super) fn is_foreign_cluster(&self, cluster_id: u64) -> bool {
         self.cluster_id().is_some_and(|served| served != cluster_id)
     }
 
     /// Resolves once another node should be used.
-    pub(super) async fn superseded(&self, source: &Source) {
+    pub(super) async fn wait_until_superseded(&self, source: &SourceNode) {
         let Some(backend) = &source.backend else {
             return std::future::pending().await;
         };
         while !backend.is_excluded() && (backend.is_usable() || !self.has_usable_node()) {
-            tokio::time::sleep(REVIEW_INTERVAL).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 }

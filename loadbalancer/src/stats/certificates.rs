@@ -15,7 +15,7 @@ const EXPIRES: &str = "certificate-expires";
 const INVALID: &str = "certificate-invalid";
 const UNUSABLE: &str = "certificate-unusable";
 const CLIENT_EXPIRES: &str = "client-certificate-expires";
-pub(super) const CODES: [&str; 4] = [EXPIRES, INVALID, UNUSABLE, CLIENT_EXPIRES];
+pub(super) const FINDING_CODES: [&str; 4] = [EXPIRES, INVALID, UNUSABLE, CLIENT_EXPIRES];
 
 /// The certificates that a balancer uses.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Certificates {
 
         let mut findings: Vec<_> = validities
             .values()
-            .filter_map(|one| date_finding(one, now_s))
+            .filter_map(|validity| date_finding(validity, now_s))
             .collect();
         findings.extend(self.client_finding(now_s));
         if in_use.iter().any(|files| files.failure.is_some()) {
@@ -91,10 +91,12 @@ impl Certificates {
 
     fn client_finding(&self, now_s: i64) -> Option<Finding> {
         let expiry_s = self.listeners.iter().filter_map(next_client_expiry).min()?;
-        let left = duration(expiry_s.abs_diff(now_s).saturating_mul(1000));
+        let remaining = duration(expiry_s.abs_diff(now_s).saturating_mul(1000));
         Some(Finding {
             code: CLIENT_EXPIRES,
-            text: format!("A client's certificate expires in {left}. The log names the client."),
+            text: format!(
+                "A client's certificate expires in {remaining}. The log names the client."
+            ),
         })
     }
 }

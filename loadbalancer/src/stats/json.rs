@@ -3,7 +3,7 @@
 use super::snapshot::Snapshot;
 
 /// Renders the document.
-pub(super) fn document(snapshot: &Snapshot) -> String {
+pub(super) fn render(snapshot: &Snapshot) -> String {
     let mut text = serde_json::to_string_pretty(snapshot)
         .unwrap_or_else(|error| serde_json::json!({ "error": error.to_string() }).to_string());
     text.push('\n');

@@ -16,18 +16,19 @@ pub(crate) struct PublishedPorts {
 pub(super) struct Links<'a> {
     /// The host name with which the browser has reached the page.
     pub(super) host: &'a str,
-    pub(super) published: PublishedPorts,
+    pub(super) published_ports: PublishedPorts,
 }
 
 impl Links<'_> {
     /// The host and port of a pool's listener.
     pub(super) fn address(self, pool: &PoolSnapshot) -> String {
         let published = match pool.kind {
-            Kind::Node => self.published.console,
-            Kind::Web => self.published.site,
+            Kind::Node => self.published_ports.console,
+            Kind::Web => self.published_ports.site,
         };
-        let own = pool.listen.rsplit(':').next().unwrap_or_default();
-        let port = published.map_or_else(|| own.to_owned(), |port| port.to_string());
+
+        let listen_port = pool.listen.rsplit(':').next().unwrap_or_default();
+        let port = published.map_or_else(|| listen_port.to_owned(), |port| port.to_string());
         format!("{}:{port}", self.host)
     }
 

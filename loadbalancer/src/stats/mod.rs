@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::certificates::Certificates;
 use self::links::Links;
 pub(crate) use self::links::PublishedPorts;
-pub(crate) use self::snapshot::StatsPool;
+pub(crate) use self::snapshot::MonitoredListener;
 use self::snapshot::listener_snapshot;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::body::ProxyBody;
@@ -27,7 +27,7 @@ use crate::error_response::local_response;
 
 /// How long a new balancer waits for backends of every kind before it is ready. Then one kind is
 /// enough.
-const COMPLETE_WITHIN: Duration = Duration::from_secs(30);
+const ALL_POOLS_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = include_str!("live.js");
@@ -35,11 +35,11 @@ const SCRIPT: &str = include_str!("live.js");
 /// Statistics of a balancer.
 #[derive(Debug)]
 pub struct Stats {
-    pools: Vec<StatsPool>,
+    pools: Vec<MonitoredListener>,
     draining: CancellationToken,
     started: Instant,
     host: String,
-    published: PublishedPorts,
+    published_ports: PublishedPorts,
     certificates: Certificates,
 }
 
@@ -47,9 +47,9 @@ impl Stats {
     /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
     #[must_use]
     pub(crate) fn new(
-        pools: Vec<StatsPool>,
+        pools: Vec<MonitoredListener>,
         draining: CancellationToken,
-        published: PublishedPorts,
+        published_ports: PublishedPorts,
         certificates: Certificates,
     ) -> Self {
         Stats {
@@ -60,14 +60,14 @@ impl Stats {
                 .nodename()
                 .to_string_lossy()
                 .into_owned(),
-            published,
+            published_ports,
             certificates,
         }
     }
 
     /// The pools.
     #[must_use]
-    pub(crate) fn pools(&self) -> &[StatsPool] {
+    pub(crate) fn pools(&self) -> &[MonitoredListener] {
         &self.pools
     }
 
@@ -92,6 +92,7 @@ impl Stats {
         headers: &HeaderMap,
     ) -> Response<ProxyBody> {
         const TEXT: &str = "text/plain; charset=utf-8";
+
         if method != Method::GET && method != Method::HEAD {
             let mut response = local_response(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -104,18 +105,19 @@ impl Stats {
             );
             return response;
         }
+
         match uri.path() {
             "/" | "/stats" => local_response(
                 StatusCode::OK,
                 "text/html; charset=utf-8",
-                html::page(
+                html::render_page(
                     &self.snapshot(),
                     &self.certificates.report().findings,
                     Links {
                         host: origin::host(uri, headers),
-                        published: self.published,
+                        published_ports: self.published_ports,
                     },
-                    chosen_service(uri),
+                    requested_service(uri),
                 ),
             ),
             "/style.css" => local_response(StatusCode::OK, "text/css", STYLE.into()),
@@ -123,16 +125,16 @@ impl Stats {
             "/stats.json" => local_response(
                 StatusCode::OK,
                 "application/json",
-                json::document(&self.snapshot()),
+                json::render(&self.snapshot()),
             ),
             "/metrics" => local_response(
                 StatusCode::OK,
                 "text/plain; version=0.0.4",
-                prometheus::text(&self.snapshot())
-                    + prometheus::certificates(&self.certificates.report()).as_str(),
+                prometheus::render(&self.snapshot())
+                    + prometheus::render_certificates(&self.certificates.report()).as_str(),
             ),
             "/healthz" | "/livez" => local_response(StatusCode::OK, TEXT, "ok\n".into()),
-            "/readyz" => match self.not_ready() {
+            "/readyz" => match self.not_ready_reason() {
                 None => local_response(StatusCode::OK, TEXT, "ok\n".into()),
                 Some(reason) => local_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason),
             },
@@ -145,28 +147,33 @@ impl Stats {
     }
 
     /// The reason why this balancer should not receive requests, if any.
-    fn not_ready(&self) -> Option<String> {
+    fn not_ready_reason(&self) -> Option<String> {
         if self.draining.is_cancelled() {
             return Some("draining: the balancer will stop soon\n".into());
         }
-        let (useful, empty): (Vec<_>, Vec<_>) = self
+
+        let (available, unavailable): (Vec<_>, Vec<_>) = self
             .pools
             .iter()
-            .filter(|pool| pool.routes.has_rest())
+            .filter(|pool| pool.routes.has_default_pool())
             .partition(|pool| pool.pool.usable_count() > 0);
         // Clients of the nodes must not lose every balancer because the web apps are down, and the
         // web apps can still say that the nodes are.
-        if empty.is_empty() || (!useful.is_empty() && self.started.elapsed() > COMPLETE_WITHIN) {
+        if unavailable.is_empty()
+            || (!available.is_empty() && self.started.elapsed() > ALL_POOLS_TIMEOUT)
+        {
             return None;
         }
-        let missing =
-            |pool: &&StatsPool| format!("no usable {} backend\n", pool.pool.kind.as_str());
-        Some(empty.iter().map(missing).collect())
+
+        let reasons = unavailable
+            .iter()
+            .map(|pool| format!("no usable {} backend\n", pool.pool.kind.as_str()));
+        Some(reasons.collect())
     }
 }
 
 /// The service whose page is requested. Names need no percent-encoding.
-fn chosen_service(uri: &Uri) -> Option<&str> {
+fn requested_service(uri: &Uri) -> Option<&str> {
     uri.query()?
         .split('&')
         .find_map(|pair| pair.strip_prefix("service="))

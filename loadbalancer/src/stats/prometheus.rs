@@ -11,7 +11,7 @@ use metrics_exporter_prometheus::formatting::{
     write_help_line, write_metric_line, write_type_line,
 };
 
-use super::certificates::{CODES, CertificateReport};
+use super::certificates::{CertificateReport, FINDING_CODES};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::health::State;
 use crate::histogram::BOUNDS_US;
@@ -20,7 +20,8 @@ use crate::histogram::BOUNDS_US;
 type PoolValue = fn(&PoolSnapshot) -> Option<u64>;
 type BackendValue = fn(&BackendSnapshot) -> u64;
 
-const POOL: [(&str, &str, &str, PoolValue); 14] = [
+/// The name, type, help text and value of each metric of a pool.
+const POOL_METRICS: [(&str, &str, &str, PoolValue); 14] = [
     (
         "client_connections",
         "gauge",
@@ -101,7 +102,8 @@ const POOL: [(&str, &str, &str, PoolValue); 14] = [
     ),
 ];
 
-const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
+/// The name, type, help text and value of each metric of a backend.
+const BACKEND_METRICS: [(&str, &str, &str, BackendValue); 12] = [
     ("backend_up", "gauge", "1 if the backend is up.", |b| {
         u64::from(b.state == State::Up)
     }),
@@ -165,66 +167,70 @@ const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
 ];
 
 /// Renders the metrics of the balancer and its pools.
-pub(super) fn text(snapshot: &Snapshot) -> String {
+pub(super) fn render(snapshot: &Snapshot) -> String {
     let mut out = String::with_capacity(8 << 10);
-    let name = begin(
+    let name = write_header(
         &mut out,
         "build_info",
         "gauge",
         "The version of the balancer.",
     );
     let version = label_set(vec![Label::new("version", snapshot.version)]);
-    line(&mut out, &name, None, &version, 1);
-    let name = begin(
+    write_sample(&mut out, &name, None, &version, 1);
+
+    let name = write_header(
         &mut out,
         "draining",
         "gauge",
         "1 while the balancer is draining.",
     );
     let draining = u8::from(snapshot.draining);
-    line(&mut out, &name, None, &label_set(Vec::new()), draining);
+    write_sample(&mut out, &name, None, &label_set(Vec::new()), draining);
 
-    for (name, kind, help, value) in POOL {
-        let name = begin(&mut out, name, kind, help);
+    for (name, kind, help, value) in POOL_METRICS {
+        let name = write_header(&mut out, name, kind, help);
         for pool in &snapshot.pools {
             if let Some(value) = value(pool) {
-                line(&mut out, &name, None, &labels(pool, None), value);
+                write_sample(&mut out, &name, None, &series_labels(pool, None), value);
             }
         }
     }
-    for (name, kind, help, value) in BACKEND {
-        let name = begin(&mut out, name, kind, help);
+
+    for (name, kind, help, value) in BACKEND_METRICS {
+        let name = write_header(&mut out, name, kind, help);
         for pool in &snapshot.pools {
             for backend in &pool.backends {
-                let labels = labels(pool, Some(backend));
-                line(&mut out, &name, None, &labels, value(backend));
+                let labels = series_labels(pool, Some(backend));
+                write_sample(&mut out, &name, None, &labels, value(backend));
             }
         }
     }
-    let name = begin(
+
+    let name = write_header(
         &mut out,
         "backend_info",
         "gauge",
         "The name of the backend, if it has one.",
     );
     for pool in &snapshot.pools {
-        names(&mut out, &name, pool);
+        write_backend_names(&mut out, &name, pool);
     }
+
     let help = "Time to the head of the response, in seconds.";
-    let name = begin(&mut out, "request_duration_seconds", "histogram", help);
+    let name = write_header(&mut out, "request_duration_seconds", "histogram", help);
     for pool in &snapshot.pools {
-        durations(&mut out, &name, pool);
+        write_duration_histogram(&mut out, &name, pool);
     }
     out
 }
 
 /// Renders the metrics about certificates.
-pub(super) fn certificates(report: &CertificateReport) -> String {
+pub(super) fn render_certificates(report: &CertificateReport) -> String {
     let mut out = String::new();
 
     let help =
         "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch.";
-    let name = begin(
+    let name = write_header(
         &mut out,
         "certificate_expiry_timestamp_seconds",
         "gauge",
@@ -232,28 +238,28 @@ pub(super) fn certificates(report: &CertificateReport) -> String {
     );
     for validity in report.validities.values() {
         let labels = label_set(vec![Label::new("flag", validity.flag)]);
-        line(&mut out, &name, None, &labels, validity.not_after);
+        write_sample(&mut out, &name, None, &labels, validity.not_after);
     }
 
     let help = "1 while the balancer has a finding about certificates with this code, else 0.";
-    let name = begin(&mut out, "findings", "gauge", help);
-    for code in CODES {
+    let name = write_header(&mut out, "findings", "gauge", help);
+    for code in FINDING_CODES {
         let is_found = report.findings.iter().any(|finding| finding.code == code);
         let labels = label_set(vec![Label::new("code", code)]);
-        line(&mut out, &name, None, &labels, u8::from(is_found));
+        write_sample(&mut out, &name, None, &labels, u8::from(is_found));
     }
     out
 }
 
 /// Names have a metric of their own, because another label would start new series of the others.
-fn names(out: &mut String, metric: &str, pool: &PoolSnapshot) {
+fn write_backend_names(out: &mut String, metric: &str, pool: &PoolSnapshot) {
     for (address, name) in &pool.names {
         let mut labels = pool_labels(pool);
         labels.extend([
             Label::new("backend", address.clone()),
             Label::new("name", name.clone()),
         ]);
-        line(out, metric, None, &label_set(labels), 1);
+        write_sample(out, metric, None, &label_set(labels), 1);
     }
 }
 
@@ -266,7 +272,7 @@ fn pool_labels(pool: &PoolSnapshot) -> Vec<Label> {
     labels
 }
 
-fn labels(pool: &PoolSnapshot, backend: Option<&BackendSnapshot>) -> LabelSet {
+fn series_labels(pool: &PoolSnapshot, backend: Option<&BackendSnapshot>) -> LabelSet {
     let mut labels = pool_labels(pool);
     if let Some(backend) = backend {
         labels.push(Label::new("backend", backend.address.clone()));
@@ -279,14 +285,14 @@ fn label_set(labels: Vec<Label>) -> LabelSet {
 }
 
 /// Writes the lines above a metric, and returns its full name.
-fn begin(out: &mut String, name: &str, kind: &str, help: &str) -> String {
+fn write_header(out: &mut String, name: &str, kind: &str, help: &str) -> String {
     let name = format!("quorate_lb_{name}");
     write_help_line(out, &name, None, None, help);
     write_type_line(out, &name, None, None, kind);
     name
 }
 
-fn line(
+fn write_sample(
     out: &mut String,
     name: &str,
     suffix: Option<&'static str>,
@@ -296,24 +302,28 @@ fn line(
     write_metric_line(out, name, suffix, labels, None::<(_, &str)>, value, None);
 }
 
-fn durations(out: &mut String, name: &str, pool: &PoolSnapshot) {
-    let labels = &labels(pool, None);
+fn write_duration_histogram(out: &mut String, name: &str, pool: &PoolSnapshot) {
+    let labels = &series_labels(pool, None);
     let (counts, sum_us) = &pool.duration;
     let total = counts[BOUNDS_US.len()];
-    let bounds = BOUNDS_US.iter().map(|us| seconds(*us).to_string());
+
+    let bounds = BOUNDS_US
+        .iter()
+        .map(|us| micros_to_seconds(*us).to_string());
     for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(counts) {
         let bound = Some(("le", bound));
         write_metric_line(out, name, Some("bucket"), labels, bound, count, None);
     }
-    line(out, name, Some("sum"), labels, seconds(*sum_us));
-    line(out, name, Some("count"), labels, total);
+
+    write_sample(out, name, Some("sum"), labels, micros_to_seconds(*sum_us));
+    write_sample(out, name, Some("count"), labels, total);
 }
 
 #[allow(
     clippy::cast_precision_loss,
     reason = "microseconds of decades fit in 53 bits"
 )]
-fn seconds(us: u64) -> f64 {
+fn micros_to_seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
@@ -330,12 +340,12 @@ mod tests {
     use crate::upstream::Limits;
 
     /// The metrics page, if this pool belongs to a service with a path.
-    fn page(pool: &Pool) -> String {
+    fn render_pool(pool: &Pool) -> String {
         let route = RouteSnapshot {
             path: "/admin".into(),
             service: "storefront".into(),
         };
-        text(&Snapshot {
+        render(&Snapshot {
             host: String::new(),
             version: "1.2.3",
             uptime_s: 0,
@@ -358,12 +368,14 @@ mod tests {
             &Limits::default(),
         );
         pool.publish(vec![backend]);
+
         let line = "quorate_lb_backend_requests_total\
             {pool=\"web\",service=\"storefront\",route=\"/admin\",backend=\"127.0.0.1:3000\"} 0";
-        let before = page(&pool);
-        assert!(before.lines().any(|shown| shown == line), "{before}");
+        let before = render_pool(&pool);
+        assert!(before.lines().any(|actual| actual == line), "{before}");
+
         pool.publish(Vec::new());
-        let after = page(&pool);
+        let after = render_pool(&pool);
         assert!(!after.contains("127.0.0.1:3000"), "{after}");
     }
 
@@ -373,15 +385,17 @@ mod tests {
         for us in [100, 2_000, 9_000_000] {
             pool.totals.duration.observe(Duration::from_micros(us));
         }
-        let page = page(&pool);
-        let (_, shown) = page
+
+        let page = render_pool(&pool);
+        let (_, actual) = page
             .split_once("# HELP quorate_lb_request_duration_seconds ")
             .unwrap();
-        let shown = shown.replace("quorate_lb_request_duration_seconds", "NAME");
-        let shown = shown.replace(
+        let actual = actual.replace("quorate_lb_request_duration_seconds", "NAME");
+        let actual = actual.replace(
             "pool=\"web\",service=\"storefront\",route=\"/admin\"",
             "LABELS",
         );
+
         let expected = r#"Time to the head of the response, in seconds.
 # TYPE NAME histogram
 NAME_bucket{LABELS,le="0.0001"} 1
@@ -402,6 +416,6 @@ NAME_bucket{LABELS,le="+Inf"} 3
 NAME_sum{LABELS} 9.0021
 NAME_count{LABELS} 3
 "#;
-        assert_eq!(shown, expected);
+        assert_eq!(actual, expected);
     }
 }

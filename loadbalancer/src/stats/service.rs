@@ -8,38 +8,43 @@ use crate::health::State;
 
 /// The pools of one service, or the pool of a listener.
 #[derive(Debug)]
-pub(super) struct Service<'a> {
+pub(super) struct ServiceStats<'a> {
     /// Sorted by path.
     pub pools: Vec<&'a PoolSnapshot>,
     /// Sorted by name.
-    pub instances: Vec<Instance<'a>>,
+    pub instances: Vec<InstanceStats<'a>>,
 }
 
 /// A server, with its backend in each pool of the service.
 #[derive(Debug)]
-pub(super) struct Instance<'a> {
+pub(super) struct InstanceStats<'a> {
     pub name: Option<&'a str>,
-    /// The backend that is in the worst state, and its path if the others are better.
-    pub worst: (&'a BackendSnapshot, Option<&'a str>),
+    /// The backend that is in the worst state.
+    pub worst_backend: &'a BackendSnapshot,
+    /// The path of that backend, if the others are in a better state.
+    pub worst_path: Option<&'a str>,
     backends: Vec<&'a BackendSnapshot>,
 }
 
 /// The services that have paths, by name.
-pub(super) fn services(pools: &[PoolSnapshot]) -> BTreeMap<&str, Service<'_>> {
-    let mut all: BTreeMap<&str, Vec<&PoolSnapshot>> = BTreeMap::new();
+pub(super) fn group_by_service(pools: &[PoolSnapshot]) -> BTreeMap<&str, ServiceStats<'_>> {
+    let mut by_service: BTreeMap<&str, Vec<&PoolSnapshot>> = BTreeMap::new();
     for pool in pools {
         if let Some(route) = &pool.route {
-            all.entry(&route.service).or_default().push(pool);
+            by_service.entry(&route.service).or_default().push(pool);
         }
     }
-    all.into_iter()
-        .map(|(name, pools)| (name, Service::new(pools)))
+
+    by_service
+        .into_iter()
+        .map(|(name, pools)| (name, ServiceStats::new(pools)))
         .collect()
 }
 
-impl<'a> Service<'a> {
-    pub(super) fn new(mut pools: Vec<&'a PoolSnapshot>) -> Service<'a> {
+impl<'a> ServiceStats<'a> {
+    pub(super) fn new(mut pools: Vec<&'a PoolSnapshot>) -> ServiceStats<'a> {
         pools.sort_by_key(|pool| pool.path());
+
         let mut by_address: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for pool in &pools {
             for backend in &pool.backends {
@@ -49,19 +54,20 @@ impl<'a> Service<'a> {
                     .push((*pool, backend));
             }
         }
+
         let mut instances: Vec<_> = by_address
             .values()
-            .filter_map(|all| Instance::new(all))
+            .filter_map(|backends| InstanceStats::new(backends))
             .collect();
         // The length puts web-10 after web-9.
-        instances.sort_by_key(|it| {
+        instances.sort_by_key(|instance| {
             (
-                it.label().trim_end_matches(char::is_numeric),
-                it.label().len(),
-                it.label(),
+                instance.label().trim_end_matches(char::is_numeric),
+                instance.label().len(),
+                instance.label(),
             )
         });
-        Service { pools, instances }
+        ServiceStats { pools, instances }
     }
 
     pub(super) fn sum(&self, value: impl Fn(&PoolSnapshot) -> u64) -> u64 {
@@ -69,55 +75,59 @@ impl<'a> Service<'a> {
     }
 
     /// Number of instances that are up on all their paths.
-    pub(super) fn up(&self) -> usize {
+    pub(super) fn up_count(&self) -> usize {
         self.instances
             .iter()
-            .filter(|it| it.state() == State::Up)
+            .filter(|instance| instance.state() == State::Up)
             .count()
     }
 
-    /// The last check that says most: a failed one if there is any.
-    pub(super) fn last_check(&self) -> Option<(&Instance<'a>, &'a CheckSnapshot)> {
+    /// The most relevant of the instances' last checks: a failed one if there is any.
+    pub(super) fn last_check(&self) -> Option<(&InstanceStats<'a>, &'a CheckSnapshot)> {
         let checks = self
             .instances
             .iter()
-            .filter_map(|it| Some((it, it.worst.0.last_check.as_ref()?)));
+            .filter_map(|instance| Some((instance, instance.worst_backend.last_check.as_ref()?)));
         checks.min_by_key(|(instance, check)| (instance.state() == State::Draining, check.good))
     }
 
-    pub(super) fn per_second(&self) -> Vec<u32> {
-        per_second(self.pools.iter().flat_map(|pool| &pool.backends))
+    pub(super) fn requests_per_second(&self) -> Vec<u32> {
+        sum_request_rates(self.pools.iter().flat_map(|pool| &pool.backends))
     }
 }
 
-impl<'a> Instance<'a> {
-    fn new(all: &[(&'a PoolSnapshot, &'a BackendSnapshot)]) -> Option<Instance<'a>> {
-        let (pool, worst) = all
+impl<'a> InstanceStats<'a> {
+    fn new(backends: &[(&'a PoolSnapshot, &'a BackendSnapshot)]) -> Option<InstanceStats<'a>> {
+        let (pool, worst) = backends
             .iter()
-            .max_by_key(|(_, it)| (severity(it.state), it.since_ms))?;
-        let differs = all.iter().any(|(_, it)| it.state != worst.state);
-        Some(Instance {
+            .max_by_key(|(_, backend)| (severity(backend.state), backend.since_ms))?;
+        let has_mixed_states = backends
+            .iter()
+            .any(|(_, backend)| backend.state != worst.state);
+
+        Some(InstanceStats {
             name: pool.names.get(&worst.address).map(String::as_str),
-            worst: (worst, pool.path().filter(|_| differs)),
-            backends: all.iter().map(|(_, backend)| *backend).collect(),
+            worst_backend: worst,
+            worst_path: if has_mixed_states { pool.path() } else { None },
+            backends: backends.iter().map(|(_, backend)| *backend).collect(),
         })
     }
 
     /// The instance's name, or else its address.
     pub(super) fn label(&self) -> &'a str {
-        self.name.unwrap_or(&self.worst.0.address)
+        self.name.unwrap_or(&self.worst_backend.address)
     }
 
     pub(super) fn state(&self) -> State {
-        self.worst.0.state
+        self.worst_backend.state
     }
 
     pub(super) fn sum(&self, value: impl Fn(&BackendSnapshot) -> u64) -> u64 {
         self.backends.iter().map(|backend| value(backend)).sum()
     }
 
-    pub(super) fn per_second(&self) -> Vec<u32> {
-        per_second(self.backends.iter().copied())
+    pub(super) fn requests_per_second(&self) -> Vec<u32> {
+        sum_request_rates(self.backends.iter().copied())
     }
 }
 
@@ -135,7 +145,7 @@ fn severity(state: State) -> u8 {
 
 /// Adds up the requests in each second. The histories end at the same time, but can differ in
 /// length.
-fn per_second<'a>(backends: impl Iterator<Item = &'a BackendSnapshot>) -> Vec<u32> {
+fn sum_request_rates<'a>(backends: impl Iterator<Item = &'a BackendSnapshot>) -> Vec<u32> {
     let mut newest_first: Vec<u32> = Vec::new();
     for backend in backends {
         let history = &backend.requests_per_second;
@@ -144,6 +154,7 @@ fn per_second<'a>(backends: impl Iterator<Item = &'a BackendSnapshot>) -> Vec<u3
             *sum = sum.saturating_add(*value);
         }
     }
+
     newest_first.reverse();
     newest_first
 }

@@ -13,11 +13,11 @@ use crate::backend::{Backend, Kind};
 use crate::health::State;
 use crate::pool::Pool;
 use crate::routes::Routes;
-use crate::services::Summary;
+use crate::services::RejectionSummary;
 
 /// A client listener, with its pool and the services that have a path.
 #[derive(Debug)]
-pub(crate) struct StatsPool {
+pub(crate) struct MonitoredListener {
     /// The pool.
     pub pool: Arc<Pool>,
     /// Where clients connect.
@@ -85,7 +85,7 @@ pub struct PoolSnapshot {
         rename = "rejected_announcements",
         skip_serializing_if = "Option::is_none"
     )]
-    pub(super) rejections: Option<Summary>,
+    pub(super) rejections: Option<RejectionSummary>,
     /// The services that have instances without a path.
     #[serde(skip)]
     pub(super) pathless: Vec<String>,
@@ -94,6 +94,7 @@ pub struct PoolSnapshot {
     pub(super) has_backends: bool,
     #[serde(skip)]
     pub(super) is_secure: bool,
+    /// The histogram of request durations: cumulative bucket counts, and the sum in microseconds.
     #[serde(skip)]
     pub(super) duration: ([u64; crate::histogram::BOUNDS_US.len() + 1], u64),
 }
@@ -172,15 +173,16 @@ pub struct CheckSnapshot {
 }
 
 /// The pool of a listener, followed by those of its services.
-pub(super) fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
-    let own = PoolSnapshot {
-        has_backends: listener.routes.has_rest(),
+pub(super) fn listener_snapshot(listener: &MonitoredListener) -> Vec<PoolSnapshot> {
+    let default_pool = PoolSnapshot {
+        has_backends: listener.routes.has_default_pool(),
         is_secure: listener.is_secure,
-        pathless: listener.routes.pathless(),
+        pathless: listener.routes.pathless_services(),
         rejections: (listener.pool.kind == Kind::Web)
             .then(|| listener.routes.rejections().summary()),
         ..pool_snapshot(&listener.pool, listener.listen)
     };
+
     let routes = listener.routes.table();
     let services = routes.iter().map(|route| PoolSnapshot {
         route: Some(RouteSnapshot {
@@ -189,13 +191,14 @@ pub(super) fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
         }),
         ..pool_snapshot(&route.pool, listener.listen)
     });
-    std::iter::once(own).chain(services).collect()
+    std::iter::once(default_pool).chain(services).collect()
 }
 
 pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
     let totals = &pool.totals;
     let clients = pool.clients.as_ref();
     let backends = pool.backends();
+
     PoolSnapshot {
         kind: pool.kind,
         route: None,
@@ -222,11 +225,14 @@ pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
         is_secure: false,
         names: backends
             .iter()
-            .filter_map(|it| Some((it.addr.to_string(), it.name()?)))
+            .filter_map(|backend| Some((backend.addr.to_string(), backend.name()?)))
             .collect(),
         rejections: None,
         pathless: Vec::new(),
-        backends: backends.iter().map(|b| backend_snapshot(b)).collect(),
+        backends: backends
+            .iter()
+            .map(|backend| backend_snapshot(backend))
+            .collect(),
         duration: totals.duration.cumulative(),
     }
 }
@@ -234,12 +240,13 @@ pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
 fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
     let (state, since) = backend.state();
     let counters = &backend.counters;
+
     BackendSnapshot {
         address: backend.addr.to_string(),
         member_id: backend.member_id().map(|id| format!("{id:x}")),
         cluster_id: backend.cluster_id().map(|id| format!("{id:x}")),
         state,
-        since_ms: ms(since.elapsed()),
+        since_ms: saturating_millis(since.elapsed()),
         requests: counters.requests.load(Relaxed),
         in_flight: backend.in_flight(),
         errors: counters.errors.load(Relaxed),
@@ -254,12 +261,12 @@ fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
             good: check.passed,
             text: check.summary,
             latency_us: u64::try_from(check.latency.as_micros()).unwrap_or(u64::MAX),
-            age_ms: ms(check.finished_at.elapsed()),
+            age_ms: saturating_millis(check.finished_at.elapsed()),
         }),
         requests_per_second: backend.history.lock().per_second(),
     }
 }
 
-fn ms(duration: Duration) -> u64 {
+fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -31,20 +31,20 @@ pub(crate) enum ConnectError {
 
 /// How to connect to a backend.
 #[derive(Debug, Clone)]
-pub(crate) struct Dial {
+pub(crate) struct Dialer {
     /// The backend's address.
     pub addr: SocketAddr,
     /// The TLS settings, and the name for which the backend's certificate must be valid. `None`
     /// without TLS.
     pub tls: Option<(ClientTls, String)>,
-    /// What it speaks.
+    /// The backend's protocol.
     pub protocol: Protocol,
 }
 
-impl From<SocketAddr> for Dial {
+impl From<SocketAddr> for Dialer {
     /// Without TLS.
-    fn from(addr: SocketAddr) -> Dial {
-        Dial {
+    fn from(addr: SocketAddr) -> Dialer {
+        Dialer {
             addr,
             tls: None,
             protocol: Protocol::default(),
@@ -52,7 +52,7 @@ impl From<SocketAddr> for Dial {
     }
 }
 
-impl Dial {
+impl Dialer {
     /// The name for which its certificate must be valid. `None` without TLS.
     #[must_use]
     pub(crate) fn server_name(&self) -> Option<&str> {
@@ -63,22 +63,23 @@ impl Dial {
     pub(super) async fn connect(
         &self,
         alpn: Alpn,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Stream, ConnectError> {
         // Every request has room for this future, which is large because of the TLS handshake. Few
         // requests need it.
         let attempt = Box::pin(async {
             let stream = self
-                .tcp()
+                .connect_tcp()
                 .await
                 .map_err(|error| ConnectError::Io(error.kind()))?;
-            self.secure(stream, alpn)
+            self.start_tls(stream, alpn)
                 .await
                 .map_err(|_| ConnectError::Tls)
         });
-        match tokio::time::timeout(limit, attempt).await {
+
+        match tokio::time::timeout(timeout, attempt).await {
             Ok(result) => result,
-            Err(_) => Err(ConnectError::Timeout(limit)),
+            Err(_) => Err(ConnectError::Timeout(timeout)),
         }
     }
 
@@ -88,7 +89,7 @@ impl Dial {
     ///
     /// # Errors
     /// The error returned by the system.
-    pub(crate) async fn tcp(&self) -> io::Result<TcpStream> {
+    pub(crate) async fn connect_tcp(&self) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(self.addr).await?;
         stream.set_nodelay(true)?;
         kv_serve::notice_disappearance(&stream);
@@ -99,7 +100,7 @@ impl Dial {
     ///
     /// # Errors
     /// If the handshake fails; the error explains why.
-    pub(crate) async fn secure(&self, stream: TcpStream, alpn: Alpn) -> io::Result<Stream> {
+    pub(crate) async fn start_tls(&self, stream: TcpStream, alpn: Alpn) -> io::Result<Stream> {
         Ok(match &self.tls {
             None => Stream::Plain(stream),
             Some((tls, name)) => Stream::Tls(Box::new(tls.connect(stream, name, alpn).await?)),
@@ -109,11 +110,12 @@ impl Dial {
     /// A gRPC channel that connects with its first call. `None` if the address does not form a
     /// valid URL.
     #[must_use]
-    pub(crate) fn channel(&self, timeout: Duration) -> Option<Channel> {
+    pub(crate) fn grpc_channel(&self, timeout: Duration) -> Option<Channel> {
         let (scheme, tls, server_name) = match self.tls.clone() {
             None => ("http", None, None),
             Some((tls, name)) => ("https", Some(tls), Some(name)),
         };
+
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", self.addr)).ok()?;
         let endpoint = endpoint.connect_timeout(timeout).timeout(timeout);
         Some(endpoint.connect_with_connector_lazy(Connector {

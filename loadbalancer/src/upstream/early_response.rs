@@ -20,19 +20,21 @@ pub(super) struct EarlyResponseStream {
     /// Shared with the sender of the requests.
     pub write_failed: Arc<AtomicBool>,
     /// The pool counts its connections by the references to this.
-    pub _counted: Arc<()>,
+    pub _count_token: Arc<()>,
 }
 
 impl EarlyResponseStream {
-    fn write<T>(
+    /// Polls a write operation. Once one has failed, all of them stay pending.
+    fn poll_unless_failed<T>(
         &mut self,
         write: impl FnOnce(Pin<&mut Stream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if !self.write_failed.load(Relaxed)
-            && let Ok(done) = ready!(write(Pin::new(&mut self.stream)))
+            && let Ok(output) = ready!(write(Pin::new(&mut self.stream)))
         {
-            return Poll::Ready(Ok(done));
+            return Poll::Ready(Ok(output));
         }
+
         self.write_failed.store(true, Relaxed);
         Poll::Pending
     }
@@ -54,7 +56,8 @@ impl AsyncWrite for EarlyResponseStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().write(|stream| stream.poll_write(cx, buf))
+        self.get_mut()
+            .poll_unless_failed(|stream| stream.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -63,7 +66,7 @@ impl AsyncWrite for EarlyResponseStream {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.get_mut()
-            .write(|stream| stream.poll_write_vectored(cx, bufs))
+            .poll_unless_failed(|stream| stream.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -71,7 +74,8 @@ impl AsyncWrite for EarlyResponseStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().write(|stream| stream.poll_flush(cx))
+        self.get_mut()
+            .poll_unless_failed(|stream| stream.poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::early_response::EarlyResponseStream;
-use super::{ConnectError, Dial, Failure, IDLE_MAX, Limits, RACE_MAX, Reuse};
+use super::{
+    ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits, ReusePolicy, UpstreamError,
+};
 use crate::headers::{KEEP_ALIVE, tokens};
 use crate::replay::{ReplayBody, ReplayBuffer};
 
@@ -29,21 +31,21 @@ const IDLE_MAX_FOR_WRITES: Duration = Duration::from_millis(500);
 /// The HTTP/1.1 connections to one backend.
 #[derive(Debug)]
 pub(crate) struct Http1Pool {
-    dial: Dial,
+    dialer: Dialer,
     limits: Limits,
     idle: Mutex<Vec<Connection>>,
     /// Each connection has a reference to this.
-    counted: Arc<()>,
+    count_token: Arc<()>,
 }
 
 /// Closes the connection when it is dropped.
 #[derive(Debug)]
 struct Connection {
-    send: SendRequest<ReplayBody>,
+    sender: SendRequest<ReplayBody>,
     write_failed: Arc<AtomicBool>,
     /// When the last response began. The backend's idle timer may have run since then, however long
     /// the client took to read.
-    answered: Instant,
+    last_response_at: Instant,
     /// For how long after that it may be reused.
     idle_max: Duration,
     _task: AbortOnDropHandle<()>,
@@ -58,96 +60,105 @@ pub(crate) struct Http1Connection {
 
 impl Connection {
     fn is_usable(&self) -> bool {
-        self.send.is_ready() && self.answered.elapsed() < self.idle_max
+        self.sender.is_ready() && self.last_response_at.elapsed() < self.idle_max
     }
 }
 
 impl Http1Pool {
     /// A pool without connections yet.
     #[must_use]
-    pub(crate) fn new(dial: Dial, limits: &Limits) -> Self {
+    pub(crate) fn new(dialer: Dialer, limits: &Limits) -> Self {
         Http1Pool {
-            dial,
+            dialer,
             limits: *limits,
             idle: Mutex::default(),
-            counted: Arc::default(),
+            count_token: Arc::default(),
         }
     }
 
     /// Number of open connections, idle or in use.
     #[must_use]
     pub(crate) fn connections(&self) -> usize {
-        Arc::strong_count(&self.counted) - 1
+        Arc::strong_count(&self.count_token) - 1
     }
 
     /// Closes the idle connections that cannot be used any more. Call it regularly.
-    pub(crate) fn sweep(&self) {
+    pub(crate) fn close_expired(&self) {
         self.idle.lock().retain(Connection::is_usable);
     }
 
     /// Sends a request whose body comes from `replay`, and waits for the head of its response.
     ///
     /// # Errors
-    /// [`Failure`], which says whether the backend may have executed the request.
+    /// [`UpstreamError`], which says whether the backend may have executed the request.
     pub(crate) async fn send(
         self: &Arc<Self>,
         request: Request<ReplayBody>,
         replay: &ReplayBuffer,
-        reuse: Reuse,
+        reuse: ReusePolicy,
         timeout: Option<Duration>,
-    ) -> Result<(Response<Incoming>, Http1Connection), Failure> {
+    ) -> Result<(Response<Incoming>, Http1Connection), UpstreamError> {
         let (mut connection, is_reused) = match self.take_idle(reuse) {
             Some(connection) => (connection, true),
             // In a box, because every request would otherwise need room for this future.
             None => (Box::pin(self.connect()).await?, false),
         };
+
         let has_body = request.body().length() != Some(0);
         let is_upgrade = request.headers().contains_key(UPGRADE);
         let limit = timeout.unwrap_or(self.limits.response_timeout);
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let response = match replay
-            .with_idle_timeout(limit, connection.send.try_send_request(request))
+            .with_idle_timeout(limit, connection.sender.try_send_request(request))
             .await
         {
             Some(Ok(response)) => response,
             Some(Err(error)) => {
-                let was_cut = has_body && connection.write_failed.load(Relaxed);
-                return Err(sort(error, is_reused && sent.elapsed() < RACE_MAX, was_cut));
+                let upload_interrupted = has_body && connection.write_failed.load(Relaxed);
+                let may_be_stale = is_reused && sent_at.elapsed() < IDLE_CLOSE_WINDOW;
+                return Err(classify_error(error, may_be_stale, upload_interrupted));
             }
-            None => return Err(Failure::Timeout(limit)),
+            None => return Err(UpstreamError::Timeout(limit)),
         };
-        connection.answered = Instant::now();
+
+        connection.last_response_at = Instant::now();
         connection.idle_max = if is_upgrade {
             // Some servers stop reading HTTP even if they refuse an upgrade.
             Duration::ZERO
         } else {
-            idle_max(response.headers())
+            idle_timeout(response.headers())
         };
+
         let pool = Arc::clone(self);
         Ok((response, Http1Connection { connection, pool }))
     }
 
-    fn take_idle(&self, reuse: Reuse) -> Option<Connection> {
-        let suits = |connection: &mut Connection| match reuse {
-            Reuse::Any => true,
-            Reuse::Recent => connection.answered.elapsed() < IDLE_MAX_FOR_WRITES,
-            Reuse::Never => false,
-        };
+    fn take_idle(&self, reuse: ReusePolicy) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        std::iter::from_fn(|| idle.pop_if(suits)).find(Connection::is_usable)
+        loop {
+            let connection = idle.pop_if(|connection| match reuse {
+                ReusePolicy::Any => true,
+                ReusePolicy::Recent => connection.last_response_at.elapsed() < IDLE_MAX_FOR_WRITES,
+                ReusePolicy::Never => false,
+            })?;
+            if connection.is_usable() {
+                return Some(connection);
+            }
+        }
     }
 
     async fn connect(&self) -> Result<Connection, ConnectError> {
         let write_failed = Arc::default();
         let stream = EarlyResponseStream {
             stream: self
-                .dial
+                .dialer
                 .connect(Alpn::Http1, self.limits.connect_timeout)
                 .await?,
             write_failed: Arc::clone(&write_failed),
-            _counted: Arc::clone(&self.counted),
+            _count_token: Arc::clone(&self.count_token),
         };
-        let (send, connection) = http1::Builder::new()
+
+        let (sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .handshake(TokioIo::new(stream))
             .await
@@ -157,10 +168,11 @@ impl Http1Pool {
                 tracing::debug!(%error, "connection to a backend ended");
             }
         });
+
         Ok(Connection {
-            send,
+            sender,
             write_failed,
-            answered: Instant::now(),
+            last_response_at: Instant::now(),
             idle_max: IDLE_MAX,
             _task: AbortOnDropHandle::new(task),
         })
@@ -176,27 +188,32 @@ impl Http1Connection {
         is_complete: bool,
         replay: &ReplayBuffer,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        if self.connection.send.is_ready() {
-            self.give_back();
+        if self.connection.sender.is_ready() {
+            self.return_to_pool();
             return None;
         }
-        let replay = (is_complete && !self.connection.send.is_closed()).then(|| replay.clone())?;
+        if !is_complete || self.connection.sender.is_closed() {
+            return None;
+        }
+
+        let replay = replay.clone();
         Some(async move {
             let limit = self.pool.limits.response_timeout;
             if let Some(Ok(())) = replay
-                .with_idle_timeout(limit, self.connection.send.ready())
+                .with_idle_timeout(limit, self.connection.sender.ready())
                 .await
             {
-                self.give_back();
+                self.return_to_pool();
             }
         })
     }
 
-    fn give_back(self) {
+    fn return_to_pool(self) {
         let mut idle = self.pool.idle.lock();
         if !self.connection.is_usable() || self.pool.limits.http1_idle_max == 0 {
             return;
         }
+
         if idle.len() == self.pool.limits.http1_idle_max {
             idle.remove(0);
         }
@@ -205,28 +222,35 @@ impl Http1Connection {
 }
 
 /// Decides whether a request may have been executed. `may_be_stale` tells whether the backend may
-/// have closed the connection as idle, and `was_cut` whether it has closed it during the upload.
-fn sort(failed: TrySendError<Request<ReplayBody>>, may_be_stale: bool, was_cut: bool) -> Failure {
-    let is_unsent = failed.message().is_some();
-    let error = failed.into_error();
-    let why =
+/// have closed the connection as idle, and `upload_interrupted` whether it has closed it during the
+/// upload.
+fn classify_error(
+    send_error: TrySendError<Request<ReplayBody>>,
+    may_be_stale: bool,
+    upload_interrupted: bool,
+) -> UpstreamError {
+    let is_unsent = send_error.message().is_some();
+    let error = send_error.into_error();
+    let reason =
         std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
+
     match (is_unsent, may_be_stale) {
-        (true, true) => Failure::Closing(why),
-        (true, false) => Failure::NotExecuted(why),
-        _ if error.is_user() || was_cut => Failure::Upload(why),
-        (false, true) if !error.is_parse() => Failure::Stale(why),
-        (false, _) => Failure::Broken(why),
+        (true, true) => UpstreamError::Closing(reason),
+        (true, false) => UpstreamError::NotExecuted(reason),
+        _ if error.is_user() || upload_interrupted => UpstreamError::Upload(reason),
+        (false, true) if !error.is_parse() => UpstreamError::Stale(reason),
+        (false, _) => UpstreamError::Broken(reason),
     }
 }
 
 /// How long a connection may be idle after a response with these headers.
-fn idle_max(headers: &HeaderMap) -> Duration {
+fn idle_timeout(headers: &HeaderMap) -> Duration {
     // If the backend meant the length, the rest of the response would reach the next client (RFC
     // 9112, 6.3).
     if headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH) {
         return Duration::ZERO;
     }
+
     let announced = tokens(headers, &KEEP_ALIVE).find_map(|parameter| {
         let (name, seconds) = parameter.split_once('=')?;
         let seconds = seconds.trim_matches([' ', '"']).parse::<u32>().ok()?;
@@ -234,6 +258,8 @@ fn idle_max(headers: &HeaderMap) -> Duration {
             .eq_ignore_ascii_case("timeout")
             .then_some(seconds)
     });
+
+    // Use 80% of the backend's timeout, to stop reusing the connection before it is closed.
     announced.map_or(IDLE_MAX, |seconds| {
         IDLE_MAX.min(Duration::from_millis(800) * seconds)
     })
@@ -244,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_given_up_before_the_timeout_that_the_backend_announces() {
+    fn idle_timeout_is_shorter_than_the_keep_alive_timeout() {
         for (value, milliseconds) in [
             ("timeout=2", 1600),
             ("max=100, Timeout = \"1\"", 800),
@@ -253,7 +279,7 @@ mod tests {
             ("timeout=soon, max=1", 4000),
         ] {
             let headers = HeaderMap::from_iter([(KEEP_ALIVE, value.parse().unwrap())]);
-            assert_eq!(idle_max(&headers).as_millis(), milliseconds, "{value}");
+            assert_eq!(idle_timeout(&headers).as_millis(), milliseconds, "{value}");
         }
     }
 }

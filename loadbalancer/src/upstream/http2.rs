@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
 
-use super::{ConnectError, Dial, IDLE_MAX, Limits, RACE_MAX};
+use super::{ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits};
 use crate::protocol::Protocol;
 
 /// Flow-control window of a stream: how much a backend can send before the client has read it.
@@ -42,81 +42,81 @@ const HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
 /// When a connection with open streams is pinged. If nothing at all arrives in time after that, it
 /// is closed, and its requests fail with an unknown outcome.
 #[derive(Debug, Clone, Copy)]
-struct Pings {
+struct PingConfig {
     /// Interval of the regular pings, and their timeout.
     interval: Duration,
     timeout: Duration,
     /// Timeout of a ping that follows a timed-out health check.
     probe_timeout: Duration,
     /// The least time between two pings.
-    pause: Duration,
+    min_gap: Duration,
 }
 
 /// etcd allows a ping every 5 s.
-const NODE_PINGS: Pings = Pings {
+const NODE_PINGS: PingConfig = PingConfig {
     interval: Duration::from_secs(6),
     timeout: Duration::from_secs(4),
     probe_timeout: Duration::from_millis(500),
-    pause: Duration::ZERO,
+    min_gap: Duration::ZERO,
 };
 /// How long a silent node keeps the calls that nobody would repeat. It may only be busy.
 const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
 /// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes,
 /// and a service may be too busy to answer at once. These are gRPC's own times.
-const SERVICE_PINGS: Pings = Pings {
+const SERVICE_PINGS: PingConfig = PingConfig {
     interval: Duration::from_secs(2 * 60 * 60),
     timeout: Duration::from_secs(20),
     probe_timeout: Duration::from_secs(20),
-    pause: Duration::from_secs(5 * 60),
+    min_gap: Duration::from_secs(5 * 60),
 };
 
 /// The HTTP/2 connections to one backend.
 #[derive(Debug)]
 pub(crate) struct Http2Pool {
-    dial: Dial,
+    dialer: Dialer,
     pub(crate) limits: Limits,
-    open: Mutex<Vec<Open>>,
+    open_connections: Mutex<Vec<PooledConnection>>,
     /// Held while connecting, so that all waiting requests share one attempt. Holds the last
     /// failure and its time.
     connecting: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
     probe: Arc<Notify>,
-    pings: Pings,
+    pings: PingConfig,
 }
 
 /// A connection that accepts requests. Once this is dropped, it ends with its last stream.
 #[derive(Debug)]
-struct Open {
-    send: SendRequest<Bytes>,
-    state: Arc<State>,
+struct PooledConnection {
+    sender: SendRequest<Bytes>,
+    state: Arc<ConnectionState>,
     requests_left: usize,
-    opened: Instant,
+    opened_at: Instant,
     /// When the connection got its last request.
-    used: Instant,
+    last_used_at: Instant,
 }
 
 /// What a connection's task shares with the pool.
 #[derive(Debug, Default)]
-struct State {
+struct ConnectionState {
     streams: AtomicUsize,
     /// Set whenever something arrives.
-    is_heard: AtomicBool,
+    has_received: AtomicBool,
     has_ended: AtomicBool,
 }
 
 /// A connection for sending one request.
 #[derive(Debug)]
 pub(crate) struct Http2Connection {
-    pub(super) send: SendRequest<Bytes>,
-    pub(super) count: StreamCount,
+    pub(super) sender: SendRequest<Bytes>,
+    pub(super) stream_guard: StreamGuard,
     /// When the connection was taken, if it was idle until then.
-    woken: Option<Instant>,
+    idle_ended_at: Option<Instant>,
 }
 
 /// Counts a stream on its connection until dropped.
 #[derive(Debug)]
-pub(super) struct StreamCount(Arc<State>);
+pub(super) struct StreamGuard(Arc<ConnectionState>);
 
-impl Drop for StreamCount {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         self.0.streams.fetch_sub(1, Relaxed);
     }
@@ -125,36 +125,39 @@ impl Drop for StreamCount {
 impl Http2Connection {
     /// Whether the backend may have closed the connection for being idle.
     pub(super) fn may_be_stale(&self) -> bool {
-        self.woken.is_some_and(|woken| woken.elapsed() < RACE_MAX)
+        self.idle_ended_at
+            .is_some_and(|time| time.elapsed() < IDLE_CLOSE_WINDOW)
     }
 }
 
-impl Open {
+impl PooledConnection {
     fn streams(&self) -> usize {
         self.state.streams.load(Relaxed)
     }
 
     fn has_capacity(&self) -> bool {
-        self.streams() < STREAMS_MAX.min(self.send.current_max_send_streams())
+        self.streams() < STREAMS_MAX.min(self.sender.current_max_send_streams())
     }
 
     /// False if the connection has ended, if the backend has sent GOAWAY, or if it has used up its
     /// requests or its 2^30 stream IDs.
     fn accepts_requests(&mut self) -> bool {
         let ready = self
-            .send
+            .sender
             .poll_ready(&mut Context::from_waker(Waker::noop()));
         self.requests_left > 0 && !matches!(ready, Poll::Ready(Err(_)))
     }
 
-    fn take(&mut self, may_close_idle: bool) -> Http2Connection {
-        self.used = Instant::now();
+    /// Counts a new stream. `may_close_idle` is whether the backend closes idle connections.
+    fn reserve_stream(&mut self, may_close_idle: bool) -> Http2Connection {
+        self.last_used_at = Instant::now();
         self.requests_left -= 1;
         let was_idle = self.state.streams.fetch_add(1, Relaxed) == 0;
+
         Http2Connection {
-            send: self.send.clone(),
-            count: StreamCount(Arc::clone(&self.state)),
-            woken: (was_idle && may_close_idle).then_some(self.used),
+            sender: self.sender.clone(),
+            stream_guard: StreamGuard(Arc::clone(&self.state)),
+            idle_ended_at: (was_idle && may_close_idle).then_some(self.last_used_at),
         }
     }
 }
@@ -162,16 +165,17 @@ impl Open {
 impl Http2Pool {
     /// A pool without connections yet.
     #[must_use]
-    pub(crate) fn new(dial: Dial, limits: &Limits) -> Self {
-        let pings = match dial.protocol {
+    pub(crate) fn new(dialer: Dialer, limits: &Limits) -> Self {
+        let pings = match dialer.protocol {
             Protocol::Http => NODE_PINGS,
             Protocol::Http2 | Protocol::Grpc => SERVICE_PINGS,
         };
+
         Http2Pool {
             pings,
-            dial,
+            dialer,
             limits: *limits,
-            open: Mutex::default(),
+            open_connections: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             probe: Arc::default(),
         }
@@ -179,7 +183,7 @@ impl Http2Pool {
 
     /// Lets the connections outlast a silence of up to [`SILENCE_GRACE`].
     #[must_use]
-    pub(crate) fn with_grace(mut self) -> Self {
+    pub(crate) fn with_silence_grace(mut self) -> Self {
         self.pings.probe_timeout = SILENCE_GRACE;
         self
     }
@@ -194,9 +198,10 @@ impl Http2Pool {
     /// Number of open connections.
     #[must_use]
     pub(crate) fn connections(&self) -> usize {
-        let open = self.open.lock();
-        open.iter()
-            .filter(|open| !open.state.has_ended.load(Relaxed))
+        self.open_connections
+            .lock()
+            .iter()
+            .filter(|pooled| !pooled.state.has_ended.load(Relaxed))
             .count()
     }
 
@@ -204,104 +209,119 @@ impl Http2Pool {
     ///
     /// # Errors
     /// [`ConnectError`], also if another request made the failed attempt.
-    pub(crate) async fn connection(
+    pub(crate) async fn get_or_connect(
         &self,
         must_be_new: bool,
     ) -> Result<Http2Connection, ConnectError> {
-        let asked = Instant::now();
-        let reused = || {
+        let requested_at = Instant::now();
+        let try_reuse = || {
             if must_be_new {
-                self.opened_after(asked)
+                self.reuse_opened_after(requested_at)
             } else {
-                self.least_used()
+                self.reuse_least_loaded()
             }
         };
-        if let Some(connection) = reused() {
+        if let Some(connection) = try_reuse() {
             return Ok(connection);
         }
+
+        // Another request may connect, or fail to, while this one waits for the lock.
         let mut last_failure = self.connecting.lock().await;
-        if let Some(connection) = reused() {
+        if let Some(connection) = try_reuse() {
             return Ok(connection);
         }
-        if let Some((error, _)) = last_failure.filter(|(_, at)| *at > asked) {
+        if let Some((error, failed_at)) = *last_failure
+            && failed_at > requested_at
+        {
             return Err(error);
         }
+
         // In a box, because every request would otherwise need room for this future.
         let connected = Box::pin(self.connect()).await;
-        let mut open =
+        let mut pooled =
             connected.inspect_err(|error| *last_failure = Some((*error, Instant::now())))?;
-        let connection = open.take(false);
-        self.open.lock().push(open);
+        let connection = pooled.reserve_stream(false);
+        self.open_connections.lock().push(pooled);
         Ok(connection)
     }
 
     /// All the requests that a closing connection has turned away share its successor.
-    fn opened_after(&self, time: Instant) -> Option<Http2Connection> {
-        let mut open = self.open.lock();
-        let newest = open
+    fn reuse_opened_after(&self, time: Instant) -> Option<Http2Connection> {
+        let mut connections = self.open_connections.lock();
+        let newest = connections
             .last_mut()
-            .filter(|newest| newest.opened > time && newest.has_capacity())?;
-        newest.accepts_requests().then(|| newest.take(false))
+            .filter(|newest| newest.opened_at > time && newest.has_capacity())?;
+        newest
+            .accepts_requests()
+            .then(|| newest.reserve_stream(false))
     }
 
     /// The connection with the fewest streams. `None` if a new one is better.
-    fn least_used(&self) -> Option<Http2Connection> {
-        let wanted = self.limits.http2_connections.max(1);
+    fn reuse_least_loaded(&self) -> Option<Http2Connection> {
+        let target_count = self.limits.http2_connections.max(1);
         // Web servers close idle connections soon, and not all of them send GOAWAY first.
-        let may_close_idle = self.dial.protocol == Protocol::Http2;
-        let mut open = self.open.lock();
-        if may_close_idle || open.len() > wanted {
-            open.retain(|open| open.streams() > 0 || open.used.elapsed() < IDLE_MAX);
+        let may_close_idle = self.dialer.protocol == Protocol::Http2;
+        let mut connections = self.open_connections.lock();
+        if may_close_idle || connections.len() > target_count {
+            connections
+                .retain(|pooled| pooled.streams() > 0 || pooled.last_used_at.elapsed() < IDLE_MAX);
         }
+
         loop {
-            let at = (0..open.len()).min_by_key(|at| open[*at].streams())?;
-            if open[at].accepts_requests() {
-                let suits =
-                    open[at].streams() == 0 || (open.len() >= wanted && open[at].has_capacity());
-                return suits.then(|| open[at].take(may_close_idle));
+            let count = connections.len();
+            let index = (0..count).min_by_key(|index| connections[*index].streams())?;
+            let pooled = &mut connections[index];
+            if pooled.accepts_requests() {
+                let should_reuse =
+                    pooled.streams() == 0 || (count >= target_count && pooled.has_capacity());
+                return should_reuse.then(|| pooled.reserve_stream(may_close_idle));
             }
-            open.remove(at);
+            connections.remove(index);
         }
     }
 
-    async fn connect(&self) -> Result<Open, ConnectError> {
+    async fn connect(&self) -> Result<PooledConnection, ConnectError> {
         let limit = self.limits.connect_timeout;
-        let (stream, first) = heard(self.dial.connect(Alpn::Http2, limit).await?);
-        let state = Arc::<State>::default();
-        let listening = Arc::clone(&state);
-        let stream = InspectReader::new(stream, move |_| listening.is_heard.store(true, Relaxed));
-        let (send, mut connection) = timeout(limit, settings().handshake(stream))
+        let (stream, first_read) = heard(self.dialer.connect(Alpn::Http2, limit).await?);
+        let state = Arc::<ConnectionState>::default();
+        let reader_state = Arc::clone(&state);
+        let stream = InspectReader::new(stream, move |_| {
+            reader_state.has_received.store(true, Relaxed)
+        });
+        let (sender, mut connection) = timeout(limit, client_builder().handshake(stream))
             .await
             .map_err(|_| ConnectError::Timeout(limit))?
             .map_err(|_| ConnectError::Handshake)?;
+
         let ping = connection.ping_pong().expect("taken once");
         let pings = self.pings;
-        let backend = self.dial.addr;
-        let shared = Arc::clone(&state);
+        let backend = self.dialer.addr;
+        let task_state = Arc::clone(&state);
         let probe = Arc::clone(&self.probe);
         kv_process::spawn(async move {
             tokio::select! {
                 // What has arrived is read before a ping can time out.
                 biased;
                 result = connection => tracing::debug!(%backend, ?result, "connection ended"),
-                () = pings.until_silent(ping, &shared, &probe) => {
+                () = pings.ping_until_unresponsive(ping, &task_state, &probe) => {
                     tracing::warn!(%backend, "a backend stopped answering pings: connection closed");
                 }
             }
-            shared.has_ended.store(true, Relaxed);
+            task_state.has_ended.store(true, Relaxed);
         });
+
         // Every server sends its settings at once, unless it hangs or rejects the balancer's
         // certificate. A write that is sent before that would have an unknown outcome.
-        match timeout(limit, first).await {
-            Ok(Ok(Ok(()))) => Ok(Open {
-                send,
+        match timeout(limit, first_read).await {
+            Ok(Ok(Ok(()))) => Ok(PooledConnection {
+                sender,
                 state,
-                requests_left: match self.dial.protocol {
+                requests_left: match self.dialer.protocol {
                     Protocol::Http2 => WEB_REQUESTS_MAX,
                     Protocol::Http | Protocol::Grpc => usize::MAX,
                 },
-                opened: Instant::now(),
-                used: Instant::now(),
+                opened_at: Instant::now(),
+                last_used_at: Instant::now(),
             }),
             Ok(_) => Err(ConnectError::Handshake),
             Err(_) => Err(ConnectError::Timeout(limit)),
@@ -309,7 +329,7 @@ impl Http2Pool {
     }
 }
 
-fn settings() -> h2::client::Builder {
+fn client_builder() -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
         .enable_push(false)
@@ -323,9 +343,14 @@ fn settings() -> h2::client::Builder {
     builder
 }
 
-impl Pings {
+impl PingConfig {
     /// Pings a connection until it has to be given up.
-    async fn until_silent(self, mut ping: PingPong, state: &State, probe: &Notify) {
+    async fn ping_until_unresponsive(
+        self,
+        mut ping: PingPong,
+        state: &ConnectionState,
+        probe: &Notify,
+    ) {
         loop {
             let limit = tokio::select! {
                 () = sleep(self.interval) => self.timeout,
@@ -334,16 +359,18 @@ impl Pings {
             if state.streams.load(Relaxed) == 0 {
                 continue;
             }
-            state.is_heard.store(false, Relaxed);
+
+            state.has_received.store(false, Relaxed);
             // The reply of a busy backend waits behind its responses, which show just as well that
             // it is alive.
             let mut pong = pin!(ping.ping(Ping::opaque()));
             while timeout(limit, &mut pong).await.is_err() {
-                if !state.is_heard.swap(false, Relaxed) {
+                if !state.has_received.swap(false, Relaxed) {
                     return;
                 }
             }
-            sleep(self.pause).await;
+
+            sleep(self.min_gap).await;
         }
     }
 }

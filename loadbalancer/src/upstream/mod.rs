@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use kv_proto::internals::messages;
 
-pub(crate) use connect::{ConnectError, Dial};
+pub(crate) use connect::{ConnectError, Dialer};
 pub(crate) use http1::{Http1Connection, Http1Pool};
 pub(crate) use http2::Http2Pool;
 pub(crate) use stream::Http2Body;
@@ -32,11 +32,11 @@ pub(crate) use tunnel::open_tunnel;
 const IDLE_MAX: Duration = Duration::from_secs(4);
 /// A connection that breaks later than this after a request was sent has not been closed for being
 /// idle.
-const RACE_MAX: Duration = Duration::from_secs(5);
+const IDLE_CLOSE_WINDOW: Duration = Duration::from_secs(5);
 
 /// Which of the open connections a request may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reuse {
+pub(crate) enum ReusePolicy {
     /// The request can be repeated if the backend is just closing the connection.
     Any,
     /// The request cannot be repeated, so it needs a recently used connection, which the backend is
@@ -75,7 +75,7 @@ impl Default for Limits {
 
 /// Why an attempt on a backend failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum UpstreamError {
     /// No connection could be made: nothing was sent.
     #[error("{0}")]
     Connect(#[from] ConnectError),
@@ -113,19 +113,22 @@ pub(crate) enum Failure {
     Frozen,
 }
 
-impl Failure {
+impl UpstreamError {
     /// Whether the backend has refused the connection because it has too many. h2 exposes the
     /// reason in a GOAWAY frame only as a part of its message.
     pub(crate) fn is_connection_limit(&self) -> bool {
-        matches!(self, Failure::Closing(why) if why.contains(messages::TOO_MANY_CONNECTIONS))
+        matches!(self, UpstreamError::Closing(reason) if reason.contains(messages::TOO_MANY_CONNECTIONS))
     }
 
     /// Whether the backend certainly did not execute the request.
     #[must_use]
-    pub(crate) fn is_certain(&self) -> bool {
+    pub(crate) fn is_not_executed(&self) -> bool {
         matches!(
             self,
-            Failure::Connect(_) | Failure::NotExecuted(_) | Failure::Closing(_) | Failure::TooLarge
+            UpstreamError::Connect(_)
+                | UpstreamError::NotExecuted(_)
+                | UpstreamError::Closing(_)
+                | UpstreamError::TooLarge
         )
     }
 }

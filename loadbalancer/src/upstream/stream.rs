@@ -17,8 +17,8 @@ use kv_process::panics::contained;
 use kv_proto::{was_cut_off, was_refused};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Failure;
-use super::http2::{Http2Connection, StreamCount};
+use super::UpstreamError;
+use super::http2::{Http2Connection, StreamGuard};
 use crate::replay::ReplayBody;
 
 /// The first bytes of a body are passed to the connection without waiting for capacity, so that the
@@ -31,12 +31,12 @@ const EAGER_BYTES: usize = 64 << 10;
 pub(crate) struct Http2Body {
     stream: RecvStream,
     _upload: Option<AbortOnDropHandle<()>>,
-    _count: StreamCount,
+    _stream_guard: StreamGuard,
 }
 
 impl Http2Body {
     /// The next part, or the trailers.
-    pub(crate) fn poll(
+    pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
@@ -45,6 +45,7 @@ impl Http2Body {
             let _ = self.stream.flow_control().release_capacity(data.len());
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
+
         let trailers = ready!(self.stream.poll_trailers(cx))?;
         Poll::Ready(trailers.map(Frame::trailers).map(Ok))
     }
@@ -59,52 +60,55 @@ impl Http2Connection {
     /// sent by then, that continues in the background.
     ///
     /// # Errors
-    /// [`Failure`], which says whether the backend may have executed the request.
+    /// [`UpstreamError`], which says whether the backend may have executed the request.
     pub(crate) async fn send(
         mut self,
         head: Request<()>,
         body: ReplayBody,
-    ) -> Result<Response<Http2Body>, Failure> {
-        let at_end = body.is_end_stream();
-        let sent = self.send.send_request(head, at_end);
+    ) -> Result<Response<Http2Body>, UpstreamError> {
+        let is_end_stream = body.is_end_stream();
+        let sent = self.sender.send_request(head, is_end_stream);
         let (mut response, stream) = sent.map_err(|error| {
             if error.is_go_away() || error.is_io() {
-                Failure::Closing(error.to_string())
+                UpstreamError::Closing(error.to_string())
             } else {
-                Failure::NotExecuted(error.to_string())
+                UpstreamError::NotExecuted(error.to_string())
             }
         })?;
-        let mut upload = (!at_end).then(|| upload(stream, body).map(drop).boxed());
+
+        // Drive the upload while waiting for the response.
+        let mut upload = (!is_end_stream).then(|| send_body(stream, body).map(drop).boxed());
         let result = poll_fn(|cx| {
             upload.take_if(|upload| upload.poll_unpin(cx).is_ready());
             Pin::new(&mut response).poll(cx)
         })
         .await;
-        let response = result.map_err(|error| sort(&error, self.may_be_stale()))?;
+        let response = result.map_err(|error| classify_error(&error, self.may_be_stale()))?;
+
         let upload = upload.map(|upload| tokio::spawn(contained(upload)));
         Ok(response.map(|stream| Http2Body {
             stream,
             _upload: upload.map(AbortOnDropHandle::new),
-            _count: self.count,
+            _stream_guard: self.stream_guard,
         }))
     }
 }
 
 /// Decides by the error of a stream whether its request may have been executed.
-fn sort(error: &h2::Error, may_be_stale: bool) -> Failure {
-    let why = error.to_string();
+fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
+    let message = error.to_string();
     match error.reason() {
-        _ if was_cut_off(error) => Failure::Closing(why),
-        _ if was_refused(error) => Failure::NotExecuted(why),
-        Some(reason) if error.is_reset() && error.is_remote() => Failure::Reset(reason),
-        None if may_be_stale => Failure::Stale(why),
-        _ => Failure::Broken(why),
+        _ if was_cut_off(error) => UpstreamError::Closing(message),
+        _ if was_refused(error) => UpstreamError::NotExecuted(message),
+        Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),
+        None if may_be_stale => UpstreamError::Stale(message),
+        _ => UpstreamError::Broken(message),
     }
 }
 
-/// Sends the request body, as fast as the backend accepts it.
-async fn upload(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Option<()> {
-    let mut bytes = 0;
+/// Sends the request body, as fast as the backend accepts it. `None` if the upload is aborted.
+async fn send_body(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Option<()> {
+    let mut total_bytes = 0;
     loop {
         let frame = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
             // The backend can end the stream before the client has sent everything.
@@ -117,14 +121,16 @@ async fn upload(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Option<(
             Some(Err(_)) => break,
             None => return stream.send_data(Bytes::new(), true).ok(),
         };
-        bytes += data.len();
+
+        total_bytes += data.len();
         // h2 buffers whatever it gets, so this waits until the earlier parts have been sent.
-        if bytes > EAGER_BYTES && !data.is_empty() {
+        if total_bytes > EAGER_BYTES && !data.is_empty() {
             stream.reserve_capacity(1);
             while stream.capacity() == 0 {
                 poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
             }
         }
+
         if body.is_end_stream() {
             return stream.send_data(data, true).ok();
         }
@@ -133,6 +139,8 @@ async fn upload(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Option<(
             stream.send_data(data, false).ok()?;
         }
     }
+
+    // Reading the client's body has failed.
     stream.send_reset(Reason::CANCEL);
     None
 }

@@ -18,7 +18,7 @@ use kv_tls::AnyStream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 
-use super::Failure;
+use super::UpstreamError;
 
 /// How long one direction stays open after the other has ended.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
@@ -31,36 +31,42 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn open_tunnel(
     response: &mut Response<Incoming>,
     ended: BoxFuture<'static, ()>,
-) -> Result<(), Failure> {
+) -> Result<(), UpstreamError> {
     let backend = hyper::upgrade::on(&mut *response).await;
-    let backend = backend.map_err(|error| Failure::Broken(error.to_string()))?;
-    let unused = Mutex::new(Some((backend, ended)));
+    let backend = backend.map_err(|error| UpstreamError::Broken(error.to_string()))?;
+
+    let pending_tunnel = Mutex::new(Some((backend, ended)));
     response
         .extensions_mut()
         .insert(Upgrade::new(move |client| {
-            let (backend, ended) = unused.lock().take().expect("a response is sent once");
-            Box::pin(select(Box::pin(join(client, backend)), ended).map(drop))
+            let (backend, ended) = pending_tunnel
+                .lock()
+                .take()
+                .expect("a response is sent once");
+            Box::pin(select(Box::pin(copy_both_ways(client, backend)), ended).map(drop))
         }));
+
     let headers = response.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     Ok(())
 }
 
-async fn join(client: AnyStream, backend: Upgraded) {
+async fn copy_both_ways(client: AnyStream, backend: Upgraded) {
     let (from_client, to_client) = split(client);
     let (from_backend, to_backend) = split(TokioIo::new(backend));
-    let up = pin!(pass(from_client, to_backend));
-    let down = pin!(pass(from_backend, to_client));
-    let rest = match select(up, down).await {
-        Either::Left(((), down)) => Either::Left(down),
-        Either::Right(((), up)) => Either::Right(up),
+    let upload = pin!(copy_and_shut_down(from_client, to_backend));
+    let download = pin!(copy_and_shut_down(from_backend, to_client));
+
+    let remaining = match select(upload, download).await {
+        Either::Left(((), download)) => Either::Left(download),
+        Either::Right(((), upload)) => Either::Right(upload),
     };
-    let _ = tokio::time::timeout(HALF_CLOSED_MAX, rest).await;
+    let _ = tokio::time::timeout(HALF_CLOSED_MAX, remaining).await;
 }
 
 /// Copies until either side ends or fails, and passes that on.
-async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+async fn copy_and_shut_down(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
     if let Err(error) = copy(&mut from, &mut to).await {
         tracing::debug!(%error, "a WebSocket broke");
     }

@@ -12,20 +12,25 @@ use tokio::net::TcpStream;
 use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn turns_go_by_request_on_one_connection() {
+async fn requests_on_one_connection_are_distributed_round_robin() {
     let nodes = [
         TestBackend::echo("a").await,
         TestBackend::echo("b").await,
         TestBackend::echo("c").await,
     ];
-    let rig = Rig::nodes(&nodes.each_ref()).await;
-    let client = rig.http2().await;
+    let fixture = Fixture::with_nodes(&nodes.each_ref()).await;
+    let client = fixture.connect_http2().await;
+
     let calls = (0..300).map(|_| client.call("/etcdserverpb.KV/Put", "x"));
     for reply in futures::future::join_all(calls).await {
         assert_eq!(reply.status, "0");
     }
-    assert_eq!(nodes.each_ref().map(|n| n.count()), [100, 100, 100]);
-    assert_eq!(rig.pool(Kind::Node).requests, 300);
+
+    assert_eq!(
+        nodes.each_ref().map(|backend| backend.request_count()),
+        [100, 100, 100]
+    );
+    assert_eq!(fixture.pool(Kind::Node).requests, 300);
 }
 
 /// Sends one frame at a time and gets it back before the next, on a stream that stays open.
@@ -33,54 +38,60 @@ async fn turns_go_by_request_on_one_connection() {
 async fn a_stream_flows_both_ways_and_keeps_its_trailers() {
     let node = TestBackend::start(|request: Request<hyper::body::Incoming>| async move {
         let mut body = request.into_body();
-        let (mut send, receive) = futures::channel::mpsc::channel(0);
+        let (mut sender, receiver) = futures::channel::mpsc::channel(0);
         tokio::spawn(async move {
             while let Some(Ok(frame)) = body.frame().await {
-                let _ = send.send(Ok(frame)).await;
+                let _ = sender.send(Ok(frame)).await;
             }
-            let _ = send.send(Ok(Frame::trailers(trailers("7")))).await;
+            let _ = sender.send(Ok(Frame::trailers(grpc_trailers("7")))).await;
         });
-        Response::new(StreamBody::new(receive).boxed_unsync())
+        Response::new(StreamBody::new(receiver).boxed_unsync())
     })
     .await;
-    let rig = Rig::nodes(&[&node]).await;
-    let client = rig.http2().await;
-    let (mut send, receive) = futures::channel::mpsc::channel(0);
-    let request = grpc(
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    let client = fixture.connect_http2().await;
+
+    let (mut sender, receiver) = futures::channel::mpsc::channel(0);
+    let request = grpc_request(
         "/etcdserverpb.Watch/Watch",
-        StreamBody::new(receive).boxed_unsync(),
+        StreamBody::new(receiver).boxed_unsync(),
     );
     let mut body = client.send(request).await.unwrap().into_body();
+
     for i in 0..100u8 {
-        send.send(Ok(Frame::data(Bytes::from(vec![i; 1000]))))
+        sender
+            .send(Ok(Frame::data(Bytes::from(vec![i; 1000]))))
             .await
             .unwrap();
-        let mut back = Vec::new();
-        while back.len() < 1000 {
-            back.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
+        let mut echoed = Vec::new();
+        while echoed.len() < 1000 {
+            echoed.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
         }
-        assert_eq!(back, vec![i; 1000]);
+        assert_eq!(echoed, vec![i; 1000]);
     }
-    assert_eq!(rig.backend(Kind::Node, node.addr).unwrap().in_flight, 1);
-    drop(send);
-    let end = body
+    assert_eq!(fixture.backend(Kind::Node, node.addr).unwrap().in_flight, 1);
+
+    drop(sender);
+    let response_trailers = body
         .frame()
         .await
         .unwrap()
         .unwrap()
         .into_trailers()
         .unwrap();
-    assert_eq!(end["grpc-status"], "7");
+    assert_eq!(response_trailers["grpc-status"], "7");
     assert!(body.frame().await.is_none());
+
     drop(body);
-    rig.until(Kind::Node, "idle", |pool| pool.backends[0].in_flight == 0)
+    fixture
+        .wait_until(Kind::Node, "idle", |pool| pool.backends[0].in_flight == 0)
         .await;
 }
 
 /// The bodies are larger than all windows and buffers on the way, in both directions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_longer_than_any_buffer_pass_unchanged() {
-    const CHUNK: usize = 300_000;
+    const CHUNK_BYTES: usize = 300_000;
     const CHUNKS: usize = 100;
     let echo = |request: Request<hyper::body::Incoming>| async move {
         Response::new(
@@ -95,30 +106,33 @@ async fn bodies_longer_than_any_buffer_pass_unchanged() {
     };
     let node = TestBackend::start(echo).await;
     let app = TestBackend::start(echo).await;
-    let rig = Rig::nodes(&[&node]).await;
-    rig.names.set("apps", [app.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    fixture.resolver.set("apps", [app.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
+
     let chunks = || {
         futures::stream::iter(
-            (0..CHUNKS).map(|i| Ok(Frame::data(Bytes::from(vec![i as u8; CHUNK])))),
+            (0..CHUNKS).map(|i| Ok(Frame::data(Bytes::from(vec![i as u8; CHUNK_BYTES])))),
         )
     };
-    let check = |all: &[u8]| {
-        assert_eq!(all.len(), CHUNK * CHUNKS);
+    let assert_intact = |received: &[u8]| {
+        assert_eq!(received.len(), CHUNK_BYTES * CHUNKS);
         assert!(
-            all.iter()
+            received
+                .iter()
                 .enumerate()
-                .all(|(i, byte)| *byte == (i / CHUNK) as u8)
+                .all(|(i, byte)| *byte == (i / CHUNK_BYTES) as u8)
         );
     };
-    let request = grpc("/x", StreamBody::new(chunks()).boxed_unsync());
-    let response = rig.http2().await.send(request).await.unwrap();
-    check(&response.into_body().collect().await.unwrap().to_bytes());
 
-    let stream = tokio::net::TcpStream::connect(rig.addr(Kind::Web))
+    let request = grpc_request("/x", StreamBody::new(chunks()).boxed_unsync());
+    let response = fixture.connect_http2().await.send(request).await.unwrap();
+    assert_intact(&response.into_body().collect().await.unwrap().to_bytes());
+
+    let stream = tokio::net::TcpStream::connect(fixture.addr(Kind::Web))
         .await
         .unwrap();
-    let (mut send, connection) =
+    let (mut sender, connection) =
         hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream))
             .await
             .unwrap();
@@ -127,8 +141,8 @@ async fn bodies_longer_than_any_buffer_pass_unchanged() {
         .header("host", "a")
         .body(StreamBody::new(chunks()).boxed_unsync())
         .unwrap();
-    let response = send.send_request(request).await.unwrap();
-    check(&response.into_body().collect().await.unwrap().to_bytes());
+    let response = sender.send_request(request).await.unwrap();
+    assert_intact(&response.into_body().collect().await.unwrap().to_bytes());
 }
 
 #[tokio::test]
@@ -140,9 +154,10 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
             parts
                 .headers
                 .get(name)
-                .map_or("-", |v| v.to_str().unwrap())
+                .map_or("-", |value| value.to_str().unwrap())
                 .to_owned()
         };
+
         let text = format!(
             "{} {} {:?} host={} for={} private={} body={}",
             parts.method,
@@ -156,18 +171,19 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
         Response::builder()
             .status(201)
             .header("x-revision", "7")
-            .body(full(text))
+            .body(full_body(text))
             .unwrap()
     })
     .await;
-    let rig = Rig::nodes(&[&node]).await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+
     let request = Request::put("/v1/kv/a%20b?lease=1")
         .header("host", "store.test")
         .header("connection", "x-private")
         .header("x-private", "1")
-        .body(full("value"))
+        .body(full_body("value"))
         .unwrap();
-    let (response, text) = rig.http1(Kind::Node, request).await;
+    let (response, text) = fixture.send_http1(Kind::Node, request).await;
     assert_eq!(
         (
             response.status().as_u16(),
@@ -182,9 +198,9 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
 
     // Requests other than gRPC are converted from HTTP/2 to HTTP/1.1.
     let request = Request::get("http://store.test/v1/kv/c")
-        .body(full(""))
+        .body(full_body(""))
         .unwrap();
-    let response = rig.http2().await.send(request).await.unwrap();
+    let response = fixture.connect_http2().await.send(request).await.unwrap();
     let text = response.into_body().collect().await.unwrap().to_bytes();
     assert_eq!(
         text,
@@ -195,18 +211,20 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
 #[tokio::test]
 async fn web_apps_take_turns_and_their_connections_are_reused() {
     let apps = [TestBackend::echo("a").await, TestBackend::echo("b").await];
-    let rig = Rig::apps(&apps.each_ref()).await;
-    let stream = tokio::net::TcpStream::connect(rig.addr(Kind::Web))
+    let fixture = Fixture::with_apps(&apps.each_ref()).await;
+
+    let stream = tokio::net::TcpStream::connect(fixture.addr(Kind::Web))
         .await
         .unwrap();
-    let (mut send, connection) =
+    let (mut sender, connection) =
         hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream))
             .await
             .unwrap();
     tokio::spawn(connection);
+
     for _ in 0..20 {
-        send.ready().await.unwrap();
-        let response = send.send_request(get("/")).await.unwrap();
+        sender.ready().await.unwrap();
+        let response = sender.send_request(get_request("/")).await.unwrap();
         assert_eq!(
             response
                 .into_body()
@@ -218,9 +236,13 @@ async fn web_apps_take_turns_and_their_connections_are_reused() {
             2
         );
     }
-    assert_eq!(apps.each_ref().map(|n| n.count()), [10, 10]);
+
+    assert_eq!(
+        apps.each_ref().map(|backend| backend.request_count()),
+        [10, 10]
+    );
     for app in &apps {
-        let connections = rig.backend(Kind::Web, app.addr).unwrap().connections;
+        let connections = fixture.backend(Kind::Web, app.addr).unwrap().connections;
         assert!(
             (1..=2).contains(&connections),
             "{connections} connections for 10 requests in a row"
@@ -230,7 +252,7 @@ async fn web_apps_take_turns_and_their_connections_are_reused() {
 
 /// Connections are also reused after responses without a body.
 #[tokio::test]
-async fn head_and_empty_answers() {
+async fn head_and_no_content_responses_keep_the_connection() {
     let app = TestBackend::start(|request: Request<hyper::body::Incoming>| async move {
         let status = if request.uri().path() == "/empty" {
             204
@@ -238,21 +260,22 @@ async fn head_and_empty_answers() {
             200
         };
         let body = if status == 204 {
-            full("")
+            full_body("")
         } else {
-            full("12345")
+            full_body("12345")
         };
         Response::builder().status(status).body(body).unwrap()
     })
     .await;
-    let rig = Rig::apps(&[&app]).await;
+    let fixture = Fixture::with_apps(&[&app]).await;
+
     for _ in 0..5 {
-        let (response, body) = rig
-            .http1(
+        let (response, body) = fixture
+            .send_http1(
                 Kind::Web,
                 Request::head("/")
                     .header("host", "a")
-                    .body(full(""))
+                    .body(full_body(""))
                     .unwrap(),
             )
             .await;
@@ -263,22 +286,24 @@ async fn head_and_empty_answers() {
             ),
             ("5", "")
         );
-        let (response, _) = rig.http1(Kind::Web, get("/empty")).await;
+
+        let (response, _) = fixture.send_http1(Kind::Web, get_request("/empty")).await;
         assert_eq!(response.status(), 204);
     }
-    assert!(rig.backend(Kind::Web, app.addr).unwrap().connections <= 2);
+
+    assert!(fixture.backend(Kind::Web, app.addr).unwrap().connections <= 2);
 }
 
 /// Server-sent events: each event arrives before the backend sends the next one.
 #[tokio::test]
 async fn endless_responses_are_streamed() {
-    let (say, said) = tokio::sync::mpsc::channel::<&'static str>(1);
-    let said = std::sync::Mutex::new(Some(said));
+    let (event_sender, events) = tokio::sync::mpsc::channel::<&'static str>(1);
+    let events = std::sync::Mutex::new(Some(events));
     let backend = TestBackend::start(move |_| {
-        let said = said.lock().unwrap().take().expect("one request");
-        let frames = futures::stream::unfold(said, |mut said| async move {
-            let frame = Frame::data(Bytes::from(said.recv().await?));
-            Some((Ok(frame), said))
+        let events = events.lock().unwrap().take().expect("one request");
+        let frames = futures::stream::unfold(events, |mut events| async move {
+            let frame = Frame::data(Bytes::from(events.recv().await?));
+            Some((Ok(frame), events))
         });
         let body = StreamBody::new(frames).boxed_unsync();
         async move {
@@ -289,15 +314,17 @@ async fn endless_responses_are_streamed() {
         }
     })
     .await;
-    let rig = Rig::apps(&[&backend]).await;
-    let stream = TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
-    let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+
+    let fixture = Fixture::with_apps(&[&backend]).await;
+    let stream = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .unwrap();
     tokio::spawn(connection);
-    let mut response = send.send_request(get("/events")).await.unwrap();
+
+    let mut response = sender.send_request(get_request("/events")).await.unwrap();
     for event in ["data: a\n\n", ": still here\n\n", "data: b\n\n"] {
-        say.send(event).await.unwrap();
+        event_sender.send(event).await.unwrap();
         let frame = tokio::time::timeout(TIMEOUT, response.frame())
             .await
             .unwrap()
@@ -305,12 +332,13 @@ async fn endless_responses_are_streamed() {
             .unwrap();
         assert_eq!(frame.into_data().unwrap(), event);
     }
-    drop(say);
+
+    drop(event_sender);
     assert!(response.frame().await.is_none(), "the end is passed on too");
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_node_freezes_and_its_browser_is_invited_back() {
+async fn watch_ends_when_its_node_freezes_and_the_browser_is_told_to_retry() {
     let node = TestBackend::start(|request| async move {
         if request.uri().path() != "/v1/kv/a" {
             return grpc_ok("");
@@ -320,74 +348,81 @@ async fn a_watch_ends_when_its_node_freezes_and_its_browser_is_invited_back() {
         response.body(body).unwrap()
     })
     .await;
-    let mut config = config();
+
+    let mut config = test_config();
     config.check.timeout = std::time::Duration::from_millis(500);
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [node.addr]);
-    rig.until_usable(Kind::Node, 1).await;
-    let watch = || {
-        let mut request = get("/v1/kv/a?watch");
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [node.addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+
+    let watch_request = || {
+        let mut request = get_request("/v1/kv/a?watch");
         let headers = request.headers_mut();
         headers.insert("accept", "text/event-stream".parse().unwrap());
         request
     };
-    let stream = TcpStream::connect(rig.addr(Kind::Node)).await.unwrap();
+    let stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-    let (mut send, connection) = handshake.await.unwrap();
+    let (mut sender, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
-    let mut events = send.send_request(watch()).await.unwrap();
-    node.ready
-        .store(SILENT, std::sync::atomic::Ordering::SeqCst);
+    let mut events = sender.send_request(watch_request()).await.unwrap();
+
+    node.readyz_status
+        .store(NO_RESPONSE, std::sync::atomic::Ordering::SeqCst);
     let end = tokio::time::timeout(TIMEOUT, events.frame()).await;
     assert!(end.expect("the watch ends").unwrap().is_err());
 
     node.kill();
-    let (head, event) = rig.http1(Kind::Node, watch()).await;
+    let (head, event) = fixture.send_http1(Kind::Node, watch_request()).await;
     assert_eq!(head.status(), 200);
     assert!(event.starts_with("retry: 1000\n: {"), "{event}");
 }
 
 /// With the headers of Chromium, which sends `Sec-Fetch-Dest` only to localhost and over HTTPS.
 #[tokio::test]
-async fn a_reloaded_page_alternates_whatever_it_loads() {
+async fn reloaded_page_alternates_backends_regardless_of_subresources() {
     const HTML: (&str, &str) = ("accept", "text/html,application/xhtml+xml,*/*;q=0.8");
-    const NAVIGATES: (&str, &str) = ("upgrade-insecure-requests", "1");
+    const NAVIGATION: (&str, &str) = ("upgrade-insecure-requests", "1");
     let apps = [TestBackend::echo("a").await, TestBackend::echo("b").await];
-    let rig = Rig::apps(&apps.each_ref()).await;
+    let fixture = Fixture::with_apps(&apps.each_ref()).await;
+
     let load = async |headers: &[(&'static str, &str)]| {
-        let mut request = get("/");
+        let mut request = get_request("/");
         for (name, value) in headers {
             request.headers_mut().insert(*name, value.parse().unwrap());
         }
-        rig.http1(Kind::Web, request).await.1
+        fixture.send_http1(Kind::Web, request).await.1
     };
+
     let pages: [&[_]; 2] = [
-        &[HTML, NAVIGATES],
-        &[HTML, NAVIGATES, ("sec-fetch-dest", "document")],
+        &[HTML, NAVIGATION],
+        &[HTML, NAVIGATION, ("sec-fetch-dest", "document")],
     ];
     let picture: &[_] = &[("accept", "image/*,*/*;q=0.8")];
     let fetched: &[_] = &[("accept", "text/html")];
-    let frame: &[_] = &[HTML, NAVIGATES, ("sec-fetch-dest", "iframe")];
-    let mut shown = String::new();
+    let frame: &[_] = &[HTML, NAVIGATION, ("sec-fetch-dest", "iframe")];
+
+    let mut page_bodies = String::new();
     for page in pages {
-        for part in [picture, picture, fetched, fetched, frame, frame] {
-            shown += &load(page).await;
-            load(part).await;
+        for subresource in [picture, picture, fetched, fetched, frame, frame] {
+            page_bodies += &load(page).await;
+            load(subresource).await;
         }
     }
+
     assert!(
-        !shown.contains("a:a:") && !shown.contains("b:b:"),
-        "{shown}"
+        !page_bodies.contains("a:a:") && !page_bodies.contains("b:b:"),
+        "{page_bodies}"
     );
-    assert_eq!(apps.each_ref().map(TestBackend::count), [12, 12]);
+    assert_eq!(apps.each_ref().map(TestBackend::request_count), [12, 12]);
 }
 
 #[tokio::test]
-async fn a_form_reaches_every_instance_whatever_follows_it() {
+async fn form_reaches_every_instance_regardless_of_following_requests() {
     let mut apps = vec![TestBackend::echo("a").await];
     for name in ["b", "c", "d"] {
         apps.push(TestBackend::echo(name).await);
-        let rig = Rig::apps(&apps.iter().collect::<Vec<_>>()).await;
+        let fixture = Fixture::with_apps(&apps.iter().collect::<Vec<_>>()).await;
         let navigate = async |method: &str, path: &str| {
             let request = Request::builder()
                 .method(method)
@@ -395,10 +430,12 @@ async fn a_form_reaches_every_instance_whatever_follows_it() {
                 .header("host", "balancer.test")
                 .header("accept", "text/html")
                 .header("sec-fetch-dest", "document");
-            rig.http1(Kind::Web, request.body(full("")).unwrap())
+            fixture
+                .send_http1(Kind::Web, request.body(full_body("")).unwrap())
                 .await
                 .1
         };
+
         let following = [("GET", "/cart"), ("POST", "/orders"), ("GET", "/thanks")];
         for count in 1..=following.len() {
             let mut reached = std::collections::BTreeSet::new();

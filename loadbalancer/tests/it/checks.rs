@@ -24,24 +24,27 @@ async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2x
         (503, State::Down, State::Down),
     ] {
         let backend = TestBackend::echo("a").await;
-        backend.ready.store(status, SeqCst);
-        let rig = Rig::start(config()).await;
+        backend.readyz_status.store(status, SeqCst);
+        let fixture = Fixture::start(test_config()).await;
+
         for (kind, name, state) in [(Kind::Web, "apps", web), (Kind::Node, "nodes", node)] {
-            rig.names.set(name, [backend.addr]);
-            let what = format!("{state:?} after {status}");
-            rig.until(kind, &what, |pool| {
-                pool.backends.iter().any(|it| it.state == state)
-            })
-            .await;
+            fixture.resolver.set(name, [backend.addr]);
+            let description = format!("{state:?} after {status}");
+            fixture
+                .wait_until(kind, &description, |pool| {
+                    pool.backends.iter().any(|snapshot| snapshot.state == state)
+                })
+                .await;
         }
     }
 }
 
 /// A server that answers with the head of a 200, and then sends `chunk` again and again, or else
 /// nothing.
-async fn never_finishes(chunk: Option<&'static [u8]>) -> SocketAddr {
+async fn start_endless_server(chunk: Option<&'static [u8]>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -58,97 +61,111 @@ async fn never_finishes(chunk: Option<&'static [u8]>) -> SocketAddr {
     addr
 }
 
-fn impatient() -> Config {
-    let mut config = config();
+fn short_check_timeout_config() -> Config {
+    let mut config = test_config();
     config.check.timeout = Duration::from_secs(1);
     config
 }
 
 #[tokio::test]
-async fn a_body_that_never_ends_fails_no_check() {
-    let rig = Rig::start(impatient()).await;
-    rig.names.set(
+async fn endless_body_does_not_fail_the_health_check() {
+    let fixture = Fixture::start(short_check_timeout_config()).await;
+    fixture.resolver.set(
         "apps",
         [
-            never_finishes(None).await,
-            never_finishes(Some(&[b'x'; 4096])).await,
+            start_endless_server(None).await,
+            start_endless_server(Some(&[b'x'; 4096])).await,
         ],
     );
-    rig.until_usable(Kind::Web, 2).await;
+    fixture.wait_until_usable(Kind::Web, 2).await;
 }
 
-fn post() -> Request<Body> {
+fn post_request() -> Request<Body> {
     Request::post("/")
         .header("host", "a")
-        .body(full("a"))
+        .body(full_body("a"))
         .unwrap()
 }
 
 #[tokio::test]
-async fn if_all_are_down_one_that_responds_is_preferred_to_one_that_is_silent() {
+async fn responsive_backend_is_preferred_if_all_are_down() {
     let busy = TestBackend::echo("busy").await;
-    busy.ready.store(503, SeqCst);
+    busy.readyz_status.store(503, SeqCst);
     // The system accepts connections for it, as it does for a stopped process.
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut config = impatient();
+
+    let mut config = short_check_timeout_config();
     // A single check each: on a busy machine, a later one could time out on both.
     config.check.interval = Duration::from_secs(3600);
     config.check.timeout = Duration::from_secs(3);
-    let rig = Rig::start(config).await;
-    rig.names
+    let fixture = Fixture::start(config).await;
+    fixture
+        .resolver
         .set("apps", [busy.addr, frozen.local_addr().unwrap()]);
-    rig.until(Kind::Web, "both down", |pool| {
-        pool.backends
-            .iter()
-            .filter(|it| it.state == State::Down)
-            .count()
-            == 2
-    })
-    .await;
+    fixture
+        .wait_until(Kind::Web, "both down", |pool| {
+            pool.backends
+                .iter()
+                .filter(|snapshot| snapshot.state == State::Down)
+                .count()
+                == 2
+        })
+        .await;
+
     for _ in 0..10 {
-        assert_eq!(rig.http1(Kind::Web, post()).await.1, "busy:a");
+        assert_eq!(
+            fixture.send_http1(Kind::Web, post_request()).await.1,
+            "busy:a"
+        );
     }
 }
 
 #[tokio::test]
-async fn if_all_are_down_failing_requests_steer_others_away_until_it_has_recovered() {
-    for pause in [Duration::from_secs(3600), Duration::from_millis(10)] {
+async fn failing_backend_is_avoided_until_it_recovers_even_if_all_are_down() {
+    for ejection_time in [Duration::from_secs(3600), Duration::from_millis(10)] {
         let is_broken = Arc::new(AtomicBool::new(true));
-        let switch = Arc::clone(&is_broken);
+        let should_fail = Arc::clone(&is_broken);
         let broken = TestBackend::start(move |_| {
-            let status = if switch.load(SeqCst) { 500 } else { 200 };
+            let status = if should_fail.load(SeqCst) { 500 } else { 200 };
             async move {
                 Response::builder()
                     .status(status)
-                    .body(full("recovered"))
+                    .body(full_body("recovered"))
                     .unwrap()
             }
         })
         .await;
         let working = TestBackend::echo("working").await;
-        let mut config = config();
-        config.thresholds.eject_base = pause;
-        config.thresholds.eject_max = pause;
-        let rig = Rig::start(config).await;
-        broken.ready.store(503, SeqCst);
-        working.ready.store(503, SeqCst);
-        rig.names.set("apps", [broken.addr, working.addr]);
-        rig.until(Kind::Web, "both down", |pool| {
-            pool.backends
-                .iter()
-                .filter(|it| it.state == State::Down)
-                .count()
-                == 2
-        })
-        .await;
+
+        let mut config = test_config();
+        config.thresholds.eject_base = ejection_time;
+        config.thresholds.eject_max = ejection_time;
+        let fixture = Fixture::start(config).await;
+
+        broken.readyz_status.store(503, SeqCst);
+        working.readyz_status.store(503, SeqCst);
+        fixture.resolver.set("apps", [broken.addr, working.addr]);
+        fixture
+            .wait_until(Kind::Web, "both down", |pool| {
+                pool.backends
+                    .iter()
+                    .filter(|snapshot| snapshot.state == State::Down)
+                    .count()
+                    == 2
+            })
+            .await;
+
         for _ in 0..30 {
-            rig.http1(Kind::Web, post()).await;
+            fixture.send_http1(Kind::Web, post_request()).await;
         }
-        if pause > TIMEOUT {
-            assert_eq!((broken.count(), working.count()), (5, 25));
+
+        if ejection_time > TIMEOUT {
+            assert_eq!((broken.request_count(), working.request_count()), (5, 25));
         } else {
             is_broken.store(false, SeqCst);
-            let recovery = async { while rig.http1(Kind::Web, post()).await.1 != "recovered" {} };
+            let recovery = async {
+                while fixture.send_http1(Kind::Web, post_request()).await.1 != "recovered" {}
+            };
             tokio::time::timeout(TIMEOUT, recovery).await.unwrap();
         }
     }

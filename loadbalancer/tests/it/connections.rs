@@ -14,9 +14,9 @@ const GET: &str = "GET / HTTP/1.1|host: a||";
 const POST: &str = "POST / HTTP/1.1|host: a|content-length: 2||hi";
 
 /// One end of a connection. In its texts, `|` stands for a line break.
-pub(crate) struct Wire(pub(crate) TcpStream);
+pub(crate) struct RawConnection(pub(crate) TcpStream);
 
-impl Wire {
+impl RawConnection {
     pub(crate) async fn send(&mut self, text: &str) {
         self.0
             .write_all(text.replace('|', "\r\n").as_bytes())
@@ -25,7 +25,7 @@ impl Wire {
     }
 
     /// Reads up to and including `end`, or with an empty one until the connection is closed.
-    pub(crate) async fn until(&mut self, end: &str) -> String {
+    pub(crate) async fn read_until(&mut self, end: &str) -> String {
         let mut text = String::new();
         while end.is_empty() || !text.ends_with(end) {
             match timeout(TIMEOUT, self.0.read_u8()).await.expect(&text) {
@@ -41,84 +41,95 @@ impl Wire {
 }
 
 /// A balancer whose only backend is played by the test.
-pub(crate) struct Stage {
-    pub(crate) rig: Rig,
+pub(crate) struct ScriptedBackend {
+    pub(crate) fixture: Fixture,
     accepted: mpsc::UnboundedReceiver<TcpStream>,
 }
 
-impl Stage {
-    pub(crate) async fn new() -> Stage {
-        Stage::with(config()).await
+impl ScriptedBackend {
+    pub(crate) async fn new() -> ScriptedBackend {
+        ScriptedBackend::with_config(test_config()).await
     }
 
-    pub(crate) async fn with(config: loadbalancer::Config) -> Stage {
+    pub(crate) async fn with_config(config: loadbalancer::Config) -> ScriptedBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let rig = Rig::start(config).await;
-        rig.names.set("apps", [listener.local_addr().unwrap()]);
-        let (accept, accepted) = mpsc::unbounded_channel();
+        let fixture = Fixture::start(config).await;
+        fixture
+            .resolver
+            .set("apps", [listener.local_addr().unwrap()]);
+
+        // Respond to health checks here, and pass all other connections to the test.
+        let (accepted_sender, accepted) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let mut start = [0; 64];
                 stream.peek(&mut start).await.unwrap();
                 if start.starts_with(b"GET /readyz") {
-                    let mut check = Wire(stream);
-                    check.until("||").await;
+                    let mut check = RawConnection(stream);
+                    check.read_until("||").await;
                     check
                         .send("HTTP/1.1 204 No Content|connection: close||")
                         .await;
                 } else {
-                    accept.send(stream).unwrap();
+                    accepted_sender.send(stream).unwrap();
                 }
             }
         });
-        rig.until_usable(Kind::Web, 1).await;
-        Stage { rig, accepted }
+
+        fixture.wait_until_usable(Kind::Web, 1).await;
+        ScriptedBackend { fixture, accepted }
     }
 
     /// Sends a request from a new client, and returns its end and that of the backend's next new
     /// connection.
-    pub(crate) async fn request(&mut self, text: &str) -> (Wire, Wire) {
-        (self.client(text).await, self.accept().await)
+    pub(crate) async fn send_and_accept(&mut self, text: &str) -> (RawConnection, RawConnection) {
+        (self.connect_and_send(text).await, self.accept().await)
     }
 
-    pub(crate) async fn client(&self, text: &str) -> Wire {
-        let mut client = Wire(TcpStream::connect(self.rig.addr(Kind::Web)).await.unwrap());
+    pub(crate) async fn connect_and_send(&self, text: &str) -> RawConnection {
+        let mut client = RawConnection(
+            TcpStream::connect(self.fixture.addr(Kind::Web))
+                .await
+                .unwrap(),
+        );
         client.send(text).await;
         client
     }
 
-    pub(crate) async fn accept(&mut self) -> Wire {
+    pub(crate) async fn accept(&mut self) -> RawConnection {
         let backend = timeout(TIMEOUT, self.accepted.recv())
             .await
             .expect("a new connection");
-        Wire(backend.unwrap())
+        RawConnection(backend.unwrap())
     }
 
     /// Checks that the next request gets a new connection, and its own response.
-    pub(crate) async fn is_served_anew(&mut self) {
-        let (mut client, mut backend) = self.request(POST).await;
-        backend.until("||hi").await;
+    pub(crate) async fn assert_new_connection_is_used(&mut self) {
+        let (mut client, mut backend) = self.send_and_accept(POST).await;
+        backend.read_until("||hi").await;
         backend
             .send("HTTP/1.1 201 Created|content-length: 0||")
             .await;
-        assert_eq!(client.until("|").await, "HTTP/1.1 201 Created|");
+        assert_eq!(client.read_until("|").await, "HTTP/1.1 201 Created|");
     }
 }
 
 #[tokio::test]
 async fn a_connection_is_reused_after_a_chunked_response() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request(GET).await;
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+
     for body in ["one", "two"] {
-        backend.until("||").await;
+        backend.read_until("||").await;
         backend
             .send("HTTP/1.1 100 Continue||HTTP/1.1 200 Fine|")
             .await;
         backend
             .send(&format!("transfer-encoding: chunked||3|{body}|0||"))
             .await;
-        assert_eq!(client.until("|").await, "HTTP/1.1 200 Fine|");
-        client.until(&format!("{body}|0||")).await;
+
+        assert_eq!(client.read_until("|").await, "HTTP/1.1 200 Fine|");
+        client.read_until(&format!("{body}|0||")).await;
         client.send(GET).await;
     }
 }
@@ -132,53 +143,59 @@ async fn a_connection_is_not_reused_if_the_backend_has_sent_too_much_or_wants_to
         "HTTP/1.1 200 OK|content-length: 2|keep-alive: timeout=0||ok",
         "HTTP/1.1 200 OK|content-length: 99|transfer-encoding: chunked||2|ok|0||",
     ] {
-        let mut stage = Stage::new().await;
-        let (mut client, mut backend) = stage.request(GET).await;
-        backend.until("||").await;
+        let mut scripted = ScriptedBackend::new().await;
+        let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+
+        backend.read_until("||").await;
         backend.send(response).await;
-        assert_eq!(client.until("|").await, "HTTP/1.1 200 OK|");
-        client.until("|ok").await;
-        stage.is_served_anew().await;
+        assert_eq!(client.read_until("|").await, "HTTP/1.1 200 OK|");
+        client.read_until("|ok").await;
+
+        scripted.assert_new_connection_is_used().await;
     }
 }
 
 #[tokio::test]
-async fn an_idle_connection_that_the_backend_has_closed_is_given_up() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request(GET).await;
+async fn idle_connection_closed_by_the_backend_is_not_reused() {
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept(GET).await;
     backend.send("HTTP/1.1 204 No Content||").await;
-    client.until("||").await;
+    client.read_until("||").await;
+
     backend.0.shutdown().await.unwrap();
-    backend.until("").await;
-    stage.is_served_anew().await;
+    backend.read_until("").await;
+    scripted.assert_new_connection_is_used().await;
 }
 
 #[tokio::test]
 async fn the_rest_of_an_abandoned_response_reaches_no_other_client() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request(GET).await;
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept(GET).await;
     backend
         .send("HTTP/1.1 200 OK|content-length: 9||part")
         .await;
-    client.until("||part").await;
+    client.read_until("||part").await;
+
     drop(client);
-    backend.until("").await;
-    stage.is_served_anew().await;
+    backend.read_until("").await;
+    scripted.assert_new_connection_is_used().await;
 }
 
 #[tokio::test]
 async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
     for (head, is_complete) in [("", true), ("transfer-encoding: chunked|", false)] {
-        let mut stage = Stage::new().await;
-        let (mut client, mut backend) = stage
-            .request("GET / HTTP/1.1|host: a|connection: close||")
+        let mut scripted = ScriptedBackend::new().await;
+        let (mut client, mut backend) = scripted
+            .send_and_accept("GET / HTTP/1.1|host: a|connection: close||")
             .await;
-        backend.until("||").await;
+
+        backend.read_until("||").await;
         backend.send(&format!("HTTP/1.1 200 OK|{head}|2|hi|")).await;
-        client.until("hi|").await;
+        client.read_until("hi|").await;
+
         drop(backend);
         assert_eq!(
-            client.until("").await.ends_with("0||"),
+            client.read_until("").await.ends_with("0||"),
             is_complete,
             "{head}"
         );
@@ -188,33 +205,40 @@ async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
 #[tokio::test]
 async fn a_request_continues_while_its_response_arrives_and_after_it() {
     let chunked = "POST / HTTP/1.1|host: a|transfer-encoding: chunked||3|one|";
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request(chunked).await;
-    backend.until("transfer-encoding: chunked||3|one|").await;
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept(chunked).await;
+
+    backend
+        .read_until("transfer-encoding: chunked||3|one|")
+        .await;
     backend.send("HTTP/1.1 200 OK|content-length: 2||a").await;
-    client.until("||a").await;
+    client.read_until("||a").await;
+
     client.send("3|two|").await;
-    backend.until("3|two|").await;
+    backend.read_until("3|two|").await;
     backend.send("b").await;
-    client.until("b").await;
+    client.read_until("b").await;
+
     client.send("5|three|0||").await;
-    backend.until("5|three|0||").await;
+    backend.read_until("5|three|0||").await;
 }
 
 #[tokio::test]
 async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     /// More than fits in the buffers of both connections.
     const BYTES: usize = 32 << 20;
-    let mut stage = Stage::new().await;
+    let mut scripted = ScriptedBackend::new().await;
     let length = format!("content-length: {BYTES}||");
-    let (mut client, mut backend) = stage
-        .request(&format!("PUT / HTTP/1.1|host: a|{length}"))
+    let (mut client, mut backend) = scripted
+        .send_and_accept(&format!("PUT / HTTP/1.1|host: a|{length}"))
         .await;
-    backend.until("||").await;
+
+    backend.read_until("||").await;
     backend.send(&format!("HTTP/1.1 200 OK|{length}")).await;
     let (mut from_client, mut to_client) = backend.0.into_split();
     tokio::spawn(async move { to_client.write_all(&vec![0; BYTES]).await });
-    client.until("||").await;
+    client.read_until("||").await;
+
     let sent = vec![1; BYTES];
     let mut received = vec![0; BYTES];
     let upload = async {
@@ -228,10 +252,13 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
 
 #[tokio::test]
 async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_backend() {
-    let mut stage = Stage::new().await;
-    let stream = TcpStream::connect(stage.rig.addr(Kind::Web)).await.unwrap();
+    let mut scripted = ScriptedBackend::new().await;
+    let stream = TcpStream::connect(scripted.fixture.addr(Kind::Web))
+        .await
+        .unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
+
     for has_length in [true, false] {
         let mut request = http::Request::post("http://a/").body(()).unwrap();
         request
@@ -239,32 +266,37 @@ async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_ba
             .extend(has_length.then(|| (http::header::CONTENT_LENGTH, 10.into())));
         let (_response, mut body) = client.send_request(request, false).unwrap();
         body.send_data("part".into(), false).unwrap();
-        let mut backend = Wire(stage.accepted.recv().await.unwrap());
-        backend.until("part").await;
+
+        let mut backend = RawConnection(scripted.accepted.recv().await.unwrap());
+        backend.read_until("part").await;
         body.send_reset(h2::Reason::NO_ERROR);
-        assert_eq!(backend.until("").await.trim_matches('|'), "");
+        assert_eq!(backend.read_until("").await.trim_matches('|'), "");
     }
-    assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 0);
+
+    assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 0);
 }
 
 const NO_CONTENT: &str = "HTTP/1.1 204 No Content||";
 
 #[tokio::test]
-async fn a_read_that_meets_a_closing_connection_gets_a_new_one() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request(GET).await;
+async fn read_on_a_closing_connection_is_retried_on_a_new_one() {
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+
     // More often than it takes to eject a backend.
     for _ in 0..10 {
-        backend.until("||").await;
+        backend.read_until("||").await;
         backend.send(NO_CONTENT).await;
-        assert!(client.until("||").await.starts_with("HTTP/1.1 204"));
+        assert!(client.read_until("||").await.starts_with("HTTP/1.1 204"));
+
         client.send(GET).await;
         // The request, or the end of the connection if the machine has stalled.
         let _ = backend.0.read_u8().await;
         drop(backend);
-        backend = stage.accept().await;
+        backend = scripted.accept().await;
     }
-    let pool = stage.rig.pool(Kind::Web);
+
+    let pool = scripted.fixture.pool(Kind::Web);
     assert_eq!(
         (
             pool.retries,
@@ -276,48 +308,51 @@ async fn a_read_that_meets_a_closing_connection_gets_a_new_one() {
 }
 
 #[tokio::test]
-async fn a_write_that_meets_a_closing_connection_is_not_repeated() {
-    let mut config = config();
+async fn write_on_a_closing_connection_is_not_retried() {
+    let mut config = test_config();
     config.thresholds.eject_after = 1;
-    let mut stage = Stage::with(config).await;
-    let (mut client, mut backend) = stage.request(POST).await;
-    backend.until("||hi").await;
+    let mut scripted = ScriptedBackend::with_config(config).await;
+    let (mut client, mut backend) = scripted.send_and_accept(POST).await;
+    backend.read_until("||hi").await;
+
     // A write only reuses a connection at once, so a busy machine may need several.
     loop {
         backend.send(NO_CONTENT).await;
-        client.until("||").await;
+        client.read_until("||").await;
         client.send(POST).await;
         let mut first = [0];
         tokio::select! {
             Ok(1) = backend.0.read(&mut first) => break,
-            new = stage.accept() => backend = new,
+            new = scripted.accept() => backend = new,
         }
-        backend.until("||hi").await;
+        backend.read_until("||hi").await;
     }
+
     drop(backend);
-    let response = client.until("}").await;
+    let response = client.read_until("}").await;
     assert!(
         response.starts_with("HTTP/1.1 502") && response.contains("unknown"),
         "{response}"
     );
-    assert!(stage.accepted.is_empty());
-    assert_eq!(stage.rig.pool(Kind::Web).backends[0].ejections, 0);
+    assert!(scripted.accepted.is_empty());
+    assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].ejections, 0);
 }
 
 #[tokio::test]
 async fn a_write_gets_no_connection_that_has_been_idle_for_a_second() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request(GET).await;
-    backend.until("||").await;
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+    backend.read_until("||").await;
     backend.send(NO_CONTENT).await;
-    client.until("||").await;
+    client.read_until("||").await;
+
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    stage.is_served_anew().await;
+    scripted.assert_new_connection_is_used().await;
 }
 
 #[tokio::test]
 async fn invalid_requests_reach_no_backend() {
-    let stage = Stage::new().await;
+    let scripted = ScriptedBackend::new().await;
     for (request, status) in [
         (
             "PUT / HTTP/1.1|host: a|transfer-encoding: gzip, chunked||0||",
@@ -325,26 +360,32 @@ async fn invalid_requests_reach_no_backend() {
         ),
         ("CONNECT a:1 HTTP/1.1|host: a:1||", 501),
     ] {
-        let line = stage.client(request).await.until("|").await;
+        let line = scripted
+            .connect_and_send(request)
+            .await
+            .read_until("|")
+            .await;
         assert!(
             line.starts_with(&format!("HTTP/1.1 {status} ")),
             "{request}: {line}"
         );
     }
-    assert!(stage.accepted.is_empty());
+
+    assert!(scripted.accepted.is_empty());
 }
 
 #[tokio::test]
-async fn an_invalid_chunk_is_the_fault_of_the_client() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage
-        .request("PUT / HTTP/1.1|host: a|transfer-encoding: chunked||1|a|")
+async fn invalid_chunk_is_a_client_error() {
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted
+        .send_and_accept("PUT / HTTP/1.1|host: a|transfer-encoding: chunked||1|a|")
         .await;
-    backend.until("||1|a|").await;
+    backend.read_until("||1|a|").await;
+
     client.send("zz|").await;
-    assert_eq!(client.until("|").await, "HTTP/1.1 400 Bad Request|");
-    assert_eq!(backend.until("").await, "");
-    assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 0);
+    assert_eq!(client.read_until("|").await, "HTTP/1.1 400 Bad Request|");
+    assert_eq!(backend.read_until("").await, "");
+    assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 0);
 }
 
 #[tokio::test]
@@ -355,47 +396,51 @@ async fn invalid_responses_reach_no_client() {
         "HTTP/1.1 200 OK|content-length: 1|content-length: 2||hi",
         "HTTP/1.1 200 OK|transfer-encoding: gzip, chunked||0||",
     ] {
-        let mut stage = Stage::new().await;
-        let (mut client, mut backend) = stage.request(GET).await;
-        backend.until("||").await;
+        let mut scripted = ScriptedBackend::new().await;
+        let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+        backend.read_until("||").await;
         backend.send(response).await;
+
         assert_eq!(
-            client.until("|").await,
+            client.read_until("|").await,
             "HTTP/1.1 502 Bad Gateway|",
             "{response}"
         );
-        assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 1);
+        assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 1);
     }
 }
 
 #[tokio::test]
 async fn trailers_reach_the_client_but_not_the_backend() {
-    let mut stage = Stage::new().await;
+    let mut scripted = ScriptedBackend::new().await;
     let head =
         "GET / HTTP/1.1|host: a|te: trailers|trailer: x-forwarded-for|transfer-encoding: chunked||";
-    let (mut client, mut backend) = stage
-        .request(&format!("{head}1|a|0|x-forwarded-for: 10.0.0.1||"))
+    let (mut client, mut backend) = scripted
+        .send_and_accept(&format!("{head}1|a|0|x-forwarded-for: 10.0.0.1||"))
         .await;
-    assert!(backend.until("||").await.contains("|te: trailers|"));
-    assert_eq!(backend.until("||").await, "1|a|0||");
+
+    assert!(backend.read_until("||").await.contains("|te: trailers|"));
+    assert_eq!(backend.read_until("||").await, "1|a|0||");
+
     backend
         .send("HTTP/1.1 200 OK|trailer: sum|transfer-encoding: chunked||1|b|0|sum: 1||")
         .await;
-    client.until("||").await;
-    assert_eq!(client.until("||").await, "1|b|0|sum: 1||");
+    client.read_until("||").await;
+    assert_eq!(client.read_until("||").await, "1|b|0|sum: 1||");
 }
 
 #[tokio::test]
 async fn an_http10_client_needs_no_host_and_gets_no_chunks() {
-    let mut stage = Stage::new().await;
-    let (mut client, mut backend) = stage.request("GET / HTTP/1.0||").await;
-    let request = backend.until("||").await;
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, mut backend) = scripted.send_and_accept("GET / HTTP/1.0||").await;
+    let request = backend.read_until("||").await;
     assert!(
         request.starts_with("GET / HTTP/1.1|") && request.contains("|host: 127."),
         "{request}"
     );
+
     backend
         .send("HTTP/1.1 200 OK|transfer-encoding: chunked||2|hi|0||")
         .await;
-    assert!(client.until("").await.ends_with("||hi"));
+    assert!(client.read_until("").await.ends_with("||hi"));
 }

@@ -10,15 +10,16 @@ use loadbalancer::{Kind, State};
 
 use crate::support::*;
 
-type Members = Arc<Mutex<Vec<(u64, Vec<String>)>>>;
+/// The ID and the client URLs of each member.
+type MemberList = Arc<Mutex<Vec<(u64, Vec<String>)>>>;
 
 /// A node that reports its id and the members set by the test.
-async fn member(id: u64, members: &Members) -> TestBackend {
-    member_of(0, id, members).await
+async fn start_member(id: u64, members: &MemberList) -> TestBackend {
+    start_cluster_member(0, id, members).await
 }
 
-/// Like `member`, in the cluster with this id.
-async fn member_of(cluster_id: u64, id: u64, members: &Members) -> TestBackend {
+/// Like `start_member`, in the cluster with this id.
+async fn start_cluster_member(cluster_id: u64, id: u64, members: &MemberList) -> TestBackend {
     let members = Arc::clone(members);
     TestBackend::start(move |request: http::Request<hyper::body::Incoming>| {
         let header = Some(ResponseHeader {
@@ -29,14 +30,14 @@ async fn member_of(cluster_id: u64, id: u64, members: &Members) -> TestBackend {
         let message = match request.uri().path() {
             "/etcdserverpb.Cluster/MemberList" => {
                 let list = members.lock().unwrap().clone();
-                let member = |(id, client_ur_ls)| Member {
+                let members = list.into_iter().map(|(id, client_ur_ls)| Member {
                     id,
                     client_ur_ls,
                     ..Default::default()
-                };
-                framed(&MemberListResponse {
+                });
+                grpc_frame(&MemberListResponse {
                     header,
-                    members: list.into_iter().map(member).collect(),
+                    members: members.collect(),
                 })
             }
             _ => format!("{id}").into(),
@@ -50,14 +51,18 @@ fn url(addr: SocketAddr) -> String {
     format!("http://{addr}")
 }
 
-fn addresses(pool: &loadbalancer::PoolSnapshot) -> Vec<String> {
-    let mut all: Vec<_> = pool.backends.iter().map(|b| b.address.clone()).collect();
-    all.sort();
-    all
+fn sorted_addresses(pool: &loadbalancer::PoolSnapshot) -> Vec<String> {
+    let mut actual: Vec<_> = pool
+        .backends
+        .iter()
+        .map(|backend| backend.address.clone())
+        .collect();
+    actual.sort();
+    actual
 }
 
 #[tokio::test]
-async fn names_are_followed_and_a_busy_backend_is_drained() {
+async fn dns_changes_are_applied_and_a_busy_backend_is_drained() {
     let a = TestBackend::echo("a").await;
     let b = TestBackend::echo("b").await;
     let (release, released) = tokio::sync::oneshot::channel::<()>();
@@ -67,91 +72,107 @@ async fn names_are_followed_and_a_busy_backend_is_drained() {
         async move {
             let gate = released.lock().await.take();
             gate.unwrap().await.unwrap();
-            Response::new(full("done"))
+            Response::new(full_body("done"))
         }
     })
     .await;
-    let rig = Rig::apps(&[&busy]).await;
-    let addr = rig.addr(Kind::Web);
-    let slow = tokio::spawn(async move { http1(addr, get("/")).await });
-    rig.until(Kind::Web, "busy", |pool| pool.backends[0].in_flight == 1)
+
+    let fixture = Fixture::with_apps(&[&busy]).await;
+    let addr = fixture.addr(Kind::Web);
+    let slow = tokio::spawn(async move { send_http1(addr, get_request("/")).await });
+    fixture
+        .wait_until(Kind::Web, "busy", |pool| pool.backends[0].in_flight == 1)
         .await;
 
-    rig.names.set("apps", [a.addr, b.addr]);
-    rig.until(Kind::Web, "draining", |pool| {
-        pool.usable == 2 && pool.backends.iter().any(|b| b.state == State::Draining)
-    })
-    .await;
+    fixture.resolver.set("apps", [a.addr, b.addr]);
+    fixture
+        .wait_until(Kind::Web, "draining", |pool| {
+            pool.usable == 2 && pool.backends.iter().any(|b| b.state == State::Draining)
+        })
+        .await;
     for _ in 0..10 {
-        rig.http1(Kind::Web, get("/")).await;
+        fixture.send_http1(Kind::Web, get_request("/")).await;
     }
-    assert_eq!((a.count(), b.count(), busy.count()), (5, 5, 1));
+    assert_eq!(
+        (a.request_count(), b.request_count(), busy.request_count()),
+        (5, 5, 1)
+    );
 
     release.send(()).unwrap();
     assert_eq!(slow.await.unwrap().1, "done");
-    rig.until(Kind::Web, "removed", |pool| pool.backends.len() == 2)
+    fixture
+        .wait_until(Kind::Web, "removed", |pool| pool.backends.len() == 2)
         .await;
 }
 
 #[tokio::test]
 async fn a_name_that_fails_to_resolve_keeps_its_backends() {
     let a = TestBackend::echo("a").await;
-    let rig = Rig::apps(&[&a]).await;
-    rig.names.forget("apps");
-    let checks = rig.pool(Kind::Web).backends[0].checks;
-    rig.until(Kind::Web, "more checks", |pool| {
-        pool.backends.first().is_some_and(|b| b.checks > checks + 5)
-    })
-    .await;
-    assert_eq!(rig.pool(Kind::Web).usable, 1);
-    rig.names.set("apps", []);
-    rig.until(Kind::Web, "gone", |pool| pool.backends.is_empty())
+    let fixture = Fixture::with_apps(&[&a]).await;
+
+    fixture.resolver.remove("apps");
+    let checks = fixture.pool(Kind::Web).backends[0].checks;
+    fixture
+        .wait_until(Kind::Web, "more checks", |pool| {
+            pool.backends
+                .first()
+                .is_some_and(|backend| backend.checks > checks + 5)
+        })
+        .await;
+    assert_eq!(fixture.pool(Kind::Web).usable, 1);
+
+    fixture.resolver.set("apps", []);
+    fixture
+        .wait_until(Kind::Web, "gone", |pool| pool.backends.is_empty())
         .await;
 }
 
 #[tokio::test]
-async fn the_member_list_adds_nodes_and_takes_them_away() {
-    let members = Members::default();
+async fn member_list_adds_and_removes_nodes() {
+    let members = MemberList::default();
     let nodes = [
-        member(1, &members).await,
-        member(2, &members).await,
-        member(3, &members).await,
+        start_member(1, &members).await,
+        start_member(2, &members).await,
+        start_member(3, &members).await,
     ];
-    let list = |ids: &[usize]| {
+    let member_list = |ids: &[usize]| {
         ids.iter()
             .map(|i| (*i as u64 + 1, vec![url(nodes[*i].addr)]))
             .collect()
     };
-    *members.lock().unwrap() = list(&[0, 1, 2]);
-    let rig = Rig::start(config()).await;
-    rig.names.set("nodes", [nodes[0].addr]);
-    rig.until_usable(Kind::Node, 3).await;
-    let shown = rig.pool(Kind::Node).backends;
-    let mut ids: Vec<_> = shown.iter().map(|b| b.member_id.clone().unwrap()).collect();
+    *members.lock().unwrap() = member_list(&[0, 1, 2]);
+
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [nodes[0].addr]);
+    fixture.wait_until_usable(Kind::Node, 3).await;
+    let backends = fixture.pool(Kind::Node).backends;
+    let mut ids: Vec<_> = backends
+        .iter()
+        .map(|backend| backend.member_id.clone().unwrap())
+        .collect();
     ids.sort();
     assert_eq!(ids, ["1", "2", "3"]);
 
-    *members.lock().unwrap() = list(&[0, 2]);
-    rig.until(Kind::Node, "two left", |pool| {
-        addresses(pool) == {
-            let mut two = [url(nodes[0].addr), url(nodes[2].addr)].map(|u| u[7..].to_owned());
-            two.sort();
-            two
-        }
-    })
-    .await;
+    *members.lock().unwrap() = member_list(&[0, 2]);
+    let mut expected = [nodes[0].addr.to_string(), nodes[2].addr.to_string()];
+    expected.sort();
+    fixture
+        .wait_until(Kind::Node, "two left", |pool| {
+            sorted_addresses(pool) == expected
+        })
+        .await;
 }
 
 #[tokio::test]
-async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
-    let members = Members::default();
-    let one = member(1, &members).await;
-    let two = member(2, &members).await;
-    let stranger = member(99, &members).await;
-    let rig = Rig::start(config()).await;
-    let own = rig.addr(Kind::Node);
+async fn node_with_two_addresses_counts_once_and_bad_urls_are_ignored() {
+    let members = MemberList::default();
+    let node1 = start_member(1, &members).await;
+    let node2 = start_member(2, &members).await;
+    let foreign = start_member(99, &members).await;
+    let fixture = Fixture::start(test_config()).await;
+    let balancer_addr = fixture.addr(Kind::Node);
     *members.lock().unwrap() = vec![
-        (1, vec![url(one.addr), "http://0.0.0.0:2379".into()]),
+        (1, vec![url(node1.addr), "http://0.0.0.0:2379".into()]),
         // Node 2 also advertises addresses that are unusable or belong to the balancer or another
         // node.
         (
@@ -159,9 +180,9 @@ async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
             vec![
                 "http://0.0.0.0:2379".into(),
                 "nonsense://".into(),
-                url(own),
-                url(stranger.addr),
-                url(two.addr),
+                url(balancer_addr),
+                url(foreign.addr),
+                url(node2.addr),
             ],
         ),
         (3, vec![]),
@@ -170,68 +191,90 @@ async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
             vec![url(unused_addresses()[0]), "http://unknown.test:1".into()],
         ),
     ];
+
     // The seed resolves to two addresses of node 1: its own, and that of a proxy to it.
-    let twin_listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let twin = twin_listener.local_addr().unwrap();
-    let target = one.addr;
+    let proxy_listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy_addr = proxy_listener.local_addr().unwrap();
+    let target = node1.addr;
     tokio::spawn(async move {
-        while let Ok((mut inbound, _)) = twin_listener.accept().await {
+        while let Ok((mut inbound, _)) = proxy_listener.accept().await {
             tokio::spawn(async move {
                 let mut outbound = tokio::net::TcpStream::connect(target).await?;
                 tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await
             });
         }
     });
-    rig.names.set("nodes", [one.addr, twin]);
-    rig.until(Kind::Node, "nodes 1 and 2, once each", |pool| {
-        let mut ids: Vec<_> = pool.backends.iter().map(|b| b.member_id.clone()).collect();
-        ids.sort();
-        pool.usable == 2 && ids == [Some("1".into()), Some("2".into())]
-    })
-    .await;
-    let client = rig.http2().await;
+
+    fixture.resolver.set("nodes", [node1.addr, proxy_addr]);
+    fixture
+        .wait_until(Kind::Node, "nodes 1 and 2, once each", |pool| {
+            let mut ids: Vec<_> = pool
+                .backends
+                .iter()
+                .map(|backend| backend.member_id.clone())
+                .collect();
+            ids.sort();
+            pool.usable == 2 && ids == [Some("1".into()), Some("2".into())]
+        })
+        .await;
+
+    let client = fixture.connect_http2().await;
     for _ in 0..10 {
         assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
     }
-    assert_eq!(stranger.count(), 0);
-    let all = addresses(&rig.pool(Kind::Node));
+    assert_eq!(foreign.request_count(), 0);
+
+    let actual = sorted_addresses(&fixture.pool(Kind::Node));
     assert!(
-        all.contains(&two.addr.to_string()) && !all.contains(&stranger.addr.to_string()),
-        "{all:?}"
+        actual.contains(&node2.addr.to_string()) && !actual.contains(&foreign.addr.to_string()),
+        "{actual:?}"
     );
 }
 
 #[tokio::test]
 async fn only_one_cluster_is_served() {
-    let ours = Members::default();
-    let theirs = Members::default();
-    let a = member_of(0xa, 1, &ours).await;
-    let b = member_of(0xa, 2, &ours).await;
+    let served_members = MemberList::default();
+    let foreign_members = MemberList::default();
+    let a = start_cluster_member(0xa, 1, &served_members).await;
+    let b = start_cluster_member(0xa, 2, &served_members).await;
     // The foreign node has the same member id as one of ours, and its member list contains a node
     // that is no seed.
-    let stranger = member_of(0xb, 1, &theirs).await;
-    let beside = member_of(0xb, 9, &theirs).await;
-    *theirs.lock().unwrap() = vec![(1, vec![url(stranger.addr)]), (9, vec![url(beside.addr)])];
-    *ours.lock().unwrap() = vec![(1, vec![url(a.addr)]), (2, vec![url(b.addr)])];
-    let rig = Rig::start(config()).await;
-    rig.names.set("nodes", [a.addr]);
-    rig.until_usable(Kind::Node, 2).await;
-    rig.names.set("nodes", [a.addr, stranger.addr, b.addr]);
-    rig.until(Kind::Node, "two up, one wrong", |pool| {
-        let wrong = pool
-            .backends
-            .iter()
-            .filter(|b| b.state == State::WrongCluster);
-        pool.usable == 2 && wrong.count() == 1
-    })
-    .await;
-    let client = rig.http2().await;
+    let foreign = start_cluster_member(0xb, 1, &foreign_members).await;
+    let foreign_peer = start_cluster_member(0xb, 9, &foreign_members).await;
+    *foreign_members.lock().unwrap() = vec![
+        (1, vec![url(foreign.addr)]),
+        (9, vec![url(foreign_peer.addr)]),
+    ];
+    *served_members.lock().unwrap() = vec![(1, vec![url(a.addr)]), (2, vec![url(b.addr)])];
+
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [a.addr]);
+    fixture.wait_until_usable(Kind::Node, 2).await;
+
+    fixture
+        .resolver
+        .set("nodes", [a.addr, foreign.addr, b.addr]);
+    fixture
+        .wait_until(Kind::Node, "two up, one wrong", |pool| {
+            let excluded = pool
+                .backends
+                .iter()
+                .filter(|b| b.state == State::WrongCluster);
+            pool.usable == 2 && excluded.count() == 1
+        })
+        .await;
+
+    let client = fixture.connect_http2().await;
     for _ in 0..20 {
         assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
     }
-    assert_eq!((stranger.count(), beside.count()), (0, 0));
-    let shown = rig.backend(Kind::Node, stranger.addr).unwrap();
-    assert_eq!(shown.cluster_id.as_deref(), Some("b"));
+    assert_eq!(
+        (foreign.request_count(), foreign_peer.request_count()),
+        (0, 0)
+    );
+
+    let snapshot = fixture.backend(Kind::Node, foreign.addr).unwrap();
+    assert_eq!(snapshot.cluster_id.as_deref(), Some("b"));
     for (path, part) in [
         ("/", "wrong cluster</span>".to_owned()),
         ("/stats.json", "\"state\": \"wrong cluster\"".to_owned()),
@@ -239,11 +282,13 @@ async fn only_one_cluster_is_served() {
             "/metrics",
             format!(
                 "quorate_lb_backend_wrong_cluster{{pool=\"node\",backend=\"{}\"}} 1",
-                stranger.addr
+                foreign.addr
             ),
         ),
     ] {
-        let text = http1(rig.balancer.stats_addr(), get(path)).await.1;
+        let text = send_http1(fixture.balancer.stats_addr(), get_request(path))
+            .await
+            .1;
         assert!(text.contains(&part), "{path}: {text}");
     }
 
@@ -251,117 +296,145 @@ async fn only_one_cluster_is_served() {
     // its cluster is served.
     a.kill();
     b.kill();
-    rig.until(Kind::Node, "ours are down", |pool| pool.usable == 0)
+    fixture
+        .wait_until(Kind::Node, "ours are down", |pool| pool.usable == 0)
         .await;
     assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "14");
-    assert_eq!(stranger.count(), 0);
-    rig.names.set("nodes", [stranger.addr]);
-    rig.until_usable(Kind::Node, 2).await;
+    assert_eq!(foreign.request_count(), 0);
+
+    fixture.resolver.set("nodes", [foreign.addr]);
+    fixture.wait_until_usable(Kind::Node, 2).await;
     assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
 }
 
 #[tokio::test]
 async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
-    let members = Members::default();
-    let old = member_of(0xa, 1, &members).await;
+    let members = MemberList::default();
+    let old = start_cluster_member(0xa, 1, &members).await;
     let restored = [
-        member_of(0xb, 2, &members).await,
-        member_of(0xb, 3, &members).await,
+        start_cluster_member(0xb, 2, &members).await,
+        start_cluster_member(0xb, 3, &members).await,
     ];
-    let rig = Rig::nodes(&[&old]).await;
+    let fixture = Fixture::with_nodes(&[&old]).await;
 
-    rig.names
+    fixture
+        .resolver
         .set("nodes", [old.addr, restored[0].addr, restored[1].addr]);
-    rig.until(Kind::Node, "one up, two wrong", |pool| {
-        let wrong = pool
-            .backends
-            .iter()
-            .filter(|b| b.state == State::WrongCluster);
-        pool.usable == 1 && wrong.count() == 2
-    })
-    .await;
+    fixture
+        .wait_until(Kind::Node, "one up, two wrong", |pool| {
+            let excluded = pool
+                .backends
+                .iter()
+                .filter(|backend| backend.state == State::WrongCluster);
+            pool.usable == 1 && excluded.count() == 2
+        })
+        .await;
 
-    old.ready.store(503, std::sync::atomic::Ordering::SeqCst);
-    rig.until(Kind::Node, "ten failed checks", |pool| {
-        pool.backends.iter().any(|b| b.checks_failed >= 10)
-    })
-    .await;
+    old.readyz_status
+        .store(503, std::sync::atomic::Ordering::SeqCst);
+    fixture
+        .wait_until(Kind::Node, "ten failed checks", |pool| {
+            pool.backends
+                .iter()
+                .any(|backend| backend.checks_failed >= 10)
+        })
+        .await;
     assert_eq!(
-        rig.pool(Kind::Node).usable,
+        fixture.pool(Kind::Node).usable,
         0,
         "a node without a quorum still has the data"
     );
 
     old.kill();
-    rig.until_usable(Kind::Node, 2).await;
+    fixture.wait_until_usable(Kind::Node, 2).await;
 }
 
 #[tokio::test]
 async fn a_cluster_with_the_same_id_and_other_members_is_another_cluster() {
-    let only = |id| Members::new(Mutex::new(vec![(id, Vec::new())]));
-    let moved = member_of(0xa, 4, &only(4)).await;
-    let wiped = member_of(0xa, 1, &only(1)).await;
-    let rig = Rig::nodes(&[&moved]).await;
+    let single_member = |id| MemberList::new(Mutex::new(vec![(id, Vec::new())]));
+    let moved = start_cluster_member(0xa, 4, &single_member(4)).await;
+    let wiped = start_cluster_member(0xa, 1, &single_member(1)).await;
+    let fixture = Fixture::with_nodes(&[&moved]).await;
 
-    rig.names.set("nodes", [wiped.addr, moved.addr]);
-    rig.until(Kind::Node, "one up, one wrong", |pool| {
-        pool.usable == 1 && pool.backends.iter().any(|b| b.state == State::WrongCluster)
-    })
-    .await;
-    let client = rig.http2().await;
+    fixture.resolver.set("nodes", [wiped.addr, moved.addr]);
+    fixture
+        .wait_until(Kind::Node, "one up, one wrong", |pool| {
+            pool.usable == 1
+                && pool
+                    .backends
+                    .iter()
+                    .any(|backend| backend.state == State::WrongCluster)
+        })
+        .await;
+
+    let client = fixture.connect_http2().await;
     for _ in 0..4 {
         assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
     }
-    assert_eq!(wiped.count(), 0);
+    assert_eq!(wiped.request_count(), 0);
 
     moved.kill();
-    rig.until(Kind::Node, "the other cluster takes over", |pool| {
-        let address = wiped.addr.to_string();
-        pool.backends
-            .iter()
-            .any(|b| b.address == address && b.state == State::Up)
-    })
-    .await;
+    fixture
+        .wait_until(Kind::Node, "the other cluster takes over", |pool| {
+            let address = wiped.addr.to_string();
+            pool.backends
+                .iter()
+                .any(|backend| backend.address == address && backend.state == State::Up)
+        })
+        .await;
 }
 
 #[tokio::test]
-async fn a_seed_without_a_quorum_leads_to_the_other_members() {
-    let members = Members::default();
-    let cut_off = member_of(0xa, 1, &members).await;
-    let healthy = member_of(0xa, 2, &members).await;
-    *members.lock().unwrap() = vec![(1, vec![url(cut_off.addr)]), (2, vec![url(healthy.addr)])];
-    cut_off
-        .ready
+async fn members_are_discovered_through_a_seed_without_a_quorum() {
+    let members = MemberList::default();
+    let partitioned = start_cluster_member(0xa, 1, &members).await;
+    let healthy = start_cluster_member(0xa, 2, &members).await;
+    *members.lock().unwrap() = vec![
+        (1, vec![url(partitioned.addr)]),
+        (2, vec![url(healthy.addr)]),
+    ];
+    partitioned
+        .readyz_status
         .store(503, std::sync::atomic::Ordering::SeqCst);
 
-    let rig = Rig::start(config()).await;
-    rig.names.set("nodes", [cut_off.addr]);
-    rig.until_usable(Kind::Node, 1).await;
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [partitioned.addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
     assert_eq!(
-        rig.backend(Kind::Node, healthy.addr).unwrap().state,
+        fixture.backend(Kind::Node, healthy.addr).unwrap().state,
         State::Up
     );
 }
 
 #[tokio::test]
 async fn a_healthy_cluster_replaces_one_that_never_had_a_quorum() {
-    let members = Members::default();
-    let stray = member_of(0xa, 1, &members).await;
-    let healthy = member_of(0xb, 2, &members).await;
-    stray.ready.store(503, std::sync::atomic::Ordering::SeqCst);
+    let members = MemberList::default();
+    let stray = start_cluster_member(0xa, 1, &members).await;
+    let healthy = start_cluster_member(0xb, 2, &members).await;
+    stray
+        .readyz_status
+        .store(503, std::sync::atomic::Ordering::SeqCst);
 
-    let rig = Rig::start(config()).await;
-    rig.names.set("nodes", [stray.addr]);
-    rig.until(Kind::Node, "identified", |pool| {
-        pool.backends.iter().any(|b| b.cluster_id.is_some())
-    })
-    .await;
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [stray.addr]);
+    fixture
+        .wait_until(Kind::Node, "identified", |pool| {
+            pool.backends
+                .iter()
+                .any(|backend| backend.cluster_id.is_some())
+        })
+        .await;
 
-    rig.names.set("nodes", [stray.addr, healthy.addr]);
-    rig.until(Kind::Node, "one up, one wrong", |pool| {
-        pool.usable == 1 && pool.backends.iter().any(|b| b.state == State::WrongCluster)
-    })
-    .await;
+    fixture.resolver.set("nodes", [stray.addr, healthy.addr]);
+    fixture
+        .wait_until(Kind::Node, "one up, one wrong", |pool| {
+            pool.usable == 1
+                && pool
+                    .backends
+                    .iter()
+                    .any(|backend| backend.state == State::WrongCluster)
+        })
+        .await;
 }
 
 /// etcd has /health and no /readyz.
@@ -376,14 +449,16 @@ async fn servers_without_readyz_are_checked_with_health() {
         let _ = request.into_body().collect().await;
         Response::builder()
             .status(status)
-            .body(full("{\"health\":\"true\"}"))
+            .body(full_body("{\"health\":\"true\"}"))
             .unwrap()
     })
     .await;
-    node.ready.store(404, std::sync::atomic::Ordering::SeqCst);
-    let rig = Rig::nodes(&[&node]).await;
+    node.readyz_status
+        .store(404, std::sync::atomic::Ordering::SeqCst);
+
+    let fixture = Fixture::with_nodes(&[&node]).await;
     assert_eq!(
-        rig.pool(Kind::Node).backends[0]
+        fixture.pool(Kind::Node).backends[0]
             .last_check
             .as_ref()
             .unwrap()

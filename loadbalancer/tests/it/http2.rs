@@ -12,26 +12,27 @@ use loadbalancer::{Config, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::retry::answered_check;
+use crate::retry::try_serve_health_check;
 use crate::support::*;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// A server that passes each HTTP/2 connection to `serve`. It answers health checks until it
 /// `is_busy`.
-async fn node<F>(is_busy: Arc<AtomicBool>, serve: fn(TcpStream) -> F) -> SocketAddr
+async fn start_node<F>(is_busy: Arc<AtomicBool>, serve: fn(TcpStream) -> F) -> SocketAddr
 where
     F: Future<Output = ()> + Send + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let is_busy = is_busy.load(SeqCst);
             tokio::spawn(async move {
                 if is_busy {
                     std::future::pending::<()>().await;
-                } else if !answered_check(&mut stream).await {
+                } else if !try_serve_health_check(&mut stream).await {
                     serve(stream).await;
                 }
             });
@@ -40,30 +41,31 @@ where
     addr
 }
 
-async fn in_front_of(node: SocketAddr, config: Config) -> Rig {
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [node]);
-    rig.until_usable(Kind::Node, 1).await;
-    rig
+async fn start_balancer(node: SocketAddr, config: Config) -> Fixture {
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [node]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+    fixture
 }
 
 #[tokio::test]
-async fn streams_beyond_the_limit_of_a_connection_get_another() {
-    let node = node(Arc::default(), |stream| async {
+async fn stream_limit_opens_another_connection() {
+    let node = start_node(Arc::default(), |stream| async {
         let handshake = h2::server::Builder::new()
             .max_concurrent_streams(3)
             .handshake::<_, Bytes>(stream);
         let mut connection = handshake.await.unwrap();
-        let mut held = Vec::new();
+        let mut open_streams = Vec::new();
         while let Some(Ok((request, mut respond))) = connection.accept().await {
             if request.uri().path() == WATCH {
-                held.push(respond.send_response(Response::new(()), false).unwrap());
+                open_streams.push(respond.send_response(Response::new(()), false).unwrap());
             }
         }
     });
-    let rig = in_front_of(node.await, config()).await;
-    let client = rig.http2().await;
-    let watches = (0..20).map(|_| client.send(grpc(WATCH, full("x"))));
+    let fixture = start_balancer(node.await, test_config()).await;
+    let client = fixture.connect_http2().await;
+
+    let watches = (0..20).map(|_| client.send(grpc_request(WATCH, full_body("x"))));
     for response in futures::future::try_join_all(watches).await.unwrap() {
         assert!(
             !response.headers().contains_key("grpc-status"),
@@ -73,40 +75,44 @@ async fn streams_beyond_the_limit_of_a_connection_get_another() {
 }
 
 #[tokio::test]
-async fn a_reset_that_the_request_can_cause_ejects_no_backend() {
-    let node = node(Arc::default(), |stream| async {
+async fn cancelled_stream_does_not_eject_the_backend() {
+    let node = start_node(Arc::default(), |stream| async {
         let mut connection = h2::server::handshake(stream).await.unwrap();
         while let Some(Ok((_, mut respond))) = connection.accept().await {
             respond.send_reset(h2::Reason::CANCEL);
         }
     });
-    let rig = in_front_of(node.await, config()).await;
-    let client = rig.http2().await;
+    let fixture = start_balancer(node.await, test_config()).await;
+    let client = fixture.connect_http2().await;
+
     for _ in 0..10 {
         assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "14");
     }
-    let pool = rig.pool(Kind::Node);
+
+    let pool = fixture.pool(Kind::Node);
     assert_eq!((pool.broken, pool.backends[0].ejections), (10, 0));
 }
 
 /// Sends a response without end on the first stream, and reads nothing more: not even pings.
-async fn only_sends(mut stream: TcpStream) {
+async fn send_without_reading(mut stream: TcpStream) {
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const STATUS_200: [u8; 10] = [0, 0, 1, 1, 4, 0, 0, 0, 1, 0x88];
     const DATA: [u8; 10] = [0, 0, 1, 0, 0, 0, 0, 0, 1, b'x'];
+    const PREFACE_BYTES: usize = 24;
+    const HEADERS_TYPE: u8 = 1;
+
     let _: std::io::Result<()> = async {
         stream.write_all(&SETTINGS).await?;
-        stream.read_exact(&mut [0; 24]).await?;
+        stream.read_exact(&mut [0; PREFACE_BYTES]).await?;
+
+        // Skip frames up to the request. A frame header starts with the length and the type.
         let mut head = [0; 9];
-        while head[3] != STATUS_200[3] {
+        while head[3] != HEADERS_TYPE {
             stream.read_exact(&mut head).await?;
-            stream
-                .read_exact(&mut vec![
-                    0;
-                    usize::from(u16::from_be_bytes([head[1], head[2]]))
-                ])
-                .await?;
+            let length = usize::from(u16::from_be_bytes([head[1], head[2]]));
+            stream.read_exact(&mut vec![0; length]).await?;
         }
+
         stream.write_all(&STATUS_200).await?;
         stream.set_nodelay(true)?;
         loop {
@@ -118,18 +124,24 @@ async fn only_sends(mut stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn a_node_that_misses_checks_and_pings_keeps_a_connection_on_which_it_sends() {
+async fn connection_that_delivers_data_survives_missed_checks_and_pings() {
     let is_busy = Arc::<AtomicBool>::default();
-    let mut config = config();
+    let mut config = test_config();
     config.check.timeout = Duration::from_millis(300);
-    let rig = in_front_of(node(Arc::clone(&is_busy), only_sends).await, config).await;
-    let mut body = rig
-        .http2()
+    let fixture = start_balancer(
+        start_node(Arc::clone(&is_busy), send_without_reading).await,
+        config,
+    )
+    .await;
+
+    let mut body = fixture
+        .connect_http2()
         .await
-        .send(grpc(WATCH, full("x")))
+        .send(grpc_request(WATCH, full_body("x")))
         .await
         .unwrap()
         .into_body();
+
     is_busy.store(true, SeqCst);
     // At least twice as long as a check and a ping may take.
     for _ in 0..320 {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::*;
 
-async fn echo_stream() -> TestBackend {
+async fn start_streaming_echo() -> TestBackend {
     TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
         http::Response::new(
             request
@@ -25,59 +25,74 @@ async fn echo_stream() -> TestBackend {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_lets_a_long_stream_finish() {
-    let node = echo_stream().await;
-    let rig = Rig::nodes(&[&node]).await;
-    let listen = rig.addr(Kind::Node);
-    let stats = rig.balancer.stats_addr();
-    let (mut send, receive) = futures::channel::mpsc::channel(1);
-    let request = grpc(
-        "/etcdserverpb.Maintenance/Snapshot",
-        StreamBody::new(receive).boxed_unsync(),
-    );
-    let client = rig.http2().await;
-    let mut body = client.send(request).await.unwrap().into_body();
-    assert_eq!(http1(stats, get("/livez")).await.0.status(), 200);
+    let node = start_streaming_echo().await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    let listen = fixture.addr(Kind::Node);
+    let stats = fixture.balancer.stats_addr();
 
-    let ending = tokio::spawn(rig.balancer.shutdown());
+    let (mut sender, receiver) = futures::channel::mpsc::channel(1);
+    let request = grpc_request(
+        "/etcdserverpb.Maintenance/Snapshot",
+        StreamBody::new(receiver).boxed_unsync(),
+    );
+    let client = fixture.connect_http2().await;
+    let mut body = client.send(request).await.unwrap().into_body();
+    assert_eq!(
+        send_http1(stats, get_request("/livez")).await.0.status(),
+        200
+    );
+
+    let shutdown = tokio::spawn(fixture.balancer.shutdown());
     // The listener closes, and the balancer reports that it is not ready.
     while tokio::net::TcpStream::connect(listen).await.is_ok() {
         tokio::task::yield_now().await;
     }
-    let (response, text) = http1(stats, get("/readyz")).await;
+    let (response, text) = send_http1(stats, get_request("/readyz")).await;
     assert_eq!(
         (response.status().as_u16(), text.starts_with("draining")),
         (503, true)
     );
+
     for i in 0..10u8 {
-        send.try_send(Ok(Frame::data(Bytes::from(vec![i; 10]))))
+        sender
+            .try_send(Ok(Frame::data(Bytes::from(vec![i; 10]))))
             .unwrap();
         assert_eq!(
             body.frame().await.unwrap().unwrap().into_data().unwrap(),
             vec![i; 10]
         );
     }
-    assert!(!ending.is_finished());
-    drop(send);
+    assert!(!shutdown.is_finished());
+
+    drop(sender);
     assert!(body.collect().await.unwrap().to_bytes().is_empty());
-    assert!(ending.await.unwrap(), "all requests finished in time");
+    assert!(shutdown.await.unwrap(), "all requests finished in time");
     assert!(tokio::net::TcpStream::connect(stats).await.is_err());
 }
 
 #[tokio::test]
 async fn requests_that_do_not_finish_in_time_are_aborted() {
-    let node = echo_stream().await;
-    let mut config = config();
+    let node = start_streaming_echo().await;
+    let mut config = test_config();
     config.drain_timeout = Duration::from_millis(50);
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [node.addr]);
-    rig.until_usable(Kind::Node, 1).await;
-    let (_send, receive) = futures::channel::mpsc::channel(1);
-    let request = grpc(
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [node.addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+
+    let (_send, receiver) = futures::channel::mpsc::channel(1);
+    let request = grpc_request(
         "/etcdserverpb.Maintenance/Snapshot",
-        StreamBody::new(receive).boxed_unsync(),
+        StreamBody::new(receiver).boxed_unsync(),
     );
-    let mut body = rig.http2().await.send(request).await.unwrap().into_body();
-    let finished = tokio::time::timeout(TIMEOUT, rig.balancer.shutdown())
+    let mut body = fixture
+        .connect_http2()
+        .await
+        .send(request)
+        .await
+        .unwrap()
+        .into_body();
+
+    let finished = tokio::time::timeout(TIMEOUT, fixture.balancer.shutdown())
         .await
         .unwrap();
     assert!(!finished);
@@ -87,29 +102,31 @@ async fn requests_that_do_not_finish_in_time_are_aborted() {
 #[tokio::test]
 async fn idle_connections_do_not_delay_shutdown() {
     let node = TestBackend::echo("a").await;
-    let rig = Rig::nodes(&[&node]).await;
-    let client = rig.http2().await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    let client = fixture.connect_http2().await;
     client.call("/x", "x").await;
-    let _silent = tokio::net::TcpStream::connect(rig.addr(Kind::Node))
+    let _silent = tokio::net::TcpStream::connect(fixture.addr(Kind::Node))
         .await
         .unwrap();
-    let _silent_web = tokio::net::TcpStream::connect(rig.addr(Kind::Web))
+    let _silent_web = tokio::net::TcpStream::connect(fixture.addr(Kind::Web))
         .await
         .unwrap();
+
     assert!(
-        tokio::time::timeout(TIMEOUT, rig.balancer.shutdown())
+        tokio::time::timeout(TIMEOUT, fixture.balancer.shutdown())
             .await
             .unwrap()
     );
 }
 
 #[tokio::test]
-async fn a_taken_port_is_reported_with_its_flag() {
+async fn port_in_use_is_reported_with_its_flag() {
     let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = taken.local_addr().unwrap();
-    let mut config = config();
+    let mut config = test_config();
     config.web.as_mut().unwrap().listen = addr;
-    let error = Balancer::start(config, Arc::new(Names::default()))
+
+    let error = Balancer::start(config, Arc::new(FakeResolver::default()))
         .await
         .unwrap_err();
     assert_eq!(
@@ -130,8 +147,9 @@ async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown()
         }
     })
     .await;
-    let rig = Rig::nodes(&[&node]).await;
-    let client = rig.http2().await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    let client = fixture.connect_http2().await;
+
     let paths = [
         "/etcdserverpb.Watch/Watch",
         "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -141,11 +159,14 @@ async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown()
         let client = client.clone();
         tokio::spawn(async move { client.call(path, "").await })
     });
-    rig.until(Kind::Node, "the calls arrive", |_| node.count() == 3)
+    fixture
+        .wait_until(Kind::Node, "the calls arrive", |_| {
+            node.request_count() == 3
+        })
         .await;
 
     assert!(
-        rig.balancer.shutdown().await,
+        fixture.balancer.shutdown().await,
         "the drain timeout is not needed"
     );
     for call in calls {
@@ -156,48 +177,53 @@ async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown()
 #[tokio::test]
 async fn the_store_stays_reachable_until_web_requests_have_finished() {
     let node = TestBackend::echo("stored").await;
-    let rig = Rig::nodes(&[&node]).await;
-    let (site, store) = (rig.addr(Kind::Web), rig.addr(Kind::Node));
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    let site = fixture.addr(Kind::Web);
+    let store = fixture.addr(Kind::Node);
     let app = TestBackend::start(move |_| async move {
         while tokio::net::TcpStream::connect(site).await.is_ok() {
             tokio::task::yield_now().await;
         }
-        http::Response::new(full(http1(store, get("/")).await.1))
+        http::Response::new(full_body(send_http1(store, get_request("/")).await.1))
     })
     .await;
-    rig.names.set("apps", [app.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    fixture.resolver.set("apps", [app.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let response = tokio::spawn(http1(site, get("/")));
-    rig.until(Kind::Web, "the request arrives", |_| app.count() == 1)
+    let response = tokio::spawn(send_http1(site, get_request("/")));
+    fixture
+        .wait_until(Kind::Web, "the request arrives", |_| {
+            app.request_count() == 1
+        })
         .await;
-    assert!(rig.balancer.shutdown().await);
+    assert!(fixture.balancer.shutdown().await);
     assert_eq!(response.await.unwrap().1, "stored:");
 }
 
 #[tokio::test]
 async fn a_request_right_after_the_start_waits_for_discovery() {
     let app = TestBackend::echo("app").await;
-    let rig = Rig::start(config()).await;
-    let response = tokio::spawn(http1(rig.addr(Kind::Web), get("/")));
-    rig.until(Kind::Web, "the client connects", |pool| {
-        pool.clients.as_ref().unwrap().connections == 1
-    })
-    .await;
+    let fixture = Fixture::start(test_config()).await;
+    let response = tokio::spawn(send_http1(fixture.addr(Kind::Web), get_request("/")));
+    fixture
+        .wait_until(Kind::Web, "the client connects", |pool| {
+            pool.clients.as_ref().unwrap().connections == 1
+        })
+        .await;
 
-    rig.names.set("apps", [app.addr]);
+    fixture.resolver.set("apps", [app.addr]);
     assert_eq!(response.await.unwrap().1, "app:");
 }
 
 #[tokio::test]
 async fn a_frozen_client_of_the_store_does_not_use_up_the_drain_timeout() {
-    let rig = Rig::start(config()).await;
-    let mut client = tokio::net::TcpStream::connect(rig.addr(Kind::Node))
+    let fixture = Fixture::start(test_config()).await;
+    let mut client = tokio::net::TcpStream::connect(fixture.addr(Kind::Node))
         .await
         .unwrap();
     let preface_and_settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     client.write_all(preface_and_settings).await.unwrap();
     client.read_u8().await.unwrap();
 
-    assert!(rig.balancer.shutdown().await);
+    assert!(fixture.balancer.shutdown().await);
 }

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use crate::support::*;
 
 /// Reads until the other side closes the connection.
-async fn all(stream: &mut TcpStream) -> String {
+async fn read_until_closed(stream: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut bytes))
         .await
@@ -22,11 +22,11 @@ async fn all(stream: &mut TcpStream) -> String {
 }
 
 /// A backend that answers calls of `path` only when there are permits.
-async fn gated(path: &'static str) -> (TestBackend, Arc<Semaphore>) {
+async fn start_gated_backend(path: &'static str) -> (TestBackend, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
-    let open = Arc::clone(&gate);
+    let handler_gate = Arc::clone(&gate);
     let backend = TestBackend::start(move |request: http::Request<hyper::body::Incoming>| {
-        let gate = Arc::clone(&open);
+        let gate = Arc::clone(&handler_gate);
         async move {
             if request.uri().path() == path {
                 gate.acquire().await.unwrap().forget();
@@ -41,25 +41,29 @@ async fn gated(path: &'static str) -> (TestBackend, Arc<Semaphore>) {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
 async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
-    let (node, gate) = gated("/etcdserverpb.KV/Put").await;
-    let mut config = config();
+    let (node, gate) = start_gated_backend("/etcdserverpb.KV/Put").await;
+    let mut config = test_config();
     config.limits.in_flight_max = 4;
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [node.addr]);
-    rig.until_usable(Kind::Node, 1).await;
-    let greedy = rig.http2().await;
-    let other = Http2::connect_from(Ipv4Addr::new(127, 0, 0, 2), rig.addr(Kind::Node)).await;
-    let mut held = Vec::new();
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [node.addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+
+    let greedy = fixture.connect_http2().await;
+    let other =
+        Http2Client::connect_from(Ipv4Addr::new(127, 0, 0, 2), fixture.addr(Kind::Node)).await;
+    let mut pending_calls = Vec::new();
     for client in [&greedy, &greedy, &other] {
         let client = client.clone();
-        held.push(tokio::spawn(async move {
+        pending_calls.push(tokio::spawn(async move {
             client.call("/etcdserverpb.KV/Put", "x").await
         }));
-        rig.until(Kind::Node, "one more", |pool| {
-            pool.backends[0].in_flight == held.len()
-        })
-        .await;
+        fixture
+            .wait_until(Kind::Node, "one more", |pool| {
+                pool.backends[0].in_flight == pending_calls.len()
+            })
+            .await;
     }
+
     let reply = greedy.call("/etcdserverpb.KV/Put", "x").await;
     assert_eq!(reply.status, "8");
     assert!(
@@ -67,7 +71,10 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
         "{}",
         reply.message
     );
-    let (response, body) = rig.http1(Kind::Node, get("/v1/kv/a")).await;
+
+    let (response, body) = fixture
+        .send_http1(Kind::Node, get_request("/v1/kv/a"))
+        .await;
     assert_eq!(
         (
             response.status().as_u16(),
@@ -76,40 +83,56 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
         (429, &"1".parse().unwrap())
     );
     assert!(body.contains("too many concurrent requests"), "{body}");
-    gate.add_permits(held.len());
-    for call in held {
+
+    gate.add_permits(pending_calls.len());
+    for call in pending_calls {
         assert_eq!(call.await.unwrap().status, "0");
     }
-    assert_eq!(rig.pool(Kind::Node).rejected, 2);
+    assert_eq!(fixture.pool(Kind::Node).rejected, 2);
 }
 
 #[tokio::test]
 async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
-    let (app, gate) = gated("/").await;
-    let mut config = config();
+    let (app, gate) = start_gated_backend("/").await;
+    let mut config = test_config();
     config.listener.connections_max = 2;
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [app.addr]);
-    rig.until_usable(Kind::Web, 1).await;
-    let addr = rig.addr(Kind::Web);
-    let busy = [(); 2].map(|()| tokio::spawn(http1(addr, get("/"))));
-    rig.until(Kind::Web, "two", |pool| pool.backends[0].in_flight == 2)
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("apps", [app.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
+
+    let addr = fixture.addr(Kind::Web);
+    let busy = [(); 2].map(|()| tokio::spawn(send_http1(addr, get_request("/"))));
+    fixture
+        .wait_until(Kind::Web, "two", |pool| pool.backends[0].in_flight == 2)
         .await;
-    let said = all(&mut TcpStream::connect(addr).await.unwrap()).await;
+
+    let response = read_until_closed(&mut TcpStream::connect(addr).await.unwrap()).await;
     assert!(
-        said.starts_with("HTTP/1.1 503") && said.contains("too many connections"),
-        "{said}"
+        response.starts_with("HTTP/1.1 503") && response.contains("too many connections"),
+        "{response}"
     );
+
     gate.add_permits(2);
     for request in busy {
         assert_eq!(request.await.unwrap().0.status(), 200);
     }
+
     let _silent = [
         TcpStream::connect(addr).await.unwrap(),
         TcpStream::connect(addr).await.unwrap(),
     ];
-    assert_eq!(http1(addr, get("/other")).await.0.status(), 200);
-    assert_eq!(rig.pool(Kind::Web).clients.unwrap().connections_rejected, 1);
+    assert_eq!(
+        send_http1(addr, get_request("/other")).await.0.status(),
+        200
+    );
+    assert_eq!(
+        fixture
+            .pool(Kind::Web)
+            .clients
+            .unwrap()
+            .connections_rejected,
+        1
+    );
 }
 
 /// One client requests a lot of data and does not read it. All clients share the connections to the
@@ -118,26 +141,34 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
 async fn a_client_that_does_not_read_does_not_delay_others() {
     let large = Bytes::from(vec![b'x'; 1 << 20]);
     let node = TestBackend::start(move |request: http::Request<hyper::body::Incoming>| {
-        let answer = match request.uri().path() {
+        let body = match request.uri().path() {
             "/large" => large.clone(),
             _ => "small".into(),
         };
-        async move { grpc_ok(answer) }
+        async move { grpc_ok(body) }
     })
     .await;
-    let rig = Rig::nodes(&[&node]).await;
-    let careless = rig.http2().await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+
+    let stalled_client = fixture.connect_http2().await;
     let mut unread = Vec::new();
     for _ in 0..300 {
-        unread.push(careless.send(grpc("/large", full("x"))).await.unwrap());
+        unread.push(
+            stalled_client
+                .send(grpc_request("/large", full_body("x")))
+                .await
+                .unwrap(),
+        );
     }
-    let other = rig.http2().await;
+
+    let other = fixture.connect_http2().await;
     for _ in 0..20 {
         assert_eq!(&other.call("/small", "x").await.body[..], b"small");
     }
+
     // The small responses did not wait for the end of the large ones. Only a few of those fit into
     // the client's window.
-    let in_flight = rig.pool(Kind::Node).backends[0].in_flight;
+    let in_flight = fixture.pool(Kind::Node).backends[0].in_flight;
     assert!(
         in_flight > unread.len() / 2,
         "{in_flight} requests are in progress"
@@ -145,51 +176,58 @@ async fn a_client_that_does_not_read_does_not_delay_others() {
 }
 
 #[tokio::test]
-async fn slow_heads_are_cut_off() {
-    let mut config = config();
+async fn incomplete_request_head_times_out() {
+    let mut config = test_config();
     config.listener.first_timeout = Duration::from_millis(50);
-    let rig = Rig::start(config).await;
+    let fixture = Fixture::start(config).await;
+
     for start in [&b""[..], b"PRI * HT", b"GET / HTTP/1.1\r\nhost: a\r\n"] {
-        let mut stream = TcpStream::connect(rig.addr(Kind::Node)).await.unwrap();
+        let mut stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
         stream.write_all(start).await.unwrap();
-        let said = all(&mut stream).await;
-        assert!(said.is_empty() || said.starts_with("HTTP/1.1 4"), "{said}");
+        let response = read_until_closed(&mut stream).await;
+        assert!(
+            response.is_empty() || response.starts_with("HTTP/1.1 4"),
+            "{response}"
+        );
     }
 }
 
 #[tokio::test]
-async fn long_heads_are_refused() {
-    let rig = Rig::start(config()).await;
-    let mut stream = TcpStream::connect(rig.addr(Kind::Node)).await.unwrap();
+async fn oversized_request_head_is_rejected() {
+    let fixture = Fixture::start(test_config()).await;
+    let mut stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
     let long = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx-long: {}\r\n\r\n",
         "x".repeat(100_000)
     );
+
     let _ = stream.write_all(long.as_bytes()).await;
-    let said = all(&mut stream).await;
+    let response = read_until_closed(&mut stream).await;
     assert!(
-        said.is_empty() || said.starts_with("HTTP/1.1 431"),
-        "{said}"
+        response.is_empty() || response.starts_with("HTTP/1.1 431"),
+        "{response}"
     );
 }
 
 #[tokio::test]
 async fn grpc_needs_http2_on_both_sides() {
     let app = TestBackend::echo("a").await;
-    let rig = Rig::apps(&[&app]).await;
-    let reply = Http2::connect(rig.addr(Kind::Web))
+    let fixture = Fixture::with_apps(&[&app]).await;
+
+    let reply = Http2Client::connect(fixture.addr(Kind::Web))
         .await
         .call("/shop.Cart/Add", "x")
         .await;
-    assert_eq!((reply.status.as_str(), app.count()), ("12", 0));
+    assert_eq!((reply.status.as_str(), app.request_count()), ("12", 0));
     assert!(reply.message.ends_with("grpc"), "{}", reply.message);
+
     let mut request = http::Request::post("/etcdserverpb.KV/Put")
-        .body(full("x"))
+        .body(full_body("x"))
         .unwrap();
     request
         .headers_mut()
         .insert("content-type", "application/grpc".parse().unwrap());
-    let (response, body) = rig.http1(Kind::Node, request).await;
+    let (response, body) = fixture.send_http1(Kind::Node, request).await;
     assert_eq!(
         (
             response.status().as_u16(),

@@ -5,26 +5,28 @@ use std::sync::Arc;
 
 use loadbalancer::{AccessLog, Format, Kind};
 
-use crate::retry::hangs_up;
+use crate::retry::start_closing_server;
 use crate::support::*;
 
 #[tokio::test]
 async fn page_json_and_metrics_agree() {
     let a = TestBackend::echo("a").await;
     let b = TestBackend::echo("b").await;
-    let rig = Rig::nodes(&[&a, &b]).await;
-    rig.names.set("apps", [unused_addresses()[0]]);
-    rig.until(Kind::Web, "checked", |pool| {
-        pool.backends.iter().any(|b| b.checks > 2)
-    })
-    .await;
-    let client = rig.http2().await;
+    let fixture = Fixture::with_nodes(&[&a, &b]).await;
+    fixture.resolver.set("apps", [unused_addresses()[0]]);
+    fixture
+        .wait_until(Kind::Web, "checked", |pool| {
+            pool.backends.iter().any(|b| b.checks > 2)
+        })
+        .await;
+
+    let client = fixture.connect_http2().await;
     for _ in 0..6 {
         client.call("/etcdserverpb.KV/Put", "x").await;
     }
-    let stats = rig.balancer.stats_addr();
+    let stats = fixture.balancer.stats_addr();
 
-    let (response, page) = http1(stats, get("/")).await;
+    let (response, page) = send_http1(stats, get_request("/")).await;
     assert_eq!(
         response.headers()["content-security-policy"],
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'"
@@ -42,16 +44,17 @@ async fn page_json_and_metrics_agree() {
     ] {
         assert!(page.contains(part), "{part}: {page}");
     }
-    let (response, _) = http1(stats, get("/style.css")).await;
+
+    let (response, _) = send_http1(stats, get_request("/style.css")).await;
     assert_eq!(response.headers()["content-type"], "text/css");
 
-    let (_, json) = http1(stats, get("/stats.json")).await;
+    let (_, json) = send_http1(stats, get_request("/stats.json")).await;
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["pools"][0]["requests"], 6);
     assert_eq!(json["pools"][0]["backends"][0]["requests"], 3);
     assert_eq!(json["pools"][1]["backends"][0]["state"], "down");
 
-    let (_, metrics) = http1(stats, get("/metrics")).await;
+    let (_, metrics) = send_http1(stats, get_request("/metrics")).await;
     for line in [
         "quorate_lb_requests_total{pool=\"node\"} 6".to_owned(),
         format!(
@@ -66,33 +69,47 @@ async fn page_json_and_metrics_agree() {
         "quorate_lb_usable_backends{pool=\"web\"} 0".to_owned(),
         "# TYPE quorate_lb_request_duration_seconds histogram".to_owned(),
     ] {
-        assert!(metrics.lines().any(|l| l == line), "{line}\n{metrics}");
+        assert!(
+            metrics.lines().any(|actual| actual == line),
+            "{line}\n{metrics}"
+        );
     }
 }
 
 #[tokio::test]
-async fn readiness_says_what_is_missing() {
-    let rig = Rig::start(config()).await;
-    let stats = rig.balancer.stats_addr();
-    let (response, text) = http1(stats, get("/readyz")).await;
+async fn readyz_names_the_pools_without_backends() {
+    let fixture = Fixture::start(test_config()).await;
+    let stats = fixture.balancer.stats_addr();
+    let (response, text) = send_http1(stats, get_request("/readyz")).await;
     assert_eq!(
         (response.status().as_u16(), text.as_str()),
         (503, "no usable node backend\nno usable web backend\n")
     );
+
     let backend = TestBackend::echo("a").await;
-    rig.names.set("nodes", [backend.addr]);
-    rig.names.set("apps", [backend.addr]);
-    rig.until_usable(Kind::Node, 1).await;
-    rig.until_usable(Kind::Web, 1).await;
-    assert_eq!(http1(stats, get("/readyz")).await.0.status(), 200);
-    assert_eq!(http1(stats, get("/healthz")).await.0.status(), 200);
-    assert_eq!(http1(stats, get("/nothing")).await.0.status(), 404);
-    let post = http::Request::post("/").body(full("x")).unwrap();
-    assert_eq!(http1(stats, post).await.0.status(), 405);
+    fixture.resolver.set("nodes", [backend.addr]);
+    fixture.resolver.set("apps", [backend.addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+    fixture.wait_until_usable(Kind::Web, 1).await;
+    assert_eq!(
+        send_http1(stats, get_request("/readyz")).await.0.status(),
+        200
+    );
+    assert_eq!(
+        send_http1(stats, get_request("/healthz")).await.0.status(),
+        200
+    );
+
+    assert_eq!(
+        send_http1(stats, get_request("/nothing")).await.0.status(),
+        404
+    );
+    let post = http::Request::post("/").body(full_body("x")).unwrap();
+    assert_eq!(send_http1(stats, post).await.0.status(), 405);
 }
 
 /// Waits until a JSON log has this many lines, and returns them.
-async fn lines(file: &Path, count: usize) -> Vec<serde_json::Value> {
+async fn wait_for_log_lines(file: &Path, count: usize) -> Vec<serde_json::Value> {
     let written = async {
         loop {
             let text = std::fs::read_to_string(file).unwrap_or_default();
@@ -113,33 +130,37 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
     // Answers with the request ID that it received.
     let app = TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
-        http::Response::new(full(request.headers()["x-request-id"].as_bytes().to_vec()))
+        http::Response::new(full_body(
+            request.headers()["x-request-id"].as_bytes().to_vec(),
+        ))
     })
     .await;
+
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
     let moved = dir.path().join("access.log.1");
-    let mut config = config();
+    let mut config = test_config();
     config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [app.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("apps", [app.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let mut request = get("/cart?item=1");
+    let mut request = get_request("/cart?item=1");
     let parent = format!("00-{trace}-00f067aa0ba902b7-01");
     request
         .headers_mut()
         .insert("traceparent", parent.parse().unwrap());
-    let (response, body) = rig.http1(Kind::Web, request).await;
+    let (response, body) = fixture.send_http1(Kind::Web, request).await;
     assert_eq!(
         (&*body, &response.headers()["x-request-id"]),
         (trace, &trace.parse().unwrap())
     );
-    let (response, body) = rig.http1(Kind::Web, get("/")).await;
+
+    let (response, body) = fixture.send_http1(Kind::Web, get_request("/")).await;
     let id = response.headers()["x-request-id"].to_str().unwrap();
     assert_eq!(body, id);
 
-    let logged = lines(&file, 2).await;
+    let logged = wait_for_log_lines(&file, 2).await;
     let first = &logged[0];
     for (field, value) in [
         ("path", serde_json::json!("/cart?item=1")),
@@ -156,9 +177,9 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
 
     std::fs::rename(&file, &moved).unwrap();
     while !file.exists() {
-        rig.http1(Kind::Web, get("/")).await;
+        fixture.send_http1(Kind::Web, get_request("/")).await;
     }
-    assert!(!lines(&file, 1).await.is_empty());
+    assert!(!wait_for_log_lines(&file, 1).await.is_empty());
 }
 
 /// Reads are retried even if the connection broke.
@@ -166,22 +187,28 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
 async fn a_request_that_fails_is_logged_with_its_last_backend() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let mut config = config();
+    let mut config = test_config();
     config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
-    let rig = Rig::start(config).await;
-    let apps = [hangs_up().await.0, hangs_up().await.0];
-    rig.names.set("apps", apps);
-    rig.until_usable(Kind::Web, 2).await;
+    let fixture = Fixture::start(config).await;
+    let apps = [
+        start_closing_server().await.0,
+        start_closing_server().await.0,
+    ];
+    fixture.resolver.set("apps", apps);
+    fixture.wait_until_usable(Kind::Web, 2).await;
 
-    let (response, _) = rig.http1(Kind::Web, get("/")).await;
+    let (response, _) = fixture.send_http1(Kind::Web, get_request("/")).await;
     assert_eq!(response.status(), 502);
-    let logged = lines(&file, 1).await;
+
+    let logged = wait_for_log_lines(&file, 1).await;
     let entry = &logged[0];
     assert_eq!(
         (&entry["status"], &entry["retries"]),
         (&502.into(), &1.into()),
         "{entry}"
     );
-    let is_last = |app: &std::net::SocketAddr| entry["backend"] == app.to_string();
-    assert!(apps.iter().any(is_last), "{entry}");
+    assert!(
+        apps.iter().any(|app| entry["backend"] == app.to_string()),
+        "{entry}"
+    );
 }

@@ -6,26 +6,29 @@ use loadbalancer::Kind;
 use crate::support::*;
 
 /// A balancer with a folder at `/internal`. All other requests get their own target back.
-async fn start() -> (Rig, TestBackend, tempfile::TempDir) {
+async fn start_balancer() -> (Fixture, TestBackend, tempfile::TempDir) {
     let backend =
-        TestBackend::start(async |request| Response::new(full(request.uri().to_string()))).await;
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("a"), "the file").unwrap();
-    let mut config = config();
-    let files = format!("/internal={}", folder.path().display());
+        TestBackend::start(async |request| Response::new(full_body(request.uri().to_string())))
+            .await;
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("a"), "the file").unwrap();
+
+    let mut config = test_config();
+    let files = format!("/internal={}", dir.path().display());
     config.web.as_mut().unwrap().files = vec![files.parse().unwrap()];
-    let rig = Rig::start(config).await;
+    let fixture = Fixture::start(config).await;
     for (name, kind) in [("apps", Kind::Web), ("nodes", Kind::Node)] {
-        rig.names.set(name, [backend.addr]);
-        rig.until_usable(kind, 1).await;
+        fixture.resolver.set(name, [backend.addr]);
+        fixture.wait_until_usable(kind, 1).await;
     }
-    (rig, backend, folder)
+    (fixture, backend, dir)
 }
 
 #[tokio::test]
 async fn paths_are_normalized_before_they_are_routed() {
-    let (rig, _backend, _folder) = start().await;
-    let http2 = Http2::connect(rig.addr(Kind::Web)).await;
+    let (fixture, _backend, _dir) = start_balancer().await;
+    let http2 = Http2Client::connect(fixture.addr(Kind::Web)).await;
+
     for (target, expected) in [
         ("/public/../internal/a", "the file"),
         ("/public/%2e%2E/internal/a", "the file"),
@@ -39,55 +42,73 @@ async fn paths_are_normalized_before_they_are_routed() {
         ("/names/..%2Fann", "/names/..%2Fann"),
     ] {
         let absolute = format!("http://balancer.test{target}");
-        assert_eq!(rig.http1(Kind::Web, get(target)).await.1, expected);
-        assert_eq!(rig.http1(Kind::Web, get(&absolute)).await.1, expected);
-        let response = http2.send(get(&absolute)).await.unwrap();
+        assert_eq!(
+            fixture.send_http1(Kind::Web, get_request(target)).await.1,
+            expected
+        );
+        assert_eq!(
+            fixture
+                .send_http1(Kind::Web, get_request(&absolute))
+                .await
+                .1,
+            expected
+        );
+        let response = http2.send(get_request(&absolute)).await.unwrap();
         let body = http_body_util::BodyExt::collect(response.into_body()).await;
         assert_eq!(body.unwrap().to_bytes(), expected);
     }
-    let site = Request::options("*")
+
+    let options_request = Request::options("*")
         .header("host", "a")
-        .body(full(""))
+        .body(full_body(""))
         .unwrap();
-    assert_eq!(rig.http1(Kind::Web, site).await.1, "*");
+    assert_eq!(fixture.send_http1(Kind::Web, options_request).await.1, "*");
     assert_eq!(
-        rig.http1(Kind::Web, get("http://balancer.test?a")).await.1,
+        fixture
+            .send_http1(Kind::Web, get_request("http://balancer.test?a"))
+            .await
+            .1,
         "/?a"
     );
 }
 
 #[tokio::test]
-async fn targets_that_servers_read_differently_are_refused() {
-    let (rig, backend, _folder) = start().await;
+async fn ambiguous_or_invalid_targets_are_rejected() {
+    let (fixture, backend, _dir) = start_balancer().await;
     let with_hosts = |hosts: &[&str]| {
         let request = hosts.iter().fold(Request::get("/"), |request, host| {
             request.header("host", *host)
         });
-        request.body(full("")).unwrap()
+        request.body(full_body("")).unwrap()
     };
+
     for (request, cause) in [
-        (get("/public/..%2Finternal/a"), "ambiguous"),
-        (get("/public/..\\internal/a"), "ambiguous"),
-        (get("/public/..;/internal/a"), "ambiguous"),
-        (get("/internal%2fa"), "ambiguous"),
-        (get("*"), "begins with a slash"),
-        (get("balancer.test:80"), "begins with a slash"),
-        (get("http://ann@balancer.test/"), "Host"),
+        (get_request("/public/..%2Finternal/a"), "ambiguous"),
+        (get_request("/public/..\\internal/a"), "ambiguous"),
+        (get_request("/public/..;/internal/a"), "ambiguous"),
+        (get_request("/internal%2fa"), "ambiguous"),
+        (get_request("*"), "begins with a slash"),
+        (get_request("balancer.test:80"), "begins with a slash"),
+        (get_request("http://ann@balancer.test/"), "Host"),
         (with_hosts(&[]), "Host"),
         (with_hosts(&["a.test", "b.test"]), "Host"),
         (with_hosts(&["a.test/b"]), "Host"),
     ] {
         let target = request.uri().clone();
-        let (response, text) = rig.http1(Kind::Web, request).await;
+        let (response, text) = fixture.send_http1(Kind::Web, request).await;
         assert_eq!(response.status(), 400, "{target}");
         assert!(text.contains(cause), "{target}: {text}");
     }
-    assert_eq!(backend.count(), 0);
+
+    assert_eq!(backend.request_count(), 0);
 }
 
 #[tokio::test]
-async fn keys_reach_nodes_as_they_are() {
-    let (rig, _backend, _folder) = start().await;
+async fn paths_for_nodes_are_not_normalized() {
+    let (fixture, _backend, _dir) = start_balancer().await;
     let target = "/v1/kv//a/../%2e%2e/./..%2f%61";
-    assert_eq!(rig.http1(Kind::Node, get(target)).await.1, target);
+    assert_eq!(
+        fixture.send_http1(Kind::Node, get_request(target)).await.1,
+        target
+    );
 }

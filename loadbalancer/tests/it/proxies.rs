@@ -10,7 +10,7 @@ use loadbalancer::{AccessLog, Balancer, Config, Format, Kind};
 
 use crate::support::*;
 
-const CLAIMS: [(&str, &str); 8] = [
+const FORWARDING_HEADERS: [(&str, &str); 8] = [
     ("x-forwarded-for", "192.0.2.1, 192.0.2.2"),
     ("x-forwarded-for", "10.0.0.2"),
     ("x-forwarded-host", "shop.test"),
@@ -23,45 +23,50 @@ const CLAIMS: [(&str, &str); 8] = [
 
 /// A balancer whose backend answers with the headers that describe the client, and lets them be
 /// cached.
-async fn start(config: Config, proxies: &[&str]) -> (Rig, TestBackend) {
+async fn start_balancer(config: Config, proxies: &[&str]) -> (Fixture, TestBackend) {
     let backend = TestBackend::start(async |request| {
         let headers = request.headers().iter();
         let lines = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
         let mut lines: Vec<_> = lines
-            .filter(|it| it.contains("forwarded") || it.contains("real"))
+            .filter(|line| line.contains("forwarded") || line.contains("real"))
             .collect();
         lines.sort();
         let response = Response::builder().header("cache-control", "s-maxage=60");
-        response.body(full(lines.join("\n"))).unwrap()
+        response.body(full_body(lines.join("\n"))).unwrap()
     })
     .await;
+
     let mut options = Options::default();
     options.trusted_proxies = proxies.iter().map(|range| range.parse().unwrap()).collect();
-    let names = Names::default();
-    let balancer = Balancer::start_with(config, &options, Arc::new(names.clone()));
+    let resolver = FakeResolver::default();
+    let balancer = Balancer::start_with(config, &options, Arc::new(resolver.clone()));
     let balancer = balancer.await.unwrap();
-    let rig = Rig { balancer, names };
+    let fixture = Fixture { balancer, resolver };
+
     for (name, kind) in [("apps", Kind::Web), ("nodes", Kind::Node)] {
-        rig.names.set(name, [backend.addr]);
-        rig.until_usable(kind, 1).await;
+        fixture.resolver.set(name, [backend.addr]);
+        fixture.wait_until_usable(kind, 1).await;
     }
-    (rig, backend)
+    (fixture, backend)
 }
 
-fn claiming(claims: &[(&'static str, &str)]) -> Request<Body> {
-    let mut request = get("/");
-    for (name, value) in claims {
+fn request_with_headers(headers: &[(&'static str, &str)]) -> Request<Body> {
+    let mut request = get_request("/");
+    for (name, value) in headers {
         request.headers_mut().append(*name, value.parse().unwrap());
     }
     request
 }
 
 #[tokio::test]
-async fn claims_of_other_clients_are_replaced() {
-    let (rig, _backend) = start(config(), &["10.0.0.0/8"]).await;
-    let (_, seen) = rig.http1(Kind::Web, claiming(&CLAIMS)).await;
+async fn forwarding_headers_of_untrusted_clients_are_replaced() {
+    let (fixture, _backend) = start_balancer(test_config(), &["10.0.0.0/8"]).await;
+
+    let (_, backend_headers) = fixture
+        .send_http1(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
+        .await;
     assert_eq!(
-        seen.lines().collect::<Vec<_>>(),
+        backend_headers.lines().collect::<Vec<_>>(),
         [
             "x-forwarded-for: 127.0.0.1",
             "x-forwarded-host: balancer.test",
@@ -73,14 +78,17 @@ async fn claims_of_other_clients_are_replaced() {
 
 #[tokio::test]
 async fn a_trusted_proxy_names_the_client() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("access.log");
-    let mut config = config();
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("access.log");
+    let mut config = test_config();
     config.access_log = Some(Arc::new(AccessLog::open(&log, Format::Combined).unwrap()));
-    let (rig, _backend) = start(config, &["10.0.0.0/8", "127.0.0.1"]).await;
-    let (_, seen) = rig.http1(Kind::Web, claiming(&CLAIMS)).await;
+    let (fixture, _backend) = start_balancer(config, &["10.0.0.0/8", "127.0.0.1"]).await;
+
+    let (_, backend_headers) = fixture
+        .send_http1(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
+        .await;
     assert_eq!(
-        seen.lines().collect::<Vec<_>>(),
+        backend_headers.lines().collect::<Vec<_>>(),
         [
             "forwarded: for=192.0.2.2;proto=https, for=127.0.0.1",
             "x-forwarded-for: 192.0.2.1, 192.0.2.2, 10.0.0.2, 127.0.0.1",
@@ -90,18 +98,29 @@ async fn a_trusted_proxy_names_the_client() {
             "x-real-ip: 192.0.2.2",
         ]
     );
-    let logged = || std::fs::read_to_string(&log).unwrap();
-    rig.until(Kind::Web, "a line in the log", |_| logged().ends_with('\n'))
+
+    let read_log = || std::fs::read_to_string(&log).unwrap();
+    fixture
+        .wait_until(Kind::Web, "a line in the log", |_| {
+            read_log().ends_with('\n')
+        })
         .await;
-    assert!(logged().starts_with("192.0.2.2 "), "{}", logged());
+    assert!(read_log().starts_with("192.0.2.2 "), "{}", read_log());
+
     // Nodes limit logins by the last address.
-    let (_, seen) = rig.http1(Kind::Node, claiming(&CLAIMS)).await;
-    assert!(seen.starts_with("x-forwarded-for: 192.0.2.2\n"), "{seen}");
+    let (_, backend_headers) = fixture
+        .send_http1(Kind::Node, request_with_headers(&FORWARDING_HEADERS))
+        .await;
+    assert!(
+        backend_headers.starts_with("x-forwarded-for: 192.0.2.2\n"),
+        "{backend_headers}"
+    );
 }
 
 #[tokio::test]
-async fn a_page_is_shared_only_within_its_site() {
-    let (rig, _backend) = start(config(), &["127.0.0.1"]).await;
+async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
+    let (fixture, _backend) = start_balancer(test_config(), &["127.0.0.1"]).await;
+
     for (name, value, is_hit) in [
         ("x-forwarded-for", "192.0.2.1", false),
         ("x-forwarded-for", "192.0.2.2", true),
@@ -112,7 +131,9 @@ async fn a_page_is_shared_only_within_its_site() {
         ("x-forwarded-prefix", "/shop", false),
         ("forwarded", "for=192.0.2.2;host=other.test", false),
     ] {
-        let (response, _) = rig.http1(Kind::Web, claiming(&[(name, value)])).await;
+        let (response, _) = fixture
+            .send_http1(Kind::Web, request_with_headers(&[(name, value)]))
+            .await;
         assert_eq!(
             response.headers().contains_key("age"),
             is_hit,
@@ -123,9 +144,8 @@ async fn a_page_is_shared_only_within_its_site() {
 
 #[tokio::test]
 async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
-    let folder = tempfile::tempdir().unwrap();
-    let Pair { cert, key } =
-        Authority::new(folder.path(), "ca").issue("balancer", Wanted::default());
+    let dir = tempfile::tempdir().unwrap();
+    let Pair { cert, key } = Authority::new(dir.path(), "ca").issue("balancer", Wanted::default());
     let files = ServerFiles {
         cert,
         key,
@@ -139,17 +159,24 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
             client_auth: "",
         },
     };
-    let mut config = config();
+
+    let mut config = test_config();
     config.web.as_mut().unwrap().tls = Some(ServerTls::load(files).unwrap());
-    let (rig, _backend) = start(config, &["127.0.0.1"]).await;
+    let (fixture, _backend) = start_balancer(config, &["127.0.0.1"]).await;
+
     assert_eq!(
-        rig.http1(Kind::Web, claiming(&CLAIMS)).await.0.status(),
+        fixture
+            .send_http1(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
+            .await
+            .0
+            .status(),
         200
     );
-    let plain = claiming(&[
+
+    let plain = request_with_headers(&[
         ("x-forwarded-proto", "http"),
         ("x-forwarded-host", "shop.test"),
     ]);
-    let (response, _) = rig.http1(Kind::Web, plain).await;
+    let (response, _) = fixture.send_http1(Kind::Web, plain).await;
     assert_eq!(response.headers()["location"], "https://shop.test/");
 }

@@ -9,45 +9,54 @@ use http_body_util::BodyExt;
 use loadbalancer::Kind;
 use tokio::sync::Notify;
 
-use crate::retry::hangs_up;
+use crate::retry::start_closing_server;
 use crate::support::*;
 
+/// A target that declares its form safe to resend. A resent form is marked with `again=1`.
 const RESENDABLE: &str = "/names?quorate-resend=again";
 
-fn form(target: &str, body: &'static str) -> Request<Body> {
+fn form_request(target: &str, body: &'static str) -> Request<Body> {
     Request::post(target)
         .header("host", "balancer.test")
         .header("accept", "text/html")
         .header("content-type", "application/x-www-form-urlencoded")
-        .body(full(body))
+        .body(full_body(body))
         .unwrap()
 }
 
 /// Responds with the target and the body of each request.
-async fn mirror() -> TestBackend {
+async fn start_echo_backend() -> TestBackend {
     TestBackend::start(|request| async move {
         let uri = request.uri().clone();
         let body = request.collect().await.unwrap().to_bytes();
-        Response::new(full(format!("{uri} {}", body.escape_ascii())))
+        Response::new(full_body(format!("{uri} {}", body.escape_ascii())))
     })
     .await
 }
 
 #[tokio::test]
-async fn a_declared_form_goes_to_another_instance_with_its_marker() {
-    let (broken, _) = hangs_up().await;
-    let healthy = mirror().await;
-    let rig = Rig::start(config()).await;
-    rig.names.set("apps", [broken, healthy.addr]);
-    rig.names.set("nodes", [broken, healthy.addr]);
-    rig.until_usable(Kind::Web, 2).await;
-    rig.until_usable(Kind::Node, 2).await;
+async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
+    let (broken, _) = start_closing_server().await;
+    let healthy = start_echo_backend().await;
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("apps", [broken, healthy.addr]);
+    fixture.resolver.set("nodes", [broken, healthy.addr]);
+    fixture.wait_until_usable(Kind::Web, 2).await;
+    fixture.wait_until_usable(Kind::Node, 2).await;
 
     let mut received = Vec::new();
     for _ in 0..2 {
-        received.push(rig.http1(Kind::Web, form(RESENDABLE, "a=b")).await.1);
-        rig.http1(Kind::Node, form(RESENDABLE, "a=b")).await;
+        received.push(
+            fixture
+                .send_http1(Kind::Web, form_request(RESENDABLE, "a=b"))
+                .await
+                .1,
+        );
+        fixture
+            .send_http1(Kind::Node, form_request(RESENDABLE, "a=b"))
+            .await;
     }
+
     received.sort();
     assert_eq!(
         received,
@@ -57,7 +66,7 @@ async fn a_declared_form_goes_to_another_instance_with_its_marker() {
         ]
     );
     assert_eq!(
-        rig.pool(Kind::Node).broken,
+        fixture.pool(Kind::Node).broken,
         1,
         "a write to the store is never repeated"
     );
@@ -72,58 +81,73 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
         let resumed = Arc::clone(&resumed);
         async move {
             resumed.notified().await;
-            Response::new(full("late"))
+            Response::new(full_body("late"))
         }
     })
     .await;
     frozen.is_concurrent.store(is_concurrent, SeqCst);
-    let healthy = mirror().await;
+    let healthy = start_echo_backend().await;
 
-    let mut config = config();
+    let mut config = test_config();
     config.check.timeout = Duration::from_millis(500);
-    let rig = Rig::start(config).await;
-    healthy.ready.store(503, SeqCst);
-    rig.names.set("apps", [frozen.addr, healthy.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::start(config).await;
+    healthy.readyz_status.store(503, SeqCst);
+    fixture.resolver.set("apps", [frozen.addr, healthy.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let response = tokio::spawn(http1(rig.addr(Kind::Web), form(target, "a=b")));
-    rig.until(Kind::Web, "the form arrives", |_| frozen.count() == 1)
+    let response = tokio::spawn(send_http1(
+        fixture.addr(Kind::Web),
+        form_request(target, "a=b"),
+    ));
+    fixture
+        .wait_until(Kind::Web, "the form arrives", |_| {
+            frozen.request_count() == 1
+        })
         .await;
-    healthy.ready.store(200, SeqCst);
-    rig.until_usable(Kind::Web, 2).await;
+    healthy.readyz_status.store(200, SeqCst);
+    fixture.wait_until_usable(Kind::Web, 2).await;
 
-    frozen.ready.store(SILENT, SeqCst);
-    let failed_checks = || rig.backend(Kind::Web, frozen.addr).unwrap().checks_failed;
+    frozen.readyz_status.store(NO_RESPONSE, SeqCst);
+    let failed_checks = || {
+        fixture
+            .backend(Kind::Web, frozen.addr)
+            .unwrap()
+            .checks_failed
+    };
     let before = failed_checks();
-    rig.until(Kind::Web, "four missed checks", |_| {
-        failed_checks() >= before + 4
-    })
-    .await;
+    fixture
+        .wait_until(Kind::Web, "four missed checks", |_| {
+            failed_checks() >= before + 4
+        })
+        .await;
+
     resume.notify_one();
     response.await.unwrap().1
 }
 
 #[tokio::test]
-async fn only_a_declared_form_leaves_a_frozen_instance_and_only_a_concurrent_one() {
-    let (moved, arbitrary, single_worker) = tokio::join!(
+async fn only_resendable_forms_are_retried_and_only_if_the_frozen_instance_is_concurrent() {
+    let (resent, not_resendable, single_worker) = tokio::join!(
         response_after_freeze(RESENDABLE, true),
         response_after_freeze("/names", true),
         response_after_freeze(RESENDABLE, false),
     );
-    assert_eq!(moved, format!("{RESENDABLE}&again=1 a=b"));
-    assert_eq!([arbitrary, single_worker], ["late", "late"]);
+    assert_eq!(resent, format!("{RESENDABLE}&again=1 a=b"));
+    assert_eq!([not_resendable, single_worker], ["late", "late"]);
 }
 
 #[tokio::test]
-async fn the_error_page_resends_only_declared_forms_of_this_site() {
-    let rig = Rig::start(config()).await;
-    rig.names.set("apps", [hangs_up().await.0]);
-    rig.until_usable(Kind::Web, 1).await;
+async fn error_page_resends_only_resendable_same_site_forms() {
+    let fixture = Fixture::start(test_config()).await;
+    fixture
+        .resolver
+        .set("apps", [start_closing_server().await.0]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let (_, page) = rig
-        .http1(
+    let (_, page) = fixture
+        .send_http1(
             Kind::Web,
-            form(RESENDABLE, "name=%22%3E%3Cb%3E+%C3%B6%2B%26"),
+            form_request(RESENDABLE, "name=%22%3E%3Cb%3E+%C3%B6%2B%26"),
         )
         .await;
     assert!(
@@ -135,12 +159,16 @@ async fn the_error_page_resends_only_declared_forms_of_this_site() {
         "{page}"
     );
 
-    let mut cross_site = form(RESENDABLE, "a=b");
+    let mut cross_site = form_request(RESENDABLE, "a=b");
     cross_site
         .headers_mut()
         .insert("sec-fetch-site", "cross-site".parse().unwrap());
-    for request in [cross_site, form("/names", "a=b"), form(RESENDABLE, "a=%FF")] {
-        let (_, page) = rig.http1(Kind::Web, request).await;
+    for request in [
+        cross_site,
+        form_request("/names", "a=b"),
+        form_request(RESENDABLE, "a=%FF"),
+    ] {
+        let (_, page) = fixture.send_http1(Kind::Web, request).await;
         assert!(
             !page.contains("<form") && page.contains("reload this page"),
             "{page}"

@@ -15,158 +15,182 @@ use crate::support::*;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
-const UNKNOWN: &str = "etcdserver: request timed out, possibly due to connection lost";
+const UNKNOWN_OUTCOME: &str = "etcdserver: request timed out, possibly due to connection lost";
+
+const READY_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+const HEADERS_FRAME_TYPE: u8 = 1;
 
 /// A balancer that makes only one health check, so that only requests change the state of a
 /// backend.
-async fn unchecked(nodes: &[&TestBackend]) -> Rig {
-    unchecked_for(Duration::from_secs(30), nodes).await
+async fn start_with_single_check(nodes: &[&TestBackend]) -> Fixture {
+    start_with_ejection_time(Duration::from_secs(30), nodes).await
 }
 
-async fn unchecked_for(eject_base: Duration, nodes: &[&TestBackend]) -> Rig {
-    let mut config = config();
+/// Like [`start_with_single_check`], with this duration for the first ejection.
+async fn start_with_ejection_time(eject_base: Duration, nodes: &[&TestBackend]) -> Fixture {
+    let mut config = test_config();
     config.thresholds.eject_base = eject_base;
     config.check.interval = Duration::from_secs(3600);
-    let rig = Rig::start(config).await;
-    let addrs: Vec<_> = nodes.iter().map(|n| n.addr).collect();
-    rig.names.set("nodes", addrs.clone());
-    rig.names.set("apps", addrs);
-    rig.until_usable(Kind::Node, nodes.len()).await;
-    rig.until_usable(Kind::Web, nodes.len()).await;
-    rig
+    let fixture = Fixture::start(config).await;
+
+    let addrs: Vec<_> = nodes.iter().map(|node| node.addr).collect();
+    fixture.resolver.set("nodes", addrs.clone());
+    fixture.resolver.set("apps", addrs);
+    fixture.wait_until_usable(Kind::Node, nodes.len()).await;
+    fixture.wait_until_usable(Kind::Web, nodes.len()).await;
+    fixture
 }
 
 #[tokio::test]
-async fn a_refused_connection_costs_nothing_but_an_attempt() {
+async fn refused_connection_is_retried_on_another_backend() {
     let dead = TestBackend::echo("dead").await;
     let alive = TestBackend::echo("alive").await;
-    let rig = unchecked(&[&dead, &alive]).await;
+    let fixture = start_with_single_check(&[&dead, &alive]).await;
     dead.kill();
-    let client = rig.http2().await;
+
+    let client = fixture.connect_http2().await;
     let body = Bytes::from(vec![7u8; 1_500_000]);
     for _ in 0..4 {
         let reply = client.call(PUT, body.clone()).await;
         assert_eq!(
             (reply.status.as_str(), reply.body.len()),
-            ("0", 6 + body.len())
+            ("0", "alive:".len() + body.len())
         );
         assert!(reply.body.ends_with(&body));
     }
+
     let request = http::Request::post("/")
         .header("host", "a")
-        .body(full("form"))
+        .body(full_body("form"))
         .unwrap();
-    assert_eq!(rig.http1(Kind::Web, request).await.1, "alive:form");
-    assert_eq!((dead.count(), alive.count()), (0, 5));
-    let shown = rig.backend(Kind::Node, dead.addr).unwrap();
+    assert_eq!(fixture.send_http1(Kind::Web, request).await.1, "alive:form");
+
+    assert_eq!((dead.request_count(), alive.request_count()), (0, 5));
+    let snapshot = fixture.backend(Kind::Node, dead.addr).unwrap();
     assert_eq!(
-        (shown.requests, shown.errors, shown.retries, shown.ejections),
+        (
+            snapshot.requests,
+            snapshot.errors,
+            snapshot.retries,
+            snapshot.ejections
+        ),
         (1, 1, 1, 1)
     );
-    assert_eq!(rig.pool(Kind::Node).retries, 1);
+    assert_eq!(fixture.pool(Kind::Node).retries, 1);
 }
 
 /// A server that closes each connection once it has received a request, which leaves the outcome
 /// unknown.
-pub(crate) async fn hangs_up() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
-    hangs_up_with(None).await
+pub(crate) async fn start_closing_server() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
+    start_closing_server_with_goaway(None).await
 }
 
-/// Like [`hangs_up`], but can answer an HTTP/2 request with a GOAWAY frame first.
-pub(crate) async fn hangs_up_with(
+/// Like [`start_closing_server`], but can answer an HTTP/2 request with a GOAWAY frame first.
+pub(crate) async fn start_closing_server_with_goaway(
     go_away: Option<&'static [u8]>,
 ) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let requests = Arc::new(AtomicUsize::new(0));
+
     let counter = Arc::clone(&requests);
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let counter = Arc::clone(&counter);
-            tokio::spawn(async move {
-                let mut head = [0u8; 4];
-                stream.read_exact(&mut head).await.unwrap();
-                if head != *b"PRI " {
-                    let ready =
-                        b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-                    let mut rest = vec![0; 10_000];
-                    let n = stream.read(&mut rest).await.unwrap();
-                    if rest[..n].starts_with(b"/readyz") {
-                        stream.write_all(ready).await.unwrap();
-                    } else {
-                        counter.fetch_add(1, SeqCst);
-                    }
-                    return;
-                }
-                let mut preface = [0u8; 20];
-                stream.read_exact(&mut preface).await.unwrap();
-                // An empty SETTINGS frame, then wait for the client's HEADERS.
-                stream
-                    .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
-                    .await
-                    .unwrap();
-                loop {
-                    let mut frame = [0u8; 9];
-                    stream.read_exact(&mut frame).await.unwrap();
-                    let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
-                    let mut payload = vec![0; len];
-                    stream.read_exact(&mut payload).await.unwrap();
-                    if frame[3] == 1 {
-                        if !payload.windows(6).any(|w| w == b"Status") {
-                            counter.fetch_add(1, SeqCst);
-                        }
-                        if let Some(go_away) = go_away {
-                            stream.write_all(go_away).await.unwrap();
-                            // Closing with unread input would reset the connection.
-                            let _ = stream.read_to_end(&mut Vec::new()).await;
-                        }
-                        return;
-                    }
-                }
-            });
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(close_after_request(stream, Arc::clone(&counter), go_away));
         }
     });
     (addr, requests)
 }
 
-async fn with_one_that_hangs_up() -> (Rig, Arc<AtomicUsize>, TestBackend) {
-    let (addr, requests) = hangs_up().await;
+/// Reads and counts one request, and closes the connection. Only health checks get a response.
+async fn close_after_request(
+    mut stream: TcpStream,
+    counter: Arc<AtomicUsize>,
+    go_away: Option<&'static [u8]>,
+) {
+    let mut head = [0u8; 4];
+    stream.read_exact(&mut head).await.unwrap();
+    let is_http1 = head != *b"PRI ";
+    if is_http1 {
+        let mut rest = vec![0; 10_000];
+        let len = stream.read(&mut rest).await.unwrap();
+        if rest[..len].starts_with(b"/readyz") {
+            stream.write_all(READY_RESPONSE).await.unwrap();
+        } else {
+            counter.fetch_add(1, SeqCst);
+        }
+        return;
+    }
+
+    let mut preface = [0u8; 20];
+    stream.read_exact(&mut preface).await.unwrap();
+    stream.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
+
+    let headers = loop {
+        let mut frame = [0u8; 9];
+        stream.read_exact(&mut frame).await.unwrap();
+        let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
+        let mut payload = vec![0; len];
+        stream.read_exact(&mut payload).await.unwrap();
+        if frame[3] == HEADERS_FRAME_TYPE {
+            break payload;
+        }
+    };
+    if !headers.windows(6).any(|window| window == b"Status") {
+        counter.fetch_add(1, SeqCst);
+    }
+
+    if let Some(go_away) = go_away {
+        stream.write_all(go_away).await.unwrap();
+        // Closing with unread input would reset the connection.
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    }
+}
+
+/// Returns a balancer, the request count of its closing backend, and its healthy backend.
+async fn start_with_closing_and_healthy_backend() -> (Fixture, Arc<AtomicUsize>, TestBackend) {
+    let (addr, requests) = start_closing_server().await;
     let good = TestBackend::echo("good").await;
-    let mut config = config();
+
+    let mut config = test_config();
     config.thresholds.eject_after = 1000;
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [addr, good.addr]);
-    rig.names.set("apps", [addr, good.addr]);
-    rig.until_usable(Kind::Node, 2).await;
-    rig.until_usable(Kind::Web, 2).await;
-    (rig, requests, good)
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [addr, good.addr]);
+    fixture.resolver.set("apps", [addr, good.addr]);
+    fixture.wait_until_usable(Kind::Node, 2).await;
+    fixture.wait_until_usable(Kind::Web, 2).await;
+    (fixture, requests, good)
 }
 
 #[tokio::test]
 async fn a_write_whose_connection_broke_is_not_sent_twice() {
-    let (rig, broken, good) = with_one_that_hangs_up().await;
-    let client = rig.http2().await;
+    let (fixture, broken, good) = start_with_closing_and_healthy_backend().await;
+    let client = fixture.connect_http2().await;
+
     let mut unknown = 0;
     for _ in 0..10 {
         let reply = client.call(PUT, "x").await;
         match reply.status.as_str() {
             "0" => {}
             "14" => {
-                assert_eq!(reply.message, UNKNOWN);
+                assert_eq!(reply.message, UNKNOWN_OUTCOME);
                 unknown += 1;
             }
             other => panic!("{other}"),
         }
     }
-    assert_eq!((unknown, good.count()), (5, 5));
-    assert_eq!(rig.pool(Kind::Node).broken, 5);
+
+    assert_eq!((unknown, good.request_count()), (5, 5));
+    assert_eq!(fixture.pool(Kind::Node).broken, 5);
     assert!(broken.load(SeqCst) > 0);
 }
 
 #[tokio::test]
-async fn a_read_whose_connection_broke_goes_to_the_next() {
-    let (rig, broken, good) = with_one_that_hangs_up().await;
-    let client = rig.http2().await;
+async fn read_on_a_broken_connection_is_retried_on_another_backend() {
+    let (fixture, broken, good) = start_with_closing_and_healthy_backend().await;
+    let client = fixture.connect_http2().await;
+
     for _ in 0..10 {
         let reply = client.call(RANGE, "key").await;
         assert_eq!(
@@ -174,16 +198,21 @@ async fn a_read_whose_connection_broke_goes_to_the_next() {
             ("0", &b"good:key"[..])
         );
     }
-    assert_eq!(good.count(), 10);
+    assert_eq!(good.request_count(), 10);
     assert!(broken.load(SeqCst) > 0);
+
     for _ in 0..4 {
-        assert_eq!(rig.http1(Kind::Web, get("/")).await.1, "good:");
+        assert_eq!(
+            fixture.send_http1(Kind::Web, get_request("/")).await.1,
+            "good:"
+        );
     }
 }
 
 #[tokio::test]
 async fn http_clients_are_told_that_the_outcome_is_unknown() {
-    let (rig, _, good) = with_one_that_hangs_up().await;
+    let (fixture, _, good) = start_with_closing_and_healthy_backend().await;
+
     let mut statuses = Vec::new();
     for accept in [
         "text/html",
@@ -194,9 +223,9 @@ async fn http_clients_are_told_that_the_outcome_is_unknown() {
         let request = http::Request::post("/")
             .header("host", "a")
             .header("accept", accept)
-            .body(full("form"))
+            .body(full_body("form"))
             .unwrap();
-        let (response, body) = rig.http1(Kind::Web, request).await;
+        let (response, body) = fixture.send_http1(Kind::Web, request).await;
         statuses.push(response.status().as_u16());
         if response.status() == 502 {
             assert_eq!(
@@ -207,14 +236,15 @@ async fn http_clients_are_told_that_the_outcome_is_unknown() {
             assert!(body.contains("may have been executed"), "{body}");
         }
     }
+
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 200, 502, 502]);
-    assert_eq!(good.count(), 2);
+    assert_eq!(good.request_count(), 2);
 }
 
 /// The node refuses streams, as it does when it is overloaded or shutting down.
 #[tokio::test]
-async fn a_refused_stream_goes_to_the_next_with_its_body() {
+async fn refused_stream_is_retried_with_its_body() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let refused = Arc::new(AtomicUsize::new(0));
@@ -223,9 +253,10 @@ async fn a_refused_stream_goes_to_the_next_with_its_body() {
         while let Ok((mut stream, _)) = listener.accept().await {
             let counter = Arc::clone(&counter);
             tokio::spawn(async move {
-                if answered_check(&mut stream).await {
+                if try_serve_health_check(&mut stream).await {
                     return;
                 }
+
                 let mut connection = h2::server::handshake(stream).await.unwrap();
                 while let Some(Ok((request, mut respond))) = connection.accept().await {
                     if request.uri().path() == PUT {
@@ -240,23 +271,26 @@ async fn a_refused_stream_goes_to_the_next_with_its_body() {
             });
         }
     });
+
     let good = TestBackend::echo("good").await;
-    let rig = Rig::start(config()).await;
-    rig.names.set("nodes", [addr, good.addr]);
-    rig.until_usable(Kind::Node, 2).await;
-    let client = rig.http2().await;
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [addr, good.addr]);
+    fixture.wait_until_usable(Kind::Node, 2).await;
+
+    let client = fixture.connect_http2().await;
     let body = Bytes::from(vec![3u8; 200_000]);
     for _ in 0..6 {
         let reply = client.call(PUT, body.clone()).await;
         assert_eq!(
             (reply.status.as_str(), reply.body.len()),
-            ("0", 5 + body.len()),
+            ("0", "good:".len() + body.len()),
             "{reply:?}"
         );
     }
-    assert_eq!((refused.load(SeqCst), good.count()), (3, 6));
+
+    assert_eq!((refused.load(SeqCst), good.request_count()), (3, 6));
     assert_eq!(
-        rig.backend(Kind::Node, addr).unwrap().errors,
+        fixture.backend(Kind::Node, addr).unwrap().errors,
         0,
         "refusing a stream is not a fault"
     );
@@ -264,14 +298,17 @@ async fn a_refused_stream_goes_to_the_next_with_its_body() {
 
 #[tokio::test]
 async fn without_backends_requests_are_reported_as_not_executed() {
-    let rig = Rig::start(config()).await;
-    let check = async |text: &str| {
-        let reply = rig.http2().await.call(PUT, "x").await;
+    let fixture = Fixture::start(test_config()).await;
+    let assert_not_executed = async |text: &str| {
+        let reply = fixture.connect_http2().await.call(PUT, "x").await;
         assert_eq!(
             (reply.status.as_str(), reply.message.as_str()),
             ("14", text)
         );
-        let (response, body) = rig.http1(Kind::Node, get("/v1/kv/a")).await;
+
+        let (response, body) = fixture
+            .send_http1(Kind::Node, get_request("/v1/kv/a"))
+            .await;
         assert_eq!(response.status(), 503);
         let json: serde_json::Value = serde_json::from_str(&body).unwrap();
         assert_eq!(
@@ -279,124 +316,159 @@ async fn without_backends_requests_are_reported_as_not_executed() {
             (&14.into(), &"not_executed".into(), &text.into())
         );
     };
+
     let text = "no storage node could take the request: it was not executed";
-    check(text).await;
-    rig.names.set("nodes", unused_addresses());
-    rig.until(Kind::Node, "down", |pool| {
-        pool.backends.len() == 2 && pool.backends.iter().all(|b| b.state == State::Down)
-    })
-    .await;
-    check(text).await;
+    assert_not_executed(text).await;
+
+    fixture.resolver.set("nodes", unused_addresses());
+    fixture
+        .wait_until(Kind::Node, "down", |pool| {
+            pool.backends.len() == 2
+                && pool
+                    .backends
+                    .iter()
+                    .all(|backend| backend.state == State::Down)
+        })
+        .await;
+    assert_not_executed(text).await;
     assert!(
-        rig.pool(Kind::Node).all_down_picks > 0,
+        fixture.pool(Kind::Node).all_down_picks > 0,
         "backends that are down are tried as well"
     );
 }
 
 #[tokio::test]
 async fn a_failing_backend_is_ejected_and_comes_back() {
-    let sick = Arc::new(AtomicBool::new(true));
-    let state = Arc::clone(&sick);
+    let is_failing = Arc::new(AtomicBool::new(true));
+    let should_fail = Arc::clone(&is_failing);
     let bad = TestBackend::start(move |_| {
-        let status = if state.load(SeqCst) { 500 } else { 200 };
+        let status = if should_fail.load(SeqCst) { 500 } else { 200 };
         async move {
             Response::builder()
                 .status(status)
-                .body(full("bad"))
+                .body(full_body("bad"))
                 .unwrap()
         }
     })
     .await;
     let good = TestBackend::echo("good").await;
-    let mut config = config();
+
+    let mut config = test_config();
     config.check.interval = Duration::from_secs(3600);
     config.thresholds.eject_base = Duration::from_secs(30);
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [bad.addr, good.addr]);
-    rig.until_usable(Kind::Web, 2).await;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("apps", [bad.addr, good.addr]);
+    fixture.wait_until_usable(Kind::Web, 2).await;
+
     // Each backend gets five of ten requests. The app's own response is passed on.
     for _ in 0..10 {
-        rig.http1(Kind::Web, get("/")).await;
+        fixture.send_http1(Kind::Web, get_request("/")).await;
     }
-    assert_eq!((bad.count(), good.count()), (5, 5));
+    assert_eq!((bad.request_count(), good.request_count()), (5, 5));
     assert_eq!(
-        rig.backend(Kind::Web, bad.addr).unwrap().state,
+        fixture.backend(Kind::Web, bad.addr).unwrap().state,
         State::Ejected
     );
+
     for _ in 0..4 {
-        assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
+        assert_eq!(
+            fixture
+                .send_http1(Kind::Web, get_request("/"))
+                .await
+                .0
+                .status(),
+            200
+        );
     }
-    assert_eq!((bad.count(), good.count()), (5, 9));
+    assert_eq!((bad.request_count(), good.request_count()), (5, 9));
+
     // Without another backend, the ejected one is tried anyway, and its successful response ends
     // the ejection.
-    sick.store(false, SeqCst);
+    is_failing.store(false, SeqCst);
     good.kill();
-    assert_eq!(rig.http1(Kind::Web, get("/")).await.1, "bad");
-    assert_eq!(rig.backend(Kind::Web, bad.addr).unwrap().state, State::Up);
+    assert_eq!(
+        fixture.send_http1(Kind::Web, get_request("/")).await.1,
+        "bad"
+    );
+    assert_eq!(
+        fixture.backend(Kind::Web, bad.addr).unwrap().state,
+        State::Up
+    );
 }
 
 #[tokio::test]
-async fn an_ejection_ends_after_its_time() {
+async fn ejected_backend_becomes_half_open_after_the_ejection_time() {
     let node = TestBackend::echo("a").await;
-    let rig = unchecked_for(Duration::from_millis(50), &[&node]).await;
+    let fixture = start_with_ejection_time(Duration::from_millis(50), &[&node]).await;
     let addr = node.addr;
+
     node.kill();
-    rig.http2().await.call(PUT, "x").await;
-    assert_eq!(rig.backend(Kind::Node, addr).unwrap().ejections, 1);
-    rig.until(Kind::Node, "one request at a time", |pool| {
-        pool.usable == 1 && pool.backends[0].state == State::HalfOpen
-    })
-    .await;
+    fixture.connect_http2().await.call(PUT, "x").await;
+    assert_eq!(fixture.backend(Kind::Node, addr).unwrap().ejections, 1);
+
+    fixture
+        .wait_until(Kind::Node, "one request at a time", |pool| {
+            pool.usable == 1 && pool.backends[0].state == State::HalfOpen
+        })
+        .await;
 }
 
 #[tokio::test]
-async fn checks_take_a_backend_out_and_bring_it_back() {
+async fn health_checks_mark_a_backend_down_and_up() {
     let a = TestBackend::echo("a").await;
     let b = TestBackend::echo("b").await;
-    let rig = Rig::nodes(&[&a, &b]).await;
-    a.ready.store(503, SeqCst);
-    rig.until_usable(Kind::Node, 1).await;
-    let shown = rig.backend(Kind::Node, a.addr).unwrap();
-    assert_eq!(shown.state, State::Down);
+    let fixture = Fixture::with_nodes(&[&a, &b]).await;
+
+    a.readyz_status.store(503, SeqCst);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+    let snapshot = fixture.backend(Kind::Node, a.addr).unwrap();
+    assert_eq!(snapshot.state, State::Down);
     assert_eq!(
-        shown.last_check.unwrap().text,
+        snapshot.last_check.unwrap().text,
         "/readyz 503: [-] leader: none"
     );
-    let client = rig.http2().await;
+
+    let client = fixture.connect_http2().await;
     for _ in 0..10 {
         assert_eq!(client.call(PUT, "x").await.body, "b:x");
     }
-    a.ready.store(200, SeqCst);
-    rig.until_usable(Kind::Node, 2).await;
+
+    a.readyz_status.store(200, SeqCst);
+    fixture.wait_until_usable(Kind::Node, 2).await;
     for _ in 0..10 {
         client.call(PUT, "x").await;
     }
-    assert_eq!((a.count(), b.count()), (5, 15));
+    assert_eq!((a.request_count(), b.request_count()), (5, 15));
 }
 
 /// If there is no leader, clients get the error message of the nodes.
 #[tokio::test]
 async fn nodes_are_tried_even_if_none_is_ready() {
     let node = TestBackend::start(|_| async {
-        let end = [
+        let status_headers = [
             ("grpc-status", "14"),
             ("grpc-message", "etcdserver: no leader"),
         ];
-        let mut response = Response::new(full(""));
-        for (name, value) in end {
+        let mut response = Response::new(full_body(""));
+        for (name, value) in status_headers {
             response.headers_mut().insert(name, value.parse().unwrap());
         }
         response
     })
     .await;
-    node.ready.store(503, SeqCst);
-    let rig = Rig::start(config()).await;
-    rig.names.set("nodes", [node.addr]);
-    rig.until(Kind::Node, "down", |pool| {
-        pool.backends.iter().any(|b| b.state == State::Down)
-    })
-    .await;
-    let reply = rig.http2().await.call(PUT, "x").await;
+    node.readyz_status.store(503, SeqCst);
+
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [node.addr]);
+    fixture
+        .wait_until(Kind::Node, "down", |pool| {
+            pool.backends
+                .iter()
+                .any(|backend| backend.state == State::Down)
+        })
+        .await;
+
+    let reply = fixture.connect_http2().await.call(PUT, "x").await;
     assert_eq!(
         (reply.status.as_str(), reply.message.as_str()),
         ("14", "etcdserver: no leader")
@@ -414,21 +486,30 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
         )
     })
     .await;
-    let rig = unchecked(&[&node]).await;
-    let (mut send, receive) = futures::channel::mpsc::channel(1);
-    let request = grpc(
+    let fixture = start_with_single_check(&[&node]).await;
+
+    let (mut sender, receiver) = futures::channel::mpsc::channel(1);
+    let request = grpc_request(
         "/etcdserverpb.Watch/Watch",
-        http_body_util::StreamBody::new(receive).boxed_unsync(),
+        http_body_util::StreamBody::new(receiver).boxed_unsync(),
     );
-    let mut body = rig.http2().await.send(request).await.unwrap().into_body();
-    send.try_send(Ok(http_body::Frame::data(Bytes::from_static(b"event"))))
+    let mut body = fixture
+        .connect_http2()
+        .await
+        .send(request)
+        .await
+        .unwrap()
+        .into_body();
+    sender
+        .try_send(Ok(http_body::Frame::data(Bytes::from_static(b"event"))))
         .unwrap();
     assert_eq!(
         body.frame().await.unwrap().unwrap().into_data().unwrap(),
         "event"
     );
+
     node.kill();
-    let end = body
+    let response_trailers = body
         .frame()
         .await
         .unwrap()
@@ -436,37 +517,43 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
         .into_trailers()
         .unwrap();
     assert_eq!(
-        (&end["grpc-status"], &end["grpc-message"]),
-        (&"14".parse().unwrap(), &UNKNOWN.parse().unwrap())
+        (
+            &response_trailers["grpc-status"],
+            &response_trailers["grpc-message"]
+        ),
+        (&"14".parse().unwrap(), &UNKNOWN_OUTCOME.parse().unwrap())
     );
 }
 
 /// A request is not retried after a timeout: status 504 tells the client that the outcome is
 /// unknown.
 #[tokio::test]
-async fn no_answer_in_time() {
+async fn response_timeout_returns_504_without_a_retry() {
     let app = TestBackend::start(|_| std::future::pending()).await;
-    let mut config = config();
+    let mut config = test_config();
     config.limits.response_timeout = RESPONSE_TIMEOUT;
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [app.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("apps", [app.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
+
     let request = http::Request::post("/")
         .header("host", "a")
-        .body(full("x"))
+        .body(full_body("x"))
         .unwrap();
-    let (response, body) = rig.time_out(&app, request).await;
+    let (response, body) = fixture.send_and_time_out(&app, request).await;
+
     assert_eq!(response.status(), 504);
     assert!(body.contains("\"unknown\""), "{body}");
-    assert_eq!(app.count(), 1);
+    assert_eq!(app.request_count(), 1);
 }
 
 /// A stopped node (SIGSTOP) keeps its connections but answers nothing, not even pings.
-pub(crate) async fn node_that_can_freeze()
+pub(crate) async fn start_freezable_node()
 -> (std::net::SocketAddr, tokio::sync::watch::Sender<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (freeze, frozen) = tokio::sync::watch::channel(false);
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let frozen = frozen.clone();
@@ -474,17 +561,13 @@ pub(crate) async fn node_that_can_freeze()
                 let mut head = [0u8; 3];
                 while stream.peek(&mut head).await.unwrap() < 3 {}
                 if head == *b"GET" && !*frozen.borrow() {
-                    let ready =
-                        b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-                    stream.write_all(ready).await.unwrap();
+                    stream.write_all(READY_RESPONSE).await.unwrap();
                     return;
                 }
+
                 if !*frozen.borrow() {
-                    // An empty SETTINGS frame. Without it, the balancer would not send any request.
-                    stream
-                        .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
-                        .await
-                        .unwrap();
+                    // Without this, the balancer would not send any request.
+                    stream.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
                 }
                 std::future::pending::<()>().await;
             });
@@ -494,28 +577,38 @@ pub(crate) async fn node_that_can_freeze()
 }
 
 #[tokio::test]
-async fn a_frozen_node_loses_its_requests_to_the_others() {
-    let (addr, freeze) = node_that_can_freeze().await;
+async fn reads_on_a_frozen_node_are_retried_on_another() {
+    let (addr, freeze) = start_freezable_node().await;
     let good = TestBackend::echo("good").await;
-    let mut config = config();
+    let mut config = test_config();
     config.check.timeout = Duration::from_millis(500);
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [addr, good.addr]);
-    rig.until_usable(Kind::Node, 2).await;
-    let client = rig.http2().await;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [addr, good.addr]);
+    fixture.wait_until_usable(Kind::Node, 2).await;
+
+    let client = fixture.connect_http2().await;
     let calls = [RANGE, RANGE, PUT, PUT].map(|path| {
         let client = client.clone();
         tokio::spawn(async move { client.call(path, "key").await })
     });
-    rig.until(Kind::Node, "two calls are stuck", |pool| {
-        good.count() == 2 && pool.backends.iter().map(|b| b.in_flight).sum::<usize>() == 2
-    })
-    .await;
+    fixture
+        .wait_until(Kind::Node, "two calls are stuck", |pool| {
+            good.request_count() == 2
+                && pool
+                    .backends
+                    .iter()
+                    .map(|backend| backend.in_flight)
+                    .sum::<usize>()
+                    == 2
+        })
+        .await;
+
     freeze.send(true).unwrap();
     let mut statuses = Vec::new();
     for call in calls {
         statuses.push(call.await.unwrap().status);
     }
+
     assert_eq!(
         statuses[..2],
         ["0", "0"],
@@ -525,34 +618,36 @@ async fn a_frozen_node_loses_its_requests_to_the_others() {
     writes.sort();
     assert!(writes.iter().all(|status| status == "0" || status == "14"));
     assert_eq!(
-        good.count() + writes.iter().filter(|s| *s == "14").count(),
+        good.request_count() + writes.iter().filter(|status| *status == "14").count(),
         4
     );
 }
 
 #[tokio::test]
-async fn a_request_does_not_go_in_circles() {
-    let one = Rig::start(config()).await;
-    let other = Rig::start(config()).await;
-    one.names.set("apps", [other.addr(Kind::Web)]);
-    other.names.set("apps", [one.addr(Kind::Web)]);
-    for rig in [&one, &other] {
-        rig.until(Kind::Web, "known", |pool| pool.backends.len() == 1)
+async fn forwarding_loop_returns_508() {
+    let first = Fixture::start(test_config()).await;
+    let second = Fixture::start(test_config()).await;
+    first.resolver.set("apps", [second.addr(Kind::Web)]);
+    second.resolver.set("apps", [first.addr(Kind::Web)]);
+    for fixture in [&first, &second] {
+        fixture
+            .wait_until(Kind::Web, "known", |pool| pool.backends.len() == 1)
             .await;
     }
-    let (response, body) = one.http1(Kind::Web, get("/")).await;
+
+    let (response, body) = first.send_http1(Kind::Web, get_request("/")).await;
     assert_eq!(response.status(), 508, "{body}");
 }
 
 /// Responds to a health check, which uses HTTP/1. Returns whether this was one.
-pub(crate) async fn answered_check(stream: &mut TcpStream) -> bool {
+pub(crate) async fn try_serve_health_check(stream: &mut TcpStream) -> bool {
     let mut start = [0u8; 3];
     while stream.peek(&mut start).await.unwrap() < 3 {}
     if start == *b"PRI" {
         return false;
     }
-    let ready = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-    stream.write_all(ready).await.unwrap();
+
+    stream.write_all(READY_RESPONSE).await.unwrap();
     true
 }
 
@@ -565,35 +660,41 @@ async fn a_connection_that_takes_no_more_requests_is_replaced() {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
-                if answered_check(&mut stream).await {
+                if try_serve_health_check(&mut stream).await {
                     return;
                 }
+
                 let mut connection = h2::server::handshake(stream).await.unwrap();
-                let mut held = Vec::new();
+                let mut open_streams = Vec::new();
                 while let Some(Ok((request, mut respond))) = connection.accept().await {
                     if request.uri().path() != PUT {
                         respond.send_reset(h2::Reason::REFUSED_STREAM);
                         continue;
                     }
-                    held.push(respond.send_response(Response::new(()), false).unwrap());
+                    open_streams.push(respond.send_response(Response::new(()), false).unwrap());
                     connection.graceful_shutdown();
                 }
             });
         }
     });
-    let mut config = config();
+
+    let mut config = test_config();
     config.limits.http2_connections = 1;
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [addr]);
-    rig.until_usable(Kind::Node, 1).await;
-    let client = rig.http2().await;
-    let mut held = Vec::new();
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+
+    let client = fixture.connect_http2().await;
+    let mut open_streams = Vec::new();
     for _ in 0..10 {
-        let response = client.send(grpc(PUT, full("x"))).await.unwrap();
+        let response = client
+            .send(grpc_request(PUT, full_body("x")))
+            .await
+            .unwrap();
         assert!(
             !response.headers().contains_key("grpc-status"),
             "{response:?}"
         );
-        held.push(response);
+        open_streams.push(response);
     }
 }

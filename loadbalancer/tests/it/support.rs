@@ -29,11 +29,11 @@ type Handler = Arc<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body
 /// Timeout for everything that a test waits for.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).boxed_unsync()
 }
 
-pub(crate) fn trailers(status: &'static str) -> HeaderMap {
+pub(crate) fn grpc_trailers(status: &'static str) -> HeaderMap {
     HeaderMap::from_iter([(
         http::HeaderName::from_static("grpc-status"),
         status.parse().unwrap(),
@@ -44,7 +44,7 @@ pub(crate) fn trailers(status: &'static str) -> HeaderMap {
 pub(crate) fn grpc_ok(data: impl Into<Bytes>) -> Response<Body> {
     let frames = [
         Ok(Frame::data(data.into())),
-        Ok(Frame::trailers(trailers("0"))),
+        Ok(Frame::trailers(grpc_trailers("0"))),
     ];
     let body = StreamBody::new(futures::stream::iter(frames)).boxed_unsync();
     Response::builder()
@@ -54,7 +54,7 @@ pub(crate) fn grpc_ok(data: impl Into<Bytes>) -> Response<Body> {
 }
 
 /// A message with gRPC's length prefix.
-pub(crate) fn framed(message: &impl prost::Message) -> Bytes {
+pub(crate) fn grpc_frame(message: &impl prost::Message) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(0);
     out.put_u32(u32::try_from(message.encoded_len()).unwrap());
@@ -63,12 +63,12 @@ pub(crate) fn framed(message: &impl prost::Message) -> Bytes {
 }
 
 /// In place of a status: no response.
-pub(crate) const SILENT: u16 = 0;
+pub(crate) const NO_RESPONSE: u16 = 0;
 
-/// A server behind the balancer. Requests for /readyz are answered with `ready` and not counted.
+/// A server behind the balancer. Requests for /readyz get `readyz_status`, and are not counted.
 pub(crate) struct TestBackend {
     pub(crate) addr: SocketAddr,
-    pub(crate) ready: Arc<AtomicU16>,
+    pub(crate) readyz_status: Arc<AtomicU16>,
     /// Whether /readyz declares that slow requests never delay it.
     pub(crate) is_concurrent: Arc<AtomicBool>,
     pub(crate) requests: Arc<AtomicUsize>,
@@ -84,18 +84,19 @@ impl TestBackend {
         let listener = TcpListener::bind((unique_loopback(), 0)).await.unwrap();
         let backend = TestBackend {
             addr: listener.local_addr().unwrap(),
-            ready: Arc::new(AtomicU16::new(200)),
+            readyz_status: Arc::new(AtomicU16::new(200)),
             is_concurrent: Arc::default(),
             requests: Arc::default(),
             stop: CancellationToken::new(),
         };
-        let ready = Arc::clone(&backend.ready);
+
+        let readyz_status = Arc::clone(&backend.readyz_status);
         let is_concurrent = Arc::clone(&backend.is_concurrent);
         let requests = Arc::clone(&backend.requests);
         let handler: Handler = Arc::new(move |request| {
             if request.uri().path() == "/readyz" {
-                let status = match ready.load(SeqCst) {
-                    SILENT => return Box::pin(std::future::pending()),
+                let status = match readyz_status.load(SeqCst) {
+                    NO_RESPONSE => return Box::pin(std::future::pending()),
                     status => StatusCode::from_u16(status).unwrap(),
                 };
                 let concurrent = u16::from(is_concurrent.load(SeqCst));
@@ -103,49 +104,57 @@ impl TestBackend {
                     Response::builder()
                         .status(status)
                         .header("quorate-concurrent", concurrent)
-                        .body(full("[-] leader: none\n"))
+                        .body(full_body("[-] leader: none\n"))
                         .unwrap()
                 });
             }
+
             if request.uri().path() != "/etcdserverpb.Cluster/MemberList" {
                 requests.fetch_add(1, SeqCst);
             }
             Box::pin(handler(request))
         });
-        tokio::spawn(backend.stop.clone().run_until_cancelled_owned(accept(
-            listener,
-            handler,
-            backend.stop.clone(),
-        )));
+
+        tokio::spawn(
+            backend
+                .stop
+                .clone()
+                .run_until_cancelled_owned(accept_connections(
+                    listener,
+                    handler,
+                    backend.stop.clone(),
+                )),
+        );
         backend
     }
 
     /// Answers every request with its own name and the request body.
     pub(crate) async fn echo(name: &'static str) -> TestBackend {
         Self::start(move |request| async move {
-            let grpc = request
+            let is_grpc = request
                 .headers()
                 .get("content-type")
-                .is_some_and(|v| v == "application/grpc");
+                .is_some_and(|value| value == "application/grpc");
             let body = request
                 .into_body()
                 .collect()
                 .await
-                .map(|b| b.to_bytes())
+                .map(|collected| collected.to_bytes())
                 .unwrap_or_default();
-            let mut answer = BytesMut::from(name);
-            answer.put_u8(b':');
-            answer.put(body);
-            if grpc {
-                grpc_ok(answer)
+
+            let mut response_body = BytesMut::from(name);
+            response_body.put_u8(b':');
+            response_body.put(body);
+            if is_grpc {
+                grpc_ok(response_body)
             } else {
-                Response::new(full(answer))
+                Response::new(full_body(response_body))
             }
         })
         .await
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub(crate) fn request_count(&self) -> usize {
         self.requests.load(SeqCst)
     }
 
@@ -161,16 +170,18 @@ impl Drop for TestBackend {
     }
 }
 
-async fn accept(listener: TcpListener, handler: Handler, stop: CancellationToken) {
+async fn accept_connections(listener: TcpListener, handler: Handler, stop: CancellationToken) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             return;
         };
+
         let handler = Arc::clone(&handler);
         let service = hyper::service::service_fn(move |request| {
             let response = handler(request);
             async move { Ok::<_, Infallible>(response.await) }
         });
+
         let serve = async move {
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             let _ = builder
@@ -207,11 +218,11 @@ pub(crate) fn unused_addresses() -> [SocketAddr; 2] {
     [1, 2].map(|port| (unique_loopback(), port).into())
 }
 
-/// Names that a test can change at any time.
+/// Resolves host names that a test can change at any time.
 #[derive(Clone, Default)]
-pub(crate) struct Names(Arc<Mutex<HashMap<String, Vec<SocketAddr>>>>);
+pub(crate) struct FakeResolver(Arc<Mutex<HashMap<String, Vec<SocketAddr>>>>);
 
-impl Names {
+impl FakeResolver {
     pub(crate) fn set(&self, name: &str, addrs: impl IntoIterator<Item = SocketAddr>) {
         self.0
             .lock()
@@ -219,12 +230,12 @@ impl Names {
             .insert(name.into(), addrs.into_iter().collect());
     }
 
-    pub(crate) fn forget(&self, name: &str) {
+    pub(crate) fn remove(&self, name: &str) {
         self.0.lock().unwrap().remove(name);
     }
 }
 
-impl Resolve for Names {
+impl Resolve for FakeResolver {
     fn resolve<'a>(
         &'a self,
         host: &'a str,
@@ -233,26 +244,29 @@ impl Resolve for Names {
         if let Ok(ip) = host.parse() {
             return Box::pin(async move { Ok(vec![SocketAddr::new(ip, port)]) });
         }
+
         let found = self.0.lock().unwrap().get(host).cloned();
         Box::pin(async move { found.ok_or_else(|| io::ErrorKind::NotFound.into()) })
     }
 }
 
-pub(crate) fn config() -> Config {
-    let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
+/// A configuration with short intervals. Its seeds are the host names `nodes` and `apps`.
+pub(crate) fn test_config() -> Config {
+    let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
     let pool = |flag, name: &str| PoolConfig {
         flag,
-        listen: any,
+        listen: any_port,
         seeds: vec![Seed::parse(name, 1).unwrap()],
         service: None,
         has_routes: false,
         tls: None,
         files: Vec::new(),
     };
+
     Config {
         nodes: Some(pool("--listen-client", "nodes")),
         web: Some(pool("--listen-http", "apps")),
-        stats: any,
+        stats: any_port,
         redirect: None,
         discovery_interval: Duration::from_millis(20),
         drain_timeout: TIMEOUT,
@@ -278,34 +292,38 @@ pub(crate) fn config() -> Config {
 }
 
 /// A running balancer.
-pub(crate) struct Rig {
+pub(crate) struct Fixture {
     pub(crate) balancer: Balancer,
-    pub(crate) names: Names,
+    pub(crate) resolver: FakeResolver,
 }
 
-impl Rig {
+impl Fixture {
     /// Starts a balancer for these nodes and waits until they are up.
-    pub(crate) async fn nodes(nodes: &[&TestBackend]) -> Rig {
-        let rig = Self::start(config()).await;
-        rig.names.set("nodes", nodes.iter().map(|n| n.addr));
-        rig.until_usable(Kind::Node, nodes.len()).await;
-        rig
+    pub(crate) async fn with_nodes(nodes: &[&TestBackend]) -> Fixture {
+        let fixture = Self::start(test_config()).await;
+        fixture
+            .resolver
+            .set("nodes", nodes.iter().map(|backend| backend.addr));
+        fixture.wait_until_usable(Kind::Node, nodes.len()).await;
+        fixture
     }
 
     /// Starts a balancer for these web apps and waits until they are up.
-    pub(crate) async fn apps(apps: &[&TestBackend]) -> Rig {
-        let rig = Self::start(config()).await;
-        rig.names.set("apps", apps.iter().map(|n| n.addr));
-        rig.until_usable(Kind::Web, apps.len()).await;
-        rig
+    pub(crate) async fn with_apps(apps: &[&TestBackend]) -> Fixture {
+        let fixture = Self::start(test_config()).await;
+        fixture
+            .resolver
+            .set("apps", apps.iter().map(|backend| backend.addr));
+        fixture.wait_until_usable(Kind::Web, apps.len()).await;
+        fixture
     }
 
-    pub(crate) async fn start(config: Config) -> Rig {
-        let names = Names::default();
-        let balancer = Balancer::start(config, Arc::new(names.clone()))
+    pub(crate) async fn start(config: Config) -> Fixture {
+        let resolver = FakeResolver::default();
+        let balancer = Balancer::start(config, Arc::new(resolver.clone()))
             .await
             .unwrap();
-        Rig { balancer, names }
+        Fixture { balancer, resolver }
     }
 
     pub(crate) fn addr(&self, kind: Kind) -> SocketAddr {
@@ -318,7 +336,7 @@ impl Rig {
             .snapshot()
             .pools
             .into_iter()
-            .find(|p| p.kind == kind)
+            .find(|pool| pool.kind == kind)
             .unwrap()
     }
 
@@ -327,72 +345,83 @@ impl Rig {
         self.pool(kind)
             .backends
             .into_iter()
-            .find(|b| b.address == addr)
+            .find(|backend| backend.address == addr)
     }
 
     /// Waits until the pool meets a condition.
-    pub(crate) async fn until(
+    pub(crate) async fn wait_until(
         &self,
         kind: Kind,
-        what: &str,
-        wanted: impl Fn(&PoolSnapshot) -> bool,
+        description: &str,
+        condition: impl Fn(&PoolSnapshot) -> bool,
     ) {
         let waiting = async {
-            while !wanted(&self.pool(kind)) {
+            while !condition(&self.pool(kind)) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
         if tokio::time::timeout(TIMEOUT, waiting).await.is_err() {
-            panic!("timed out waiting for: {what}: {:#?}", self.pool(kind));
+            panic!(
+                "timed out waiting for: {description}: {:#?}",
+                self.pool(kind)
+            );
         }
     }
 
-    pub(crate) async fn until_usable(&self, kind: Kind, count: usize) {
-        self.until(kind, "usable", |pool| pool.usable == count)
+    pub(crate) async fn wait_until_usable(&self, kind: Kind, count: usize) {
+        self.wait_until(kind, "usable", |pool| pool.usable == count)
             .await;
     }
 
-    pub(crate) async fn http2(&self) -> Http2 {
-        Http2::connect(self.addr(Kind::Node)).await
+    pub(crate) async fn connect_http2(&self) -> Http2Client {
+        Http2Client::connect(self.addr(Kind::Node)).await
     }
 
     /// Sends a request over a new HTTP/1.1 connection.
-    pub(crate) async fn http1(&self, kind: Kind, request: Request<Body>) -> (Response<()>, String) {
-        http1(self.addr(kind), request).await
+    pub(crate) async fn send_http1(
+        &self,
+        kind: Kind,
+        request: Request<Body>,
+    ) -> (Response<()>, String) {
+        send_http1(self.addr(kind), request).await
     }
 
     /// Sends a request to a web app that does not respond. Once it has arrived there, the clock
     /// skips [`RESPONSE_TIMEOUT`].
-    pub(crate) async fn time_out(
+    pub(crate) async fn send_and_time_out(
         &self,
         app: &TestBackend,
         request: Request<Body>,
     ) -> (Response<()>, String) {
-        let before = app.count();
-        let skip = async {
-            self.until(Kind::Web, "the request arrives", |_| app.count() > before)
-                .await;
+        let before = app.request_count();
+        let advance_clock = async {
+            self.wait_until(Kind::Web, "the request arrives", |_| {
+                app.request_count() > before
+            })
+            .await;
             tokio::time::pause();
             tokio::time::advance(RESPONSE_TIMEOUT).await;
             tokio::time::resume();
         };
-        tokio::join!(self.http1(Kind::Web, request), skip).0
+        tokio::join!(self.send_http1(Kind::Web, request), advance_clock).0
     }
 }
 
-/// A response timeout that only expires in [`Rig::time_out`].
+/// A response timeout that only expires in [`Fixture::send_and_time_out`].
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn http1(addr: SocketAddr, request: Request<Body>) -> (Response<()>, String) {
+pub(crate) async fn send_http1(addr: SocketAddr, request: Request<Body>) -> (Response<()>, String) {
     let stream = TcpStream::connect(addr).await.unwrap();
-    let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .unwrap();
     tokio::spawn(connection);
-    let response = tokio::time::timeout(TIMEOUT, send.send_request(request))
+
+    let response = tokio::time::timeout(TIMEOUT, sender.send_request(request))
         .await
         .unwrap()
         .unwrap();
+
     let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     (
@@ -401,14 +430,14 @@ pub(crate) async fn http1(addr: SocketAddr, request: Request<Body>) -> (Response
     )
 }
 
-pub(crate) fn get(path: &str) -> Request<Body> {
+pub(crate) fn get_request(path: &str) -> Request<Body> {
     Request::get(path)
         .header("host", "balancer.test")
-        .body(full(""))
+        .body(full_body(""))
         .unwrap()
 }
 
-pub(crate) fn grpc(path: &str, body: Body) -> Request<Body> {
+pub(crate) fn grpc_request(path: &str, body: Body) -> Request<Body> {
     let uri = format!("http://balancer.test{path}");
     Request::post(uri)
         .header("content-type", "application/grpc")
@@ -419,31 +448,32 @@ pub(crate) fn grpc(path: &str, body: Body) -> Request<Body> {
 
 /// One HTTP/2 connection to the balancer.
 #[derive(Clone)]
-pub(crate) struct Http2(hyper::client::conn::http2::SendRequest<Body>);
+pub(crate) struct Http2Client(hyper::client::conn::http2::SendRequest<Body>);
 
 /// A gRPC response read to its end.
 #[derive(Debug)]
-pub(crate) struct Reply {
+pub(crate) struct GrpcResponse {
     pub(crate) status: String,
     pub(crate) message: String,
     pub(crate) body: Bytes,
 }
 
-impl Http2 {
-    pub(crate) async fn connect(addr: SocketAddr) -> Http2 {
-        Http2::connect_from(Ipv4Addr::LOCALHOST, addr).await
+impl Http2Client {
+    pub(crate) async fn connect(addr: SocketAddr) -> Http2Client {
+        Http2Client::connect_from(Ipv4Addr::LOCALHOST, addr).await
     }
 
     /// Connects from another address of this machine, which the balancer counts as another client.
-    pub(crate) async fn connect_from(client: Ipv4Addr, addr: SocketAddr) -> Http2 {
+    pub(crate) async fn connect_from(client: Ipv4Addr, addr: SocketAddr) -> Http2Client {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((client, 0).into()).unwrap();
         let stream = socket.connect(addr).await.unwrap();
+
         let handshake =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-        let (send, connection) = handshake.await.unwrap();
+        let (sender, connection) = handshake.await.unwrap();
         tokio::spawn(connection);
-        Http2(send)
+        Http2Client(sender)
     }
 
     pub(crate) async fn send(&self, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
@@ -452,19 +482,29 @@ impl Http2 {
             .unwrap()
     }
 
-    pub(crate) async fn call(&self, path: &str, body: impl Into<Bytes>) -> Reply {
-        let response = self.send(grpc(path, full(body))).await.unwrap();
+    pub(crate) async fn call(&self, path: &str, body: impl Into<Bytes>) -> GrpcResponse {
+        let response = self
+            .send(grpc_request(path, full_body(body)))
+            .await
+            .unwrap();
         assert_eq!(response.status(), 200);
+
         let (parts, body) = response.into_parts();
         let collected = tokio::time::timeout(TIMEOUT, body.collect())
             .await
             .unwrap()
             .unwrap();
-        let end = collected.trailers().cloned().unwrap_or(parts.headers);
-        let text = |name| end.get(name).map_or("", |v| v.to_str().unwrap()).to_owned();
-        Reply {
-            status: text("grpc-status"),
-            message: text("grpc-message"),
+
+        let metadata = collected.trailers().cloned().unwrap_or(parts.headers);
+        let metadata_value = |name| {
+            metadata
+                .get(name)
+                .map_or("", |value| value.to_str().unwrap())
+                .to_owned()
+        };
+        GrpcResponse {
+            status: metadata_value("grpc-status"),
+            message: metadata_value("grpc-message"),
             body: collected.to_bytes(),
         }
     }

@@ -13,7 +13,7 @@ use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Rig, TIMEOUT, TestBackend, config, full, get};
+use crate::support::{Fixture, TIMEOUT, TestBackend, full_body, get_request, test_config};
 
 const FLAGS: Flags = Flags {
     cert: "--cert",
@@ -47,20 +47,21 @@ fn client_tls(ca: &Authority, pair: Option<Pair>) -> ClientTls {
 }
 
 /// Puts TLS in front of a backend.
-async fn behind_tls(backend: &TestBackend, tls: ServerTls) -> SocketAddr {
+async fn start_tls_proxy(backend: &TestBackend, tls: ServerTls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let inside = backend.addr;
+    let backend_addr = backend.addr;
+
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let tls = tls.clone();
             tokio::spawn(async move {
-                let Ok((mut outside, _)) = tls.accept(stream).await else {
+                let Ok((mut inbound, _)) = tls.accept(stream).await else {
                     return;
                 };
-                let mut inside = TcpStream::connect(inside).await.unwrap();
-                let _ = tokio::io::copy_bidirectional(&mut outside, &mut inside).await;
+                let mut outbound = TcpStream::connect(backend_addr).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await;
             });
         }
     });
@@ -86,52 +87,67 @@ async fn certificates_of_backends_must_match_their_names() {
         },
     );
     let balancer = ca.issue("balancer", Wanted::default());
-    let backend = TestBackend::echo("a").await;
-    let stranger = TestBackend::echo("b").await;
-    let good = behind_tls(&backend, server_tls(good, Some(ca.cert()))).await;
-    let other = behind_tls(&stranger, server_tls(other, None)).await;
 
-    let mut config = config();
+    let backend = TestBackend::echo("a").await;
+    let wrong_host = TestBackend::echo("b").await;
+    let good = start_tls_proxy(&backend, server_tls(good, Some(ca.cert()))).await;
+    let other = start_tls_proxy(&wrong_host, server_tls(other, None)).await;
+
+    let mut config = test_config();
     config.backend_tls = Some(client_tls(&ca, Some(balancer)));
     for pool in [&mut config.nodes, &mut config.web].into_iter().flatten() {
         pool.seeds = vec![Seed::parse("https://nodes", 1).unwrap()];
     }
-    let rig = Rig::start(config).await;
-    rig.names.set("nodes", [good, other]);
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", [good, other]);
+
     for kind in [Kind::Node, Kind::Web] {
-        rig.until_usable(kind, 1).await;
-        rig.until(kind, "the reason", |pool| {
-            let stranger = pool
-                .backends
-                .iter()
-                .find(|b| b.address == other.to_string());
-            stranger.is_some_and(|b| format!("{b:?}").contains("for another host"))
-        })
-        .await;
+        fixture.wait_until_usable(kind, 1).await;
+        fixture
+            .wait_until(kind, "the reason", |pool| {
+                let wrong_host = pool
+                    .backends
+                    .iter()
+                    .find(|snapshot| snapshot.address == other.to_string());
+                wrong_host
+                    .is_some_and(|snapshot| format!("{snapshot:?}").contains("for another host"))
+            })
+            .await;
     }
-    let reply = rig.http2().await.call("/etcdserverpb.KV/Put", "x").await;
+
+    let reply = fixture
+        .connect_http2()
+        .await
+        .call("/etcdserverpb.KV/Put", "x")
+        .await;
     assert_eq!((reply.status.as_str(), &reply.body[..]), ("0", &b"a:x"[..]));
-    assert_eq!(rig.http1(Kind::Web, get("/")).await.1, "a:");
-    assert_eq!(stranger.count(), 0);
+    assert_eq!(
+        fixture.send_http1(Kind::Web, get_request("/")).await.1,
+        "a:"
+    );
+    assert_eq!(wrong_host.request_count(), 0);
 }
 
 #[tokio::test]
-async fn browsers_are_led_to_https() {
+async fn tls_listener_serves_https_and_redirects_plain_http() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let backend = TestBackend::start(|request| async move {
         let proto = request.headers()["x-forwarded-proto"].clone();
-        http::Response::new(full(proto.as_bytes().to_vec()))
+        http::Response::new(full_body(proto.as_bytes().to_vec()))
     })
     .await;
-    let mut config = config();
+
+    let mut config = test_config();
     let tls = server_tls(ca.issue("balancer", Wanted::default()), None);
     config.web.as_mut().unwrap().tls = Some(tls);
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [backend.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("apps", [backend.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let url = format!("https://{}", rig.addr(Kind::Web)).parse().unwrap();
+    let url = format!("https://{}", fixture.addr(Kind::Web))
+        .parse()
+        .unwrap();
     let connector = |alpn| Connector {
         tls: Some(client_tls(&ca, None)),
         alpn,
@@ -142,23 +158,26 @@ async fn browsers_are_led_to_https() {
         .await
         .unwrap();
     tokio::spawn(connection);
+
     let stream = connector(Alpn::Http2).connect(&url).await.unwrap();
     let handshake =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut http2, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
+
     let request = http::Request::get("https://balancer.test/")
-        .body(full(""))
+        .body(full_body(""))
         .unwrap();
     for response in [
-        http1.send_request(get("/")).await.unwrap(),
+        http1.send_request(get_request("/")).await.unwrap(),
         http2.send_request(request).await.unwrap(),
     ] {
         let version = response.version();
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(body, "https", "{version:?}");
     }
-    let (response, _) = rig.http1(Kind::Web, get("/cart")).await;
+
+    let (response, _) = fixture.send_http1(Kind::Web, get_request("/cart")).await;
     assert_eq!(response.status(), 308);
     assert_eq!(response.headers()["location"], "https://balancer.test/cart");
 }
@@ -170,44 +189,47 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     let backend = TestBackend::start(|request| async move {
         tokio::spawn(async move {
             let socket = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
-            let (mut from, mut to) = tokio::io::split(socket);
-            tokio::io::copy(&mut from, &mut to).await.unwrap();
-            to.shutdown().await.unwrap();
+            let (mut reader, mut writer) = tokio::io::split(socket);
+            tokio::io::copy(&mut reader, &mut writer).await.unwrap();
+            writer.shutdown().await.unwrap();
         });
         let response = http::Response::builder()
             .status(101)
             .header("upgrade", "websocket");
-        response.body(full("")).unwrap()
+        response.body(full_body("")).unwrap()
     })
     .await;
+
     let tls = server_tls(ca.issue("server", Wanted::default()), None);
-    let mut config = config();
+    let mut config = test_config();
     config.backend_tls = Some(client_tls(&ca, None));
     let web = config.web.as_mut().unwrap();
-    let url = format!("https://{}", behind_tls(&backend, tls.clone()).await);
+    let url = format!("https://{}", start_tls_proxy(&backend, tls.clone()).await);
     web.seeds = vec![Seed::parse(&url, 1).unwrap()];
     web.tls = Some(tls);
-    let rig = Rig::start(config).await;
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::start(config).await;
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let stream = TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
+    let stream = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
     let stream = client_tls(&ca, None)
         .connect(stream, "127.0.0.1", Alpn::Http1)
         .await;
-    let (mut from, mut to) = tokio::io::split(stream.unwrap());
+    let (mut reader, mut writer) = tokio::io::split(stream.unwrap());
+
     let messages = "0123456789".repeat(100_000);
     let sent = crate::websocket::HANDSHAKE.replace('|', "\r\n") + &messages;
     let sending = async {
-        to.write_all(sent.as_bytes()).await?;
-        to.flush().await
+        writer.write_all(sent.as_bytes()).await?;
+        writer.flush().await
     };
     let mut received = Vec::new();
     let receiving = async {
         while !received.ends_with(messages.as_bytes()) {
-            assert_ne!(from.read_buf(&mut received).await?, 0);
+            assert_ne!(reader.read_buf(&mut received).await?, 0);
         }
         Ok(())
     };
+
     let echo = async { tokio::try_join!(sending, receiving) };
     tokio::time::timeout(TIMEOUT, echo).await.unwrap().unwrap();
     assert!(received.starts_with(b"HTTP/1.1 101 "));
@@ -230,6 +252,7 @@ fn a_backend_certificate_must_not_name_a_user() {
         backend_key: Some(pair.key),
         ..Default::default()
     };
+
     let error = args.backends(&[], &[]).unwrap_err().to_string();
     assert!(
         error.starts_with("--backend-cert ") && error.contains("the common name \"root\""),

@@ -10,42 +10,49 @@ use crate::support::*;
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// The ID of a request with these headers. The backend and the client must get the same one.
-async fn id_of(rig: &Rig, headers: &[(&'static str, &str)]) -> String {
-    let mut request = get("/");
+async fn request_id_for(fixture: &Fixture, headers: &[(&'static str, &str)]) -> String {
+    let mut request = get_request("/");
     for (name, value) in headers {
         let value = http::HeaderValue::from_bytes(value.as_bytes()).unwrap();
         request.headers_mut().append(*name, value);
     }
-    let (response, at_backend) = rig.http1(Kind::Web, request).await;
-    let at_client: Vec<_> = response.headers().get_all("x-request-id").iter().collect();
-    assert_eq!(at_client, [&at_backend], "{headers:?}");
-    at_backend
+
+    let (response, backend_id) = fixture.send_http1(Kind::Web, request).await;
+    let client_ids: Vec<_> = response.headers().get_all("x-request-id").iter().collect();
+    assert_eq!(client_ids, [&backend_id], "{headers:?}");
+    backend_id
 }
 
 #[tokio::test]
-async fn backend_and_client_get_the_same_plain_id() {
+async fn backend_and_client_get_the_same_valid_request_id() {
     let app = TestBackend::start(|request| async move {
         let ids = request.headers().get_all("x-request-id").iter();
         let ids: Vec<_> = ids.map(http::HeaderValue::as_bytes).collect();
         let response = http::Response::builder().header("x-request-id", "of-the-backend");
-        response.body(full(ids.join(&b','))).unwrap()
+        response.body(full_body(ids.join(&b','))).unwrap()
     })
     .await;
-    let rig = Rig::apps(&[&app]).await;
+    let fixture = Fixture::with_apps(&[&app]).await;
 
-    let first = id_of(&rig, &[]).await;
-    let second = id_of(&rig, &[]).await;
+    let first = request_id_for(&fixture, &[]).await;
+    let second = request_id_for(&fixture, &[]).await;
     assert!(first != second && first.len() == 32, "{first} {second}");
+
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-00");
     let parent = ("traceparent", parent.as_str());
-    assert_eq!(id_of(&rig, &[parent]).await, TRACE);
+    assert_eq!(request_id_for(&fixture, &[parent]).await, TRACE);
+
     for kept in [
         "f47ac10b-58cc-4372-a567-0e02b2c3d479",
         "a/b+c==",
         &"x".repeat(128),
     ] {
-        assert_eq!(id_of(&rig, &[parent, ("x-request-id", kept)]).await, kept);
+        assert_eq!(
+            request_id_for(&fixture, &[parent, ("x-request-id", kept)]).await,
+            kept
+        );
     }
+
     for replaced in [
         "",
         "two words",
@@ -56,14 +63,19 @@ async fn backend_and_client_get_the_same_plain_id() {
         &"x".repeat(129),
     ] {
         assert_eq!(
-            id_of(&rig, &[parent, ("x-request-id", replaced)]).await,
+            request_id_for(&fixture, &[parent, ("x-request-id", replaced)]).await,
             TRACE
         );
     }
-    let twice = [parent, ("x-request-id", "a"), ("x-request-id", "b")];
-    assert_eq!(id_of(&rig, &twice).await, TRACE);
+
+    let duplicate_ids = [parent, ("x-request-id", "a"), ("x-request-id", "b")];
+    assert_eq!(request_id_for(&fixture, &duplicate_ids).await, TRACE);
+
     for list in ["x-request-id", "close, X-Request-ID"] {
-        assert_eq!(id_of(&rig, &[parent, ("connection", list)]).await, TRACE);
+        assert_eq!(
+            request_id_for(&fixture, &[parent, ("connection", list)]).await,
+            TRACE
+        );
     }
 }
 
@@ -79,25 +91,28 @@ async fn traces_are_exported() {
             exported
                 .send(serde_json::from_slice::<serde_json::Value>(&body).unwrap())
                 .unwrap();
-            http::Response::new(full("{}"))
+            http::Response::new(full_body("{}"))
         }
     })
     .await;
     quorate_trace::export(&format!("http://{}/v1/traces", collector.addr), "balancer").unwrap();
+
     let app = TestBackend::start(|request| async move {
-        http::Response::new(full(request.headers()["traceparent"].as_bytes().to_vec()))
+        http::Response::new(full_body(
+            request.headers()["traceparent"].as_bytes().to_vec(),
+        ))
     })
     .await;
-    let rig = Rig::apps(&[&app]).await;
+    let fixture = Fixture::with_apps(&[&app]).await;
 
     let trace = "0af7651916cd43dd8448eb211c80319c";
-    let client = "00f067aa0ba902b7";
-    let mut request = get("/cart");
-    let parent = format!("00-{trace}-{client}-01");
+    let client_span_id = "00f067aa0ba902b7";
+    let mut request = get_request("/cart");
+    let parent = format!("00-{trace}-{client_span_id}-01");
     request
         .headers_mut()
         .insert("traceparent", parent.parse().unwrap());
-    let (_, passed_on) = rig.http1(Kind::Web, request).await;
+    let (_, forwarded_parent) = fixture.send_http1(Kind::Web, request).await;
 
     let span = loop {
         let document = timeout(TIMEOUT, received.recv()).await.unwrap().unwrap();
@@ -106,9 +121,10 @@ async fn traces_are_exported() {
             break span.clone();
         }
     };
-    assert_eq!(span["parentSpanId"], client);
+
+    assert_eq!(span["parentSpanId"], client_span_id);
     assert_eq!(
-        passed_on,
+        forwarded_parent,
         format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
     );
     assert_eq!(span["attributes"][0]["value"]["stringValue"], "/cart");

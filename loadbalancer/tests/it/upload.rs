@@ -12,33 +12,34 @@ use crate::support::*;
 const LARGE_BYTES: usize = 32 << 20;
 
 /// A backend that sends this response and closes the connection, without reading most of the body.
-async fn refuses(answer: &'static [u8]) -> SocketAddr {
+async fn start_rejecting_backend(response: &'static [u8]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut head = vec![0; 1024];
                 let n = stream.read(&mut head).await.unwrap();
-                let answer: &[u8] = if head[..n].starts_with(b"GET /readyz") {
+                let response: &[u8] = if head[..n].starts_with(b"GET /readyz") {
                     b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
                 } else {
                     // Part of the body has arrived, so closing resets the connection.
                     stream.readable().await.unwrap();
-                    answer
+                    response
                 };
-                let _ = stream.write_all(answer).await;
+                let _ = stream.write_all(response).await;
             });
         }
     });
     addr
 }
 
-async fn in_front_of(app: SocketAddr) -> Rig {
-    let rig = Rig::start(config()).await;
-    rig.names.set("apps", [app]);
-    rig.until_usable(Kind::Web, 1).await;
-    rig
+async fn start_balancer(app: SocketAddr) -> Fixture {
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("apps", [app]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
+    fixture
 }
 
 /// Uploads and reads at the same time, as clients do. Returns everything that was received.
@@ -49,50 +50,55 @@ async fn upload(addr: SocketAddr) -> String {
         write.write_all(head.as_bytes()).await?;
         write.write_all(&vec![b'x'; LARGE_BYTES]).await
     });
-    let mut answer = Vec::new();
+
+    let mut response = Vec::new();
     let reading = async {
         let mut buf = vec![0; 4096];
         while let Ok(n @ 1..) = read.read(&mut buf).await {
-            answer.extend_from_slice(&buf[..n]);
+            response.extend_from_slice(&buf[..n]);
         }
     };
     tokio::time::timeout(TIMEOUT, reading).await.unwrap();
     sending.abort();
-    String::from_utf8(answer).unwrap()
+    String::from_utf8(response).unwrap()
 }
 
 #[tokio::test]
-async fn the_answer_of_a_backend_that_refuses_a_body_gets_through() {
-    let app = refuses(
+async fn response_that_rejects_an_upload_reaches_the_client() {
+    let app = start_rejecting_backend(
         b"HTTP/1.1 413 Payload Too Large\r\ncontent-length: 5\r\nconnection: close\r\n\r\nlarge",
     )
     .await;
-    let rig = in_front_of(app).await;
+    let fixture = start_balancer(app).await;
+
     for _ in 0..20 {
-        let answer = upload(rig.addr(Kind::Web)).await;
+        let response = upload(fixture.addr(Kind::Web)).await;
         assert!(
-            answer.starts_with("HTTP/1.1 413 ") && answer.ends_with("large"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 413 ") && response.ends_with("large"),
+            "{response}"
         );
     }
-    let shown = rig.backend(Kind::Web, app).unwrap();
+
+    let snapshot = fixture.backend(Kind::Web, app).unwrap();
     assert_eq!(
-        (shown.errors, shown.ejections, shown.state),
+        (snapshot.errors, snapshot.ejections, snapshot.state),
         (0, 0, State::Up)
     );
 }
 
 #[tokio::test]
 async fn a_backend_that_closes_during_an_upload_is_not_ejected() {
-    let app = refuses(b"").await;
-    let rig = in_front_of(app).await;
+    let app = start_rejecting_backend(b"").await;
+    let fixture = start_balancer(app).await;
+
     for _ in 0..10 {
-        let answer = upload(rig.addr(Kind::Web)).await;
-        assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
+        let response = upload(fixture.addr(Kind::Web)).await;
+        assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
     }
-    let shown = rig.backend(Kind::Web, app).unwrap();
+
+    let snapshot = fixture.backend(Kind::Web, app).unwrap();
     assert_eq!(
-        (shown.errors, shown.ejections, shown.state),
+        (snapshot.errors, snapshot.ejections, snapshot.state),
         (0, 0, State::Up)
     );
 }
@@ -100,54 +106,64 @@ async fn a_backend_that_closes_during_an_upload_is_not_ejected() {
 #[tokio::test]
 async fn an_upload_aborted_by_the_client_ejects_no_backend() {
     let app = TestBackend::echo("app").await;
-    let rig = Rig::apps(&[&app]).await;
+    let fixture = Fixture::with_apps(&[&app]).await;
+
     for _ in 0..10 {
-        let mut client = TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
+        let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
         let part = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 1000\r\n\r\nxxx";
         client.write_all(part).await.unwrap();
-        rig.until(Kind::Web, "sent", |pool| pool.backends[0].in_flight == 1)
+        fixture
+            .wait_until(Kind::Web, "sent", |pool| pool.backends[0].in_flight == 1)
             .await;
+
         drop(client);
-        rig.until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)
+        fixture
+            .wait_until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)
             .await;
     }
-    let shown = rig.backend(Kind::Web, app.addr).unwrap();
-    assert_eq!((shown.requests, shown.errors, shown.ejections), (10, 0, 0));
+
+    let snapshot = fixture.backend(Kind::Web, app.addr).unwrap();
+    assert_eq!(
+        (snapshot.requests, snapshot.errors, snapshot.ejections),
+        (10, 0, 0)
+    );
 }
 
 #[tokio::test]
 async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
-    let (arrived, mut parts) = tokio::sync::mpsc::unbounded_channel();
+    let (part_sender, mut parts) = tokio::sync::mpsc::unbounded_channel();
     let app = TestBackend::start(move |request| {
-        let arrived = arrived.clone();
+        let part_sender = part_sender.clone();
         tokio::spawn(async move {
             let mut body = request.into_body();
             while let Some(Ok(frame)) = body.frame().await {
-                arrived.send(frame.into_data().unwrap()).unwrap();
+                part_sender.send(frame.into_data().unwrap()).unwrap();
             }
         });
-        async { http::Response::new(full("early")) }
+        async { http::Response::new(full_body("early")) }
     })
     .await;
-    let rig = Rig::apps(&[&app]).await;
-    let mut client = TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
+    let fixture = Fixture::with_apps(&[&app]).await;
+
+    let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
     let part = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 6\r\n\r\nabc";
     client.write_all(part).await.unwrap();
     let mut response = Vec::new();
     while !response.ends_with(b"early") {
         assert_ne!(client.read_buf(&mut response).await.unwrap(), 0);
     }
-    assert_eq!(rig.backend(Kind::Web, app.addr).unwrap().in_flight, 1);
+    assert_eq!(fixture.backend(Kind::Web, app.addr).unwrap().in_flight, 1);
 
-    let mut next = async || {
+    let mut next_part = async || {
         tokio::time::timeout(TIMEOUT, parts.recv())
             .await
             .unwrap()
             .unwrap()
     };
-    assert_eq!(next().await, "abc");
+    assert_eq!(next_part().await, "abc");
     client.write_all(b"def").await.unwrap();
-    assert_eq!(next().await, "def");
-    rig.until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)
+    assert_eq!(next_part().await, "def");
+    fixture
+        .wait_until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)
         .await;
 }

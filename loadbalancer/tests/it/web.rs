@@ -20,13 +20,14 @@ async fn files_are_served_below_their_path() {
     fs::write(public.join(".hidden"), "hidden").unwrap();
     fs::create_dir(public.join(".well-known")).unwrap();
     fs::write(public.join(".well-known/known"), "known").unwrap();
+
     let backend = TestBackend::echo("app").await;
-    let mut config = config();
+    let mut config = test_config();
     let web = config.web.as_mut().unwrap();
     web.files = vec![format!("/assets={}", public.display()).parse().unwrap()];
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [backend.addr]);
-    rig.until_usable(Kind::Web, 1).await;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("apps", [backend.addr]);
+    fixture.wait_until_usable(Kind::Web, 1).await;
 
     for (path, status, text) in [
         ("/assets/", 200, "<h1>Hello</h1>"),
@@ -41,51 +42,70 @@ async fn files_are_served_below_their_path() {
         ("/assetsabc", 200, "app:"),
         ("/", 200, "app:"),
     ] {
-        let (response, found) = rig.http1(Kind::Web, get(path)).await;
-        assert_eq!(response.status(), status, "{path}: {found}");
-        assert!(found.contains(text), "{path}: {found}");
+        let (response, body) = fixture.send_http1(Kind::Web, get_request(path)).await;
+        assert_eq!(response.status(), status, "{path}: {body}");
+        assert!(body.contains(text), "{path}: {body}");
     }
+
     for (path, location) in [("/assets", "/assets/"), ("/assets/more", "/assets/more/")] {
-        let (response, _) = rig.http1(Kind::Web, get(path)).await;
+        let (response, _) = fixture.send_http1(Kind::Web, get_request(path)).await;
         assert_eq!(response.headers()["location"], location);
     }
-    let (file, _) = rig.http1(Kind::Web, get("/assets/a%20b.txt")).await;
+
+    let (file, _) = fixture
+        .send_http1(Kind::Web, get_request("/assets/a%20b.txt"))
+        .await;
     assert_eq!(file.headers()["content-type"], "text/plain");
-    let mut again = get("/assets/a%20b.txt");
+
+    let mut conditional_request = get_request("/assets/a%20b.txt");
     let modified = file.headers()["last-modified"].clone();
-    again.headers_mut().insert("if-modified-since", modified);
-    assert_eq!(rig.http1(Kind::Web, again).await.0.status(), 304);
+    conditional_request
+        .headers_mut()
+        .insert("if-modified-since", modified);
+    assert_eq!(
+        fixture
+            .send_http1(Kind::Web, conditional_request)
+            .await
+            .0
+            .status(),
+        304
+    );
+
     // To continue a download, if the file is still the same.
     let modified = file.headers()["last-modified"].to_str().unwrap();
-    let other = "Thu, 01 Jan 1970 00:00:00 GMT";
-    for (known, expected) in [(modified, (206, "xt")), (other, (200, "text"))] {
-        let mut rest = get("/assets/a%20b.txt");
-        rest.headers_mut()
+    let outdated = "Thu, 01 Jan 1970 00:00:00 GMT";
+    for (if_range, expected) in [(modified, (206, "xt")), (outdated, (200, "text"))] {
+        let mut range_request = get_request("/assets/a%20b.txt");
+        range_request
+            .headers_mut()
             .insert("range", "bytes=2-".parse().unwrap());
-        rest.headers_mut()
-            .insert("if-range", known.parse().unwrap());
-        let (response, text) = rig.http1(Kind::Web, rest).await;
+        range_request
+            .headers_mut()
+            .insert("if-range", if_range.parse().unwrap());
+        let (response, text) = fixture.send_http1(Kind::Web, range_request).await;
         assert_eq!((response.status().as_u16(), &*text), expected);
     }
+
     let upload = Request::put("/assets/a.txt")
         .header("host", "a")
-        .body(full("new"))
+        .body(full_body("new"))
         .unwrap();
-    assert_eq!(rig.http1(Kind::Web, upload).await.0.status(), 405);
+    assert_eq!(fixture.send_http1(Kind::Web, upload).await.0.status(), 405);
 }
 
 #[tokio::test]
-async fn a_page_for_everybody_is_rendered_once() {
+async fn shared_response_is_cached_per_url_and_vary_header() {
     let backend = TestBackend::start(async |request| {
-        let shared = [("cache-control", "s-maxage=600"), ("vary", "cookie")];
-        let mut response = Response::new(full(request.uri().to_string()));
-        for (name, value) in shared {
+        let cache_headers = [("cache-control", "s-maxage=600"), ("vary", "cookie")];
+        let mut response = Response::new(full_body(request.uri().to_string()));
+        for (name, value) in cache_headers {
             response.headers_mut().insert(name, value.parse().unwrap());
         }
         response
     })
     .await;
-    let rig = Rig::apps(&[&backend]).await;
+    let fixture = Fixture::with_apps(&[&backend]).await;
+
     for (path, cookie, is_hit) in [
         ("/", None, false),
         ("/", None, true),
@@ -93,27 +113,30 @@ async fn a_page_for_everybody_is_rendered_once() {
         ("/", Some("user=ann"), false),
         ("/", Some("user=ann"), true),
     ] {
-        let mut request = get(path);
+        let mut request = get_request(path);
         if let Some(cookie) = cookie {
             request
                 .headers_mut()
                 .insert("cookie", cookie.parse().unwrap());
         }
-        let before = backend.count();
-        let (response, text) = rig.http1(Kind::Web, request).await;
+
+        let before = backend.request_count();
+        let (response, text) = fixture.send_http1(Kind::Web, request).await;
         assert_eq!(text, path);
         assert_eq!(
             response.headers().contains_key("age"),
             is_hit,
             "{path} {cookie:?}"
         );
+        let expected_requests = if is_hit { 0 } else { 1 };
         assert_eq!(
-            backend.count() - before,
-            usize::from(!is_hit),
+            backend.request_count() - before,
+            expected_requests,
             "{path} {cookie:?}"
         );
     }
-    let pool = rig.pool(Kind::Web);
+
+    let pool = fixture.pool(Kind::Web);
     assert_eq!((pool.requests, pool.cached), (5, 2));
 }
 
@@ -121,18 +144,19 @@ async fn a_page_for_everybody_is_rendered_once() {
 #[tokio::test]
 async fn a_get_can_have_a_body() {
     let backend = TestBackend::echo("app").await;
-    let rig = Rig::apps(&[&backend]).await;
+    let fixture = Fixture::with_apps(&[&backend]).await;
+
     let request = Request::get("/search")
         .header("host", "a")
         .header("transfer-encoding", "chunked")
-        .body(full("query"))
+        .body(full_body("query"))
         .unwrap();
-    assert_eq!(rig.http1(Kind::Web, request).await.1, "app:query");
+    assert_eq!(fixture.send_http1(Kind::Web, request).await.1, "app:query");
 }
 
 #[tokio::test]
 async fn http_is_redirected_to_https() {
-    let mut config = config();
+    let mut config = test_config();
     let listen = format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
         .parse()
         .unwrap();
@@ -140,8 +164,9 @@ async fn http_is_redirected_to_https() {
         listen,
         https_port: 8443,
     });
-    let _rig = Rig::start(config).await;
-    let (response, _) = http1(listen, get("/cart?a=b")).await;
+    let _fixture = Fixture::start(config).await;
+
+    let (response, _) = send_http1(listen, get_request("/cart?a=b")).await;
     assert_eq!(response.status(), 308);
     assert_eq!(
         response.headers()["location"],
@@ -150,16 +175,17 @@ async fn http_is_redirected_to_https() {
 }
 
 #[tokio::test]
-async fn a_path_is_not_called_unknown_before_the_routes_have_been_read() {
-    let mut config = config();
+async fn unknown_path_returns_503_until_routes_are_loaded() {
+    let mut config = test_config();
     let web = config.web.as_mut().unwrap();
     web.has_routes = true;
     web.seeds = Vec::new();
     let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
     config.store = Some(kv_client::Client::new(store).unwrap());
-    let (response, text) = Rig::start(config)
+
+    let (response, text) = Fixture::start(config)
         .await
-        .http1(Kind::Web, get("/orders/7"))
+        .send_http1(Kind::Web, get_request("/orders/7"))
         .await;
     assert_eq!(response.status(), 503, "{text}");
 }

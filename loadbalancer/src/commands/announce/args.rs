@@ -51,7 +51,7 @@ pub struct Args {
 
 fn parse_service_name(text: &str) -> Result<String, &'static str> {
     let name = kv_process::settings::clean(text);
-    if !services::is_name(name) {
+    if !services::is_service_name(name) {
         return Err("use letters, digits, '-', '.' and '_'");
     }
     Ok(name.to_owned())
@@ -127,10 +127,10 @@ fn parse_announcement(announcement: &Announcement) -> Result<(Seed, Instance), I
         value: announcement.value(),
         ..KeyValue::default()
     };
-    let instance =
-        services::parse(&kv).map_err(|error| Invalid::Announcement(error.to_string()))?;
-    if !instance.ignored.is_empty() {
-        return Err(Invalid::Announcement(instance.ignored.join("; ")));
+    let instance = services::parse_announcement(&kv)
+        .map_err(|error| Invalid::Announcement(error.to_string()))?;
+    if !instance.warnings.is_empty() {
+        return Err(Invalid::Announcement(instance.warnings.join("; ")));
     }
 
     let seed = instance

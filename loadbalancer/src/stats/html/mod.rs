@@ -5,12 +5,13 @@
 mod tables;
 mod text;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use self::text::{Text, grouped, span};
+use self::text::{Escaped, format_count, format_duration};
 use super::certificates::Finding;
 use super::links::Links;
-use super::service::{Service, services};
+use super::service::{ServiceStats, group_by_service};
 use super::snapshot::{PoolSnapshot, Snapshot};
 use crate::backend::Kind;
 
@@ -20,14 +21,14 @@ const REFRESH_S: u32 = 2;
 const ICON: &str = include_str!("icon.svg");
 
 /// Renders the page.
-pub(super) fn page(
+pub(super) fn render_page(
     snapshot: &Snapshot,
     findings: &[Finding],
     links: Links<'_>,
     service: Option<&str>,
 ) -> String {
     let mut out = String::with_capacity(16 << 10);
-    let header = header(snapshot, links);
+    let header = render_header(snapshot, links);
     let _ = write!(
         out,
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
@@ -37,20 +38,23 @@ pub(super) fn page(
          <script src=\"/live.js\" defer></script></head>\n<body>{header}<main>\
          <header><h1>Balancer</h1><p>version {} · up {}</p></header>\n",
         snapshot.version,
-        span(snapshot.uptime_s * 1000),
+        format_duration(snapshot.uptime_s * 1000),
     );
+
     if snapshot.draining {
         out.push_str(
             "<p class=\"notice\">Draining: no new connections are accepted, and the balancer will stop soon.</p>\n",
         );
     }
     for finding in findings {
-        let _ = writeln!(out, "<p class=\"notice\">{}</p>", Text(&finding.text));
+        let _ = writeln!(out, "<p class=\"notice\">{}</p>", Escaped(&finding.text));
     }
+
     match service {
-        None => overview(&mut out, snapshot, links),
-        Some(name) => one_service(&mut out, snapshot, name),
+        None => write_overview(&mut out, snapshot, links),
+        Some(name) => write_service_details(&mut out, snapshot, name),
     }
+
     out.push_str(
         "<footer><a href=\"/stats.json\">stats.json</a> <a href=\"/metrics\">metrics</a> \
          <a href=\"/readyz\">readyz</a></footer></main></body></html>\n",
@@ -59,21 +63,25 @@ pub(super) fn page(
 }
 
 /// The bar at the top, as in the web app.
-fn header(snapshot: &Snapshot, links: Links<'_>) -> String {
-    let mut pages = String::new();
+fn render_header(snapshot: &Snapshot, links: Links<'_>) -> String {
+    let mut nav_links = String::new();
     for pool in snapshot.pools.iter().filter(|pool| pool.route.is_none()) {
         let title = match pool.kind {
             Kind::Node => "Console",
             Kind::Web => "Site",
         };
-        let _ = write!(pages, "<a href=\"{}\">{title}</a>", Text(&links.url(pool)));
+        let _ = write!(
+            nav_links,
+            "<a href=\"{}\">{title}</a>",
+            Escaped(&links.url(pool))
+        );
     }
 
     format!(
         "<header class=\"bar\"><a class=\"brand\" href=\"/\">{ICON}Quorate</a>\
-         <nav aria-label=\"Quorate\">{pages}</nav>\
+         <nav aria-label=\"Quorate\">{nav_links}</nav>\
          <p class=\"host\"><span class=\"host-label\">Served by</span> <strong>{}</strong></p></header>\n",
-        Text(&snapshot.host)
+        Escaped(&snapshot.host)
     )
 }
 
@@ -83,9 +91,10 @@ fn open_section(out: &mut String, title: &str, pool: &PoolSnapshot, links: Links
     let _ = write!(
         out,
         "<section><h2>{title} <small>on <a href=\"{}\">{}</a>",
-        Text(&links.url(pool)),
-        Text(&address)
+        Escaped(&links.url(pool)),
+        Escaped(&address)
     );
+
     if address != pool.listen {
         let _ = write!(
             out,
@@ -96,61 +105,74 @@ fn open_section(out: &mut String, title: &str, pool: &PoolSnapshot, links: Links
     out.push_str("</small></h2>\n<dl>");
 }
 
-fn overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
+fn write_overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
     out.push_str("<nav>");
-    let rejected = snapshot
+    let summaries = snapshot
         .pools
         .iter()
         .filter_map(|pool| pool.rejections.as_ref());
-    let count: usize = rejected.clone().map(|summary| summary.count).sum();
+    let count: usize = summaries.clone().map(|summary| summary.count).sum();
     if count > 0 {
         let _ = write!(
             out,
             "<a class=\"bad\" href=\"#rejected\">Rejected announcements: {}</a>",
-            grouped(count as u64)
+            format_count(count as u64)
         );
     }
     out.push_str("</nav>\n");
-    let services = services(&snapshot.pools);
+
+    let services = group_by_service(&snapshot.pools);
     for pool in snapshot.pools.iter().filter(|pool| pool.route.is_none()) {
         if pool.has_backends {
-            listener(out, pool, links);
+            write_listener_section(out, pool, links);
         }
         if pool.kind == Kind::Web && !(pool.has_backends && services.is_empty()) {
-            open_section(out, "Services", pool, links);
-            if !pool.has_backends {
-                clients(out, pool);
-            }
-            out.push_str("</dl>\n");
-            if services.is_empty() {
-                out.push_str("<p>No service has announced a path yet.</p>")
-            } else {
-                tables::services(out, services.iter().map(|(name, it)| (*name, it)))
-            }
-            tables::pathless(out, &pool.pathless);
-            out.push_str("</section>\n");
+            write_services_section(out, pool, &services, links);
         }
     }
-    for summary in rejected.filter(|summary| !summary.causes.is_empty()) {
+
+    for summary in summaries.filter(|summary| !summary.causes.is_empty()) {
         out.push_str("<section id=\"rejected\"><h2>Rejected announcements</h2>\n");
-        tables::rejections(out, summary);
+        tables::write_rejections(out, summary);
         out.push_str("</section>\n");
     }
 }
 
+fn write_services_section(
+    out: &mut String,
+    pool: &PoolSnapshot,
+    services: &BTreeMap<&str, ServiceStats<'_>>,
+    links: Links<'_>,
+) {
+    open_section(out, "Services", pool, links);
+    if !pool.has_backends {
+        write_client_figures(out, pool);
+    }
+    out.push_str("</dl>\n");
+
+    if services.is_empty() {
+        out.push_str("<p>No service has announced a path yet.</p>");
+    } else {
+        tables::write_services(out, services.iter().map(|(name, service)| (*name, service)));
+    }
+    tables::write_pathless_services(out, &pool.pathless);
+    out.push_str("</section>\n");
+}
+
 /// The backends of a listener itself: the nodes, or the web apps that get all requests without a
 /// path.
-fn listener(out: &mut String, pool: &PoolSnapshot, links: Links<'_>) {
-    let (title, what) = match pool.kind {
+fn write_listener_section(out: &mut String, pool: &PoolSnapshot, links: Links<'_>) {
+    let (title, name_heading) = match pool.kind {
         Kind::Node => ("Storage nodes", "node"),
         Kind::Web => ("Web apps", "instance"),
     };
     open_section(out, title, pool, links);
+
     let usable = pool.usable;
-    let all = pool.backends.len();
-    figure(out, "usable", &format!("{usable} of {all}"), usable == 0);
+    let total = pool.backends.len();
+    write_figure(out, "usable", &format!("{usable} of {total}"), usable == 0);
     if pool.circuit != "closed" {
-        figure(out, "circuit", pool.circuit, true);
+        write_figure(out, "circuit", pool.circuit, true);
     }
     for (name, value) in [
         ("requests", pool.requests),
@@ -158,70 +180,77 @@ fn listener(out: &mut String, pool: &PoolSnapshot, links: Links<'_>) {
         ("not delivered", pool.undelivered),
         ("outcome unknown", pool.broken),
     ] {
-        figure(out, name, &grouped(value), false);
+        write_figure(out, name, &format_count(value), false);
     }
-    clients(out, pool);
+    write_client_figures(out, pool);
     out.push_str("</dl>\n");
+
     if pool.backends.is_empty() {
         out.push_str("<p class=\"notice\">No backends found yet. Check that the names resolve, or that the service has been announced.</p>");
     } else {
-        tables::instances(out, what, &Service::new(vec![pool]).instances);
+        tables::write_instances(out, name_heading, &ServiceStats::new(vec![pool]).instances);
     }
     out.push_str("</section>\n");
 }
 
-fn clients(out: &mut String, pool: &PoolSnapshot) {
+fn write_client_figures(out: &mut String, pool: &PoolSnapshot) {
     let Some(clients) = &pool.clients else { return };
-    figure(
+
+    write_figure(
         out,
         "client connections",
-        &grouped(clients.connections as u64),
+        &format_count(clients.connections as u64),
         false,
     );
-    figure(
+    write_figure(
         out,
         "rejected",
-        &grouped(pool.rejected + clients.connections_rejected),
+        &format_count(pool.rejected + clients.connections_rejected),
         false,
     );
 }
 
-fn figure(out: &mut String, name: &str, value: &str, is_bad: bool) {
+/// Writes a labelled value into the list at the top of a section.
+fn write_figure(out: &mut String, name: &str, value: &str, is_bad: bool) {
     let class = if is_bad { " class=\"bad\"" } else { "" };
     let _ = write!(out, "<div><dt>{name}</dt><dd{class}>{value}</dd></div>");
 }
 
-fn one_service(out: &mut String, snapshot: &Snapshot, name: &str) {
+fn write_service_details(out: &mut String, snapshot: &Snapshot, name: &str) {
     let _ = writeln!(
         out,
         "<nav><a href=\"/\">All services</a></nav>\n<section><h2>{}</h2>",
-        Text(name)
+        Escaped(name)
     );
-    let is_own = |pool: &&PoolSnapshot| {
+
+    let pools = snapshot.pools.iter().filter(|pool| {
         pool.route
             .as_ref()
             .is_some_and(|route| route.service == name)
-    };
-    let service = Service::new(snapshot.pools.iter().filter(is_own).collect());
+    });
+    let service = ServiceStats::new(pools.collect());
     if service.pools.is_empty() {
         return out.push_str(
             "<p class=\"notice\">This service has no path at the moment.</p></section>\n",
         );
     }
+
     out.push_str("<dl>");
-    let up = format!("{} of {}", service.up(), service.instances.len());
-    figure(out, "up", &up, service.up() == 0);
+    let up = format!("{} of {}", service.up_count(), service.instances.len());
+    write_figure(out, "up", &up, service.up_count() == 0);
     for (name, value) in tables::COUNTERS {
-        figure(out, name, &grouped(service.sum(value)), false);
+        write_figure(out, name, &format_count(service.sum(value)), false);
     }
     out.push_str("</dl>\n");
+
     if service.instances.is_empty() {
         out.push_str("<p class=\"notice\">This service has no instances.</p>")
     } else {
-        tables::instances(out, "instance", &service.instances)
+        tables::write_instances(out, "instance", &service.instances)
     }
+
     out.push_str("</section>\n<section><h2>Paths</h2>\n");
-    tables::paths(out, &service.pools);
+    tables::write_paths(out, &service.pools);
     out.push_str("</section>\n");
 }
 
@@ -239,7 +268,7 @@ mod tests {
     use crate::upstream::Limits;
 
     /// The path of a service with one instance, which has had three requests.
-    fn route(path: &str, is_ejected: bool) -> PoolSnapshot {
+    fn route_snapshot(path: &str, is_ejected: bool) -> PoolSnapshot {
         let addr = SocketAddr::from(([10, 0, 0, 1], 3000));
         let backend = Backend::new(
             addr.into(),
@@ -250,6 +279,7 @@ mod tests {
             },
             &Limits::default(),
         );
+
         backend.set_name(Some("<b>\u{202e}web".to_owned()));
         backend.record_check(LastCheck {
             has_response: true,
@@ -264,6 +294,7 @@ mod tests {
         if is_ejected {
             backend.record_failure(FailureKind::Connect, &"refused");
         }
+
         let pool = Pool::for_service(1);
         pool.publish(vec![backend]);
         PoolSnapshot {
@@ -307,9 +338,9 @@ mod tests {
         ] {
             let links = Links {
                 host: "box",
-                published: PublishedPorts { console, site },
+                published_ports: PublishedPorts { console, site },
             };
-            let page = page(&snapshot, &[], links, None);
+            let page = render_page(&snapshot, &[], links, None);
             for url in urls {
                 assert_eq!(
                     page.matches(url).count(),
@@ -321,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_paths_of_a_service_are_added_up_and_texts_stay_text() {
+    fn service_totals_cover_all_paths_and_text_is_escaped() {
         let listener = PoolSnapshot {
             has_backends: false,
             ..pool_snapshot(
@@ -334,19 +365,25 @@ mod tests {
             version: "1.2.3",
             uptime_s: 0,
             draining: false,
-            pools: vec![listener, route("/a", false), route("/b", true)],
+            pools: vec![
+                listener,
+                route_snapshot("/a", false),
+                route_snapshot("/b", true),
+            ],
         };
         let links = Links {
             host: "localhost",
-            published: PublishedPorts::default(),
+            published_ports: PublishedPorts::default(),
         };
-        let overview = page(&snapshot, &[], links, None);
+
+        let overview = render_page(&snapshot, &[], links, None);
         assert_eq!(
             overview.matches("<th scope=\"row\"").count(),
             1,
             "{overview}"
         );
-        let details = page(&snapshot, &[], links, Some("web"));
+
+        let details = render_page(&snapshot, &[], links, Some("web"));
         for (page, parts) in [
             (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
             (
@@ -362,6 +399,7 @@ mod tests {
                 assert!(page.contains(part), "{part}: {page}");
             }
         }
-        assert!(!page(&snapshot, &[], links, Some("<b>")).contains("<b>"));
+
+        assert!(!render_page(&snapshot, &[], links, Some("<b>")).contains("<b>"));
     }
 }

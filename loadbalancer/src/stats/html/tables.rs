@@ -3,17 +3,17 @@
 
 use std::fmt::Write as _;
 
-use super::text::{Text, curve, grouped, latency, span};
+use super::text::{Escaped, format_count, format_duration, format_latency, write_rate_chart};
 use crate::health::State;
-use crate::services::{Listed, Part, Summary};
-use crate::stats::service::{Instance, Service};
+use crate::services::{CauseSummary, RejectedPart, RejectionSummary};
+use crate::stats::service::{InstanceStats, ServiceStats};
 use crate::stats::snapshot::{CheckSnapshot, PoolSnapshot};
 
 /// Number of paths and of instances that the row of a service names. Its own page has all.
-const PATHS_SHOWN: usize = 4;
-const INSTANCES_SHOWN: usize = 8;
+const PATHS_SHOWN_MAX: usize = 4;
+const INSTANCES_SHOWN_MAX: usize = 8;
 /// Number of services without a path that are named.
-const PATHLESS_SHOWN: usize = 20;
+const PATHLESS_SHOWN_MAX: usize = 20;
 
 /// A column of counters.
 type Column<T> = (&'static str, fn(&T) -> u64);
@@ -29,10 +29,15 @@ pub(super) const COUNTERS: [Column<PoolSnapshot>; 6] = [
 ];
 
 /// Writes a table. A heading that begins with `#` is that of a column of numbers.
-fn table(out: &mut String, id: &str, headings: &[&str], rows: impl FnOnce(&mut String)) {
+fn write_table(
+    out: &mut String,
+    class: &str,
+    headings: &[&str],
+    write_rows: impl FnOnce(&mut String),
+) {
     let _ = write!(
         out,
-        "<div class=\"scroll\"><table class=\"{id}\"><thead><tr>"
+        "<div class=\"scroll\"><table class=\"{class}\"><thead><tr>"
     );
     for heading in headings {
         let _ = match heading.strip_prefix('#') {
@@ -41,39 +46,40 @@ fn table(out: &mut String, id: &str, headings: &[&str], rows: impl FnOnce(&mut S
         };
     }
     out.push_str("</tr></thead><tbody>\n");
-    rows(out);
+
+    write_rows(out);
     out.push_str("</tbody></table></div>\n");
 }
 
-fn number(out: &mut String, label: &str, value: u64) {
+fn write_number_cell(out: &mut String, label: &str, value: u64) {
     let _ = write!(
         out,
         "<td class=\"n\" data-label=\"{label}\">{}</td>",
-        grouped(value)
+        format_count(value)
     );
 }
 
-fn rate(out: &mut String, per_second: &[u32]) {
+fn write_rate_cell(out: &mut String, per_second: &[u32]) {
     out.push_str("<td data-label=\"last minute\">");
-    curve(out, per_second);
+    write_rate_chart(out, per_second);
     out.push_str("</td>");
 }
 
-/// `of` names the instance, in a row that stands for several.
-fn last_check(out: &mut String, check: Option<&CheckSnapshot>, of: Option<&str>) {
+/// `instance` names the instance, in a row that stands for several.
+fn write_check_cell(out: &mut String, check: Option<&CheckSnapshot>, instance: Option<&str>) {
     out.push_str("<td class=\"check\" data-label=\"last check\">");
     match check {
         None => out.push_str("<small>none yet</small>"),
         Some(check) => {
             let class = if check.good { "good" } else { "bad" };
-            let of = of
-                .map(|name| format!("{} · ", Text(name)))
+            let instance = instance
+                .map(|name| format!("{} · ", Escaped(name)))
                 .unwrap_or_default();
-            let text = Text(&check.text);
-            let latency = latency(check.latency_us);
+            let text = Escaped(&check.text);
+            let latency = format_latency(check.latency_us);
             let _ = write!(
                 out,
-                "<span class=\"{class}\">{text}</span><small>{of}{latency}</small>"
+                "<span class=\"{class}\">{text}</span><small>{instance}{latency}</small>"
             );
         }
     }
@@ -81,9 +87,9 @@ fn last_check(out: &mut String, check: Option<&CheckSnapshot>, of: Option<&str>)
 }
 
 /// One row for each service.
-pub(super) fn services<'a>(
+pub(super) fn write_services<'a>(
     out: &mut String,
-    all: impl Iterator<Item = (&'a str, &'a Service<'a>)>,
+    services: impl Iterator<Item = (&'a str, &'a ServiceStats<'a>)>,
 ) {
     let headings = [
         "service",
@@ -96,13 +102,16 @@ pub(super) fn services<'a>(
         "#not served",
         "last check",
     ];
-    table(out, "services", &headings, |out| {
-        all.for_each(|(name, it)| service(out, name, it))
+
+    write_table(out, "services", &headings, |out| {
+        for (name, write_service_row) in write_services {
+            write_service_row(out, name, write_service_row);
+        }
     });
 }
 
-fn service(out: &mut String, name: &str, service: &Service<'_>) {
-    let name = Text(name);
+fn write_service_row(out: &mut String, name: &str, service: &ServiceStats<'_>) {
+    let name = Escaped(name);
     let _ = write!(
         out,
         "<tr><th scope=\"row\"><a href=\"/?service={name}\">{name}</a><small>"
@@ -111,54 +120,56 @@ fn service(out: &mut String, name: &str, service: &Service<'_>) {
         .pools
         .iter()
         .filter_map(|pool| pool.path())
-        .take(PATHS_SHOWN)
+        .take(PATHS_SHOWN_MAX)
     {
-        let _ = write!(out, "<code>{}</code> ", Text(path));
+        let _ = write!(out, "<code>{}</code> ", Escaped(path));
     }
-    more(out, service.pools.len().saturating_sub(PATHS_SHOWN));
+    write_omitted_count(out, service.pools.len().saturating_sub(PATHS_SHOWN_MAX));
+
     out.push_str("</small></th><td class=\"status\">");
-    service_state(out, service);
+    write_service_state(out, service);
     out.push_str("</td><td class=\"instances\">");
-    names(out, &service.instances);
+    write_instance_names(out, &service.instances);
     out.push_str("</td>");
-    number(out, "requests", service.sum(|pool| pool.requests));
-    rate(out, &service.per_second());
-    let instances = service.instances.iter();
-    number(
-        out,
-        "in flight",
-        instances
-            .clone()
-            .map(|it| it.sum(|it| it.in_flight as u64))
-            .sum(),
-    );
-    number(
-        out,
-        "errors",
-        instances.map(|it| it.sum(|it| it.errors)).sum(),
-    );
-    number(
+
+    write_number_cell(out, "requests", service.sum(|pool| pool.requests));
+    write_rate_cell(out, &service.requests_per_second());
+
+    let mut in_flight = 0;
+    let mut errors = 0;
+    for instance in &service.instances {
+        in_flight += instance.sum(|backend| backend.in_flight as u64);
+        errors += instance.sum(|backend| backend.errors);
+    }
+    write_number_cell(out, "in flight", in_flight);
+    write_number_cell(out, "errors", errors);
+    write_number_cell(
         out,
         "not served",
         service.sum(|pool| pool.undelivered + pool.rejected),
     );
+
     let check = service.last_check();
-    let of = check
+    let failing_instance = check
         .filter(|(_, check)| !check.good)
         .map(|(instance, _)| instance.label());
-    last_check(out, check.map(|(_, check)| check), of);
+    write_check_cell(out, check.map(|(_, check)| check), failing_instance);
     out.push_str("</tr>\n");
 }
 
-fn service_state(out: &mut String, service: &Service<'_>) {
-    let _ = match (service.up(), service.instances.len()) {
+fn write_service_state(out: &mut String, service: &ServiceStats<'_>) {
+    let _ = match (service.up_count(), service.instances.len()) {
         (_, 0) => write!(out, "<span class=\"state bad\">no instances</span>"),
-        (0, all) => write!(out, "<span class=\"state bad\">0 of {all} up</span>"),
-        (up, all) if up < all => {
-            write!(out, "<span class=\"state notice\">{up} of {all} up</span>")
+        (0, total) => write!(out, "<span class=\"state bad\">0 of {total} up</span>"),
+        (up, total) if up < total => {
+            write!(
+                out,
+                "<span class=\"state notice\">{up} of {total} up</span>"
+            )
         }
-        (up, all) => write!(out, "<span class=\"state good\">{up} of {all} up</span>"),
+        (up, total) => write!(out, "<span class=\"state good\">{up} of {total} up</span>"),
     };
+
     let tripped = service.pools.iter().filter(|pool| pool.circuit != "closed");
     if let Some(pool) = tripped.max_by_key(|pool| pool.circuit == "open") {
         let _ = write!(out, "<small class=\"bad\">circuit {}</small>", pool.circuit);
@@ -166,57 +177,63 @@ fn service_state(out: &mut String, service: &Service<'_>) {
 }
 
 /// The instances by name. If there are too many, those that are up make room.
-fn names(out: &mut String, instances: &[Instance<'_>]) {
-    let mut shown: Vec<&Instance<'_>> = instances.iter().collect();
-    if shown.len() > INSTANCES_SHOWN {
+fn write_instance_names(out: &mut String, instances: &[InstanceStats<'_>]) {
+    let mut shown: Vec<&InstanceStats<'_>> = instances.iter().collect();
+    if shown.len() > INSTANCES_SHOWN_MAX {
         shown.sort_by_key(|instance| instance.state() == State::Up);
     }
-    for instance in shown.iter().take(INSTANCES_SHOWN) {
+
+    for instance in shown.iter().take(INSTANCES_SHOWN_MAX) {
         let state = instance.state().as_str();
-        let address = &instance.worst.0.address;
+        let address = &instance.worst_backend.address;
         let _ = write!(
             out,
             "<span class=\"instance {state}\" title=\"{}\"><bdi>{}</bdi>",
-            Text(address),
-            Text(instance.label())
+            Escaped(address),
+            Escaped(instance.label())
         );
         if instance.state() != State::Up {
             let _ = write!(out, " {state}");
         }
         out.push_str("</span> ");
     }
-    more(out, instances.len().saturating_sub(INSTANCES_SHOWN));
+    write_omitted_count(out, instances.len().saturating_sub(INSTANCES_SHOWN_MAX));
 }
 
 /// The services that have no row, because no requests are routed to them.
-pub(super) fn pathless(out: &mut String, services: &[String]) {
+pub(super) fn write_pathless_services(out: &mut String, services: &[String]) {
     if services.is_empty() {
         return;
     }
-    let shown = services[..services.len().min(PATHLESS_SHOWN)].join(", ");
+
+    let shown = services[..services.len().min(PATHLESS_SHOWN_MAX)].join(", ");
     let _ = write!(
         out,
         "<p><small>Announced without a path: {} </small>",
-        Text(&shown)
+        Escaped(&shown)
     );
-    more(out, services.len().saturating_sub(PATHLESS_SHOWN));
+    write_omitted_count(out, services.len().saturating_sub(PATHLESS_SHOWN_MAX));
     out.push_str("</p>");
 }
 
-fn more(out: &mut String, count: usize) {
+fn write_omitted_count(out: &mut String, count: usize) {
     if count > 0 {
         let _ = write!(
             out,
             "<span class=\"more\">and {} more</span>",
-            grouped(count as u64)
+            format_count(count as u64)
         );
     }
 }
 
 /// One row for each node or instance.
-pub(super) fn instances(out: &mut String, what: &str, instances: &[Instance<'_>]) {
+pub(super) fn write_instances(
+    out: &mut String,
+    name_heading: &str,
+    instances: &[InstanceStats<'_>],
+) {
     let headings = [
-        what,
+        name_heading,
         "state",
         "since",
         "#requests",
@@ -227,56 +244,66 @@ pub(super) fn instances(out: &mut String, what: &str, instances: &[Instance<'_>]
         "#ejections",
         "last check",
     ];
-    table(out, "backends", &headings, |out| {
-        instances.iter().for_each(|it| instance(out, it))
+
+    write_table(out, "backends", &headings, |out| {
+        for instance in instances {
+            write_instance_row(out, instance);
+        }
     });
 }
 
-fn instance(out: &mut String, instance: &Instance<'_>) {
-    let (backend, path) = instance.worst;
+fn write_instance_row(out: &mut String, instance: &InstanceStats<'_>) {
+    let backend = instance.worst_backend;
     out.push_str("<tr><th scope=\"row\"");
     if let Some(id) = &backend.member_id {
         let _ = write!(out, " title=\"member {id}\"");
     }
-    let _ = write!(out, "><bdi>{}</bdi>", Text(instance.label()));
+    let _ = write!(out, "><bdi>{}</bdi>", Escaped(instance.label()));
     if instance.name.is_some() {
-        let _ = write!(out, "<small>{}</small>", Text(&backend.address));
+        let _ = write!(out, "<small>{}</small>", Escaped(&backend.address));
     }
     if let (State::WrongCluster, Some(id)) = (backend.state, &backend.cluster_id) {
         let _ = write!(out, "<small>cluster {id}</small>");
     }
+
     let state = backend.state.as_str();
     let _ = write!(
         out,
         "</th><td class=\"status\"><span class=\"state {state}\">{state}</span>"
     );
-    if let Some(path) = path {
-        let _ = write!(out, "<small>for <code>{}</code></small>", Text(path));
+    if let Some(path) = instance.worst_path {
+        let _ = write!(out, "<small>for <code>{}</code></small>", Escaped(path));
     }
     let _ = write!(
         out,
         "</td><td data-label=\"since\">{}</td>",
-        span(backend.since_ms)
+        format_duration(backend.since_ms)
     );
-    number(out, "requests", instance.sum(|it| it.requests));
-    rate(out, &instance.per_second());
-    number(out, "in flight", instance.sum(|it| it.in_flight as u64));
-    number(out, "errors", instance.sum(|it| it.errors));
-    number(out, "retries", instance.sum(|it| it.retries));
-    number(out, "ejections", instance.sum(|it| it.ejections));
-    last_check(out, backend.last_check.as_ref(), None);
+
+    write_number_cell(out, "requests", instance.sum(|stats| stats.requests));
+    write_rate_cell(out, &instance.requests_per_second());
+    write_number_cell(
+        out,
+        "in flight",
+        instance.sum(|stats| stats.in_flight as u64),
+    );
+    write_number_cell(out, "errors", instance.sum(|stats| stats.errors));
+    write_number_cell(out, "retries", instance.sum(|stats| stats.retries));
+    write_number_cell(out, "ejections", instance.sum(|stats| stats.ejections));
+    write_check_cell(out, backend.last_check.as_ref(), None);
     out.push_str("</tr>\n");
 }
 
 /// One row for each path of a service.
-pub(super) fn paths(out: &mut String, pools: &[&PoolSnapshot]) {
+pub(super) fn write_paths(out: &mut String, pools: &[&PoolSnapshot]) {
     let counters = COUNTERS.map(|(label, _)| format!("#{label}"));
     let headings = ["path", "circuit", "#usable"]
         .into_iter()
         .chain(counters.iter().map(String::as_str));
-    table(out, "paths", &Vec::from_iter(headings), |out| {
+
+    write_table(out, "paths", &Vec::from_iter(headings), |out| {
         for pool in pools {
-            let path = Text(pool.path().unwrap_or_default());
+            let path = Escaped(pool.path().unwrap_or_default());
             let circuit = pool.circuit;
             let class = if circuit == "closed" { "good" } else { "bad" };
             let _ = write!(
@@ -287,7 +314,7 @@ pub(super) fn paths(out: &mut String, pools: &[&PoolSnapshot]) {
                 pool.backends.len(),
             );
             for (label, value) in COUNTERS {
-                number(out, label, value(pool));
+                write_number_cell(out, label, value(pool));
             }
             out.push_str("</tr>\n");
         }
@@ -295,47 +322,42 @@ pub(super) fn paths(out: &mut String, pools: &[&PoolSnapshot]) {
 }
 
 /// One row for each cause.
-pub(super) fn rejections(out: &mut String, summary: &Summary) {
-    table(
-        out,
-        "rejections",
-        &["service", "ignored", "key or path", "reason"],
-        |out| {
-            summary
-                .causes
-                .iter()
-                .for_each(|listed| rejection(out, listed));
-        },
-    );
-    more(out, summary.causes_omitted);
+pub(super) fn write_rejections(out: &mut String, summary: &RejectionSummary) {
+    let headings = ["service", "ignored", "key or path", "reason"];
+    write_table(out, "rejections", &headings, |out| {
+        for cause in &summary.causes {
+            write_rejection_row(out, cause);
+        }
+    });
+    write_omitted_count(out, summary.causes_omitted);
 }
 
-fn rejection(
-    out: &mut String,
-    Listed {
+fn write_rejection_row(out: &mut String, summary: &CauseSummary) {
+    let CauseSummary {
         cause,
         subjects,
         count,
-    }: &Listed,
-) {
+    } = summary;
     let (class, part) = match cause.part {
-        Part::Key => ("bad", "announcement"),
-        Part::Address => ("bad", "address"),
-        Part::Path => ("bad", "path"),
-        Part::Field => ("notice", "field"),
+        RejectedPart::Key => ("bad", "announcement"),
+        RejectedPart::Address => ("bad", "address"),
+        RejectedPart::Path => ("bad", "path"),
+        RejectedPart::Field => ("notice", "field"),
     };
-    let service = Text(cause.service.as_deref().unwrap_or("–"));
+
+    let service = Escaped(cause.service.as_deref().unwrap_or("–"));
     let _ = write!(
         out,
         "<tr><th scope=\"row\">{service}</th><td class=\"status\"><span class=\"state {class}\">{part}</span></td><td class=\"text\">"
     );
+
     for subject in subjects {
-        let _ = write!(out, "<code>{}</code> ", Text(subject));
+        let _ = write!(out, "<code>{}</code> ", Escaped(subject));
     }
-    more(out, count - subjects.len());
+    write_omitted_count(out, count - subjects.len());
     let _ = writeln!(
         out,
         "</td><td class=\"text\">{}</td></tr>",
-        Text(&cause.reason)
+        Escaped(&cause.reason)
     );
 }

@@ -7,12 +7,12 @@ use kv_process::plain::{Plain, is_control};
 use crate::history;
 
 /// Width and height of the chart of requests per second, in pixels.
-const CURVE: (u32, u32) = (120, 24);
+const CHART_SIZE_PX: (u32, u32) = (120, 24);
 
 /// Untrusted text, escaped for HTML.
-pub(super) struct Text<'a>(pub &'a str);
+pub(super) struct Escaped<'a>(pub &'a str);
 
-impl fmt::Display for Text<'_> {
+impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for c in self.0.chars() {
             match c {
@@ -31,33 +31,36 @@ impl fmt::Display for Text<'_> {
 
 /// A chart of the last minute, newest on the right, followed by the latest rate and the peak, which
 /// is its scale.
-pub(super) fn curve(out: &mut String, per_second: &[u32]) {
-    let (width, height) = CURVE;
+pub(super) fn write_rate_chart(out: &mut String, per_second: &[u32]) {
+    let (width, height) = CHART_SIZE_PX;
     let peak = per_second.iter().copied().max().unwrap_or(0);
-    let top = peak.max(1);
+    let scale = peak.max(1);
     let _ = write!(
         out,
         "<span class=\"rate\"><svg preserveAspectRatio=\"none\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\" aria-hidden=\"true\">\
          <polyline points=\""
     );
+
     let step = f64::from(width) / (history::WINDOW_SECONDS - 1) as f64;
-    let first = history::WINDOW_SECONDS.saturating_sub(per_second.len());
+    let first_second = history::WINDOW_SECONDS.saturating_sub(per_second.len());
     for (i, value) in per_second.iter().enumerate() {
-        let x = (first + i) as f64 * step;
-        let y = f64::from(height - 1) - f64::from(*value) / f64::from(top) * f64::from(height - 2);
+        let x = (first_second + i) as f64 * step;
+        let y =
+            f64::from(height - 1) - f64::from(*value) / f64::from(scale) * f64::from(height - 2);
         let _ = write!(out, "{x:.1},{y:.1} ");
     }
+
     let last = per_second.last().copied().unwrap_or(0);
     let _ = write!(
         out,
         "\"/></svg><small>{}/s · peak {}/s</small></span>",
-        grouped(u64::from(last)),
-        grouped(u64::from(peak))
+        format_count(u64::from(last)),
+        format_count(u64::from(peak))
     );
 }
 
 /// A number with commas between groups of three digits, as in the console.
-pub(super) fn grouped(n: u64) -> String {
+pub(super) fn format_count(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3 * 3);
     for (i, digit) in digits.chars().enumerate() {
@@ -70,7 +73,7 @@ pub(super) fn grouped(n: u64) -> String {
 }
 
 /// A time span in a suitable unit.
-pub(super) fn span(ms: u64) -> String {
+pub(super) fn format_duration(ms: u64) -> String {
     match ms / 1000 {
         0 => "now".into(),
         s @ 1..=119 => format!("{s} s"),
@@ -80,7 +83,7 @@ pub(super) fn span(ms: u64) -> String {
     }
 }
 
-pub(super) fn latency(us: u64) -> String {
+pub(super) fn format_latency(us: u64) -> String {
     if us < 1000 {
         format!("{us} µs")
     } else {
@@ -93,14 +96,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures() {
-        assert_eq!(grouped(0), "0");
-        assert_eq!(grouped(1_234_567), "1,234,567");
-        assert_eq!(grouped(123), "123");
+    fn counts_durations_and_latencies_are_formatted() {
+        assert_eq!(format_count(0), "0");
+        assert_eq!(format_count(1_234_567), "1,234,567");
+        assert_eq!(format_count(123), "123");
         assert_eq!(
             ["now", "5 s", "2 min", "2 h", "3 d"],
-            [900, 5_000, 120_000, 7_300_000, 260_000_000].map(span)[..]
+            [900, 5_000, 120_000, 7_300_000, 260_000_000].map(format_duration)[..]
         );
-        assert_eq!([latency(80), latency(1_250)], ["80 µs", "1.2 ms"]);
+        assert_eq!(
+            [format_latency(80), format_latency(1_250)],
+            ["80 µs", "1.2 ms"]
+        );
     }
 }

@@ -17,143 +17,158 @@ use crate::config::{PoolConfig, Settings};
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::pool::Pool;
 use crate::resolve::Resolve;
-use crate::routes::{Keeper, Open, Routes};
+use crate::routes::{PoolFactory, RouteUpdater, Routes};
 use crate::seed::Seed;
-use crate::services::{self, Announced, Change, Nodes, Rejections, SERVICES, Sources};
+use crate::services::{
+    self, AnnouncementChange, AnnouncementSources, Announcements, Rejections, SERVICES_PREFIX,
+    StorageNodes,
+};
 
 /// Interval between samples of the request rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the tasks that find the backends of pools.
 #[derive(Clone)]
-pub(crate) struct Search {
+pub(crate) struct DiscoveryTasks {
     pub settings: Arc<Settings>,
     /// The balancer's own listeners.
-    pub own: Vec<SocketAddr>,
+    pub listen_addrs: Vec<SocketAddr>,
     pub resolver: Arc<dyn Resolve>,
-    pub tasks: TaskTracker,
+    pub tracker: TaskTracker,
     /// Set when the discovery of storage nodes begins, which must be before that of services.
-    nodes: OnceLock<Nodes>,
+    nodes: OnceLock<StorageNodes>,
 }
 
 /// What the pools of one listener share.
-struct Shared {
+struct ListenerContext {
     checks: Arc<HealthChecks>,
     rejections: Arc<Rejections>,
 }
 
-impl Search {
+impl DiscoveryTasks {
     pub(crate) fn new(
         settings: Settings,
-        own: Vec<SocketAddr>,
+        listen_addrs: Vec<SocketAddr>,
         resolver: Arc<dyn Resolve>,
-    ) -> Search {
-        Search {
+    ) -> DiscoveryTasks {
+        DiscoveryTasks {
             settings: Arc::new(settings),
-            own,
+            listen_addrs,
             resolver,
-            tasks: TaskTracker::new(),
+            tracker: TaskTracker::new(),
             nodes: OnceLock::new(),
         }
     }
 
     /// Starts discovery for a listener: for its pool, and for services with a path.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         &self,
-        found_by: PoolConfig,
+        config: PoolConfig,
         pool: &Arc<Pool>,
         routes: &Arc<Routes>,
         stop: &CancellationToken,
     ) {
-        let shared = Shared {
+        let context = ListenerContext {
             checks: HealthChecks::new(pool.kind, self.settings.check),
             rejections: Arc::clone(routes.rejections()),
         };
-        let (all, instances) = watch::channel(Announced::new());
-        if let Some(service) = found_by.service {
-            let changes = self.follow(format!("{SERVICES}{service}/"), &shared, stop);
-            self.tasks.spawn(services::collect(changes, all));
+
+        let (sender, instances) = watch::channel(Announcements::new());
+        if let Some(service) = config.service {
+            let changes =
+                self.follow_announcements(format!("{SERVICES_PREFIX}{service}/"), &context, stop);
+            self.tracker
+                .spawn(services::collect_announcements(changes, sender));
         }
-        self.keep(pool, found_by.seeds, instances, &shared, stop);
-        if found_by.has_routes {
-            let changes = self.follow(SERVICES.to_owned(), &shared, stop);
-            let keeper = Keeper::new(Arc::clone(routes), self.clone().opener(shared));
-            self.tasks.spawn(keeper.run(changes));
+        self.spawn_pool_tasks(pool, config.seeds, instances, &context, stop);
+
+        if config.has_routes {
+            let changes = self.follow_announcements(SERVICES_PREFIX.to_owned(), &context, stop);
+            let updater =
+                RouteUpdater::new(Arc::clone(routes), self.clone().into_pool_factory(context));
+            self.tracker.spawn(updater.run(changes));
         }
     }
 
     /// Follows the announcements below a prefix. The channel is closed when `stop` is cancelled, or
     /// at once without a store.
-    fn follow(
+    fn follow_announcements(
         &self,
         prefix: String,
-        shared: &Shared,
+        context: &ListenerContext,
         stop: &CancellationToken,
-    ) -> mpsc::Receiver<Vec<Change>> {
-        let (found, changes) = mpsc::channel(1);
+    ) -> mpsc::Receiver<Vec<AnnouncementChange>> {
+        let (sender, changes) = mpsc::channel(1);
         if let Some(client) = self.settings.store.clone() {
-            let follow = services::follow(
-                self.sources(client),
+            let follow = services::follow_announcements(
+                self.announcement_sources(client),
                 prefix,
-                Arc::clone(&shared.rejections),
-                found,
+                Arc::clone(&context.rejections),
+                sender,
             );
-            self.tasks
+            self.tracker
                 .spawn(stop.clone().run_until_cancelled_owned(follow));
         }
         changes
     }
 
-    fn sources(&self, store: Client) -> Sources {
+    fn announcement_sources(&self, store: Client) -> AnnouncementSources {
         // A program that embeds the balancer can keep announcements in another store than the one
         // it serves.
         let mut seeds = self.settings.nodes.iter().flat_map(|nodes| &nodes.seeds);
         let is_served = seeds.any(|seed| has_endpoint(&store, &seed.host, seed.port));
-        let nodes = self.nodes.get().filter(|_| is_served).cloned();
-        Sources { store, nodes }
+
+        let nodes = if is_served {
+            self.nodes.get().cloned()
+        } else {
+            None
+        };
+        AnnouncementSources { store, nodes }
     }
 
     /// Returns the function that creates pools for services with a path.
-    fn opener(self, shared: Shared) -> Open {
+    fn into_pool_factory(self, context: ListenerContext) -> PoolFactory {
         Box::new(move |stop| {
             let pool = Arc::new(Pool::for_service(self.settings.route_in_flight_max));
-            let (announced, found) = watch::channel(Announced::new());
-            self.keep(&pool, Vec::new(), found, &shared, &stop);
-            (pool, announced)
+            let (sender, receiver) = watch::channel(Announcements::new());
+            self.spawn_pool_tasks(&pool, Vec::new(), receiver, &context, &stop);
+            (pool, sender)
         })
     }
 
     /// Keeps the backends of a pool up to date until `stop` is cancelled.
-    fn keep(
+    fn spawn_pool_tasks(
         &self,
         pool: &Arc<Pool>,
         seeds: Vec<Seed>,
-        instances: watch::Receiver<Announced>,
-        shared: &Shared,
+        instances: watch::Receiver<Announcements>,
+        context: &ListenerContext,
         stop: &CancellationToken,
     ) {
         let config = DiscoveryConfig {
             seeds,
             interval: self.settings.discovery_interval,
             drain_timeout: self.settings.drain_timeout,
-            checks: Arc::clone(&shared.checks),
-            rejections: Arc::clone(&shared.rejections),
+            checks: Arc::clone(&context.checks),
+            rejections: Arc::clone(&context.rejections),
             thresholds: self.settings.thresholds,
             limits: self.settings.limits,
             instances,
             tls: self.settings.backend_tls.clone(),
             login: Arc::clone(&self.settings.login),
-            listen_addrs: self.own.clone(),
+            listen_addrs: self.listen_addrs.clone(),
         };
+
         let discovery = Discovery::new(config, Arc::clone(pool), Arc::clone(&self.resolver));
         if pool.kind == Kind::Node {
-            self.nodes.get_or_init(|| Nodes {
+            self.nodes.get_or_init(|| StorageNodes {
                 pool: Arc::clone(pool),
                 cluster: discovery.cluster(),
             });
         }
-        self.tasks.spawn(discovery.run(stop.clone()));
-        self.tasks
+
+        self.tracker.spawn(discovery.run(stop.clone()));
+        self.tracker
             .spawn(sample_rates(Arc::clone(pool), stop.clone()));
     }
 }
@@ -165,6 +180,7 @@ async fn sample_rates(pool: Arc<Pool>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
+
         for backend in pool.backends().iter() {
             backend
                 .history

@@ -36,20 +36,22 @@ impl FromStr for AddressRange {
             None => (text.trim(), None),
         };
         let address = parse_ip(address).ok_or(InvalidRange)?;
+
         let range = match bits {
-            Some(bits) => bits
-                .parse()
-                .ok()
-                .and_then(|bits| IpNet::new(address, bits).ok()),
-            None => Some(address.into()),
+            Some(bits) => {
+                let bits = bits.parse().map_err(|_| InvalidRange)?;
+                IpNet::new(address, bits).map_err(|_| InvalidRange)?
+            }
+            None => IpNet::from(address),
         };
-        let range = range.ok_or(InvalidRange)?;
-        Ok(AddressRange(mapped(range).map_or(range, IpNet::V4)))
+        Ok(AddressRange(
+            mapped_ipv4_range(range).map_or(range, IpNet::V4),
+        ))
     }
 }
 
 /// The IPv4 range that an IPv6 range stands for.
-fn mapped(range: IpNet) -> Option<Ipv4Net> {
+fn mapped_ipv4_range(range: IpNet) -> Option<Ipv4Net> {
     let IpNet::V6(range) = range else { return None };
     let address: Ipv4Addr = range.addr().to_ipv4_mapped()?;
     Ipv4Net::new(address, range.prefix_len().checked_sub(MAPPED_PREFIX_BITS)?).ok()
@@ -57,10 +59,10 @@ fn mapped(range: IpNet) -> Option<Ipv4Net> {
 
 /// Parses an address, which can be in brackets as in a URL.
 pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
-    let within = text
+    let unbracketed = text
         .strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'));
-    within.unwrap_or(text).parse().ok()
+    unbracketed.unwrap_or(text).parse().ok()
 }
 
 #[cfg(test)]
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_ranges() {
+    fn valid_ranges_match_their_addresses_and_invalid_ones_are_rejected() {
         for (range, inside, outside) in [
             ("10.0.0.7", "::ffff:10.0.0.7", "10.0.0.8"),
             (" 10.1.2.3/8 ", "10.200.0.1", "11.0.0.1"),
@@ -81,6 +83,7 @@ mod tests {
             assert!(range.contains(inside.parse().unwrap()), "{range:?}");
             assert!(!range.contains(outside.parse().unwrap()), "{range:?}");
         }
+
         for text in [
             "",
             "ingress",

@@ -7,33 +7,35 @@ use http::header::CONNECTION;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use quorate_trace::{REQUEST_ID, Span, request_id};
 
-use crate::visitor::Visitor;
+use crate::client_info::ClientInfo;
 
 /// A request that has not been answered yet.
-pub(crate) struct Traced {
+pub(crate) struct RequestTrace {
     span: Span,
     id: HeaderValue,
 }
 
-impl Traced {
+impl RequestTrace {
     /// Starts the span, and writes the ID into the request for the backend.
     ///
     /// The ID that a request already has is kept, so that it is the same in the logs of a proxy in
     /// front and of all services that call each other. Backends follow `traceparent` in whether
     /// they record a trace, so it is only touched if this span is recorded.
-    pub(crate) fn start<B>(request: &mut Request<B>, visitor: &Visitor) -> Traced {
+    pub(crate) fn start<B>(request: &mut Request<B>, visitor: &ClientInfo) -> RequestTrace {
         let mut span = Span::http(request, visitor.is_secure);
         let headers = request.headers_mut();
         let id = request_id(headers).map_or_else(|| span.context().trace_id(), str::to_owned);
+
         if span.is_recorded() {
             span.set("client.address", visitor.ip.to_canonical());
             span.set("quorate.request_id", &id);
             span.context().write(headers);
         }
+
         let id = HeaderValue::try_from(id).expect("visible characters");
         headers.insert(REQUEST_ID, id.clone());
-        keep_for_backend(headers);
-        Traced { span, id }
+        remove_id_from_connection_header(headers);
+        RequestTrace { span, id }
     }
 
     /// The request ID.
@@ -43,7 +45,7 @@ impl Traced {
 
     /// Ends the span, and tells the client the ID, which users can quote when they report a
     /// problem.
-    pub(crate) fn answered<B>(mut self, response: &mut Response<B>) {
+    pub(crate) fn finish<B>(mut self, response: &mut Response<B>) {
         self.span.answered(response.status());
         response.headers_mut().insert(REQUEST_ID, self.id);
     }
@@ -51,15 +53,16 @@ impl Traced {
 
 /// Takes the ID off the list in `Connection`, with which a client could have it removed on the way
 /// to the backend.
-fn keep_for_backend(headers: &mut HeaderMap) {
+fn remove_id_from_connection_header(headers: &mut HeaderMap) {
     let http::header::Entry::Occupied(mut lists) = headers.entry(CONNECTION) else {
         return;
     };
-    let is_id = |name: &&[u8]| name.trim_ascii().eq_ignore_ascii_case(b"x-request-id");
+
+    let is_request_id = |name: &&[u8]| name.trim_ascii().eq_ignore_ascii_case(b"x-request-id");
     for list in lists.iter_mut() {
         let names = list.as_bytes().split(|byte| *byte == b',');
-        if names.clone().any(|name| is_id(&name)) {
-            let others: Vec<_> = names.filter(|name| !is_id(name)).collect();
+        if names.clone().any(|name| is_request_id(&name)) {
+            let others: Vec<_> = names.filter(|name| !is_request_id(name)).collect();
             *list = HeaderValue::from_bytes(others.join(&b',').trim_ascii())
                 .expect("parts of a header");
         }

@@ -3,7 +3,7 @@
 //! The client is the connection's remote address, unless that is a trusted proxy. Forwarding
 //! headers from anyone else are replaced.
 
-mod claims;
+mod forwarded;
 mod trusted;
 
 use std::net::IpAddr;
@@ -11,120 +11,125 @@ use std::net::IpAddr;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use claims::{Claims, FORWARDED, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO, REAL_IP};
+use forwarded::{
+    FORWARDED, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO, ForwardedHeaders, REAL_IP,
+};
 pub use trusted::{AddressRange, InvalidRange};
 
 const FORWARDED_PREFIX: &str = "x-forwarded-";
 
 /// The client of a connection, or of one request from a trusted proxy.
 #[derive(Debug)]
-pub(crate) struct Visitor {
+pub(crate) struct ClientInfo {
     /// The client's address.
     pub(crate) ip: IpAddr,
     /// Whether it uses TLS.
     pub(crate) is_secure: bool,
     /// The client's address as a header value for backends, formatted once for all its requests.
-    name: HeaderValue,
-    relay: Option<Box<Relay>>,
+    ip_header: HeaderValue,
+    proxy: Option<Box<ProxyInfo>>,
 }
 
 /// How a request has come through a trusted proxy.
 #[derive(Debug)]
-struct Relay {
+struct ProxyInfo {
     /// The proxy.
     peer: IpAddr,
     /// The addresses on the way, ending with the proxy's.
     chain: HeaderValue,
     /// The host that the client has asked for.
     host: Option<HeaderValue>,
-    /// See [`Visitor::site`].
-    site: Vec<u8>,
+    /// See [`ClientInfo::site_key`].
+    site_key: Vec<u8>,
 }
 
-impl Visitor {
-    pub(crate) fn new(ip: IpAddr, is_secure: bool) -> Visitor {
-        let name =
+impl ClientInfo {
+    pub(crate) fn new(ip: IpAddr, is_secure: bool) -> ClientInfo {
+        let ip_header =
             HeaderValue::try_from(ip.to_canonical().to_string()).expect("visible characters");
-        Visitor {
+        ClientInfo {
             ip,
             is_secure,
-            name,
-            relay: None,
+            ip_header,
+            proxy: None,
         }
     }
 
-    /// The client of a request with these headers, if this visitor is one of the trusted `proxies`.
-    pub(crate) fn on_behalf_of(
+    /// The client of a request with these headers, if this client is one of the trusted `proxies`.
+    pub(crate) fn forwarded_client(
         &self,
         headers: &HeaderMap,
         proxies: &[AddressRange],
-    ) -> Option<Visitor> {
+    ) -> Option<ClientInfo> {
         let is_trusted = |address| proxies.iter().any(|range| range.contains(address));
         if !is_trusted(self.ip) {
             return None;
         }
-        let mut claims = Claims::of(headers, is_trusted);
+
+        let mut forwarded = ForwardedHeaders::parse(headers, is_trusted);
         // Traefik says `wss` for WebSockets.
-        let is_secure = |scheme: &[u8]| {
-            scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss")
+        let is_secure = match forwarded.scheme {
+            Some(scheme) => {
+                scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss")
+            }
+            None => self.is_secure,
         };
-        claims.hops.push(self.name.as_bytes());
-        let relay = Relay {
+
+        forwarded.hops.push(self.ip_header.as_bytes());
+        let proxy = ProxyInfo {
             peer: self.ip.to_canonical(),
-            chain: joined(&claims.hops),
-            host: claims.host.map(|host| joined(&[host])),
-            site: site(headers),
+            chain: join_header_values(&forwarded.hops),
+            host: forwarded.host.map(|host| join_header_values(&[host])),
+            site_key: build_site_key(headers),
         };
-        Some(Visitor {
-            relay: Some(Box::new(relay)),
-            ..Visitor::new(
-                claims.client.unwrap_or(self.ip),
-                claims.scheme.map_or(self.is_secure, is_secure),
-            )
+        Some(ClientInfo {
+            proxy: Some(Box::new(proxy)),
+            ..ClientInfo::new(forwarded.client.unwrap_or(self.ip), is_secure)
         })
     }
 
     /// The host that the client has asked a trusted proxy for.
     pub(crate) fn forwarded_host(&self) -> Option<&HeaderValue> {
-        self.relay.as_ref()?.host.as_ref()
+        self.proxy.as_ref()?.host.as_ref()
     }
 
     /// All that a trusted proxy tells backends besides addresses, such as the host, the port and a
     /// prefix. They build links from it, so it is part of the address of a page.
-    pub(crate) fn site(&self) -> &[u8] {
-        self.relay.as_ref().map_or(&[], |relay| &relay.site)
+    pub(crate) fn site_key(&self) -> &[u8] {
+        self.proxy.as_ref().map_or(&[], |proxy| &proxy.site_key)
     }
 
     /// Whether this header of the request is withheld from backends, because it cannot be trusted
-    /// or [`Visitor::describe`] writes it. Some frameworks, such as Rack and Spring, prefer
-    /// `Forwarded` to the headers that the balancer sets.
-    pub(crate) fn replaces(&self, name: &HeaderName) -> bool {
+    /// or [`ClientInfo::add_forwarding_headers`] writes it. Some frameworks, such as Rack and
+    /// Spring, prefer `Forwarded` to the headers that the balancer sets.
+    pub(crate) fn should_strip_header(&self, name: &HeaderName) -> bool {
         let text = name.as_str();
         // CGI and WSGI give `X_Forwarded_For` the same name as the real header, and proxies let it
         // pass.
-        let begins_like = |start: &str| {
+        let has_prefix = |prefix: &str| {
             let dashed = text
                 .bytes()
                 .map(|byte| if byte == b'_' { b'-' } else { byte });
-            dashed.take(start.len()).eq(start.bytes())
+            dashed.take(prefix.len()).eq(prefix.bytes())
         };
-        if begins_like(FORWARDED_PREFIX) {
+
+        if has_prefix(FORWARDED_PREFIX) {
             let is_written = [FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO].contains(name);
-            return self.relay.is_none() || is_written || text.contains('_');
+            return self.proxy.is_none() || is_written || text.contains('_');
         }
-        name == FORWARDED || (text.len() == REAL_IP.as_str().len() && begins_like(REAL_IP.as_str()))
+        name == FORWARDED || (text.len() == REAL_IP.as_str().len() && has_prefix(REAL_IP.as_str()))
     }
 
     /// The value of `X-Forwarded-For`.
     pub(crate) fn forwarded_for(&self) -> HeaderValue {
-        self.relay
+        self.proxy
             .as_ref()
-            .map_or(&self.name, |relay| &relay.chain)
+            .map_or(&self.ip_header, |proxy| &proxy.chain)
             .clone()
     }
 
-    /// Calls `add` with the headers that describe the way of a request for `host`.
-    pub(crate) fn describe(
+    /// Calls `add` with the forwarding headers of a request for `host`.
+    pub(crate) fn add_forwarding_headers(
         &self,
         request: &Parts,
         host: HeaderValue,
@@ -138,12 +143,13 @@ impl Visitor {
         let scheme = if self.is_secure { "https" } else { "http" };
         add(FORWARDED_PROTO, HeaderValue::from_static(scheme));
         if request.headers.contains_key(REAL_IP) {
-            add(REAL_IP, self.name.clone());
+            add(REAL_IP, self.ip_header.clone());
         }
-        if let Some(relay) = &self.relay
+
+        if let Some(proxy) = &self.proxy
             && request.headers.contains_key(FORWARDED)
         {
-            let own = match relay.peer {
+            let proxy_element = match proxy.peer {
                 IpAddr::V4(peer) => format!("for={peer}"),
                 IpAddr::V6(peer) => format!("for=\"[{peer}]\""),
             };
@@ -154,36 +160,39 @@ impl Visitor {
                 .map(HeaderValue::as_bytes);
             add(
                 FORWARDED,
-                joined(&lines.chain([own.as_bytes()]).collect::<Vec<_>>()),
+                join_header_values(&lines.chain([proxy_element.as_bytes()]).collect::<Vec<_>>()),
             );
         }
     }
 }
 
 /// Whether backends learn the address of the client from this header.
-pub(crate) fn names_client(name: &HeaderName) -> bool {
+pub(crate) fn is_client_address_header(name: &HeaderName) -> bool {
     [FORWARDED, FORWARDED_FOR, REAL_IP].contains(name)
 }
 
-fn joined(elements: &[&[u8]]) -> HeaderValue {
+fn join_header_values(elements: &[&[u8]]) -> HeaderValue {
     HeaderValue::from_bytes(&elements.join(&b", "[..])).expect("parts of valid headers")
 }
 
-fn site(headers: &HeaderMap) -> Vec<u8> {
+/// Concatenates the forwarding headers without their addresses. See [`ClientInfo::site_key`].
+fn build_site_key(headers: &HeaderMap) -> Vec<u8> {
     let mut site = Vec::new();
     let mut add = |name: &str, value: &[u8]| {
         site.extend([name.as_bytes(), b":", value, b"\n"].into_iter().flatten())
     };
+
     for (name, value) in headers {
         if name.as_str().starts_with(FORWARDED_PREFIX) && name != FORWARDED_FOR {
             add(name.as_str(), value.as_bytes());
         }
     }
-    for element in claims::list(headers, &FORWARDED) {
+
+    for element in forwarded::list_elements(headers, &FORWARDED) {
         for pair in element.split(|byte| *byte == b';') {
             if ["for", "by"]
                 .iter()
-                .all(|name| claims::parameter(pair, name).is_none())
+                .all(|name| forwarded::find_parameter(pair, name).is_none())
             {
                 add(FORWARDED.as_str(), pair);
             }
@@ -199,17 +208,20 @@ mod tests {
     use super::*;
 
     /// The client of a request from the trusted proxy 10.0.0.1.
-    fn client(headers: &[(&'static str, &[u8])]) -> Visitor {
-        let header = |(name, value): &(&'static str, &[u8])| {
-            (
-                HeaderName::from_static(name),
-                HeaderValue::from_bytes(value).unwrap(),
-            )
-        };
-        let headers = headers.iter().map(header).collect();
+    fn client_behind_proxy(headers: &[(&'static str, &[u8])]) -> ClientInfo {
+        let headers = headers
+            .iter()
+            .map(|&(name, value)| {
+                (
+                    HeaderName::from_static(name),
+                    HeaderValue::from_bytes(value).unwrap(),
+                )
+            })
+            .collect();
+
         let proxies = ["10.0.0.0/8".parse().unwrap()];
-        let proxy = Visitor::new([10, 0, 0, 1].into(), false);
-        proxy.on_behalf_of(&headers, &proxies).unwrap()
+        let proxy = ClientInfo::new([10, 0, 0, 1].into(), false);
+        proxy.forwarded_client(&headers, &proxies).unwrap()
     }
 
     #[test]
@@ -241,7 +253,9 @@ mod tests {
             ("x-real-ip", "192.0.2.1", "192.0.2.1"),
         ] {
             assert_eq!(
-                client(&[(name, value.as_bytes())]).ip.to_string(),
+                client_behind_proxy(&[(name, value.as_bytes())])
+                    .ip
+                    .to_string(),
                 expected,
                 "{value}"
             );
@@ -251,18 +265,25 @@ mod tests {
     #[test]
     fn scheme_and_host_are_those_of_the_clients_element() {
         let elements = b"for=192.0.2.1;host=made.up, for=192.0.2.2;proto=HTTPS;host=\"shop.test:8443\", for=10.0.0.2;proto=http";
-        let visitor = client(&[("forwarded", elements)]);
-        assert!(visitor.is_secure);
-        assert_eq!(visitor.forwarded_host().unwrap(), "shop.test:8443");
-        assert!(!client(&[("forwarded", elements), ("x-forwarded-for", b"192.0.2.3")]).is_secure);
+        let client = client_behind_proxy(&[("forwarded", elements)]);
+        assert!(client.is_secure);
+        assert_eq!(client.forwarded_host().unwrap(), "shop.test:8443");
+        assert!(
+            !client_behind_proxy(&[("forwarded", elements), ("x-forwarded-for", b"192.0.2.3")])
+                .is_secure
+        );
     }
 
     proptest! {
         #[test]
-        fn a_client_cannot_hide_what_the_proxy_appends(claim in r#"([ ",;=é]|for=|10\.0\.0\.2|192\.0\.2\.9){0,8}"#) {
-            for (name, appended) in [("x-forwarded-for", "192.0.2.1"), ("forwarded", "for=192.0.2.1")] {
+        fn a_client_cannot_hide_what_the_proxy_appends(
+            claim in r#"([ ",;=é]|for=|10\.0\.0\.2|192\.0\.2\.9){0,8}"#,
+        ) {
+            let headers = [("x-forwarded-for", "192.0.2.1"), ("forwarded", "for=192.0.2.1")];
+            for (name, appended) in headers {
                 let value = format!("{claim}, {appended}");
-                prop_assert_eq!(client(&[(name, value.as_bytes())]).ip, IpAddr::from([192, 0, 2, 1]));
+                let client = client_behind_proxy(&[(name, value.as_bytes())]);
+                prop_assert_eq!(client.ip, IpAddr::from([192, 0, 2, 1]));
             }
         }
     }

@@ -13,9 +13,9 @@ pub(super) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forward
 pub(super) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// The way of a request to a trusted proxy.
+/// What the headers of a trusted proxy say about the origin of a request.
 #[derive(Debug)]
-pub(super) struct Claims<'a> {
+pub(super) struct ForwardedHeaders<'a> {
     /// The client and the proxies before that one, in this order. The client can have made up the
     /// first ones.
     pub hops: Vec<&'a [u8]>,
@@ -27,42 +27,50 @@ pub(super) struct Claims<'a> {
     pub host: Option<&'a [u8]>,
 }
 
-impl<'a> Claims<'a> {
+impl<'a> ForwardedHeaders<'a> {
     /// `Forwarded` counts only without `X-Forwarded-For`: most proxies do not know it, and pass on
     /// that of the client.
-    pub(super) fn of(headers: &'a HeaderMap, is_trusted: impl Fn(IpAddr) -> bool) -> Claims<'a> {
-        let mut hops: Vec<&[u8]> = list(headers, &FORWARDED_FOR).collect();
+    pub(super) fn parse(
+        headers: &'a HeaderMap,
+        is_trusted: impl Fn(IpAddr) -> bool,
+    ) -> ForwardedHeaders<'a> {
+        let mut hops: Vec<&[u8]> = list_elements(headers, &FORWARDED_FOR).collect();
         let mut elements = Vec::new();
         if hops.is_empty() {
-            elements.extend(list(headers, &FORWARDED));
+            elements.extend(list_elements(headers, &FORWARDED));
             hops.extend(
                 elements
                     .iter()
-                    .map(|it| parameter(it, "for").unwrap_or(b"unknown")),
+                    .map(|entry| find_parameter(entry, "for").unwrap_or(b"unknown")),
             );
         }
         if hops.is_empty() {
-            hops.extend(list(headers, &REAL_IP));
+            hops.extend(list_elements(headers, &REAL_IP));
         }
+
+        // Walk back from the nearest hop to the first one that is not trusted.
         let mut client = None;
         let mut element = None;
         for (index, hop) in hops.iter().enumerate().rev() {
             element = elements.get(index);
-            let Some(address) = address(hop) else { break };
+            let Some(address) = parse_hop_address(hop) else {
+                break;
+            };
             client = Some(address);
             if !is_trusted(address) {
                 break;
             }
         }
+
         // In a list, the first value is from the proxy that is next to the client.
-        let said = |header, name| {
-            list(headers, header)
+        let first_value = |header, name| {
+            list_elements(headers, header)
                 .next()
-                .or_else(|| parameter(element?, name))
+                .or_else(|| find_parameter(element?, name))
         };
-        Claims {
-            scheme: said(&FORWARDED_PROTO, "proto"),
-            host: said(&FORWARDED_HOST, "host"),
+        ForwardedHeaders {
+            scheme: first_value(&FORWARDED_PROTO, "proto"),
+            host: first_value(&FORWARDED_HOST, "host"),
             hops,
             client,
         }
@@ -71,31 +79,35 @@ impl<'a> Claims<'a> {
 
 /// The elements of a list. Quotes and invalid text get no special treatment, so that a client
 /// cannot use them to hide what a proxy appends.
-pub(super) fn list<'a>(
+pub(super) fn list_elements<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let lines = headers.get_all(name).into_iter();
     let elements = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    elements.map(<[u8]>::trim_ascii).filter(|it| !it.is_empty())
+    elements
+        .map(<[u8]>::trim_ascii)
+        .filter(|element| !element.is_empty())
 }
 
 /// A value from an element of `Forwarded`, such as `for="[::1]";proto=https`.
-pub(super) fn parameter<'a>(element: &'a [u8], name: &str) -> Option<&'a [u8]> {
+pub(super) fn find_parameter<'a>(element: &'a [u8], name: &str) -> Option<&'a [u8]> {
     element.split(|byte| *byte == b';').find_map(|pair| {
-        let (found, rest) = pair.trim_ascii().split_at_checked(name.len())?;
+        let (key, rest) = pair.trim_ascii().split_at_checked(name.len())?;
         let value = rest.strip_prefix(b"=")?;
-        let within = value
+        if !key.eq_ignore_ascii_case(name.as_bytes()) {
+            return None;
+        }
+
+        let unquoted = value
             .strip_prefix(b"\"")
-            .and_then(|it| it.strip_suffix(b"\""));
-        found
-            .eq_ignore_ascii_case(name.as_bytes())
-            .then_some(within.unwrap_or(value))
+            .and_then(|rest| rest.strip_suffix(b"\""));
+        Some(unquoted.unwrap_or(value))
     })
 }
 
 /// Some proxies add the port of the client.
-fn address(hop: &[u8]) -> Option<IpAddr> {
+fn parse_hop_address(hop: &[u8]) -> Option<IpAddr> {
     let hop = str::from_utf8(hop).ok()?;
     let address = parse_ip(hop).or_else(|| Some(hop.parse::<SocketAddr>().ok()?.ip()));
     address.map(|address| address.to_canonical())

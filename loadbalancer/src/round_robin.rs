@@ -25,18 +25,18 @@ use parking_lot::Mutex;
 use crate::backend::Kind;
 use crate::headers::accepts_html;
 
-/// Maximum number of paths and patterns in a [`ByPath`], which then takes about 4 KiB. Clients
-/// choose the paths, so a full one starts over. At worst, that gives a backend two turns of a path
-/// in a row.
+/// Maximum number of paths and patterns in a [`PathRotations`], which then takes about 4 KiB.
+/// Clients choose the paths, so a full one starts over. At worst, that gives a backend two turns of
+/// a path in a row.
 const ROTATIONS_MAX: usize = 200;
 
 /// The rotations of one pool.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
-    pages: ByPath,
+pub(crate) struct RoundRobin {
+    pages: PathRotations,
     /// Form submissions, kept apart from other writes, so that those cannot crowd them out.
-    forms: ByPath,
-    writes: ByPath,
+    forms: PathRotations,
+    writes: PathRotations,
     /// HTML that a script or a frame loads.
     fragments: AtomicUsize,
     reads: AtomicUsize,
@@ -45,9 +45,9 @@ pub(crate) struct Turns {
     renewals: AtomicUsize,
 }
 
-impl Turns {
+impl RoundRobin {
     /// The number of this request in its rotation.
-    pub(crate) fn take(&self, kind: Kind, request: &Parts, is_read_only: bool) -> usize {
+    pub(crate) fn next_turn(&self, kind: Kind, request: &Parts, is_read_only: bool) -> usize {
         let headers = &request.headers;
         match kind {
             Kind::Node if is_read_only => self.reads.fetch_add(1, Relaxed),
@@ -55,10 +55,10 @@ impl Turns {
                 self.renewals.fetch_add(1, Relaxed)
             }
             Kind::Node => self.node_writes.fetch_add(1, Relaxed),
-            Kind::Web => match (navigates(headers), is_read_only) {
-                (true, true) => self.pages.take(request),
-                (true, false) => self.forms.take(request),
-                (false, false) => self.writes.take(request),
+            Kind::Web => match (is_navigation(headers), is_read_only) {
+                (true, true) => self.pages.next_turn(request),
+                (true, false) => self.forms.next_turn(request),
+                (false, false) => self.writes.next_turn(request),
                 (false, true) if accepts_html(headers) => self.fragments.fetch_add(1, Relaxed),
                 (false, true) => self.reads.fetch_add(1, Relaxed),
             },
@@ -67,40 +67,43 @@ impl Turns {
 }
 
 /// Whether a browser will show the response as a page.
-fn navigates(request: &HeaderMap) -> bool {
+fn is_navigation(headers: &HeaderMap) -> bool {
     // Browsers name the destination only to localhost and over HTTPS.
-    let is_document = match request.get("sec-fetch-dest") {
+    let is_document = match headers.get("sec-fetch-dest") {
         Some(destination) => destination == "document",
-        None => request.contains_key(UPGRADE_INSECURE_REQUESTS),
+        None => headers.contains_key(UPGRADE_INSECURE_REQUESTS),
     };
-    is_document && accepts_html(request)
+    is_document && accepts_html(headers)
 }
 
 /// A rotation for each method and path.
 #[derive(Debug, Default)]
-struct ByPath {
+struct PathRotations {
     /// The last turn of each path and pattern, by its hash. Two with the same hash merely share a
     /// rotation.
-    last: Mutex<HashMap<u64, usize>>,
+    last_turns: Mutex<HashMap<u64, usize>>,
     new_patterns: AtomicUsize,
 }
 
-impl ByPath {
-    fn take(&self, request: &Parts) -> usize {
-        let path = hash(request, [request.uri.path()]);
-        if let Some(turn) = self.last.lock().get_mut(&path) {
+impl PathRotations {
+    fn next_turn(&self, request: &Parts) -> usize {
+        let path = hash_method_and_path(request, [request.uri.path()]);
+        if let Some(turn) = self.last_turns.lock().get_mut(&path) {
             return advance(turn);
         }
+
         let pattern = hash_pattern(request);
-        let mut last = self.last.lock();
-        let turn = match last.get_mut(&pattern) {
+        let mut last_turns = self.last_turns.lock();
+        let turn = match last_turns.get_mut(&pattern) {
             Some(turn) => advance(turn),
             None => self.new_patterns.fetch_add(1, Relaxed),
         };
-        if last.len() + 2 > ROTATIONS_MAX {
-            last.clear();
+
+        // Two entries are added: the pattern and the path.
+        if last_turns.len() + 2 > ROTATIONS_MAX {
+            last_turns.clear();
         }
-        last.extend([(pattern, turn), (path, turn)]);
+        last_turns.extend([(pattern, turn), (path, turn)]);
         turn
     }
 }
@@ -112,15 +115,14 @@ fn advance(turn: &mut usize) -> usize {
 
 /// Hashes the method and the path of a request, without the segments that contain digits.
 pub(crate) fn hash_pattern(request: &Parts) -> u64 {
-    let is_word = |segment: &&str| !segment.bytes().any(|byte| byte.is_ascii_digit());
-    let segments = request.uri.path().split('/');
-    hash(
-        request,
-        segments.map(|segment| Some(segment).filter(is_word)),
-    )
+    let segments = request.uri.path().split('/').map(|segment| {
+        let is_id = segment.bytes().any(|byte| byte.is_ascii_digit());
+        if is_id { None } else { Some(segment) }
+    });
+    hash_method_and_path(request, segments)
 }
 
-fn hash(request: &Parts, path: impl IntoIterator<Item = impl Hash>) -> u64 {
+fn hash_method_and_path(request: &Parts, path: impl IntoIterator<Item = impl Hash>) -> u64 {
     let mut hasher = DefaultHasher::new();
     request.method.hash(&mut hasher);
     for part in path {
@@ -143,8 +145,8 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    fn take(turns: &Turns, method: &str, path: &str, destination: &str) -> usize {
-        turns.take(
+    fn web_turn(turns: &RoundRobin, method: &str, path: &str, destination: &str) -> usize {
+        turns.next_turn(
             Kind::Web,
             &request(method, path, destination),
             method == "GET",
@@ -174,14 +176,17 @@ mod tests {
             steps in prop::sample::subsequence(STEPS.to_vec(), 1..=STEPS.len()).prop_shuffle(),
             frames in 0..4,
         ) {
-            let turns = Turns::default();
+            let turns = RoundRobin::default();
             let mut first = HashMap::new();
+
             for round in 0..8 {
                 for step @ (method, path, destination) in &steps {
-                    let turn = take(&turns, method, &path.replace('#', &round.to_string()), destination);
+                    let path = path.replace('#', &round.to_string());
+                    let turn = web_turn(&turns, method, &path, destination);
                     prop_assert_eq!(turn, *first.entry(step).or_insert(turn) + round, "{:?}", step);
+
                     for _ in 0..frames {
-                        take(&turns, "GET", "/names", "iframe");
+                        web_turn(&turns, "GET", "/names", "iframe");
                     }
                 }
             }
@@ -190,29 +195,33 @@ mod tests {
 
     #[test]
     fn paths_that_never_repeat_take_turns_in_bounded_memory() {
-        let turns = Turns::default();
+        let turns = RoundRobin::default();
         for n in 0..5 * ROTATIONS_MAX {
             assert_eq!(
-                take(&turns, "PUT", &format!("/{}", "a".repeat(n)), "empty"),
+                web_turn(&turns, "PUT", &format!("/{}", "a".repeat(n)), "empty"),
                 n
             );
-            assert_eq!(take(&turns, "GET", &format!("/orders/{n}"), "document"), n);
-            assert_eq!(take(&turns, "POST", "/names", "document"), n);
-            assert!(turns.writes.last.lock().len() <= ROTATIONS_MAX);
-            assert!(turns.pages.last.lock().len() <= ROTATIONS_MAX);
+            assert_eq!(
+                web_turn(&turns, "GET", &format!("/orders/{n}"), "document"),
+                n
+            );
+            assert_eq!(web_turn(&turns, "POST", "/names", "document"), n);
+            assert!(turns.writes.last_turns.lock().len() <= ROTATIONS_MAX);
+            assert!(turns.pages.last_turns.lock().len() <= ROTATIONS_MAX);
         }
     }
 
     #[test]
     fn reads_and_renewals_do_not_take_the_turns_of_writes_to_nodes() {
-        let turns = Turns::default();
+        let turns = RoundRobin::default();
         let write = request("PUT", "/v1/kv/a", "empty");
         let read = request("GET", "/v1/kv/a", "empty");
         let renewal = request("POST", "/etcdserverpb.Lease/LeaseKeepAlive", "empty");
+
         for n in 0..6 {
-            assert_eq!(turns.take(Kind::Node, &renewal, false), n);
-            assert_eq!(turns.take(Kind::Node, &write, false), n);
-            assert_eq!(turns.take(Kind::Node, &read, true), n);
+            assert_eq!(turns.next_turn(Kind::Node, &renewal, false), n);
+            assert_eq!(turns.next_turn(Kind::Node, &write, false), n);
+            assert_eq!(turns.next_turn(Kind::Node, &read, true), n);
         }
     }
 }

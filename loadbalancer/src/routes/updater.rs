@@ -1,0 +1,278 @@
+//! Keeps the routes in step with the announcements.
+//!
+//! A path that is no longer claimed is kept for [`UNCLAIMED_RETENTION`]. Until then, clients learn
+//! that the service is unavailable, instead of getting a page of a service with a shorter path.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::claims::PathClaims;
+use super::table::{Route, Routes};
+use crate::pool::Pool;
+use crate::route_path::{Path, paths_below};
+use crate::services::{AnnouncementChange, Announcements, RejectedPart, Rejection, run_blocking};
+
+/// How long a path is kept after its last claim has disappeared.
+const UNCLAIMED_RETENTION: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of paths. Each has a pool with its own tasks, connections and metrics.
+const ROUTES_MAX: usize = 1024;
+
+/// Creates a pool for the instances that are sent through the returned channel. The token ends its
+/// discovery.
+pub(crate) type PoolFactory =
+    Box<dyn Fn(CancellationToken) -> (Arc<Pool>, watch::Sender<Announcements>) + Send>;
+
+/// Applies changes of the announcements to the routing table, and owns the pools of its routes.
+pub(crate) struct RouteUpdater {
+    routes: Arc<Routes>,
+    create_pool: PoolFactory,
+    claims: PathClaims,
+    active: BTreeMap<Path, ActiveRoute>,
+    /// Paths that get a route once there is room.
+    waiting: BTreeMap<Path, Option<Rejection>>,
+    /// Claims to paths of other services.
+    rejected_claims: BTreeMap<Path, Vec<Rejection>>,
+    /// Whether `active` has paths that differ from the published ones.
+    is_table_stale: bool,
+}
+
+/// The state of a path that belongs to a service.
+struct ActiveRoute {
+    service: String,
+    pool: Arc<Pool>,
+    instances: watch::Sender<Announcements>,
+    /// When the last claim of the path disappeared.
+    unclaimed_since: Option<Instant>,
+    /// Ends the discovery of backends.
+    _stop: DropGuard,
+}
+
+impl RouteUpdater {
+    /// Creates an updater for `routes`, which count as loading until its first update.
+    #[must_use]
+    pub(crate) fn new(routes: Arc<Routes>, create_pool: PoolFactory) -> RouteUpdater {
+        routes.set_loading(true);
+        RouteUpdater {
+            routes,
+            create_pool,
+            claims: PathClaims::default(),
+            active: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            rejected_claims: BTreeMap::new(),
+            is_table_stale: false,
+        }
+    }
+
+    /// Runs until the channel is closed. Without a store, it is closed from the start.
+    pub(crate) async fn run(mut self, mut changes: mpsc::Receiver<Vec<AnnouncementChange>>) {
+        loop {
+            let unclaimed_since = self
+                .active
+                .values()
+                .filter_map(|route| route.unclaimed_since)
+                .min();
+            let received = match unclaimed_since {
+                // A timeout becomes an empty update, which removes the expired routes.
+                Some(unclaimed_since) => {
+                    tokio::time::timeout_at(unclaimed_since + UNCLAIMED_RETENTION, changes.recv())
+                        .await
+                        .unwrap_or(Some(Vec::new()))
+                }
+                None => changes.recv().await,
+            };
+            let Some(changes) = received else {
+                return self.routes.set_loading(false);
+            };
+
+            let update = run_blocking(move || {
+                self.update(&changes);
+                self.routes.set_loading(false);
+                self
+            });
+            let Some(updater) = update.await else {
+                return;
+            };
+            self = updater;
+        }
+    }
+
+    fn update(&mut self, changes: &[AnnouncementChange]) {
+        let now = Instant::now();
+        let mut changed_paths = BTreeSet::new();
+        for change in changes {
+            self.claims.apply(change);
+            self.routes.update_pathless_counts(change);
+            for instance in change.old.iter().chain(&change.new) {
+                changed_paths.extend(&instance.paths);
+            }
+        }
+
+        // A changed reservation also affects the paths below it.
+        let expired = self
+            .active
+            .iter()
+            .filter(|(_, route)| route.is_expired(now));
+        let mut affected: BTreeSet<Path> = expired.map(|(path, _)| path.clone()).collect();
+        for path in changed_paths {
+            let current_owner = self.active.get(path).map(|route| &*route.service);
+            if self.claims.update_reservation(path, current_owner) {
+                affected.extend(
+                    self.claims
+                        .paths_below(path)
+                        .chain(paths_below(&self.active, path))
+                        .cloned(),
+                );
+            }
+            affected.insert(path.clone());
+        }
+
+        for path in &affected {
+            self.reconcile_route(path, now);
+        }
+        self.add_waiting_routes();
+        for path in &affected {
+            self.report_rejections(path);
+        }
+
+        if std::mem::take(&mut self.is_table_stale) {
+            self.publish();
+        }
+    }
+
+    /// Updates or removes the route of a path, or lets it wait for one.
+    fn reconcile_route(&mut self, path: &Path, now: Instant) {
+        let current_owner = self.active.get(path).map(|route| &*route.service);
+        let owner = self.claims.owner(path, current_owner);
+        let is_claimed = owner.is_some();
+
+        if let Some(route) = self.active.get_mut(path) {
+            if is_claimed {
+                route.unclaimed_since = None;
+            } else if route.unclaimed_since.is_none() {
+                route.unclaimed_since = Some(now);
+            }
+
+            let next_owner = owner.or_else(|| self.claims.reserving_service(path));
+            if !route.is_expired(now) && next_owner.is_none_or(|service| service == route.service) {
+                return route.set_announcements(self.claims.announcements(path, &route.service));
+            }
+
+            self.remove_route(path);
+            // The new owner gets the place of the old one, however many others are waiting.
+            return self.add_route(path.clone());
+        }
+
+        if is_claimed {
+            self.waiting.entry(path.clone()).or_default();
+        } else {
+            self.waiting.remove(path);
+        }
+    }
+
+    /// Adds routes while there is room, or can be made by forgetting the paths that have been
+    /// unclaimed the longest.
+    fn add_waiting_routes(&mut self) {
+        while !self.waiting.is_empty() {
+            if self.active.len() >= ROUTES_MAX {
+                let unclaimed = self
+                    .active
+                    .iter()
+                    .filter_map(|(path, route)| Some((route.unclaimed_since?, path)));
+                let Some((_, oldest)) = unclaimed.min() else {
+                    return;
+                };
+                self.remove_route(&oldest.clone());
+            }
+
+            if let Some((path, _)) = self.waiting.pop_first() {
+                self.add_route(path);
+            }
+        }
+    }
+
+    /// Adds a route for the owner of a path, if there is one.
+    fn add_route(&mut self, path: Path) {
+        let Some(service) = self.claims.owner(&path, None) else {
+            return;
+        };
+
+        tracing::info!(%path, service, "route added");
+        let stop = CancellationToken::new();
+        let (pool, instances) = (self.create_pool)(stop.clone());
+        let route = ActiveRoute {
+            service: service.to_owned(),
+            pool,
+            instances,
+            unclaimed_since: None,
+            _stop: stop.drop_guard(),
+        };
+        route.set_announcements(self.claims.announcements(&path, service));
+
+        self.active.insert(path, route);
+        self.is_table_stale = true;
+    }
+
+    fn remove_route(&mut self, path: &Path) {
+        if let Some(route) = self.active.remove(path) {
+            tracing::info!(%path, service = route.service, "route removed");
+            self.is_table_stale = true;
+        }
+    }
+
+    /// Reports the claims to a path that have got no route.
+    fn report_rejections(&mut self, path: &Path) {
+        let rejections = self.routes.rejections();
+        if let Some(rejection @ None) = self.waiting.get_mut(path) {
+            let reason = format_args!("the balancer has reached the limit of {ROUTES_MAX} paths");
+            *rejection = Some(rejections.report(RejectedPart::Path, None, path, reason));
+        }
+
+        let current_owner = self.active.get(path).map(|route| &*route.service);
+        let mut rejected = Vec::new();
+        for (service, _, reason) in self.claims.rejections(path, current_owner) {
+            let reason = format!("the path {reason}");
+            rejected.push(rejections.report(RejectedPart::Path, Some(service), path, reason));
+        }
+
+        if rejected.is_empty() {
+            self.rejected_claims.remove(path);
+        } else {
+            self.rejected_claims.insert(path.clone(), rejected);
+        }
+    }
+
+    fn publish(&self) {
+        self.routes
+            .publish(self.active.iter().map(|(path, route)| Route {
+                path: path.clone(),
+                service: route.service.clone(),
+                pool: Arc::clone(&route.pool),
+            }));
+    }
+}
+
+impl ActiveRoute {
+    fn is_expired(&self, now: Instant) -> bool {
+        self.unclaimed_since
+            .is_some_and(|since| now - since >= UNCLAIMED_RETENTION)
+    }
+
+    /// Updates the announcements of this service that claim this path.
+    fn set_announcements(&self, announcements: Option<&Announcements>) {
+        let announcements = announcements.cloned().unwrap_or_default();
+        // The reservation comes first, because its key is the shortest.
+        let timeout = announcements
+            .values()
+            .find_map(|instance| instance.response_timeout);
+        self.pool.set_response_timeout(timeout);
+        self.instances.send_replace(announcements);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,294 @@
+use kv_proto::mvccpb::KeyValue;
+use proptest::prelude::*;
+
+use super::*;
+use crate::routes::RouteTarget;
+use crate::services::AnnouncementList;
+
+struct Fixture {
+    list: AnnouncementList,
+    updater: RouteUpdater,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let create_pool = |_| {
+            (
+                Arc::new(Pool::for_service(1)),
+                watch::Sender::new(Announcements::new()),
+            )
+        };
+
+        let routes = Arc::new(Routes::new(Vec::new(), None));
+        Fixture {
+            list: AnnouncementList::new(Arc::clone(routes.rejections())),
+            updater: RouteUpdater::new(routes, Box::new(create_pool)),
+        }
+    }
+
+    /// Replaces all announcements. Each is given as service, paths and revision; revision 0 stands
+    /// for a reservation.
+    fn announce(&mut self, announcements: &[(&str, &str, i64)]) {
+        let mut kvs = Vec::new();
+        for (index, (service, paths, revision)) in announcements.iter().enumerate() {
+            let paths: Vec<&str> = paths.split(' ').collect();
+            let (key, value) = match revision {
+                0 => (
+                    format!("services/{service}"),
+                    serde_json::json!({"path": paths}),
+                ),
+                _ => (
+                    format!("services/{service}/{index}"),
+                    serde_json::json!({"path": paths, "address": "a:1"}),
+                ),
+            };
+            kvs.push(KeyValue {
+                key: key.into(),
+                value: value.to_string().into(),
+                create_revision: *revision,
+                ..KeyValue::default()
+            });
+        }
+
+        self.updater.update(&self.list.replace(&kvs));
+    }
+
+    /// The path, service and number of announcements of each route.
+    fn route_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for route in self.updater.routes.table() {
+            let instances = self.updater.active[&route.path].instances.borrow().len();
+            lines.push(format!("{} {} {instances}", route.path, route.service));
+        }
+        lines
+    }
+
+    fn rejection_lines(&self) -> Vec<String> {
+        self.updater.routes.rejections().lines()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
+    let mut fixture = Fixture::new();
+    let shop = ("shop", "/", 5);
+    let late = ("late", "/", 7);
+    let admin = ("admin", "/admin", 9);
+
+    fixture.announce(&[shop, shop, late, admin]);
+    assert_eq!(fixture.route_lines(), ["/admin admin 1", "/ shop 2"]);
+
+    // All its instances have been replaced.
+    fixture.announce(&[late, ("shop", "/", 11)]);
+    assert_eq!(fixture.route_lines(), ["/admin admin 0", "/ shop 1"]);
+
+    fixture.announce(&[late]);
+    assert_eq!(
+        fixture.route_lines(),
+        ["/admin admin 0", "/ late 1"],
+        "kept without a claim"
+    );
+
+    tokio::time::advance(UNCLAIMED_RETENTION).await;
+    let reserved = ("shop", "/", 0);
+    fixture.announce(&[late, reserved]);
+    assert_eq!(
+        fixture.route_lines(),
+        ["/ shop 1"],
+        "the reservation counts as an instance"
+    );
+
+    fixture.announce(&[late, reserved, shop]);
+    assert_eq!(fixture.route_lines(), ["/ shop 2"]);
+}
+
+#[test]
+fn a_reservation_covers_the_paths_below_it() {
+    let mut fixture = Fixture::new();
+    let intruder = ("intruder", "/admin/login", 5);
+    let stock = ("stock", "/admin/stock", 7);
+    let announcements = [("admin", "/admin", 3), intruder, stock, ("shop", "/", 9)];
+
+    fixture.announce(&announcements);
+    assert_eq!(
+        fixture.route_lines(),
+        [
+            "/admin/login intruder 1",
+            "/admin/stock stock 1",
+            "/admin admin 1",
+            "/ shop 1"
+        ],
+        "a claim covers nothing else"
+    );
+
+    let reserved = [("admin", "/admin", 0), ("stock", "/admin/stock", 0)];
+    fixture.announce(&[&announcements[..], &reserved].concat());
+    assert_eq!(
+        fixture.route_lines(),
+        ["/admin/stock stock 2", "/admin admin 2", "/ shop 1"],
+        "the intruder loses its path at once"
+    );
+
+    fixture.announce(&[intruder, stock, ("shop", "/", 0)]);
+    assert_eq!(
+        fixture.route_lines(),
+        ["/ shop 1"],
+        "the root covers everything"
+    );
+}
+
+#[test]
+fn the_longest_path_wins() {
+    let mut fixture = Fixture::new();
+    fixture.announce(&[("a", "/", 1), ("b", "/x", 2), ("c", "/x/y", 3)]);
+
+    let table = fixture.updater.routes.table();
+    for (request, service) in [("/", "a"), ("/xy", "a"), ("/x/z", "b"), ("/x/y/z", "c")] {
+        let Some(RouteTarget::Pool(found)) = fixture.updater.routes.find(request) else {
+            panic!("no service for {request}");
+        };
+        let route = table.iter().find(|route| Arc::ptr_eq(&route.pool, &found));
+        assert_eq!(route.unwrap().service, service, "{request}");
+    }
+}
+
+#[test]
+fn conflicting_claim_is_listed_as_rejected_until_the_conflict_ends() {
+    let mut fixture = Fixture::new();
+    let announcements = [
+        ("admin", "/admin", 0),
+        ("shop", "/", 1),
+        ("late", "/ /admin/login", 2),
+    ];
+
+    fixture.announce(&announcements);
+    assert_eq!(
+        fixture.rejection_lines(),
+        [
+            "/: the path belongs to the service shop",
+            "/admin/login: the path is reserved for the service admin"
+        ]
+    );
+
+    fixture.announce(&announcements[2..]);
+    assert_eq!(fixture.rejection_lines(), [""; 0]);
+}
+
+#[test]
+fn paths_beyond_the_limit_wait_for_room() {
+    let mut fixture = Fixture::new();
+    let paths: Vec<String> = (0..10_000).map(|index| format!("/p{index:04}")).collect();
+
+    fixture.announce(&[("many", &paths.join(" "), 0)]);
+    assert_eq!(fixture.route_lines().len(), ROUTES_MAX);
+    assert_eq!(
+        fixture.rejection_lines(),
+        ["/p1024 /p1025 /p1026 /p1027 /p1028: the balancer has reached the limit of 1024 paths"]
+    );
+
+    fixture.announce(&[("many", &paths[1..].join(" "), 0), ("other", "/p9999/x", 1)]);
+    let routes = fixture.route_lines();
+    assert_eq!(
+        (&*routes[0], &*routes[ROUTES_MAX - 1]),
+        ("/p0001 many 1", "/p1024 many 1")
+    );
+    let rejection = "/p9999/x: the path is reserved for the service many";
+    assert_eq!(
+        fixture.rejection_lines()[1],
+        rejection,
+        "also without a route"
+    );
+
+    fixture.announce(&[("many", &paths[2..].join(" "), 0), ("other", "/p0001", 1)]);
+    assert_eq!(
+        fixture.route_lines()[0],
+        "/p0001 other 1",
+        "a route that changes hands keeps its place"
+    );
+}
+
+/// An announcement in the reference model. Revision 0 stands for a reservation.
+struct Claim<'a> {
+    service: &'a str,
+    path: Path,
+    revision: i64,
+}
+
+/// The service and number of announcements for each path, worked out from all announcements and the
+/// previous routes.
+fn expected_routes(
+    announcements: &[(&str, &str, i64)],
+    before: &BTreeMap<Path, (String, usize)>,
+) -> BTreeMap<Path, (String, usize)> {
+    let claims: Vec<_> = announcements
+        .iter()
+        .map(|&(service, path, revision)| Claim {
+            service,
+            path: path.parse().unwrap(),
+            revision,
+        })
+        .collect();
+
+    // The lowest rank wins: the current owner, then the oldest claim.
+    let rank = |claim: &Claim<'_>| {
+        let is_owner = before
+            .get(&claim.path)
+            .is_some_and(|(owner, _)| owner == claim.service);
+        (!is_owner, claim.revision, claim.service.to_owned())
+    };
+
+    let mut routes = BTreeMap::new();
+    for path in claims.iter().map(|claim| &claim.path).chain(before.keys()) {
+        let reservation = claims
+            .iter()
+            .filter(|claim| claim.revision == 0 && claim.path.covers(path.as_str()))
+            .min_by_key(|claim| (std::cmp::Reverse(claim.path.as_str().len()), rank(claim)));
+        let is_allowed = |service: &str| reservation.is_none_or(|claim| claim.service == service);
+        let allowed = claims
+            .iter()
+            .filter(|claim| claim.path == *path && is_allowed(claim.service));
+
+        let winner = allowed.clone().min_by_key(|claim| rank(claim));
+        let previous_owner = before
+            .get(path)
+            .map(|(owner, _)| owner.as_str())
+            .filter(|owner| is_allowed(owner));
+        if let Some(owner) = winner.map(|claim| claim.service).or(previous_owner) {
+            let count = allowed.filter(|claim| claim.service == owner).count();
+            routes.insert(path.clone(), (owner.to_owned(), count));
+        }
+    }
+    routes
+}
+
+fn arbitrary_announcements() -> impl Strategy<Value = Vec<(&'static str, &'static str, i64)>> {
+    let path = prop::sample::select(vec!["/", "/x", "/x/y", "/x/y/z", "/x-y"]);
+    let announcement = (prop::sample::select(vec!["a", "b", "c"]), path, 0..3i64);
+    prop::collection::vec(announcement, 0..6).prop_map(|mut announcements| {
+        // A service has one key for reservations.
+        let mut reserving = BTreeSet::new();
+        announcements.retain(|(service, _, revision)| *revision > 0 || reserving.insert(*service));
+        announcements
+    })
+}
+
+proptest! {
+    #[test]
+    fn incremental_updates_match_the_reference_model(
+        steps in prop::collection::vec(arbitrary_announcements(), 1..8),
+    ) {
+        let mut fixture = Fixture::new();
+        let mut routes = BTreeMap::new();
+
+        for announcements in steps {
+            fixture.announce(&announcements);
+
+            routes = expected_routes(&announcements, &routes);
+            let expected: BTreeSet<_> = routes
+                .iter()
+                .map(|(path, (service, count))| format!("{path} {service} {count}"))
+                .collect();
+            prop_assert_eq!(BTreeSet::from_iter(fixture.route_lines()), expected);
+        }
+    }
+}
