@@ -20,7 +20,7 @@ use kv_store::{Around, Store, StoreFault};
 use super::{
     errors::ApiError,
     request::{calls::Consistency, session::Session},
-    rewrite::{describe, excerpt, mark},
+    rewrite::{describe_values, excerpt, mark},
     web::problem::Problem,
 };
 use crate::node::Node;
@@ -196,7 +196,7 @@ fn add_values(
     };
     let before = read_value(write.previous)?;
     let after = read_value(put_revision)?;
-    describe(
+    describe_values(
         change,
         [&before, &after].map(|kv| kv.as_ref().map(|kv| &kv.value[..])),
         VALUE_BYTES_MAX,
@@ -223,7 +223,7 @@ fn describe_author(
     let kind = match authorship.map(|authorship| authorship.author) {
         Some(Author::Client { user, address }) => {
             author.user = Some(user.into_string()).filter(|user| !user.is_empty());
-            let (address, mark) = mark::split(&address);
+            let (address, mark) = mark::split_address(&address);
             rewrite = mark;
             let mut addresses = address
                 .split_whitespace()

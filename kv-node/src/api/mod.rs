@@ -70,7 +70,9 @@ pub(crate) fn client_port(
         .merge(admin::standby::router())
         .with_state(api.clone())
         .merge(admin::cluster::router(api.clone(), overview))
-        .route_layer(axum::middleware::from_fn(web::limiting::guard))
+        .route_layer(axum::middleware::from_fn(
+            web::write_guard::reject_unsupported,
+        ))
         .merge(openapi::router())
         .merge(admin::console::router(is_demo))
         .method_not_allowed_fallback(web::problem::wrong_method);

@@ -51,7 +51,7 @@ use crate::{
     data_dir::quota::FreeBytes,
     node::Node,
     runtime::resources::Resources,
-    security::tls::Loaded,
+    security::tls::LoadedTls,
     telemetry::instruments::Ago,
 };
 use collector::Collector;
@@ -84,7 +84,7 @@ pub(crate) struct Machine {
     /// The connections to its ports for clients. A simulated node has none.
     pub(crate) clients: Option<kv_serve::Clients>,
     pub(crate) names: Arc<CachingResolver>,
-    pub(crate) certificates: Loaded,
+    pub(crate) certificates: LoadedTls,
     /// The flags that must be the same on all members.
     pub(crate) settings: BTreeMap<String, String>,
     /// Whether auto-compaction is enabled.

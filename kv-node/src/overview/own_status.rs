@@ -136,7 +136,7 @@ impl Overview {
             is_log_full: node.wal().stats().stalled_for.is_some(),
             is_apply_stalled: node.inner.progress.lock().apply_stall_ticks() >= limits::APPLY_STALL,
         };
-        let in_use: Vec<_> = machine.certificates.in_use().collect();
+        let in_use: Vec<_> = machine.certificates.files_in_use().collect();
         let validities = in_use.iter().flat_map(|files| &files.validities);
         let by_flag: BTreeMap<_, _> = validities.map(|one| (one.flag, one)).collect();
         let certificates = by_flag.into_values().map(|one| Certificate {

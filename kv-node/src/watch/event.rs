@@ -18,7 +18,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub(super) fn passes(self, record: &Record) -> bool {
+    pub(super) fn accepts(self, record: &Record) -> bool {
         match record {
             Record::Put(_) => !self.no_put,
             Record::Delete { .. } => !self.no_delete,
@@ -34,18 +34,18 @@ pub struct Event {
     /// What was written.
     pub record: Record,
     previous: OnceLock<Option<KeyValue>>,
-    looking_up: Mutex<()>,
+    lookup_lock: Mutex<()>,
     /// The encoded size without and with the previous value.
     encoded_len: [OnceLock<usize>; 2],
     /// The number of deliveries of this event that wait in inboxes.
-    waiting: AtomicUsize,
+    inbox_count: AtomicUsize,
 }
 
 /// Approximate memory use of an event, without its key and value.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
 /// The approximate memory use of the event of a record.
-pub(super) fn bytes_of(record: &Record) -> usize {
+pub(super) fn event_bytes(record: &Record) -> usize {
     EVENT_OVERHEAD_BYTES
         + match record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
@@ -60,13 +60,14 @@ impl Event {
         if matches!(&record, Record::Put(kv) if kv.create_revision == at.main) {
             previous.get_or_init(|| None);
         }
+
         Event {
             at,
             record,
             previous,
-            looking_up: Mutex::new(()),
+            lookup_lock: Mutex::new(()),
             encoded_len: Default::default(),
-            waiting: AtomicUsize::new(0),
+            inbox_count: AtomicUsize::new(0),
         }
     }
 
@@ -77,7 +78,7 @@ impl Event {
     }
 
     /// Whether the previous value is still to be looked up.
-    pub(super) fn lacks_previous(&self) -> bool {
+    pub(super) fn needs_previous_lookup(&self) -> bool {
         self.previous.get().is_none()
     }
 
@@ -86,8 +87,8 @@ impl Event {
     }
 
     /// Waits until no other feed looks up the previous values from this event on.
-    pub(super) async fn turn_to_look_up(&self) -> MutexGuard<'_, ()> {
-        self.looking_up.lock().await
+    pub(super) async fn lock_previous_lookup(&self) -> MutexGuard<'_, ()> {
+        self.lookup_lock.lock().await
     }
 
     /// The size of the event in a response. Only the first watch has to `measure` it.
@@ -96,21 +97,23 @@ impl Event {
         with_previous: bool,
         measure: impl FnOnce() -> usize,
     ) -> usize {
-        *self.encoded_len[usize::from(with_previous)].get_or_init(measure)
+        let [without, with] = &self.encoded_len;
+        let cached = if with_previous { with } else { without };
+        *cached.get_or_init(measure)
     }
 
     /// Notes that the event was put into an inbox. Returns whether it was in none before.
     pub(super) fn enter_inbox(&self) -> bool {
-        self.waiting.fetch_add(1, Ordering::AcqRel) == 0
+        self.inbox_count.fetch_add(1, Ordering::AcqRel) == 0
     }
 
     /// Notes that the event was taken from an inbox. Returns whether it is in none now.
     pub(super) fn leave_inbox(&self) -> bool {
-        self.waiting.fetch_sub(1, Ordering::AcqRel) == 1
+        self.inbox_count.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
     /// The approximate memory use.
     pub fn bytes(&self) -> usize {
-        bytes_of(&self.record)
+        event_bytes(&self.record)
     }
 }

@@ -11,12 +11,12 @@ use super::{
     Event, FEED_WATCHES_MAX, Filter, HISTORY_LIMITS, Hub, Interest, LATE_BYTES,
     inbox::{Delivery, Inbox},
     index::Index,
-    recent::Past,
+    recent::EventBatch,
 };
 use crate::runtime::blocking::block_in_place;
 
-/// How many watches are moved per lock of the board, because writers wait for that lock.
-const BOARD_BATCH: usize = 1024;
+/// How many watches are moved per lock of the registry, because writers wait for that lock.
+const WATCHES_PER_LOCK: usize = 1024;
 /// Maximum number of events that are taken from the history at a time, for all watches together.
 /// Many watches of a client can want the same ones, and each gets a message of its own. Can be
 /// exceeded, because a revision is never split.
@@ -79,14 +79,14 @@ pub enum Notification {
 /// The watches of one stream. Dropping it ends them.
 pub struct Feed {
     hub: Hub,
-    number: u64,
+    id: u64,
     inbox: Arc<Inbox>,
     watches: HashMap<WatchKey, Watch>,
     /// The watches that are behind, by key.
-    behind: Index<WatchKey>,
-    behind_count: usize,
+    lagging: Index<WatchKey>,
+    lagging_count: usize,
     /// Notifications that have not been returned yet, because previous values are still missing.
-    found: Vec<Notification>,
+    pending: Vec<Notification>,
     /// Whether to read history before the inbox.
     history_first: bool,
     /// Whether the last notifications came from the history, or from an inbox that was filling up.
@@ -95,23 +95,23 @@ pub struct Feed {
 
 struct Watch {
     spec: WatchSpec,
-    /// The watch's number on the hub's board, or in `behind`.
-    number: u64,
+    /// The ID of the watch's entry in the hub's registry, or in `lagging`.
+    entry_id: u64,
     is_live: bool,
     /// The first revision that has not been delivered yet. Not updated while the watch is live.
-    next: i64,
+    next_revision: i64,
 }
 
 impl Feed {
-    pub(super) fn new(hub: Hub, number: u64, inbox: Arc<Inbox>) -> Feed {
+    pub(super) fn new(hub: Hub, id: u64, inbox: Arc<Inbox>) -> Feed {
         Feed {
             hub,
-            number,
+            id,
             inbox,
             watches: HashMap::new(),
-            behind: Index::default(),
-            behind_count: 0,
-            found: Vec::new(),
+            lagging: Index::default(),
+            lagging_count: 0,
+            pending: Vec::new(),
             history_first: false,
             is_late: false,
         }
@@ -125,30 +125,33 @@ impl Feed {
         if self.watches.len() >= FEED_WATCHES_MAX || !self.hub.admit_watch() {
             return Err(AddError::TooMany);
         }
-        let mut board = self.hub.board();
-        let key = WatchKey(board.number());
-        let published = board.published;
-        let next = if spec.start_revision == 0 {
+
+        let mut registry = self.hub.lock_registry();
+        let key = WatchKey(registry.allocate_id());
+        let published = registry.published;
+        let next_revision = if spec.start_revision == 0 {
             published + 1
         } else {
             spec.start_revision
         };
-        let is_live = next > published;
-        let number = if is_live {
-            board.insert(&self.inbox, key.0, next, &spec)
+
+        let is_live = next_revision > published;
+        let entry_id = if is_live {
+            registry.insert(&self.inbox, key.0, next_revision, &spec)
         } else {
-            board.number()
+            registry.allocate_id()
         };
-        drop(board);
+        drop(registry);
+
         if !is_live {
-            self.behind.insert(&spec.interest, number, key);
-            self.count_behind(1, 0);
+            self.lagging.insert(&spec.interest, entry_id, key);
+            self.update_lagging_count(1, 0);
         }
         let watch = Watch {
             spec,
-            number,
+            entry_id,
             is_live,
-            next,
+            next_revision,
         };
         self.watches.insert(key, watch);
         Ok((key, published))
@@ -159,27 +162,31 @@ impl Feed {
         let Some(watch) = self.watches.remove(&key) else {
             return;
         };
+
         if watch.is_live {
-            self.hub.board().remove(watch.number, &watch.spec.interest);
+            self.hub
+                .lock_registry()
+                .remove(watch.entry_id, &watch.spec.interest);
         } else {
-            self.behind.remove(&watch.spec.interest, watch.number);
-            self.count_behind(0, 1);
+            self.lagging.remove(&watch.spec.interest, watch.entry_id);
+            self.update_lagging_count(0, 1);
         }
-        self.found
+
+        self.pending
             .retain(|notification| notification.watch() != key);
         self.hub.release_watch();
     }
 
     /// The latest published revision, if one watch, or all watches, have received everything up to
     /// it. `None` if notifications are still pending.
-    pub fn progress(&self, of: Option<WatchKey>) -> Option<i64> {
+    pub fn progress(&self, watch_key: Option<WatchKey>) -> Option<i64> {
         // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
-        let is_live = match of {
+        let is_live = match watch_key {
             Some(key) => self.watches.get(&key).is_some_and(|watch| watch.is_live),
-            None => self.behind_count == 0,
+            None => self.lagging_count == 0,
         };
-        (is_live && self.found.is_empty() && self.inbox.is_empty()).then_some(published)
+        (is_live && self.pending.is_empty() && self.inbox.is_empty()).then_some(published)
     }
 
     /// The latest published revision.
@@ -200,29 +207,31 @@ impl Feed {
     /// valid.
     pub async fn next(&mut self) -> Result<Vec<Notification>, StoreFault> {
         loop {
-            if self.found.is_empty()
-                && !(self.history_first && self.behind_count > 0)
-                && self.drain_inbox()
-                && self.found.is_empty()
-                && self.behind_count == 0
-            {
-                // All events were for watches that have ended. Return, because the caller may be
-                // waiting to report progress.
-                return Ok(Vec::new());
-            }
-            if self.found.is_empty() && self.behind_count > 0 {
-                self.read_history().await?;
-                if self.found.is_empty() {
+            let prefers_history = self.history_first && self.lagging_count > 0;
+            if self.pending.is_empty() && !prefers_history {
+                let had_events = self.drain_inbox();
+                if had_events && self.pending.is_empty() && self.lagging_count == 0 {
+                    // All events were for watches that have ended. Return, because the caller may
+                    // be waiting to report progress.
                     return Ok(Vec::new());
                 }
             }
-            if !self.found.is_empty() {
-                self.look_up_previous().await?;
-                let events = self.found.iter().map(Notification::events_count).sum();
-                self.hub.count_events(events);
-                return Ok(std::mem::take(&mut self.found));
+
+            if self.pending.is_empty() && self.lagging_count > 0 {
+                self.read_history().await?;
+                if self.pending.is_empty() {
+                    return Ok(Vec::new());
+                }
             }
-            self.inbox.arrived().await;
+
+            if !self.pending.is_empty() {
+                self.look_up_previous().await?;
+                let events = self.pending.iter().map(Notification::events_count).sum();
+                self.hub.count_events(events);
+                return Ok(std::mem::take(&mut self.pending));
+            }
+
+            self.inbox.wait_for_events().await;
         }
     }
 
@@ -231,19 +240,20 @@ impl Feed {
         self.history_first = true;
         // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
-        let taken = self.inbox.take();
-        let last = taken.ready.last().map_or(0, |last| last.event.at.main);
-        let through = match taken.closed_from {
+        let contents = self.inbox.take();
+        let last = contents.ready.last().map_or(0, |last| last.event.at.main);
+        let through = match contents.closed_from {
             Some(from) => from - 1,
             None => published.max(last),
         };
-        self.is_late = taken.bytes >= LATE_BYTES || taken.closed_from.is_some();
-        let had_any = !taken.ready.is_empty() || taken.closed_from.is_some();
-        self.group_by_watch(taken.ready, through);
-        if let Some(from) = taken.closed_from {
-            self.fall_behind(from);
+
+        self.is_late = contents.bytes >= LATE_BYTES || contents.closed_from.is_some();
+        let had_events = !contents.ready.is_empty() || contents.closed_from.is_some();
+        self.group_by_watch(contents.ready, through);
+        if let Some(from) = contents.closed_from {
+            self.switch_to_history(from);
         }
-        had_any
+        had_events
     }
 
     /// Turns deliveries into notifications, one for each watch.
@@ -252,22 +262,23 @@ impl Feed {
         let mut deliveries = deliveries.into_iter();
         // Most streams have a single watch, which is then looked up only once.
         while let Some(&Delivery { watch, .. }) = deliveries.as_slice().first() {
-            let same = deliveries
+            let run_length = deliveries
                 .as_slice()
                 .iter()
                 .take_while(|next| next.watch == watch)
                 .count();
-            let same = deliveries
+            let run = deliveries
                 .by_ref()
-                .take(same)
+                .take(run_length)
                 .map(|delivery| delivery.event);
-            events.entry(WatchKey(watch)).or_default().extend(same);
+            events.entry(WatchKey(watch)).or_default().extend(run);
         }
+
         for (key, events) in events {
             // Remaining events of a watch that has ended are dropped.
             if let Some(watch) = self.watches.get(&key) {
                 let tag = watch.spec.tag;
-                self.found.push(Notification::Events {
+                self.pending.push(Notification::Events {
                     watch: key,
                     tag,
                     events,
@@ -279,43 +290,48 @@ impl Feed {
 
     /// Called when the inbox was closed: the live watches lack all events from a revision on, so
     /// they continue from the history.
-    fn fall_behind(&mut self, from: i64) {
+    fn switch_to_history(&mut self, from: i64) {
         let hub = self.hub.clone();
         let live = self.watches.iter().filter(|(_, watch)| watch.is_live);
         let live: Vec<WatchKey> = live.map(|(key, _)| *key).collect();
-        for keys in live.chunks(BOARD_BATCH) {
-            let mut board = hub.board();
+
+        for keys in live.chunks(WATCHES_PER_LOCK) {
+            let mut registry = hub.lock_registry();
             for key in keys {
                 let Some(watch) = self.watches.get_mut(key) else {
                     continue;
                 };
-                board.remove(watch.number, &watch.spec.interest);
-                watch.next = watch.next.max(from);
+                registry.remove(watch.entry_id, &watch.spec.interest);
+                watch.next_revision = watch.next_revision.max(from);
                 watch.is_live = false;
-                watch.number = board.number();
-                self.behind.insert(&watch.spec.interest, watch.number, *key);
+                watch.entry_id = registry.allocate_id();
+                self.lagging
+                    .insert(&watch.spec.interest, watch.entry_id, *key);
             }
         }
-        // The board is locked, so that no publication is in progress.
-        let board = hub.board();
+
+        // The registry is locked, so that no publication is in progress.
+        let registry = hub.lock_registry();
         self.inbox.open();
-        drop(board);
-        self.count_behind(live.len(), 0);
+        drop(registry);
+        self.update_lagging_count(live.len(), 0);
     }
 
     /// Reads the next part of the history for the watches that are behind.
     async fn read_history(&mut self) -> Result<(), StoreFault> {
-        let behind = self.watches.values().filter(|watch| !watch.is_live);
-        let Some(from) = behind.map(|watch| watch.next).min() else {
+        let lagging = self.watches.values().filter(|watch| !watch.is_live);
+        let Some(from) = lagging.map(|watch| watch.next_revision).min() else {
             return Ok(());
         };
-        let past = self.past(from).await;
+
+        let batch = self.fetch_history(from).await;
         self.history_first = false;
         self.is_late = true;
-        match past {
-            Ok(past) => {
-                self.take_history(past);
-                self.go_live();
+
+        match batch {
+            Ok(batch) => {
+                self.deliver_history(batch);
+                self.switch_to_live();
             }
             Err(HistoryError::Compacted(compacted)) => self.end_compacted(compacted),
             Err(HistoryError::StoreFault(fault)) => return Err(fault),
@@ -324,37 +340,42 @@ impl Feed {
     }
 
     /// Events from a revision on, including all that the watches that are behind want.
-    async fn past(&self, from: i64) -> Result<Past, HistoryError> {
+    async fn fetch_history(&self, from: i64) -> Result<EventBatch, HistoryError> {
         // Yield explicitly: if the watches want none of the events, nothing else would.
         tokio::task::coop::consume_budget().await;
-        if let Some(past) = self.hub.recent(from) {
-            return Ok(past);
+        if let Some(batch) = self.hub.recent_events(from) {
+            return Ok(batch);
         }
+
         // The semaphore is never closed.
-        let _permit = self.hub.reads().acquire().await;
-        let wanted = |key: &[u8]| self.behind.any(key);
+        let _permit = self.hub.read_permits().acquire().await;
         block_in_place(|| {
-            Ok(self
-                .hub
-                .share(self.hub.store().history(from, wanted, HISTORY_LIMITS)?))
+            let store = self.hub.store();
+            let history = store.history(
+                from,
+                |key: &[u8]| self.lagging.has_match(key),
+                HISTORY_LIMITS,
+            )?;
+            Ok(self.hub.intern_events(history))
         })
     }
 
-    fn take_history(&mut self, past: Past) {
+    fn deliver_history(&mut self, batch: EventBatch) {
         let mut deliveries = Vec::new();
-        let mut last = 0;
-        let mut through = past.through;
-        for event in past.events {
+        let mut last_revision = 0;
+        let mut through = batch.through;
+        for event in batch.events {
             let at = event.at;
-            if at.main != last && deliveries.len() >= HISTORY_EVENTS_MAX {
+            if at.main != last_revision && deliveries.len() >= HISTORY_EVENTS_MAX {
                 // The rest is read again.
                 through = at.main - 1;
                 break;
             }
-            last = at.main;
-            self.behind.each(event.record.key(), |key| {
+            last_revision = at.main;
+
+            self.lagging.for_each_match(event.record.key(), |key| {
                 let watch = &self.watches[key];
-                if at.main >= watch.next && watch.spec.filter.passes(&event.record) {
+                if at.main >= watch.next_revision && watch.spec.filter.accepts(&event.record) {
                     deliveries.push(Delivery {
                         watch: key.0,
                         event: event.clone(),
@@ -362,6 +383,7 @@ impl Feed {
                 }
             });
         }
+
         self.skip_to(through + 1);
         self.group_by_watch(deliveries, through);
     }
@@ -369,55 +391,57 @@ impl Feed {
     /// Notes that the watches that are behind need nothing before `next`.
     fn skip_to(&mut self, next: i64) {
         for watch in self.watches.values_mut().filter(|watch| !watch.is_live) {
-            watch.next = watch.next.max(next);
+            watch.next_revision = watch.next_revision.max(next);
         }
     }
 
     /// Makes those watches live that have received everything published.
-    fn go_live(&mut self) {
+    fn switch_to_live(&mut self) {
         let hub = self.hub.clone();
         let published = hub.published();
-        let ready = |(_, watch): &(&WatchKey, &Watch)| !watch.is_live && watch.next > published;
-        let ready: Vec<WatchKey> = self
+        let caught_up: Vec<WatchKey> = self
             .watches
             .iter()
-            .filter(ready)
+            .filter(|(_, watch)| !watch.is_live && watch.next_revision > published)
             .map(|(key, _)| *key)
             .collect();
-        let mut gone_live = 0;
-        for keys in ready.chunks(BOARD_BATCH) {
-            let mut board = hub.board();
+
+        let mut switched_count = 0;
+        for keys in caught_up.chunks(WATCHES_PER_LOCK) {
+            let mut registry = hub.lock_registry();
             for key in keys {
                 let Some(watch) = self.watches.get_mut(key) else {
                     continue;
                 };
                 // More may have been published since.
-                if watch.next > board.published {
-                    planted!("watch-skips-at-sync" => watch.next += 1);
-                    self.behind.remove(&watch.spec.interest, watch.number);
-                    watch.number = board.insert(&self.inbox, key.0, watch.next, &watch.spec);
+                if watch.next_revision > registry.published {
+                    planted!("watch-skips-at-sync" => watch.next_revision += 1);
+                    self.lagging.remove(&watch.spec.interest, watch.entry_id);
+                    watch.entry_id =
+                        registry.insert(&self.inbox, key.0, watch.next_revision, &watch.spec);
                     watch.is_live = true;
-                    gone_live += 1;
+                    switched_count += 1;
                 }
             }
         }
-        self.count_behind(0, gone_live);
+
+        self.update_lagging_count(0, switched_count);
     }
 
     /// Ends the watches that need compacted events.
     fn end_compacted(&mut self, compacted: i64) {
         planted!("watch-hides-compaction" => return self.skip_to(compacted));
-        let lost = |(_, watch): &(&WatchKey, &Watch)| !watch.is_live && watch.next < compacted;
-        let lost: Vec<WatchKey> = self
+        let compacted_watches: Vec<WatchKey> = self
             .watches
             .iter()
-            .filter(lost)
+            .filter(|(_, watch)| !watch.is_live && watch.next_revision < compacted)
             .map(|(key, _)| *key)
             .collect();
-        for key in lost {
+
+        for key in compacted_watches {
             let tag = self.watches[&key].spec.tag;
             self.remove(key);
-            self.found.push(Notification::Compacted {
+            self.pending.push(Notification::Compacted {
                 watch: key,
                 tag,
                 compacted,
@@ -427,8 +451,8 @@ impl Feed {
 
     /// Looks up the previous values for the watches that request them.
     async fn look_up_previous(&mut self) -> Result<(), StoreFault> {
-        let asked = self
-            .found
+        let requested = self
+            .pending
             .iter()
             .filter_map(|notification| match notification {
                 Notification::Events { watch, events, .. } if self.watches[watch].spec.previous => {
@@ -436,27 +460,29 @@ impl Feed {
                 }
                 _ => None,
             });
-        let mut lacking: Vec<_> = asked
+        let mut unresolved: Vec<_> = requested
             .flatten()
-            .filter(|event| event.lacks_previous())
+            .filter(|event| event.needs_previous_lookup())
             .cloned()
             .collect();
+
         // Many watches may have got the same event.
-        lacking.sort_unstable_by_key(|event| event.at);
-        lacking.dedup_by_key(|event| event.at);
+        unresolved.sort_unstable_by_key(|event| event.at);
+        unresolved.dedup_by_key(|event| event.at);
+
         // Other feeds have been woken by the same events, and run while this one reads the store.
-        while let Some(first) = lacking.first().cloned() {
-            let _turn = first.turn_to_look_up().await;
-            lacking.retain(|event| event.lacks_previous());
-            if first.lacks_previous() {
-                return self.read_previous(&lacking).await;
+        while let Some(first) = unresolved.first().cloned() {
+            let _guard = first.lock_previous_lookup().await;
+            unresolved.retain(|event| event.needs_previous_lookup());
+            if first.needs_previous_lookup() {
+                return self.read_previous(&unresolved).await;
             }
         }
         Ok(())
     }
 
     async fn read_previous(&self, events: &[Arc<Event>]) -> Result<(), StoreFault> {
-        let _permit = self.hub.reads().acquire().await;
+        let _permit = self.hub.read_permits().acquire().await;
         let writes = events
             .iter()
             .map(|event| (&event.record.key()[..], event.at.main));
@@ -467,15 +493,16 @@ impl Feed {
         } else {
             look_up()
         }?;
+
         for (event, previous) in events.iter().zip(values) {
             event.set_previous(previous);
         }
         Ok(())
     }
 
-    fn count_behind(&mut self, more: usize, fewer: usize) {
-        self.behind_count = self.behind_count + more - fewer;
-        self.hub.count_behind(more, fewer);
+    fn update_lagging_count(&mut self, added: usize, removed: usize) {
+        self.lagging_count = self.lagging_count + added - removed;
+        self.hub.update_lagging_count(added, removed);
     }
 }
 
@@ -497,9 +524,9 @@ impl Notification {
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        self.found.clear();
+        self.pending.clear();
         let keys: Vec<WatchKey> = self.watches.keys().copied().collect();
         keys.into_iter().for_each(|key| self.remove(key));
-        self.hub.close_feed(self.number);
+        self.hub.close_feed(self.id);
     }
 }

@@ -15,12 +15,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::{
-    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, Priority, READS_MAX,
-    Subscription, WATCHES_MAX, WatchSpec,
+    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, READS_MAX, Subscription,
+    WATCHES_MAX, WatchPriority, WatchSpec,
     inbox::Inbox,
     index::Index,
-    interned::Interned,
-    recent::{Past, Recent},
+    interned::EventInterner,
+    recent::{EventBatch, RecentEvents},
 };
 
 /// The hub of a node. Clones share it.
@@ -31,12 +31,12 @@ pub struct Hub {
 
 struct HubInner {
     store: Store,
-    board: Mutex<Board>,
-    /// A copy of `board.published` that can be read without the lock.
+    registry: Mutex<WatchRegistry>,
+    /// A copy of `registry.published` that can be read without the lock.
     published: AtomicI64,
-    reads: Semaphore,
-    interned: Mutex<Interned>,
-    priority: Arc<Priority>,
+    read_permits: Semaphore,
+    interner: Mutex<EventInterner>,
+    priority: Arc<WatchPriority>,
     inboxes_bytes: Arc<AtomicUsize>,
     counters: Counters,
 }
@@ -50,20 +50,20 @@ struct Counters {
 }
 
 /// The state that must not change while records are being published.
-pub(super) struct Board {
-    live: Index<Target>,
+pub(super) struct WatchRegistry {
+    live: Index<LiveWatch>,
     feeds: HashMap<u64, Arc<Inbox>>,
     /// All events up to this revision are in the inboxes.
     pub(super) published: i64,
-    recent: Recent,
-    next_number: u64,
+    recent: RecentEvents,
+    last_id: u64,
     /// Inboxes that received events from the current publication.
     touched: Vec<Arc<Inbox>>,
 }
 
 /// A live watch.
 #[derive(Debug)]
-struct Target {
+struct LiveWatch {
     inbox: Arc<Inbox>,
     watch: u64,
     /// The first revision to deliver. The watch already has earlier events, or does not want them.
@@ -92,21 +92,22 @@ impl Hub {
     /// Creates the hub of a store. No entries may be applied at the same time.
     pub fn new(store: Store) -> Hub {
         let published = store.revision();
-        let board = Board {
+        let registry = WatchRegistry {
             live: Index::default(),
             feeds: HashMap::new(),
             published,
-            recent: Recent::default(),
-            next_number: 0,
+            recent: RecentEvents::default(),
+            last_id: 0,
             touched: Vec::new(),
         };
+
         Hub {
             shared: Arc::new(HubInner {
                 store,
-                board: Mutex::new(board),
+                registry: Mutex::new(registry),
                 published: AtomicI64::new(published),
-                reads: Semaphore::new(READS_MAX),
-                interned: Mutex::default(),
+                read_permits: Semaphore::new(READS_MAX),
+                interner: Mutex::default(),
                 priority: Arc::default(),
                 inboxes_bytes: Arc::default(),
                 counters: Counters::default(),
@@ -120,39 +121,44 @@ impl Hub {
         let (Some((first, _)), Some((last, _))) = (records.first(), records.last()) else {
             return;
         };
-        let mut board = self.shared.board.lock();
-        assert!(first.main > board.published, "{first:?} is published twice");
+        let mut registry = self.shared.registry.lock();
+        assert!(
+            first.main > registry.published,
+            "{first:?} is published twice"
+        );
+
         let mut delivered = Vec::new();
-        if !board.live.is_empty() {
-            let mut slow = board.deliver(records, &mut delivered);
+        if !registry.live.is_empty() {
+            let mut overflow_count = registry.deliver(records, &mut delivered);
             if self.shared.inboxes_bytes.load(Ordering::Relaxed) > INBOXES_BYTES_MAX {
-                slow += board.make_room(&self.shared.inboxes_bytes);
+                overflow_count += registry.clear_fullest_inboxes(&self.shared.inboxes_bytes);
             }
-            if slow > 0 {
+            if overflow_count > 0 {
                 self.shared
                     .counters
                     .fell_behind
-                    .fetch_add(slow, Ordering::Relaxed);
-                board.recent.want();
+                    .fetch_add(overflow_count, Ordering::Relaxed);
+                registry.recent.renew_budget();
             }
         }
-        board.recent.add(records, delivered);
-        self.advance(&mut board, last.main);
+
+        registry.recent.add(records, delivered);
+        self.advance(&mut registry, last.main);
     }
 
     /// Called by the applier if the store has reached `revision` without all events, such as by a
     /// snapshot.
     pub fn replaced(&self, revision: i64) {
-        let mut board = self.shared.board.lock();
-        let from = board.published + 1;
-        board.feeds.values().for_each(|inbox| inbox.close(from));
-        board.recent = Recent::default();
-        self.advance(&mut board, revision);
+        let mut registry = self.shared.registry.lock();
+        let from = registry.published + 1;
+        registry.feeds.values().for_each(|inbox| inbox.close(from));
+        registry.recent = RecentEvents::default();
+        self.advance(&mut registry, revision);
     }
 
-    fn advance(&self, board: &mut Board, revision: i64) {
-        assert!(revision >= board.published, "revisions never decrease");
-        board.published = revision;
+    fn advance(&self, registry: &mut WatchRegistry, revision: i64) {
+        assert!(revision >= registry.published, "revisions never decrease");
+        registry.published = revision;
         self.shared.published.store(revision, Ordering::Release);
     }
 
@@ -164,14 +170,15 @@ impl Hub {
     /// Creates a feed without watches. Returns `None` if there are too many feeds.
     pub fn feed(&self) -> Option<Feed> {
         let inbox = Arc::new(Inbox::new(self.shared.inboxes_bytes.clone()));
-        let mut board = self.board();
-        if board.feeds.len() >= FEEDS_MAX {
+        let mut registry = self.lock_registry();
+        if registry.feeds.len() >= FEEDS_MAX {
             return None;
         }
-        let number = board.number();
-        board.feeds.insert(number, inbox.clone());
-        drop(board);
-        Some(Feed::new(self.clone(), number, inbox))
+
+        let id = registry.allocate_id();
+        registry.feeds.insert(id, inbox.clone());
+        drop(registry);
+        Some(Feed::new(self.clone(), id, inbox))
     }
 
     /// Watches keys from inside the node, from `start_revision` on, or from now on if it is 0.
@@ -198,7 +205,7 @@ impl Hub {
     pub fn stats(&self) -> HubStats {
         let counters = &self.shared.counters;
         HubStats {
-            feeds: self.shared.board.lock().feeds.len(),
+            feeds: self.shared.registry.lock().feeds.len(),
             watches: counters.watches.load(Ordering::Relaxed),
             behind: counters.behind.load(Ordering::Relaxed),
             waiting_bytes: self.shared.inboxes_bytes.load(Ordering::Relaxed),
@@ -213,52 +220,53 @@ impl Hub {
     }
 
     /// Prioritizes late events over new writes.
-    pub(crate) fn priority(&self) -> &Arc<Priority> {
+    pub(crate) fn priority(&self) -> &Arc<WatchPriority> {
         &self.shared.priority
     }
 
     /// The next events from a revision on, of all keys, if they are in memory.
-    pub(super) fn recent(&self, from: i64) -> Option<Past> {
+    pub(super) fn recent_events(&self, from: i64) -> Option<EventBatch> {
         // Only the store knows what a compaction has left, which includes the previous values at
         // its own revision.
         if from <= self.store().compacted() {
             return None;
         }
-        self.board().recent.read(from)
+        self.lock_registry().recent.read(from)
     }
 
     /// Turns records from the store into events, which other feeds may hold already.
-    pub(super) fn share(&self, history: History) -> Past {
+    pub(super) fn intern_events(&self, history: History) -> EventBatch {
         let compacted = self.store().compacted();
-        let mut interned = self.shared.interned.lock();
-        let event = |(at, record): (Revision, Record)| {
+        let mut interner = self.shared.interner.lock();
+        let events = history.records.into_iter().map(|(at, record)| {
             if at.main > compacted {
-                interned.event(at, record)
+                interner.intern(at, record)
             } else {
                 // A shared event could have a previous value that has been compacted since.
                 Arc::new(Event::new(at, record))
             }
-        };
-        Past {
-            events: history.records.into_iter().map(event).collect(),
+        });
+
+        EventBatch {
+            events: events.collect(),
             through: history.through,
         }
     }
 
-    pub(super) fn board(&self) -> MutexGuard<'_, Board> {
-        self.shared.board.lock()
+    pub(super) fn lock_registry(&self) -> MutexGuard<'_, WatchRegistry> {
+        self.shared.registry.lock()
     }
 
     pub(super) fn store(&self) -> &Store {
         &self.shared.store
     }
 
-    pub(super) fn reads(&self) -> &Semaphore {
-        &self.shared.reads
+    pub(super) fn read_permits(&self) -> &Semaphore {
+        &self.shared.read_permits
     }
 
-    pub(super) fn close_feed(&self, number: u64) {
-        self.board().feeds.remove(&number);
+    pub(super) fn close_feed(&self, id: u64) {
+        self.lock_registry().feeds.remove(&id);
     }
 
     /// Counts a new watch. Returns `false` if there are too many.
@@ -275,10 +283,10 @@ impl Hub {
         self.shared.counters.watches.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(super) fn count_behind(&self, more: usize, fewer: usize) {
+    pub(super) fn update_lagging_count(&self, added: usize, removed: usize) {
         let behind = &self.shared.counters.behind;
-        behind.fetch_add(more, Ordering::Relaxed);
-        behind.fetch_sub(fewer, Ordering::Relaxed);
+        behind.fetch_add(added, Ordering::Relaxed);
+        behind.fetch_sub(removed, Ordering::Relaxed);
     }
 
     pub(super) fn count_events(&self, events: usize) {
@@ -289,15 +297,15 @@ impl Hub {
     }
 }
 
-impl Board {
-    /// Returns a number that is unique on this board.
-    pub(super) fn number(&mut self) -> u64 {
-        self.next_number += 1;
-        self.next_number
+impl WatchRegistry {
+    /// Returns an ID that is unique in this registry.
+    pub(super) fn allocate_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     /// Makes a watch live: it receives the events that are published from now on, starting at
-    /// revision `from`. Revision `from` must not have been published yet. Returns the number with
+    /// revision `from`. Revision `from` must not have been published yet. Returns the ID with
     /// which the watch can be removed.
     pub(super) fn insert(
         &mut self,
@@ -307,30 +315,31 @@ impl Board {
         spec: &WatchSpec,
     ) -> u64 {
         assert!(from > self.published, "{from} is already published");
-        let number = self.number();
-        let target = Target {
+
+        let id = self.allocate_id();
+        let target = LiveWatch {
             inbox: inbox.clone(),
             watch,
             from,
             filter: spec.filter,
         };
-        self.live.insert(&spec.interest, number, target);
-        number
+        self.live.insert(&spec.interest, id, target);
+        id
     }
 
-    pub(super) fn remove(&mut self, number: u64, interest: &Interest) {
-        let removed = self.live.remove(interest, number);
+    pub(super) fn remove(&mut self, id: u64, interest: &Interest) {
+        let removed = self.live.remove(interest, id);
         assert!(removed.is_some(), "a live watch is on the board");
     }
 
     /// Puts records into the inboxes of the matching watches, and their events into `delivered`.
     /// Returns how many inboxes were full.
     fn deliver(&mut self, records: &[(Revision, Record)], delivered: &mut Vec<Arc<Event>>) -> u64 {
-        let Board { live, touched, .. } = self;
+        let WatchRegistry { live, touched, .. } = self;
         for (at, record) in records {
             let mut event = None;
-            live.each(record.key(), |target| {
-                if at.main >= target.from && target.filter.passes(record) {
+            live.for_each_match(record.key(), |target| {
+                if at.main >= target.from && target.filter.accepts(record) {
                     let event =
                         event.get_or_insert_with(|| Arc::new(Event::new(*at, record.clone())));
                     if target.inbox.stage(target.watch, event) {
@@ -340,18 +349,26 @@ impl Board {
             });
             delivered.extend(event);
         }
-        touched
-            .drain(..)
-            .map(|inbox| u64::from(!inbox.commit()))
-            .sum()
+
+        let mut overflow_count = 0;
+        for inbox in touched.drain(..) {
+            if !inbox.commit() {
+                overflow_count += 1;
+            }
+        }
+        overflow_count
     }
 
     /// Empties the fullest inboxes until half of the space for all of them is free. Their clients
     /// are the slowest, so those that keep up are not affected. Returns how many were emptied.
-    fn make_room(&self, total_bytes: &AtomicUsize) -> u64 {
-        let sized = |inbox: &Arc<Inbox>| (inbox.bytes(), inbox.clone());
-        let mut inboxes: Vec<_> = self.feeds.values().map(sized).collect();
+    fn clear_fullest_inboxes(&self, total_bytes: &AtomicUsize) -> u64 {
+        let mut inboxes: Vec<_> = self
+            .feeds
+            .values()
+            .map(|inbox| (inbox.bytes(), inbox.clone()))
+            .collect();
         inboxes.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+
         let mut emptied = 0;
         for (_, inbox) in inboxes {
             if total_bytes.load(Ordering::Relaxed) <= INBOXES_BYTES_MAX / 2 {

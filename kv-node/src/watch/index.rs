@@ -17,7 +17,7 @@ use kv_core::KeyRange;
 /// The list of new ranges can always have this length. If there are many sorted ranges, it can grow
 /// to four times the square root of their number, because merging a range then costs about as much
 /// as scanning the list.
-const RECENT_MIN: usize = 32;
+const UNSORTED_MIN: usize = 32;
 
 /// The keys of a watch. `key` and `range_end` have the same meaning as in etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,39 +36,36 @@ impl Interest {
     }
 }
 
-/// Watches by key. Each has a unique number.
+/// Watches by key. Each has a unique ID.
 #[derive(Debug)]
 pub(super) struct Index<T> {
-    keys: HashMap<Bytes, Watches<T>>,
-    ranges: Ranges<T>,
+    keys: HashMap<Bytes, KeyWatches<T>>,
+    ranges: IntervalTree<T>,
     len: usize,
 }
 
-/// The watches of one key, by number. Usually there is only one, which then needs no allocation of
+/// The watches of one key, by ID. Usually there is only one, which then needs no allocation of
 /// its own.
 #[derive(Debug)]
-enum Watches<T> {
+enum KeyWatches<T> {
     One(u64, T),
     Many(BTreeMap<u64, T>),
 }
 
-impl<T> Watches<T> {
-    fn with(self, number: u64, item: T) -> Watches<T> {
+impl<T> KeyWatches<T> {
+    fn with_watch(self, id: u64, item: T) -> KeyWatches<T> {
         let mut watches = match self {
-            Watches::One(first, of_first) => BTreeMap::from([(first, of_first)]),
-            Watches::Many(watches) => watches,
+            KeyWatches::One(first_id, first_item) => BTreeMap::from([(first_id, first_item)]),
+            KeyWatches::Many(watches) => watches,
         };
-        assert!(
-            watches.insert(number, item).is_none(),
-            "{number} is not unique"
-        );
-        Watches::Many(watches)
+        assert!(watches.insert(id, item).is_none(), "{id} is not unique");
+        KeyWatches::Many(watches)
     }
 
-    fn each(&self, mut found: impl FnMut(&T)) {
+    fn for_each(&self, mut visit: impl FnMut(&T)) {
         match self {
-            Watches::One(_, item) => found(item),
-            Watches::Many(watches) => watches.values().for_each(found),
+            KeyWatches::One(_, item) => visit(item),
+            KeyWatches::Many(watches) => watches.values().for_each(visit),
         }
     }
 }
@@ -77,7 +74,7 @@ impl<T> Default for Index<T> {
     fn default() -> Self {
         Index {
             keys: HashMap::new(),
-            ranges: Ranges::default(),
+            ranges: IntervalTree::default(),
             len: 0,
         }
     }
@@ -88,38 +85,38 @@ impl<T> Index<T> {
         self.len == 0
     }
 
-    /// Adds a watch. Its number must be unique.
-    pub(super) fn insert(&mut self, interest: &Interest, number: u64, item: T) {
+    /// Adds a watch. Its ID must be unique.
+    pub(super) fn insert(&mut self, interest: &Interest, id: u64, item: T) {
         self.len += 1;
         match interest.range() {
             KeyRange::One(_) => {
                 let watches = match self.keys.remove(&interest.key) {
-                    None => Watches::One(number, item),
-                    Some(watches) => watches.with(number, item),
+                    None => KeyWatches::One(id, item),
+                    Some(watches) => watches.with_watch(id, item),
                 };
                 self.keys.insert(interest.key.clone(), watches);
             }
             KeyRange::From(_) | KeyRange::Span(..) | KeyRange::Nothing => {
-                self.ranges.insert(Span::new(interest, number, item));
+                self.ranges.insert(Span::new(interest, id, item));
             }
         }
     }
 
     /// Removes a watch. `interest` must be the one it was added with.
-    pub(super) fn remove(&mut self, interest: &Interest, number: u64) -> Option<T> {
+    pub(super) fn remove(&mut self, interest: &Interest, id: u64) -> Option<T> {
         let removed = match interest.range() {
             KeyRange::One(_) => {
                 let Entry::Occupied(mut watches) = self.keys.entry(interest.key.clone()) else {
                     return None;
                 };
                 match watches.get_mut() {
-                    Watches::One(only, _) if *only == number => match watches.remove() {
-                        Watches::One(_, item) => Some(item),
-                        Watches::Many(_) => None,
+                    KeyWatches::One(only_id, _) if *only_id == id => match watches.remove() {
+                        KeyWatches::One(_, item) => Some(item),
+                        KeyWatches::Many(_) => None,
                     },
-                    Watches::One(..) => None,
-                    Watches::Many(many) => {
-                        let item = many.remove(&number);
+                    KeyWatches::One(..) => None,
+                    KeyWatches::Many(many) => {
+                        let item = many.remove(&id);
                         if many.is_empty() {
                             watches.remove();
                         }
@@ -128,28 +125,31 @@ impl<T> Index<T> {
                 }
             }
             KeyRange::From(_) | KeyRange::Span(..) | KeyRange::Nothing => {
-                self.ranges.remove(&interest.key, number)
+                self.ranges.remove(&interest.key, id)
             }
         };
-        self.len -= usize::from(removed.is_some());
+
+        if removed.is_some() {
+            self.len -= 1;
+        }
         removed
     }
 
-    /// Calls `found` for each watch that includes the key.
-    pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(&T)) {
+    /// Calls `visit` for each watch that includes the key.
+    pub(super) fn for_each_match(&self, key: &[u8], mut visit: impl FnMut(&T)) {
         if let Some(watches) = self.keys.get(key) {
-            watches.each(&mut found);
+            watches.for_each(&mut visit);
         }
-        self.ranges.each(key, &mut found);
+        self.ranges.for_each_match(key, &mut visit);
     }
 
     /// Whether any watch includes the key.
-    pub(super) fn any(&self, key: &[u8]) -> bool {
-        let mut any = self.keys.contains_key(key);
-        if !any {
-            self.ranges.each(key, &mut |_| any = true);
+    pub(super) fn has_match(&self, key: &[u8]) -> bool {
+        let mut has_match = self.keys.contains_key(key);
+        if !has_match {
+            self.ranges.for_each_match(key, &mut |_| has_match = true);
         }
-        any
+        has_match
     }
 }
 
@@ -159,18 +159,18 @@ struct Span<T> {
     start: Bytes,
     /// `None` if the range has no end.
     end: Option<Bytes>,
-    number: u64,
+    id: u64,
     /// `None` once the watch has been removed.
     item: Option<T>,
 }
 
 impl<T> Span<T> {
-    fn new(interest: &Interest, number: u64, item: T) -> Span<T> {
-        let endless = matches!(interest.range(), KeyRange::From(_));
+    fn new(interest: &Interest, id: u64, item: T) -> Span<T> {
+        let is_unbounded = matches!(interest.range(), KeyRange::From(_));
         Span {
             start: interest.key.clone(),
-            end: (!endless).then(|| interest.range_end.clone()),
-            number,
+            end: (!is_unbounded).then(|| interest.range_end.clone()),
+            id,
             item: Some(item),
         }
     }
@@ -181,113 +181,122 @@ impl<T> Span<T> {
         self.end.as_ref().is_none_or(|end| key < end)
     }
 
-    fn place(&self) -> (&[u8], u64) {
-        (&self.start, self.number)
+    /// A span without an end is the greatest.
+    fn compare_ends(&self, other: &Span<T>) -> Ordering {
+        match (&self.end, &other.end) {
+            (None, _) => Ordering::Greater,
+            (_, None) => Ordering::Less,
+            (Some(a), Some(b)) => a.cmp(b),
+        }
+    }
+
+    fn sort_key(&self) -> (&[u8], u64) {
+        (&self.start, self.id)
     }
 }
 
 #[derive(Debug)]
-struct Ranges<T> {
-    /// By start, then number.
+struct IntervalTree<T> {
+    /// By start, then ID.
     sorted: Vec<Span<T>>,
-    /// For the middle of each stretch of `sorted`, the index of the span in that stretch that ends
-    /// last.
+    /// For the root of each subtree, the index of the span in it that ends last. A subtree is a
+    /// slice of `sorted`, whose middle is its root.
     last_end: Vec<usize>,
     /// Number of removed spans in `sorted`.
-    gone: usize,
-    recent: Vec<Span<T>>,
+    removed_count: usize,
+    unsorted: Vec<Span<T>>,
 }
 
-impl<T> Default for Ranges<T> {
+impl<T> Default for IntervalTree<T> {
     fn default() -> Self {
-        Ranges {
+        IntervalTree {
             sorted: Vec::new(),
             last_end: Vec::new(),
-            gone: 0,
-            recent: Vec::new(),
+            removed_count: 0,
+            unsorted: Vec::new(),
         }
     }
 }
 
-impl<T> Ranges<T> {
+impl<T> IntervalTree<T> {
     fn insert(&mut self, span: Span<T>) {
-        self.recent.push(span);
-        if self.recent.len() > RECENT_MIN.max(4 * self.sorted.len().isqrt()) {
-            self.sort_in();
+        self.unsorted.push(span);
+        if self.unsorted.len() > UNSORTED_MIN.max(4 * self.sorted.len().isqrt()) {
+            self.rebuild();
         }
     }
 
-    fn remove(&mut self, start: &[u8], number: u64) -> Option<T> {
-        if let Some(place) = self.recent.iter().position(|span| span.number == number) {
-            return self.recent.swap_remove(place).item;
+    fn remove(&mut self, start: &[u8], id: u64) -> Option<T> {
+        if let Some(position) = self.unsorted.iter().position(|span| span.id == id) {
+            return self.unsorted.swap_remove(position).item;
         }
-        let place = self
+
+        let position = self
             .sorted
-            .binary_search_by(|span| span.place().cmp(&(start, number)))
+            .binary_search_by(|span| span.sort_key().cmp(&(start, id)))
             .ok()?;
-        let item = self.sorted[place].item.take()?;
-        self.gone += 1;
-        if self.gone > RECENT_MIN.max(self.sorted.len() / 2) {
-            self.sort_in();
+        let item = self.sorted[position].item.take()?;
+
+        self.removed_count += 1;
+        if self.removed_count > UNSORTED_MIN.max(self.sorted.len() / 2) {
+            self.rebuild();
         }
         Some(item)
     }
 
-    fn sort_in(&mut self) {
-        self.sorted.append(&mut self.recent);
+    fn rebuild(&mut self) {
+        self.sorted.append(&mut self.unsorted);
         self.sorted.retain(|span| span.item.is_some());
         // A stable sort, which is fast because most spans are already in order.
-        self.sorted.sort_by(|a, b| a.place().cmp(&b.place()));
-        self.gone = 0;
+        self.sorted.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+        self.removed_count = 0;
+
         self.last_end.clear();
         self.last_end.resize(self.sorted.len(), 0);
         self.build_tree(0..self.sorted.len());
     }
 
-    /// Fills `last_end` for a stretch. Returns the index of the span that ends last in it.
-    fn build_tree(&mut self, stretch: Range<usize>) -> Option<usize> {
-        let root = middle(&stretch)?;
-        let left = self.build_tree(stretch.start..root);
-        let right = self.build_tree(root + 1..stretch.end);
-        let later = |a: usize, b: usize| match (&self.sorted[a].end, &self.sorted[b].end) {
-            (None, _) => Ordering::Greater,
-            (_, None) => Ordering::Less,
-            (Some(a), Some(b)) => a.cmp(b),
-        };
-        let places = [Some(root), left, right].into_iter().flatten();
-        let last = places.max_by(|&a, &b| later(a, b))?;
+    /// Fills `last_end` for a subtree. Returns the index of the span that ends last in it.
+    fn build_tree(&mut self, subtree: Range<usize>) -> Option<usize> {
+        let root = middle(&subtree)?;
+        let left = self.build_tree(subtree.start..root);
+        let right = self.build_tree(root + 1..subtree.end);
+
+        let candidates = [Some(root), left, right].into_iter().flatten();
+        let last = candidates.max_by(|&a, &b| self.sorted[a].compare_ends(&self.sorted[b]))?;
         self.last_end[root] = last;
         Some(last)
     }
 
-    fn each(&self, key: &[u8], found: &mut impl FnMut(&T)) {
-        for span in &self.recent {
+    fn for_each_match(&self, key: &[u8], visit: &mut impl FnMut(&T)) {
+        for span in &self.unsorted {
             if &span.start[..] <= key && span.ends_after(key) {
-                span.item.iter().for_each(&mut *found);
+                span.item.iter().for_each(&mut *visit);
             }
         }
-        self.search(0..self.sorted.len(), key, found);
+        self.search(0..self.sorted.len(), key, visit);
     }
 
-    fn search(&self, stretch: Range<usize>, key: &[u8], found: &mut impl FnMut(&T)) {
-        let Some(root) = middle(&stretch) else { return };
+    fn search(&self, subtree: Range<usize>, key: &[u8], visit: &mut impl FnMut(&T)) {
+        let Some(root) = middle(&subtree) else { return };
         if !self.sorted[self.last_end[root]].ends_after(key) {
             return;
         }
-        self.search(stretch.start..root, key, found);
+
+        self.search(subtree.start..root, key, visit);
         let span = &self.sorted[root];
         if &span.start[..] <= key {
             if span.ends_after(key) {
-                span.item.iter().for_each(&mut *found);
+                span.item.iter().for_each(&mut *visit);
             }
-            self.search(root + 1..stretch.end, key, found);
+            self.search(root + 1..subtree.end, key, visit);
         }
     }
 }
 
-/// `None` for an empty stretch.
-fn middle(stretch: &Range<usize>) -> Option<usize> {
-    (!stretch.is_empty()).then(|| stretch.start + (stretch.end - stretch.start) / 2)
+/// `None` for an empty subtree.
+fn middle(subtree: &Range<usize>) -> Option<usize> {
+    (!subtree.is_empty()).then(|| subtree.start + (subtree.end - subtree.start) / 2)
 }
 
 #[cfg(test)]
@@ -314,7 +323,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_a_list_finds(
+        fn index_agrees_with_a_linear_scan(
             interests in prop::collection::vec(interest(), 1..200),
             removed in prop::collection::vec(any::<prop::sample::Index>(), 0..150),
             keys in prop::collection::vec(bytes(), 1..20),
@@ -324,6 +333,7 @@ mod tests {
             for (number, interest) in &list {
                 index.insert(interest, *number as u64, *number);
             }
+
             for at in removed {
                 if list.is_empty() { break }
                 let (number, interest) = list.swap_remove(at.index(list.len()));
@@ -331,14 +341,15 @@ mod tests {
                 prop_assert_eq!(index.remove(&interest, number as u64), None);
             }
             prop_assert_eq!(index.is_empty(), list.is_empty());
+
             for key in keys {
                 let mut found = Vec::new();
-                index.each(&key, |number| found.push(*number));
+                index.for_each_match(&key, |number| found.push(*number));
                 found.sort_unstable();
                 let within = list.iter().filter(|(_, interest)| interest.range().contains(&key));
                 let mut expected: Vec<_> = within.map(|(number, _)| *number).collect();
                 expected.sort_unstable();
-                prop_assert_eq!(index.any(&key), !expected.is_empty());
+                prop_assert_eq!(index.has_match(&key), !expected.is_empty());
                 prop_assert_eq!(found, expected);
             }
         }
@@ -354,14 +365,16 @@ mod tests {
             };
             index.insert(&interest, number, number);
         }
+
         COMPARED.set(0);
         for number in (0..20_000).step_by(20) {
             let mut found = Vec::new();
-            index.each(format!("{number:06}/x").as_bytes(), |number| {
+            index.for_each_match(format!("{number:06}/x").as_bytes(), |number| {
                 found.push(*number)
             });
             assert_eq!(found, [number]);
         }
+
         // Scanning the ranges would take ten million steps.
         assert!(COMPARED.get() < 100_000, "{} steps", COMPARED.get());
     }

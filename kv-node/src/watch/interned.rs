@@ -11,27 +11,28 @@ use kv_core::{Record, Revision};
 use super::Event;
 
 /// Entries of dropped events are not removed from a table that is smaller than this.
-const PRUNED_MIN: usize = 1024;
+const PRUNE_LEN_MIN: usize = 1024;
 
 /// The events from the store that are in use.
 #[derive(Debug, Default)]
-pub(super) struct Interned {
+pub(super) struct EventInterner {
     events: BTreeMap<Revision, Weak<Event>>,
     /// The size of the table after it was last pruned.
-    pruned: usize,
+    len_after_prune: usize,
 }
 
-impl Interned {
+impl EventInterner {
     /// The event of a record.
-    pub(super) fn event(&mut self, at: Revision, record: Record) -> Arc<Event> {
-        if self.events.len() >= PRUNED_MIN.max(2 * self.pruned) {
+    pub(super) fn intern(&mut self, at: Revision, record: Record) -> Arc<Event> {
+        if self.events.len() >= PRUNE_LEN_MIN.max(2 * self.len_after_prune) {
             self.events.retain(|_, event| event.strong_count() > 0);
-            self.pruned = self.events.len();
+            self.len_after_prune = self.events.len();
         }
-        let known = self.events.entry(at).or_default();
-        known.upgrade().unwrap_or_else(|| {
+
+        let entry = self.events.entry(at).or_default();
+        entry.upgrade().unwrap_or_else(|| {
             let event = Arc::new(Event::new(at, record));
-            *known = Arc::downgrade(&event);
+            *entry = Arc::downgrade(&event);
             event
         })
     }
@@ -42,17 +43,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_in_use_are_shared_and_others_forgotten() {
-        let mut interned = Interned::default();
+    fn events_in_use_are_shared_and_dropped_ones_are_pruned() {
+        let mut interner = EventInterner::default();
         let mut event = |main| {
-            interned.event(
+            interner.intern(
                 Revision { main, sub: 0 },
                 Record::Delete { key: "a".into() },
             )
         };
+
         let held = event(1);
         (2..5_000).for_each(|main| drop(event(main)));
         assert!(Arc::ptr_eq(&held, &event(1)));
-        assert!(interned.events.len() <= PRUNED_MIN);
+        assert!(interner.events.len() <= PRUNE_LEN_MIN);
     }
 }

@@ -36,7 +36,7 @@ pub use event::{Event, Filter};
 pub use feed::{AddError, Feed, Notification, WatchKey, WatchSpec};
 pub use hub::{Hub, HubStats};
 pub use index::Interest;
-pub(crate) use priority::Priority;
+pub(crate) use priority::WatchPriority;
 pub use subscription::{Subscription, SubscriptionError};
 
 /// Maximum number of watches in one feed. Further ones are refused.
@@ -74,17 +74,18 @@ mod tests {
     }
 
     #[test]
-    fn further_feeds_are_refused_until_one_ends() {
+    fn feeds_beyond_the_limit_are_rejected() {
         let hub = hub();
         let mut feeds: Vec<Feed> = (0..FEEDS_MAX).map_while(|_| hub.feed()).collect();
         assert_eq!(feeds.len(), FEEDS_MAX);
+
         assert!(hub.feed().is_none());
         feeds.pop();
         assert!(hub.feed().is_some());
     }
 
     #[test]
-    fn further_watches_are_refused_until_one_ends() {
+    fn watches_beyond_the_limit_are_rejected() {
         let hub = hub();
         let watch = || WatchSpec {
             interest: Interest {
@@ -96,7 +97,7 @@ mod tests {
             previous: false,
             tag: 0,
         };
-        let filled = || {
+        let full_feed = || {
             let mut feed = hub.feed().unwrap();
             for _ in 0..FEED_WATCHES_MAX {
                 feed.add(watch()).unwrap();
@@ -104,15 +105,18 @@ mod tests {
             assert!(feed.add(watch()).is_err(), "a feed has its own limit");
             feed
         };
+
         let mut feeds: Vec<Feed> = (0..WATCHES_MAX / FEED_WATCHES_MAX)
-            .map(|_| filled())
+            .map(|_| full_feed())
             .collect();
         assert_eq!(hub.stats().watches, WATCHES_MAX);
-        let mut one_more = hub.feed().unwrap();
-        assert!(one_more.add(watch()).is_err());
+
+        let mut extra_feed = hub.feed().unwrap();
+        assert!(extra_feed.add(watch()).is_err());
         assert!(hub.subscribe(watch().interest, 0).is_err());
+
         feeds.pop();
-        one_more.add(watch()).unwrap();
+        extra_feed.add(watch()).unwrap();
         assert_eq!(hub.stats().watches, WATCHES_MAX - FEED_WATCHES_MAX + 1);
     }
 }

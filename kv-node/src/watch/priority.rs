@@ -19,37 +19,38 @@ use crate::runtime::batch::yield_to_senders;
 /// share.
 const YIELDS_MAX: usize = 16;
 /// A write does not yield again after this time. With many watches, each of their turns is long.
-const YIELDING_MAX: Duration = Duration::from_millis(50);
+const YIELD_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Tracks whether late events are being sent.
 #[derive(Debug, Default)]
-pub(crate) struct Priority {
-    sent: AtomicU64,
-    /// The value of `sent` when a write last yielded and no late event was sent.
-    settled: AtomicU64,
+pub(crate) struct WatchPriority {
+    late_sends: AtomicU64,
+    /// The value of `late_sends` when a write last yielded and no late event was sent.
+    late_sends_when_idle: AtomicU64,
 }
 
-impl Priority {
+impl WatchPriority {
     /// Notes that a connection has accepted late events.
-    pub(crate) fn sent_late(&self) {
-        self.sent.fetch_add(1, Relaxed);
+    pub(crate) fn record_late_send(&self) {
+        self.late_sends.fetch_add(1, Relaxed);
     }
 
     /// Called before a client's write is proposed.
     pub(crate) async fn yield_to_watches(&self) {
-        let mut sent = self.sent.load(Relaxed);
-        if sent == self.settled.load(Relaxed) {
+        let mut late_sends = self.late_sends.load(Relaxed);
+        if late_sends == self.late_sends_when_idle.load(Relaxed) {
             return;
         }
-        let until = Instant::now() + YIELDING_MAX;
+
+        let deadline = Instant::now() + YIELD_TIME_MAX;
         for _ in 0..YIELDS_MAX {
             yield_to_senders().await;
-            let before = std::mem::replace(&mut sent, self.sent.load(Relaxed));
-            if sent == before {
-                self.settled.store(sent, Relaxed);
+            let before = std::mem::replace(&mut late_sends, self.late_sends.load(Relaxed));
+            if late_sends == before {
+                self.late_sends_when_idle.store(late_sends, Relaxed);
                 return;
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return;
             }
         }
@@ -66,34 +67,36 @@ mod tests {
 
     /// How many times a watch has sent late events when a write proceeds, if its client accepts
     /// this many.
-    async fn sent_before_a_write(accepted: u64) -> u64 {
-        let priority = Arc::new(Priority::default());
-        priority.sent_late();
-        let of_watch = priority.clone();
+    async fn late_sends_before_write(accepted: u64) -> u64 {
+        let priority = Arc::new(WatchPriority::default());
+        priority.record_late_send();
+        let watch_priority = priority.clone();
         let watch = tokio::spawn(async move {
             for _ in 1..accepted {
-                of_watch.sent_late();
+                watch_priority.record_late_send();
                 tokio::task::yield_now().await;
             }
         });
+
         priority.yield_to_watches().await;
         watch.abort();
-        priority.sent.load(Relaxed)
+        priority.late_sends.load(Relaxed)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn late_events_go_first_but_not_for_ever() {
-        assert_eq!(sent_before_a_write(10).await, 10);
-        assert!((10..100).contains(&sent_before_a_write(u64::MAX).await));
+    async fn write_yields_to_late_events_a_limited_number_of_times() {
+        assert_eq!(late_sends_before_write(10).await, 10);
+        assert!((10..100).contains(&late_sends_before_write(u64::MAX).await));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_that_waits_for_its_client_holds_up_no_write() {
-        let priority = Priority::default();
-        let began = Instant::now();
-        priority.sent_late();
+    async fn watch_blocked_on_its_client_does_not_delay_writes() {
+        let priority = WatchPriority::default();
+        let start = Instant::now();
+
+        priority.record_late_send();
         priority.yield_to_watches().await;
-        assert_eq!(Instant::now(), began);
+        assert_eq!(Instant::now(), start);
         assert!(priority.yield_to_watches().now_or_never().is_some());
     }
 }

@@ -8,16 +8,16 @@ use std::{collections::VecDeque, sync::Arc};
 
 use kv_core::{Record, Revision};
 
-use super::event::{Event, bytes_of};
+use super::event::{Event, event_bytes};
 
 /// Maximum size of the latest events that are kept for watches that are behind, in bytes.
 const RECENT_BYTES_MAX: usize = 16 << 20;
 /// A read ends with the revision that reaches this many bytes.
-const PAST_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// A part of the history.
 #[derive(Debug)]
-pub(super) struct Past {
+pub(super) struct EventBatch {
     pub(super) events: Vec<Arc<Event>>,
     /// The last revision that it covers.
     pub(super) through: i64,
@@ -25,34 +25,36 @@ pub(super) struct Past {
 
 /// All events from some revision up to the last published one.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentEvents {
     events: VecDeque<Arc<Event>>,
     bytes: usize,
     /// How many more bytes of events are accepted, unless somebody asks for more.
-    wanted_bytes: usize,
+    budget_bytes: usize,
 }
 
-impl Recent {
+impl RecentEvents {
     /// Asks to keep the next events.
-    pub(super) fn want(&mut self) {
-        self.wanted_bytes = RECENT_BYTES_MAX;
+    pub(super) fn renew_budget(&mut self) {
+        self.budget_bytes = RECENT_BYTES_MAX;
     }
 
     /// Adds a publication. `delivered` has the events that exist already for some of its records,
     /// in the same order.
     pub(super) fn add(&mut self, records: &[(Revision, Record)], delivered: Vec<Arc<Event>>) {
-        let bytes = records.iter().map(|(_, record)| bytes_of(record)).sum();
-        let Some(wanted_bytes) = self.wanted_bytes.checked_sub(bytes) else {
-            *self = Recent::default();
+        let bytes = records.iter().map(|(_, record)| event_bytes(record)).sum();
+        let Some(budget_bytes) = self.budget_bytes.checked_sub(bytes) else {
+            *self = RecentEvents::default();
             return;
         };
-        self.wanted_bytes = wanted_bytes;
+        self.budget_bytes = budget_bytes;
         self.bytes += bytes;
+
         let mut delivered = delivered.into_iter().peekable();
         self.events.extend(records.iter().map(|(at, record)| {
             let event = delivered.next_if(|event| event.at == *at);
             event.unwrap_or_else(|| Arc::new(Event::new(*at, record.clone())))
         }));
+
         while self.bytes > RECENT_BYTES_MAX {
             self.drop_oldest_revision();
         }
@@ -66,24 +68,27 @@ impl Recent {
     }
 
     /// Some whole revisions from `from` on; `None` if that revision is not here.
-    pub(super) fn read(&mut self, from: i64) -> Option<Past> {
-        if !(self.events.front()?.at.main..=self.events.back()?.at.main).contains(&from) {
+    pub(super) fn read(&mut self, from: i64) -> Option<EventBatch> {
+        let oldest = self.events.front()?.at.main;
+        let newest = self.events.back()?.at.main;
+        if !(oldest..=newest).contains(&from) {
             return None;
         }
-        self.want();
+        self.renew_budget();
+
         let first = self.events.partition_point(|event| event.at.main < from);
         let mut events = Vec::new();
         let mut bytes = 0;
         let mut through = from;
         for event in self.events.range(first..) {
-            if event.at.main != through && bytes >= PAST_BYTES {
+            if event.at.main != through && bytes >= BATCH_BYTES {
                 break;
             }
             through = event.at.main;
             bytes += event.bytes();
             events.push(event.clone());
         }
-        Some(Past { events, through })
+        Some(EventBatch { events, through })
     }
 }
 
@@ -94,7 +99,7 @@ mod tests {
     use super::*;
 
     /// Publishes revisions of three events, of which 16 fill the space.
-    fn publish(recent: &mut Recent, revisions: impl IntoIterator<Item = i64>) {
+    fn publish(recent: &mut RecentEvents, revisions: impl IntoIterator<Item = i64>) {
         let key = Bytes::from(vec![0; RECENT_BYTES_MAX / 50]);
         for main in revisions {
             let record = |sub| (Revision { main, sub }, Record::Delete { key: key.clone() });
@@ -104,27 +109,30 @@ mod tests {
 
     #[test]
     fn events_are_kept_only_while_somebody_reads() {
-        let mut recent = Recent::default();
+        let mut recent = RecentEvents::default();
         publish(&mut recent, 1..=2);
         assert!(recent.read(2).is_none());
-        recent.want();
+
+        recent.renew_budget();
         publish(&mut recent, 3..=18);
         assert!(recent.read(2).is_none() && recent.read(19).is_none());
         assert_eq!(recent.read(3).unwrap().events[0].at.main, 3);
+
         publish(&mut recent, 19..=35);
         assert!(recent.events.is_empty());
     }
 
     #[test]
     fn revisions_are_dropped_and_read_whole() {
-        let mut recent = Recent::default();
+        let mut recent = RecentEvents::default();
         for main in 1..=20 {
-            recent.want();
+            recent.renew_budget();
             publish(&mut recent, [main]);
         }
+
         assert!(recent.read(4).is_none());
-        let past = recent.read(5).unwrap();
-        let read: Vec<_> = past.events.iter().map(|event| event.at.main).collect();
-        assert_eq!((read, past.through), (vec![5, 5, 5, 6, 6, 6], 6));
+        let batch = recent.read(5).unwrap();
+        let read: Vec<_> = batch.events.iter().map(|event| event.at.main).collect();
+        assert_eq!((read, batch.through), (vec![5, 5, 5, 6, 6, 6], 6));
     }
 }

@@ -36,7 +36,7 @@ use crate::{
     api::{
         errors::{ApiError, Executed},
         request::{calls::Api, session::Session},
-        web::{event_source::UNBUFFERED, problem::Problem},
+        web::{event_source::NO_BUFFERING_HEADERS, problem::Problem},
     },
     consensus::write::forward::track_forwarding,
     format::types::ProposeError,
@@ -294,7 +294,7 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
 
     let events = Sse::new(events.take_until(stopping.cancelled_owned()))
         .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
-    (UNBUFFERED, events).into_response()
+    (NO_BUFFERING_HEADERS, events).into_response()
 }
 
 async fn get_revision_ages(State(state): State<HandlerState>, request: Request<Body>) -> Response {

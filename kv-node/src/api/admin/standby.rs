@@ -30,7 +30,7 @@ use crate::{
     api::{
         errors::ApiError,
         request::{calls::Api, session::Session},
-        web::{body::whole, problem::Problem},
+        web::{body::read_to_end, problem::Problem},
     },
     format::protocol::Feature,
     node::{Node, features::NOT_UPGRADED, replication::source_log::SourceHistory},
@@ -142,7 +142,7 @@ async fn post_change(State(api): State<Api>, request: Request<Body>) -> Response
     }
 
     let bytes_max = StandbyChange::BYTES_MAX as usize;
-    let body = match whole(request.into_body(), bytes_max, api.deadline()).await {
+    let body = match read_to_end(request.into_body(), bytes_max, api.deadline()).await {
         Ok(body) => body,
         Err(error) => return Problem::from(error).into_response(),
     };

@@ -163,7 +163,7 @@ impl StartupAdmission {
         let admission = self.clone();
         Router::new().fallback(async move |request: Request| {
             let is_event_source =
-                event_source::is_asking(&request) && request.uri().path().starts_with("/v1/");
+                event_source::is_requested(&request) && request.uri().path().starts_with("/v1/");
             let response = admission.clone().handle_request(request).await;
             if is_event_source {
                 return event_source::prompt_reconnect(response);

@@ -23,7 +23,7 @@ use crate::{
             session::{Session, is_for_diagnosis},
         },
     },
-    security::auth::{Scope, Source, given_hash},
+    security::auth::{Source, TokenScope, decode_bcrypt_hash},
 };
 
 /// How long a login for diagnosis waits for a leader that may have failed.
@@ -80,7 +80,7 @@ impl AuthService {
             .0
             .node()
             .authenticator()
-            .hash(session.source(), password);
+            .hash_password(session.source(), password);
         Ok(hashing.await?)
     }
 
@@ -90,7 +90,7 @@ impl AuthService {
         &self,
         session: &Session,
         is_for_diagnosis: bool,
-    ) -> Result<Scope, ApiError> {
+    ) -> Result<TokenScope, ApiError> {
         if is_for_diagnosis {
             let is_current = self.0.node().leader_fault().is_none()
                 && matches!(
@@ -98,9 +98,9 @@ impl AuthService {
                     Ok(Ok(()))
                 );
             return Ok(if is_current {
-                Scope::Full
+                TokenScope::Full
             } else {
-                Scope::Diagnosis
+                TokenScope::Diagnosis
             });
         }
 
@@ -108,7 +108,7 @@ impl AuthService {
             .retry_while_leaderless(|| self.0.read_barrier())
             .await
         {
-            Ok(()) => Ok(Scope::Full),
+            Ok(()) => Ok(TokenScope::Full),
             Err(ApiError::Read(cause)) => Err(ApiError::Login(cause)),
             Err(error) => Err(error),
         }
@@ -124,7 +124,7 @@ impl AuthService {
             .login_scope(session, is_for_diagnosis(request.metadata().as_ref()))
             .await?;
 
-        if scope == Scope::Full {
+        if scope == TokenScope::Full {
             self.0.node().draw_token_salt().await;
         }
         let salt = self.0.node().token_salt();
@@ -144,7 +144,7 @@ impl AuthService {
         })?;
 
         if let Some(old_hash) = outdated
-            && scope == Scope::Full
+            && scope == TokenScope::Full
         {
             kv_process::spawn(rehash_password(
                 self.0.clone(),
@@ -285,7 +285,7 @@ impl AuthService {
         }
 
         let password = if request.password.is_empty() && !request.hashed_password.is_empty() {
-            Some(given_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?)
+            Some(decode_bcrypt_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?)
         } else {
             self.hash_password(session, request.password).await?
         };
@@ -414,7 +414,7 @@ async fn rehash_password(
     old_hash: PasswordHash,
 ) {
     let authenticator = api.node().authenticator();
-    let Ok(_rehash_guard) = authenticator.rehashing.try_lock() else {
+    let Ok(_rehash_guard) = authenticator.rehash_lock.try_lock() else {
         return;
     };
     if !authenticator.is_idle() {
@@ -428,7 +428,7 @@ async fn rehash_password(
         return;
     }
 
-    let Ok(Some(new_hash)) = authenticator.hash(source, password).await else {
+    let Ok(Some(new_hash)) = authenticator.hash_password(source, password).await else {
         return;
     };
     let command = Command::Auth(AuthCommand::UserRehash {

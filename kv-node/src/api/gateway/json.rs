@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
 
-use crate::{api::web::limiting, runtime::blocking::block_in_place};
+use crate::{api::web::write_guard, runtime::blocking::block_in_place};
 
 /// Larger messages are converted on a thread that serves no other request.
 const LARGE_MESSAGE_BYTES: usize = 256 << 10;
@@ -53,10 +53,12 @@ fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, S
     let requests_dry_run = value.as_object().is_some_and(|fields| {
         fields
             .iter()
-            .any(|(name, value)| limiting::is_dry_run(name) && *value != false)
+            .any(|(name, value)| write_guard::is_dry_run(name) && *value != false)
     });
     if requests_dry_run {
-        return Err(Status::invalid_argument(limiting::unsupported("a dry run")));
+        return Err(Status::invalid_argument(write_guard::unsupported_message(
+            "a dry run",
+        )));
     }
 
     normalize_fields(&descriptor, &mut value);

@@ -40,10 +40,10 @@ use self::{
 };
 use super::{
     request::calls::Api,
-    server::{SMALL_BYTES, SocketCall},
+    server::{SMALL_MESSAGE_BYTES, WebSocketCall},
     web::{
         body::{self, BodyError},
-        limiting,
+        write_guard,
     },
 };
 use crate::security::auth::Source;
@@ -96,7 +96,7 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request<Body>) -> R
         return responses::no_such_path(path);
     };
 
-    let response = if let Some(reason) = limiting::refusal(&request) {
+    let response = if let Some(reason) = write_guard::rejection_message(&request) {
         Err(Status::invalid_argument(reason))
     } else if handshake::is_websocket_upgrade(request.headers()) {
         gateway.accept_websocket(method, &request)
@@ -112,7 +112,7 @@ fn caller_from_request(request: &Request<Body>) -> CallerInfo {
     CallerInfo {
         metadata: metadata_from_headers(request.headers()),
         certificate: request.extensions().get().cloned(),
-        source: Source::of(request.headers(), request.extensions()),
+        source: Source::from_request(request.headers(), request.extensions()),
         policy: HoldPolicy::new(method_at(request.uri().path()), request.headers()),
     }
 }
@@ -132,7 +132,7 @@ impl Gateway {
             };
             requests::parse_stream(body, method.input(), limits)
         } else {
-            let body = body::whole(body, self.json_bytes_max, self.api.deadline()).await;
+            let body = body::read_to_end(body, self.json_bytes_max, self.api.deadline()).await;
             requests::from_message(json::read(
                 method.input(),
                 &body.map_err(body_error_status)?,
@@ -156,9 +156,9 @@ impl Gateway {
             caller.metadata.as_mut().insert(TOKEN, token);
         }
 
-        response.extensions_mut().insert(SocketCall {
+        response.extensions_mut().insert(WebSocketCall {
             message_bytes_max: self.json_bytes_max,
-            answer: Arc::new(move |body| {
+            handler: Arc::new(move |body| {
                 let response = self.clone().handle_websocket(method, caller.clone(), body);
                 response
                     .map(|response| {
@@ -179,7 +179,7 @@ impl Gateway {
         let limits = BodyLimits {
             json_bytes: self.json_bytes_max,
             // The memory limit for clients counts only the message that is arriving.
-            incomplete_bytes: SMALL_BYTES,
+            incomplete_bytes: SMALL_MESSAGE_BYTES,
         };
         let (requests, body_failure) = if method.is_client_streaming() {
             requests::parse_stream(body, method.input(), limits)
@@ -218,7 +218,7 @@ impl Gateway {
 pub(super) fn body_error_status(error: BodyError) -> Status {
     match error {
         BodyError::TooLarge => responses::message_too_large(),
-        BodyError::BrokeOff => Status::cancelled("the request body is incomplete"),
+        BodyError::Incomplete => Status::cancelled("the request body is incomplete"),
         BodyError::TimedOut => Status::cancelled("the body did not arrive in time"),
     }
 }

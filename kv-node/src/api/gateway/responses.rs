@@ -17,7 +17,7 @@ use super::{call::CallResponses, json};
 use crate::{
     api::{
         request::calls::Api,
-        web::{event_source::UNBUFFERED, problem::challenge},
+        web::{event_source::NO_BUFFERING_HEADERS, problem::auth_challenge},
     },
     security::auth::Source,
 };
@@ -62,7 +62,7 @@ fn json_error_response(status: StatusCode, code: Code, message: &str) -> Respons
     let body = json!({"error": message, "code": code as i32, "message": message});
     (
         status,
-        challenge(status),
+        auth_challenge(status),
         [(header::CONTENT_TYPE, JSON)],
         body.to_string(),
     )
@@ -137,7 +137,7 @@ pub(super) async fn streaming_response(mut responses: CallResponses) -> Result<R
     });
 
     Ok((
-        UNBUFFERED,
+        NO_BUFFERING_HEADERS,
         [(header::CONTENT_TYPE, JSON)],
         Body::from_stream(lines),
     )

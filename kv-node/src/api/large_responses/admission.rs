@@ -93,7 +93,7 @@ impl MemoryClaim {
             source,
             connection: extensions
                 .get::<ConnectionInfo>()
-                .map(|connection| connection.from),
+                .map(|connection| connection.remote_address),
             wait_max: time_left(headers).map_or(WAIT_MAX, |remaining| remaining.min(WAIT_MAX)),
             encoding,
             held_bytes_max: usize::MAX,
@@ -234,7 +234,7 @@ impl MemoryLane {
     }
 
     fn try_allocate(&self, claim: &MemoryClaim) -> Option<Place> {
-        let peer = claim.source.host().peer;
+        let peer = claim.source.normalized().peer;
         self.pool.place(
             peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
             claim.cost_bytes(),

@@ -66,7 +66,7 @@ impl FairSemaphore {
     }
 
     async fn acquire(&self, source: Source) -> FairPermit {
-        let client = source.host();
+        let client = source.normalized();
         let peer = Source {
             client: None,
             ..client

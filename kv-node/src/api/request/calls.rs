@@ -106,7 +106,7 @@ impl Api {
         let metrics = Metrics::new(&node, profile);
         Api(Shared::new(ApiInner {
             admission: MemoryAdmission::new(
-                memory::for_reads(),
+                memory::read_limit_bytes(),
                 metrics.waiting_for_memory.clone(),
             ),
             metrics,

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::{calls::Api, session::Session};
 use crate::{
-    api::{errors::ApiError, gateway::body_error_status, web::body::whole},
+    api::{errors::ApiError, gateway::body_error_status, web::body::read_to_end},
     consensus::read_index::ReadBarrierError,
 };
 
@@ -45,7 +45,7 @@ pub(in crate::api) async fn authorize_call(
         // complete it after it has lost the role or, on a member that is still joining, after the
         // member has learned that authentication is enabled.
         let (head, body) = request.into_parts();
-        let message = match whole(body, api.message_bytes_max(), api.deadline()).await {
+        let message = match read_to_end(body, api.message_bytes_max(), api.deadline()).await {
             Ok(message) => message,
             Err(error) => return body_error_status(error).into_http(),
         };

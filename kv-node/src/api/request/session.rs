@@ -178,7 +178,7 @@ impl Api {
         Session {
             api: self.clone(),
             credentials,
-            source: Source::of(headers, extensions),
+            source: Source::from_request(headers, extensions),
             policy: policy.after_admission(),
         }
     }
@@ -201,7 +201,7 @@ impl Session {
         let token = match &self.credentials {
             Credentials::Anonymous => return Ok(Caller::Anonymous),
             Credentials::Certificate(name) => {
-                return Ok(self.node().authenticator().certified(name));
+                return Ok(self.node().authenticator().caller_for_certificate(name));
             }
             Credentials::Token(token) => token,
         };

@@ -6,7 +6,7 @@ use super::calls::Api;
 use crate::{
     api::errors::ApiError,
     consensus::read_index::ReadBarrierError,
-    security::auth::{Lifetime, TokenStatus},
+    security::auth::{LifetimeChange, TokenStatus},
 };
 
 impl Api {
@@ -21,7 +21,7 @@ impl Api {
         if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
             status = Box::pin(self.recheck_token(token)).await?;
         }
-        if let TokenStatus::Valid(_, Lifetime::ExtendedLate) = status {
+        if let TokenStatus::Valid(_, LifetimeChange::ExtendedLate) = status {
             Box::pin(self.node().until_tokens_are_shared()).await;
         }
 

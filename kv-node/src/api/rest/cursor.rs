@@ -31,6 +31,7 @@ impl Cursor {
         bytes.extend_from_slice(&prefix_bytes.to_be_bytes());
         bytes.extend_from_slice(&self.prefix);
         bytes.extend_from_slice(&self.start);
+
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
@@ -43,21 +44,23 @@ impl Cursor {
         if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
             return None;
         }
+
         let (&version, rest) = body.split_first()?;
         let (revision, rest) = rest.split_first_chunk::<8>()?;
         let (prefix_bytes, rest) = rest.split_first_chunk::<4>()?;
         let prefix_bytes = usize::try_from(u32::from_be_bytes(*prefix_bytes)).ok()?;
         let (prefix, start) = rest.split_at_checked(prefix_bytes)?;
+
         let cursor = Cursor {
             revision: i64::from_be_bytes(*revision),
             prefix: bytes.slice_ref(prefix),
             start: bytes.slice_ref(start),
         };
-        let valid = version == VERSION
+        let is_valid = version == VERSION
             && cursor.revision >= 1
             && !cursor.start.is_empty()
             && cursor.start.starts_with(&cursor.prefix);
-        valid.then_some(cursor)
+        is_valid.then_some(cursor)
     }
 }
 
@@ -68,13 +71,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_cursor_is_refused() {
+    fn invalid_cursor_is_rejected() {
         let good = Cursor {
             revision: 7,
             prefix: "app/".into(),
             start: "app/b\0".into(),
         };
         assert_eq!(Cursor::decode(&good.encode()), Some(good.clone()));
+
         for bad in [
             Cursor {
                 revision: 0,
@@ -96,38 +100,44 @@ mod tests {
         ] {
             assert_eq!(Cursor::decode(&bad.encode()), None, "{bad:?}");
         }
+
         for text in ["", "AAAA", "not base64!", "é"] {
             assert_eq!(Cursor::decode(text), None, "{text}");
         }
     }
 
     #[test]
-    fn a_damaged_cursor_is_refused() {
+    fn corrupt_cursor_is_rejected() {
         let text = Cursor {
             revision: 7,
             prefix: "a".into(),
             start: "ab".into(),
         }
         .encode();
-        for at in 0..text.len() {
-            assert_eq!(Cursor::decode(&text[..at]), None);
-            let mut other = text.clone();
-            let replacement = if &text[at..=at] == "A" { "B" } else { "A" };
-            other.replace_range(at..=at, replacement);
-            assert_eq!(Cursor::decode(&other), None, "{other}");
+
+        for index in 0..text.len() {
+            assert_eq!(Cursor::decode(&text[..index]), None);
+            let mut corrupt = text.clone();
+            let replacement = if &text[index..=index] == "A" {
+                "B"
+            } else {
+                "A"
+            };
+            corrupt.replace_range(index..=index, replacement);
+            assert_eq!(Cursor::decode(&corrupt), None, "{corrupt}");
         }
     }
 
     proptest! {
         #[test]
-        fn comes_back(revision in 1..i64::MAX, prefix: Vec<u8>, rest in prop::collection::vec(any::<u8>(), 1..9)) {
+        fn cursor_round_trips(revision in 1..i64::MAX, prefix: Vec<u8>, rest in prop::collection::vec(any::<u8>(), 1..9)) {
             let start = [prefix.as_slice(), &rest].concat();
             let cursor = Cursor { revision, prefix: prefix.into(), start: start.into() };
             prop_assert_eq!(Cursor::decode(&cursor.encode()), Some(cursor));
         }
 
         #[test]
-        fn never_panics(bytes: Vec<u8>, text: String) {
+        fn decoding_never_panics(bytes: Vec<u8>, text: String) {
             let _ = Cursor::decode(&text);
             let _ = Cursor::decode(&URL_SAFE_NO_PAD.encode(&bytes));
             let checked = [bytes.as_slice(), &crc32c::crc32c(&bytes).to_be_bytes()].concat();

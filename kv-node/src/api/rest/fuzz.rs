@@ -7,9 +7,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use kv_core::{DeleteRange, Put, Range, prefix_end};
 
 use super::{
-    key_of,
-    list::{self, just_after, place},
-    precondition::{Precondition, Write},
+    key_from_path,
+    list::{self, page_start, successor_key},
+    precondition::{KeyWrite, Precondition},
     query::Query,
     single,
 };
@@ -24,11 +24,12 @@ use crate::{
 /// If a request is rejected with anything but a client error, or if it leads to a command or read
 /// that the log or the state cannot process.
 pub fn rest(input: &[u8]) {
-    let Some((method, uri, headers, body)) = request(input) else {
+    let Some((method, uri, headers, body)) = parse_request(input) else {
         return;
     };
+
     gateway::metadata_from_headers(&headers);
-    if let Err(problem) = take(&method, &uri, &headers, body) {
+    if let Err(problem) = handle_request(&method, &uri, &headers, body) {
         assert!(problem.into_response().status().is_client_error());
     }
 }
@@ -41,6 +42,7 @@ pub fn rest_seeds() -> Vec<Vec<u8>> {
         start: "app/b\0".into(),
     }
     .encode();
+
     [
         "GET /v1/kv/a%2Fb%ff?rev=7&consistency=serializable\nif-none-match: W/\"3\", \"7\"\n\n".to_owned(),
         "GET /v1/kv/?prefix=a%2Fb+%ff&limit=5&keys_only=false\nquorate-consistency: linearizable\n\n"
@@ -56,18 +58,19 @@ pub fn rest_seeds() -> Vec<Vec<u8>> {
 }
 
 /// Parses a request; `None` if it is not valid HTTP.
-fn request(input: &[u8]) -> Option<(Method, Uri, HeaderMap, &[u8])> {
+fn parse_request(input: &[u8]) -> Option<(Method, Uri, HeaderMap, &[u8])> {
     let mut lines = input.splitn(2, |byte| *byte == b'\n');
-    let first = lines.next()?;
+    let request_line = lines.next()?;
     let mut rest = lines.next().unwrap_or_default();
-    let space = first.iter().position(|byte| *byte == b' ')?;
-    let method = Method::from_bytes(&first[..space]).ok()?;
-    let uri = Uri::try_from(&first[space + 1..]).ok()?;
+
+    let space = request_line.iter().position(|byte| *byte == b' ')?;
+    let method = Method::from_bytes(&request_line[..space]).ok()?;
+    let uri = Uri::try_from(&request_line[space + 1..]).ok()?;
+
     let mut headers = HeaderMap::new();
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
         let line = &rest[..end];
-        let after = &rest[end + 1..];
-        rest = after;
+        rest = &rest[end + 1..];
         let Some(colon) = line.iter().position(|byte| *byte == b':') else {
             break;
         };
@@ -77,29 +80,36 @@ fn request(input: &[u8]) -> Option<(Method, Uri, HeaderMap, &[u8])> {
             HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?,
         );
     }
+
     Some((method, uri, headers, rest))
 }
 
-fn take(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
-    let key = key_of(uri.path())?;
+/// Builds the read or the command that the REST handlers would, and checks it.
+fn handle_request(
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Result<(), Problem> {
+    let key = key_from_path(uri.path())?;
     match (method, key.is_empty()) {
         (&Method::GET, true) => {
             let query = Query::parse(uri, list::PARAMETERS)?;
             query.consistency(headers)?;
-            let from = place(&query)?;
-            assert!(just_after(&from.start) > from.start && query.limit() > 0);
+            let cursor = page_start(&query)?;
+            assert!(successor_key(&cursor.start) > cursor.start && query.limit() > 0);
             plan_read(&Range {
-                range_end: prefix_end(&from.prefix),
-                key: from.start,
+                range_end: prefix_end(&cursor.prefix),
+                key: cursor.start,
                 limit: query.limit() as i64,
-                revision: from.revision,
+                revision: cursor.revision,
                 ..Range::default()
             });
         }
         (&Method::GET, false) => {
             let query = Query::parse(uri, &["rev", "consistency"])?;
             query.consistency(headers)?;
-            single::is_known(headers, 7);
+            single::is_cached_by_client(headers, 7);
             plan_read(&Range {
                 key,
                 revision: query.rev.unwrap_or(0),
@@ -113,7 +123,7 @@ fn take(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<
                 prev_kv: Query::parse(uri, &["prev"])?.prev,
                 ..Put::default()
             };
-            propose(&Write::Put(put).command(Precondition::of(headers)?));
+            propose(&KeyWrite::Put(put).into_command(Precondition::from_headers(headers)?));
         }
         (&Method::DELETE, false) => {
             let delete = DeleteRange {
@@ -121,7 +131,7 @@ fn take(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<
                 range_end: Bytes::new(),
                 prev_kv: Query::parse(uri, &["prev"])?.prev,
             };
-            propose(&Write::Delete(delete).command(Precondition::of(headers)?));
+            propose(&KeyWrite::Delete(delete).into_command(Precondition::from_headers(headers)?));
         }
         _ => {}
     }

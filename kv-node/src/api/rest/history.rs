@@ -7,11 +7,11 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, request::Parts};
-use kv_core::{Error, Request as Asked};
+use kv_core::{Error, Request as AuthRequest};
 use kv_process::time;
 use kv_proto::history::Moment;
 
-use super::{query::Query, watch::interest};
+use super::{query::Query, watch::key_or_prefix_range};
 use crate::api::{
     errors::ApiError,
     history,
@@ -29,16 +29,16 @@ pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Res
     let (head, _) = request.into_parts();
     let session = &api.session_from_parts(&head.headers, &head.extensions);
     let response = match head.uri.path() {
-        "/v1/history" => page(session, &head).await,
-        _ => moment(session, &head).await,
+        "/v1/history" => get_history(session, &head).await,
+        _ => get_revision(session, &head).await,
     };
     let response = response.unwrap_or_else(Problem::into_response);
     api.metrics().count_rest_response(response.status());
     response
 }
 
-async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
-    let known = &[
+async fn get_history(session: &Session, head: &Parts) -> Result<Response, Problem> {
+    let parameters = &[
         "key",
         "prefix",
         "exclude",
@@ -49,7 +49,8 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
         "values",
         "consistency",
     ];
-    let query = Query::parse(&head.uri, known)?;
+    let query = Query::parse(&head.uri, parameters)?;
+
     let keys = match (query.key.clone(), query.prefix.clone()) {
         (Some(key), None) if key.is_empty() => return Err(ApiError::from(Error::EmptyKey).into()),
         (Some(_), Some(_)) | (None, None) => {
@@ -58,16 +59,18 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
                 "the query needs either key or prefix",
             ));
         }
-        (key, prefix) => interest(key.unwrap_or_default(), prefix.unwrap_or_default()),
+        (key, prefix) => key_or_prefix_range(key.unwrap_or_default(), prefix.unwrap_or_default()),
     };
+
     session
         .wait_until_readable(query.consistency(&head.headers)?)
         .await?;
     session
-        .authorize_action("history", Asked::Read(keys.range()))
+        .authorize_action("history", AuthRequest::Read(keys.range()))
         .await?;
-    let query = query.with_revision(session).await?;
-    let first = match query.since {
+
+    let query = query.resolve_revision(session).await?;
+    let first_revision = match query.since {
         Some(since) => history::first_revision_since(session, since)
             .await?
             .unwrap_or(i64::MAX),
@@ -77,38 +80,50 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
         key: keys.key.clone(),
         range_end: keys.range_end.clone(),
         exclude: query.exclude.clone(),
-        revisions: first..=query.rev.unwrap_or(i64::MAX),
+        revisions: first_revision..=query.rev.unwrap_or(i64::MAX),
         limit: query.limit(),
         keys_per_revision: query.keys.unwrap_or(KEYS_DEFAULT),
         with_values: query.values,
-        with_addresses: session.check_permission(Asked::Admin).await.is_ok(),
+        with_addresses: session.check_permission(AuthRequest::Admin).await.is_ok(),
     };
+
     let page = session
         .run_scan(|| history::read_page(session.node(), &request))
         .await;
+
     // The page must not show what was written after the permission was revoked.
-    session.check_permission(Asked::Read(keys.range())).await?;
+    session
+        .check_permission(AuthRequest::Read(keys.range()))
+        .await?;
     Ok(Json(page.map_err(ApiError::from)?).into_response())
 }
 
-async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
+/// Returns the revision that `?at=` names, or else the current one, with its time.
+async fn get_revision(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["at"])?;
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
-    session.authorize_action("revision", Asked::User).await?;
-    let query = query.with_revision(session).await?;
+    session
+        .authorize_action("revision", AuthRequest::User)
+        .await?;
+
+    let query = query.resolve_revision(session).await?;
     let store = session.node().store();
     let mut moment = Moment::default();
     moment.revision = query.rev.unwrap_or_else(|| store.revision());
     if moment.revision > store.revision() {
         return Err(ApiError::from(Error::FutureRevision).into());
     }
-    let time = || {
-        let known = store.authors(moment.revision..=moment.revision, 1)?.pop();
-        let settle = history::monotonic_time_fn(session.node())?;
-        Ok::<_, kv_store::StoreFault>(known.map(|known| time::utc(settle(&known))))
-    };
-    moment.time = session.run_scan(time).await.map_err(ApiError::from)?;
+
+    moment.time = session
+        .run_scan(|| {
+            let authorship = store.authors(moment.revision..=moment.revision, 1)?.pop();
+            let corrected_time = history::monotonic_time_fn(session.node())?;
+            let timestamp = authorship.map(|authorship| time::utc(corrected_time(&authorship)));
+            Ok::<_, kv_store::StoreFault>(timestamp)
+        })
+        .await
+        .map_err(ApiError::from)?;
     Ok(Json(moment).into_response())
 }

@@ -9,7 +9,7 @@ use http::HeaderValue;
 use kv_core::{LevelEntry, LevelRequest};
 use serde::Serialize;
 
-use super::{cursor::Cursor, query::Query, single::REVISION, text::Name};
+use super::{cursor::Cursor, query::Query, single::REVISION, text::KeyJson};
 use crate::api::{
     request::{calls::Consistency, session::Session},
     web::problem::Problem,
@@ -20,9 +20,9 @@ struct LevelPage {
     /// The revision that the page shows.
     revision: i64,
     /// Keys without the delimiter after the prefix.
-    items: Vec<Name>,
+    items: Vec<KeyJson>,
     /// The common prefixes of all other keys.
-    prefixes: Vec<Name>,
+    prefixes: Vec<KeyJson>,
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
@@ -31,36 +31,45 @@ struct LevelPage {
 /// Returns a page.
 pub(super) async fn get(
     session: &Session,
-    mut from: Cursor,
+    mut position: Cursor,
     delimiter: &Bytes,
     query: &Query,
     consistency: Consistency,
 ) -> Result<Response, Problem> {
     let request = LevelRequest {
-        prefix: &from.prefix,
-        start: &from.start,
+        prefix: &position.prefix,
+        start: &position.start,
         delimiter,
-        revision: from.revision,
+        revision: position.revision,
         limit: query.limit(),
     };
-    let (current, level) = session.list_level(&request, consistency).await?;
-    if from.revision == 0 {
-        from.revision = current;
+    let (current_revision, level) = session.list_level(&request, consistency).await?;
+
+    if position.revision == 0 {
+        position.revision = current_revision;
     }
+
     let mut items = Vec::new();
     let mut prefixes = Vec::new();
     for entry in &level.entries {
         match entry {
-            LevelEntry::Key(key) => items.push(Name::new(key)),
-            LevelEntry::Group(group) => prefixes.push(Name::new(group)),
+            LevelEntry::Key(key) => items.push(KeyJson::new(key)),
+            LevelEntry::Group(group) => prefixes.push(KeyJson::new(group)),
         }
     }
+
     let page = LevelPage {
-        revision: from.revision,
+        revision: position.revision,
         items,
         prefixes,
         more: level.next.is_some(),
-        cursor: level.next.map(|start| Cursor { start, ..from }.encode()),
+        cursor: level
+            .next
+            .map(|start| Cursor { start, ..position }.encode()),
     };
-    Ok(([(REVISION, HeaderValue::from(current))], Json(page)).into_response())
+    Ok((
+        [(REVISION, HeaderValue::from(current_revision))],
+        Json(page),
+    )
+        .into_response())
 }

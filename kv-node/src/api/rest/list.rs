@@ -9,7 +9,7 @@ use http::{HeaderValue, request::Parts};
 use kv_core::{KeyValue, Range, prefix_end};
 use serde::Serialize;
 
-use super::{cursor::Cursor, level, query::Query, single::REVISION, text::Item};
+use super::{cursor::Cursor, level, query::Query, single::REVISION, text::KeyValueJson};
 use crate::{
     api::{
         errors::ApiError,
@@ -41,7 +41,7 @@ pub(super) const PARAMETERS: &[&str] = &[
 struct Page {
     /// The revision that the page shows.
     revision: i64,
-    items: Vec<Item>,
+    items: Vec<KeyValueJson>,
     more: bool,
     /// Number of keys after this page.
     remaining: i64,
@@ -50,46 +50,51 @@ struct Page {
 }
 
 /// Returns a page.
-pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem> {
+pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, PARAMETERS)?
-        .with_revision(api)
+        .resolve_revision(session)
         .await?;
     let mut consistency = query.consistency(&head.headers)?;
-    let from = place(&query)?;
+    let position = page_start(&query)?;
+
     // The contents of a revision never change. If this node has applied the cursor's revision, it
     // needs no quorum for further pages. If not, it must catch up first, whatever the request says.
     if query.cursor.is_some() {
         consistency =
-            Consistency::from_serializable(api.node().store().revision() >= from.revision);
+            Consistency::from_serializable(session.node().store().revision() >= position.revision);
     }
     if let Some(delimiter) = &query.delimiter {
-        return level::get(api, from, delimiter, &query, consistency).await;
+        return level::get(session, position, delimiter, &query, consistency).await;
     }
+
     let mut claim = MemoryClaim::new(
-        api.source(),
+        session.source(),
         &head.headers,
         &head.extensions,
         ResponseEncoding::Json,
     );
     // A page can exceed its limit by one piece, and a piece by one value.
-    claim.limit_held_bytes(PAGE_BYTES_MAX + PIECE_BYTES + api.node().limits().max_request_bytes);
-    let found = page(api, &mut claim, &from, &query, consistency).await?;
-    let turn = api
+    claim
+        .limit_held_bytes(PAGE_BYTES_MAX + PIECE_BYTES + session.node().limits().max_request_bytes);
+    let contents = read_page(session, &mut claim, &position, &query, consistency).await?;
+
+    let permit = session
         .encoding_permits()
-        .acquire_if_large(api.source(), found.bytes)
+        .acquire_if_large(session.source(), contents.bytes)
         .await;
-    let write = || found.into_response(from, query.keys_only);
-    let mut response = if turn.is_some() {
-        block_in_place(write)
+    let encode = || contents.into_response(position, query.keys_only);
+    let mut response = if permit.is_some() {
+        block_in_place(encode)
     } else {
-        write()
+        encode()
     };
+
     claim.attach_to_response(response.extensions_mut());
     Ok(response)
 }
 
 /// Where the page begins. Revision 0 is the current one.
-pub(super) fn place(query: &Query) -> Result<Cursor, Problem> {
+pub(super) fn page_start(query: &Query) -> Result<Cursor, Problem> {
     let Some(cursor) = &query.cursor else {
         let prefix = query.prefix.clone().unwrap_or_default();
         let start = if prefix.is_empty() {
@@ -103,56 +108,62 @@ pub(super) fn place(query: &Query) -> Result<Cursor, Problem> {
             start,
         });
     };
-    let bad = |message| Err(Problem::bad_request("bad_cursor", message));
+
+    let bad_cursor = |message| Err(Problem::bad_request("bad_cursor", message));
     let Some(cursor) = Cursor::decode(cursor) else {
-        return bad("the cursor is invalid or incomplete");
+        return bad_cursor("the cursor is invalid or incomplete");
     };
+
     if query
         .prefix
         .as_ref()
         .is_some_and(|prefix| *prefix != cursor.prefix)
     {
-        return bad("the cursor belongs to another prefix");
+        return bad_cursor("the cursor belongs to another prefix");
     }
     if query.rev.is_some_and(|rev| rev != cursor.revision) {
-        return bad("the cursor belongs to another revision");
+        return bad_cursor("the cursor belongs to another revision");
     }
+
     Ok(cursor)
 }
 
 /// Reads a page.
-async fn page(
-    api: &Session,
+async fn read_page(
+    session: &Session,
     claim: &mut MemoryClaim,
-    from: &Cursor,
+    position: &Cursor,
     query: &Query,
     consistency: Consistency,
 ) -> Result<PageContents, Problem> {
     let range = Range {
-        key: from.start.clone(),
-        range_end: prefix_end(&from.prefix),
+        key: position.start.clone(),
+        range_end: prefix_end(&position.prefix),
         limit: query.limit() as i64,
-        revision: from.revision,
+        revision: position.revision,
         keys_only: query.keys_only,
         ..Range::default()
     };
     range.validate().map_err(ApiError::from)?;
-    let mut pieces = api.range_pieces(claim, &range, consistency).await?;
-    let mut found = PageContents {
+
+    let mut pieces = session.range_pieces(claim, &range, consistency).await?;
+    let mut contents = PageContents {
         revision: pieces.header_revision(),
         ..PageContents::default()
     };
-    while !pieces.is_fetched() && found.bytes < PAGE_BYTES_MAX {
-        let piece = api.run_scan(|| pieces.next_piece(PIECE_BYTES)).await;
+
+    while !pieces.is_fetched() && contents.bytes < PAGE_BYTES_MAX {
+        let piece = session.run_scan(|| pieces.next_piece(PIECE_BYTES)).await;
         let piece = piece.map_err(ApiError::from)?;
-        found.bytes += piece
+        contents.bytes += piece
             .iter()
             .map(|kv| kv.key.len() + kv.value.len())
             .sum::<usize>();
-        found.kvs.extend(piece);
+        contents.kvs.extend(piece);
     }
-    found.remaining = pieces.count() - found.kvs.len() as i64;
-    Ok(found)
+
+    contents.remaining = pieces.count() - contents.kvs.len() as i64;
+    Ok(contents)
 }
 
 /// The contents of a page.
@@ -168,35 +179,36 @@ struct PageContents {
 }
 
 impl PageContents {
-    fn into_response(self, mut from: Cursor, keys_only: bool) -> Response {
-        if from.revision == 0 {
-            from.revision = self.revision;
+    fn into_response(self, mut position: Cursor, keys_only: bool) -> Response {
+        if position.revision == 0 {
+            position.revision = self.revision;
         }
         if let Some(last) = self.kvs.last() {
-            from.start = just_after(&last.key);
+            position.start = successor_key(&last.key);
         }
+
         let more = self.remaining > 0;
         let page = Page {
-            revision: from.revision,
-            items: self.kvs.iter().map(|kv| item(kv, keys_only)).collect(),
+            revision: position.revision,
+            items: self.kvs.iter().map(|kv| json_item(kv, keys_only)).collect(),
             more,
             remaining: self.remaining,
-            cursor: more.then(|| from.encode()),
+            cursor: more.then(|| position.encode()),
         };
         ([(REVISION, HeaderValue::from(self.revision))], Json(page)).into_response()
     }
 }
 
-fn item(kv: &KeyValue, keys_only: bool) -> Item {
+fn json_item(kv: &KeyValue, keys_only: bool) -> KeyValueJson {
     if keys_only {
-        Item::without_value(kv)
+        KeyValueJson::without_value(kv)
     } else {
-        Item::new(kv)
+        KeyValueJson::new(kv)
     }
 }
 
 /// The smallest key greater than `key`.
-pub(super) fn just_after(key: &[u8]) -> Bytes {
+pub(super) fn successor_key(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);
@@ -210,18 +222,19 @@ mod tests {
 
     use super::*;
 
-    fn query(text: &str) -> Query {
+    fn parse_query(text: &str) -> Query {
         Query::parse(&format!("/v1/kv/?{text}").parse().unwrap(), PARAMETERS).unwrap()
     }
 
     #[test]
-    fn where_a_listing_begins() {
-        let start = |text: &str| place(&query(text)).unwrap();
+    fn first_page_starts_at_the_prefix() {
+        let start = |text: &str| page_start(&parse_query(text)).unwrap();
         let everything = Cursor {
             revision: 0,
             prefix: "".into(),
             start: Bytes::from_static(&[0]),
         };
+
         assert_eq!(start(""), everything);
         assert_eq!(
             start("prefix=a/&rev=7"),
@@ -234,30 +247,32 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_only_fits_its_own_list() {
+    fn cursor_must_match_prefix_and_revision() {
         let cursor = Cursor {
             revision: 7,
             prefix: "a".into(),
             start: "ab".into(),
         };
         let text = cursor.encode();
-        for with in ["", "&prefix=a", "&rev=7", "&limit=3"] {
+
+        for suffix in ["", "&prefix=a", "&rev=7", "&limit=3"] {
             assert_eq!(
-                place(&query(&format!("cursor={text}{with}"))).unwrap(),
+                page_start(&parse_query(&format!("cursor={text}{suffix}"))).unwrap(),
                 cursor
             );
         }
-        for with in ["&prefix=b", "&rev=8", "x"] {
+
+        for suffix in ["&prefix=b", "&rev=8", "x"] {
             assert!(
-                place(&query(&format!("cursor={text}{with}"))).is_err(),
-                "{with}"
+                page_start(&parse_query(&format!("cursor={text}{suffix}"))).is_err(),
+                "{suffix}"
             );
         }
     }
 
     proptest! {
         #[test]
-        fn a_prefix_is_a_range(prefix: Vec<u8>, key in prop::collection::vec(any::<u8>(), 1..6), rest: Vec<u8>) {
+        fn prefix_range_contains_exactly_the_keys_with_that_prefix(prefix: Vec<u8>, key in prop::collection::vec(any::<u8>(), 1..6), rest: Vec<u8>) {
             let start = if prefix.is_empty() { vec![0] } else { prefix.clone() };
             let end = prefix_end(&prefix);
             let range = KeyRange::new(&start, &end);
@@ -268,7 +283,7 @@ mod tests {
 
         #[test]
         fn no_key_lies_between_a_key_and_the_next(key: Vec<u8>, other: Vec<u8>) {
-            let next = just_after(&key);
+            let next = successor_key(&key);
             prop_assert_eq!(other > key, other.as_slice() >= &next[..]);
         }
     }

@@ -31,7 +31,7 @@ use http::{Method, Request};
 use super::{
     errors::ApiError,
     request::calls::Api,
-    web::{event_source, limiting, problem::Problem},
+    web::{event_source, problem::Problem, write_guard},
 };
 
 /// The part of the path before the key.
@@ -51,11 +51,12 @@ pub(super) fn router() -> Router<Api> {
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
-    let is_event_source = event_source::is_asking(&request);
+    let is_event_source = event_source::is_requested(&request);
     let response = route(&api, request)
         .await
         .unwrap_or_else(Problem::into_response);
     api.metrics().count_rest_response(response.status());
+
     if is_event_source {
         return event_source::prompt_reconnect(response);
     }
@@ -65,9 +66,10 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
 async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let session = &api.session_from_parts(&head.headers, &head.extensions);
-    let key = key_of(head.uri.path())?;
+    let key = key_from_path(head.uri.path())?;
+
     match (&head.method, key.is_empty()) {
-        (&Method::GET | &Method::HEAD, _) if query::asks_for_watch(&head.uri) => {
+        (&Method::GET | &Method::HEAD, _) if query::is_watch_request(&head.uri) => {
             Box::pin(watch::get(session, key, &head)).await
         }
         (&Method::GET | &Method::HEAD, true) => list::get(session, &head).await,
@@ -77,7 +79,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
         }
         (&Method::PUT, false) => single::put(session, key, &head, body).await,
         (&Method::DELETE, false) => {
-            limiting::refuse_body(body, session.deadline()).await?;
+            write_guard::require_empty_body(body, session.deadline()).await?;
             single::delete(session, key, &head).await
         }
         (method, true) => Err(Problem::method_not_allowed(method, "GET, HEAD")),
@@ -88,7 +90,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
     }
 }
 
-fn key_of(path: &str) -> Result<Bytes, Problem> {
+fn key_from_path(path: &str) -> Result<Bytes, Problem> {
     let encoded = path.strip_prefix(PREFIX).unwrap_or_default();
     let key = text::percent_decode(encoded).ok_or_else(|| {
         Problem::bad_request(

@@ -22,26 +22,28 @@ impl Precondition {
     ///
     /// # Errors
     /// 400 for a header that is not one of the three, or if both headers are set.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Precondition>, Problem> {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Precondition>, Problem> {
         match (
-            one(headers, header::IF_MATCH)?,
-            one(headers, header::IF_NONE_MATCH)?,
+            single_header_value(headers, header::IF_MATCH)?,
+            single_header_value(headers, header::IF_NONE_MATCH)?,
         ) {
             (None, None) => Ok(None),
             (Some("*"), None) => Ok(Some(Precondition::Exists)),
             (Some(etag), None) => match parse_etag(etag) {
                 Some(revision) => Ok(Some(Precondition::ModRevision(revision))),
-                None => Err(bad(
+                None => Err(bad_precondition(
                     "If-Match must be * or a single ETag from a GET response, such as \"7\"",
                 )),
             },
             (None, Some("*")) => Ok(Some(Precondition::Absent)),
-            (None, Some(_)) => Err(bad("If-None-Match of a write must be *")),
-            (Some(_), Some(_)) => Err(bad("specify If-Match or If-None-Match, not both")),
+            (None, Some(_)) => Err(bad_precondition("If-None-Match of a write must be *")),
+            (Some(_), Some(_)) => Err(bad_precondition(
+                "specify If-Match or If-None-Match, not both",
+            )),
         }
     }
 
-    fn compare(self, key: Bytes) -> Compare {
+    fn to_compare(self, key: Bytes) -> Compare {
         let (result, target) = match self {
             Precondition::Exists => (CompareResult::NotEqual, CompareTarget::Version(0)),
             Precondition::Absent => (CompareResult::Equal, CompareTarget::Version(0)),
@@ -60,29 +62,30 @@ impl Precondition {
 
 /// A write of a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Write {
+pub(super) enum KeyWrite {
     /// Sets the key.
     Put(Put),
     /// Deletes the key.
     Delete(DeleteRange),
 }
 
-impl Write {
+impl KeyWrite {
     /// Converts the write to a command. With a precondition, it is a transaction that reads the key
     /// if the condition does not hold.
-    pub(super) fn command(self, precondition: Option<Precondition>) -> Command {
+    pub(super) fn into_command(self, precondition: Option<Precondition>) -> Command {
         let Some(precondition) = precondition else {
             return match self {
-                Write::Put(put) => Command::Put(put),
-                Write::Delete(delete) => Command::DeleteRange(delete),
+                KeyWrite::Put(put) => Command::Put(put),
+                KeyWrite::Delete(delete) => Command::DeleteRange(delete),
             };
         };
+
         let (key, op) = match self {
-            Write::Put(put) => (put.key.clone(), Op::Put(put)),
-            Write::Delete(delete) => (delete.key.clone(), Op::DeleteRange(delete)),
+            KeyWrite::Put(put) => (put.key.clone(), Op::Put(put)),
+            KeyWrite::Delete(delete) => (delete.key.clone(), Op::DeleteRange(delete)),
         };
         Command::Txn(Txn {
-            compare: vec![precondition.compare(key.clone())],
+            compare: vec![precondition.to_compare(key.clone())],
             success: vec![op],
             failure: vec![Op::Range(Range {
                 key,
@@ -104,19 +107,21 @@ pub(super) fn parse_etag(etag: &str) -> Option<i64> {
 }
 
 /// The value of a header that must not be repeated.
-fn one(headers: &HeaderMap, name: HeaderName) -> Result<Option<&str>, Problem> {
+fn single_header_value(headers: &HeaderMap, name: HeaderName) -> Result<Option<&str>, Problem> {
     let mut values = headers.get_all(&name).iter();
     match (values.next(), values.next()) {
         (None, _) => Ok(None),
         (Some(value), None) => value
             .to_str()
             .map(Some)
-            .map_err(|_| bad("If-Match and If-None-Match must be text")),
-        (Some(_), Some(_)) => Err(bad("specify If-Match or If-None-Match only once")),
+            .map_err(|_| bad_precondition("If-Match and If-None-Match must be text")),
+        (Some(_), Some(_)) => Err(bad_precondition(
+            "specify If-Match or If-None-Match only once",
+        )),
     }
 }
 
-fn bad(message: &str) -> Problem {
+fn bad_precondition(message: &str) -> Problem {
     Problem::bad_request("bad_precondition", message)
 }
 
@@ -124,30 +129,34 @@ fn bad(message: &str) -> Problem {
 mod tests {
     use super::*;
 
-    fn of(pairs: &[(&'static str, &'static str)]) -> Option<Option<Precondition>> {
+    /// Parses these headers; `None` if they are rejected.
+    fn parse(pairs: &[(&'static str, &'static str)]) -> Option<Option<Precondition>> {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.append(*name, value.parse().unwrap());
         }
-        Precondition::of(&headers).ok()
+        Precondition::from_headers(&headers).ok()
     }
 
     #[test]
-    fn valid_preconditions() {
-        assert_eq!(of(&[]), Some(None));
-        assert_eq!(of(&[("if-match", "*")]), Some(Some(Precondition::Exists)));
+    fn valid_preconditions_are_parsed() {
+        assert_eq!(parse(&[]), Some(None));
         assert_eq!(
-            of(&[("if-match", "\"12\"")]),
+            parse(&[("if-match", "*")]),
+            Some(Some(Precondition::Exists))
+        );
+        assert_eq!(
+            parse(&[("if-match", "\"12\"")]),
             Some(Some(Precondition::ModRevision(12)))
         );
         assert_eq!(
-            of(&[("if-none-match", "*")]),
+            parse(&[("if-none-match", "*")]),
             Some(Some(Precondition::Absent))
         );
     }
 
     #[test]
-    fn invalid_preconditions() {
+    fn invalid_preconditions_are_rejected() {
         for value in [
             "12",
             "\"12",
@@ -159,22 +168,24 @@ mod tests {
             "\"\"",
             "",
         ] {
-            assert_eq!(of(&[("if-match", value)]), None, "{value}");
+            assert_eq!(parse(&[("if-match", value)]), None, "{value}");
         }
-        assert_eq!(of(&[("if-none-match", "\"12\"")]), None);
-        assert_eq!(of(&[("if-match", "*"), ("if-none-match", "*")]), None);
-        assert_eq!(of(&[("if-match", "*"), ("if-match", "*")]), None);
+
+        assert_eq!(parse(&[("if-none-match", "\"12\"")]), None);
+        assert_eq!(parse(&[("if-match", "*"), ("if-none-match", "*")]), None);
+        assert_eq!(parse(&[("if-match", "*"), ("if-match", "*")]), None);
     }
 
     #[test]
-    fn a_condition_makes_a_transaction() {
-        let put = Write::Put(Put {
+    fn conditional_write_becomes_a_transaction() {
+        let put = KeyWrite::Put(Put {
             key: "k".into(),
             value: "v".into(),
             ..Put::default()
         });
-        assert!(matches!(put.clone().command(None), Command::Put(_)));
-        let Command::Txn(txn) = put.command(Some(Precondition::ModRevision(7))) else {
+        assert!(matches!(put.clone().into_command(None), Command::Put(_)));
+
+        let Command::Txn(txn) = put.into_command(Some(Precondition::ModRevision(7))) else {
             panic!("no txn")
         };
         assert_eq!(

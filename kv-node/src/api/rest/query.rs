@@ -28,7 +28,7 @@ pub(super) struct Query {
     pub(super) consistency: Option<Consistency>,
     /// `rev`, `at`, `until`, `revision` or `to`, if it is a revision: 1 or more.
     pub(super) rev: Option<i64>,
-    /// The parameter of `rev` if it is a time, until [`Query::with_revision`] has resolved it.
+    /// The parameter of `rev` if it is a time, until [`Query::resolve_revision`] has resolved it.
     time: Option<When>,
     /// `since`, `keys` and `values`, for the history.
     pub(super) since: Option<When>,
@@ -77,13 +77,14 @@ pub(super) struct RewriteQuery {
 }
 
 impl Query {
-    /// Parses the query of a request that supports the parameters `known`.
+    /// Parses the query of a request that supports only these parameters.
     ///
     /// # Errors
     /// 400 with the reason.
-    pub(super) fn parse(uri: &Uri, known: &'static [&'static str]) -> Result<Query, Problem> {
+    pub(super) fn parse(uri: &Uri, supported: &'static [&'static str]) -> Result<Query, Problem> {
         let mut query = Query::default();
-        let mut seen = Vec::with_capacity(known.len());
+        let mut seen = Vec::with_capacity(supported.len());
+
         for pair in uri
             .query()
             .unwrap_or("")
@@ -91,71 +92,83 @@ impl Query {
             .filter(|pair| !pair.is_empty())
         {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let Some(name) = known.iter().copied().find(|known| *known == name) else {
-                return Err(unknown(name, known));
+            let Some(name) = supported
+                .iter()
+                .copied()
+                .find(|supported| *supported == name)
+            else {
+                return Err(unknown_parameter(name, supported));
             };
             if seen.contains(&name) {
-                return Err(bad(format!("query parameter {name} is given twice")));
+                return Err(bad_query(format!("query parameter {name} is given twice")));
             }
+
             seen.push(name);
             query.set(name, value)?;
         }
+
         Ok(query)
     }
 
     fn set(&mut self, name: &str, encoded: &str) -> Result<(), Problem> {
         // In a query, unlike in a path, + means a space, because HTML forms are encoded like this.
-        let value = percent_decode(&encoded.replace('+', "%20"))
-            .ok_or_else(|| bad(format!("a % in {name} must be followed by two hex digits")))?;
-        let text = || str::from_utf8(&value).map_err(|_| bad(format!("{name} must be text")));
+        let value = percent_decode(&encoded.replace('+', "%20")).ok_or_else(|| {
+            bad_query(format!("a % in {name} must be followed by two hex digits"))
+        })?;
+        let text = || str::from_utf8(&value).map_err(|_| bad_query(format!("{name} must be text")));
+
         match name {
-            "consistency" => self.consistency = Some(consistency(text()?)?),
-            "rev" | "at" | "until" | "revision" | "to" => match when(name, text()?)? {
-                When::Revision(revision) => self.rev = Some(revision),
-                time => self.time = Some(time),
-            },
-            "since" => self.since = Some(when(name, text()?)?),
-            "keys" => self.keys = Some(number(name, text()?, 0, history::LISTED_KEYS_MAX)?),
-            "values" => self.values = flag(name, text()?)?,
-            "decode" => self.decode = flag(name, text()?)?,
-            "prev" => self.prev = flag(name, text()?)?,
+            "consistency" => self.consistency = Some(parse_consistency(text()?)?),
+            "rev" | "at" | "until" | "revision" | "to" => {
+                match parse_revision_or_time(name, text()?)? {
+                    When::Revision(revision) => self.rev = Some(revision),
+                    time => self.time = Some(time),
+                }
+            }
+            "since" => self.since = Some(parse_revision_or_time(name, text()?)?),
+            "keys" => self.keys = Some(parse_number(name, text()?, 0, history::LISTED_KEYS_MAX)?),
+            "values" => self.values = parse_flag(name, text()?)?,
+            "decode" => self.decode = parse_flag(name, text()?)?,
+            "prev" => self.prev = parse_flag(name, text()?)?,
             "prefix" => self.prefix = Some(value.into()),
-            "exclude" if value.is_empty() => return Err(bad("exclude must not be empty".into())),
+            "exclude" if value.is_empty() => {
+                return Err(bad_query("exclude must not be empty".into()));
+            }
             "exclude" => self.exclude = Some(value.into()),
-            "limit" => self.limit = Some(number(name, text()?, 1, LIMIT_MAX)?),
+            "limit" => self.limit = Some(parse_number(name, text()?, 1, LIMIT_MAX)?),
             "cursor" => self.cursor = Some(text()?.to_owned()),
-            "keys_only" => self.keys_only = flag(name, text()?)?,
+            "keys_only" => self.keys_only = parse_flag(name, text()?)?,
             "delimiter" if value.is_empty() => {
-                return Err(bad("delimiter must not be empty".into()));
+                return Err(bad_query("delimiter must not be empty".into()));
             }
             "delimiter" => self.delimiter = Some(value.into()),
-            "ttl" => self.ttl_s = Some(ttl_s(text()?)?),
+            "ttl" => self.ttl_s = Some(parse_ttl_s(text()?)?),
             "key" => self.key = Some(value.into()),
-            "previewed" => self.rewrite.previewed = Some(number(name, text()?, 1, i64::MAX)?),
-            "dry_run" => self.rewrite.dry_run = flag(name, text()?)?,
-            "force" => self.rewrite.force = flag(name, text()?)?,
-            "keep_later" => self.rewrite.keep_later = flag(name, text()?)?,
-            "resume" => self.rewrite.resume = flag(name, text()?)?,
-            "all_parts" => self.rewrite.all_parts = flag(name, text()?)?,
-            "exact" => self.rewrite.exact = flag(name, text()?)?,
-            "prune" => self.rewrite.prune = flag(name, text()?)?,
-            "glob" => self.rewrite.glob = flag(name, text()?)?,
-            "restore" => self.rewrite.restore = flag(name, text()?)?,
-            "part_of" => self.rewrite.part_of = Some(number(name, text()?, 1, i64::MAX)?),
+            "previewed" => self.rewrite.previewed = Some(parse_number(name, text()?, 1, i64::MAX)?),
+            "dry_run" => self.rewrite.dry_run = parse_flag(name, text()?)?,
+            "force" => self.rewrite.force = parse_flag(name, text()?)?,
+            "keep_later" => self.rewrite.keep_later = parse_flag(name, text()?)?,
+            "resume" => self.rewrite.resume = parse_flag(name, text()?)?,
+            "all_parts" => self.rewrite.all_parts = parse_flag(name, text()?)?,
+            "exact" => self.rewrite.exact = parse_flag(name, text()?)?,
+            "prune" => self.rewrite.prune = parse_flag(name, text()?)?,
+            "glob" => self.rewrite.glob = parse_flag(name, text()?)?,
+            "restore" => self.rewrite.restore = parse_flag(name, text()?)?,
+            "part_of" => self.rewrite.part_of = Some(parse_number(name, text()?, 1, i64::MAX)?),
             "from" => self.rewrite.from = Some(value.into()),
             "before" => self.rewrite.before = Some(value.into()),
             "part_bytes" => {
-                self.rewrite.part_bytes = Some(number(name, text()?, 1, PART_BYTES_MAX)?)
+                self.rewrite.part_bytes = Some(parse_number(name, text()?, 1, PART_BYTES_MAX)?)
             }
-            // `asks_for_watch` has chosen the handler.
-            "watch" => flag(name, text()?).map(drop)?,
+            // `is_watch_request` has chosen the handler.
+            "watch" => parse_flag(name, text()?).map(drop)?,
             _ => unreachable!("unhandled query parameter: {name}"),
         }
         Ok(())
     }
 
     /// The query with the revision that was current at its time, if it has one.
-    pub(super) async fn with_revision(mut self, session: &Session) -> Result<Query, Problem> {
+    pub(super) async fn resolve_revision(mut self, session: &Session) -> Result<Query, Problem> {
         if let Some(when) = self.time.take().or(self.rev.map(When::Revision)) {
             self.rev = Some(Box::pin(history::revision_at(session, when)).await?);
         }
@@ -181,8 +194,8 @@ impl Query {
     /// 400 if the header is invalid.
     pub(super) fn consistency(&self, headers: &HeaderMap) -> Result<Consistency, Problem> {
         match (self.consistency, headers.get(CONSISTENCY_HEADER)) {
-            (Some(said), _) => Ok(said),
-            (None, Some(header)) => consistency(header.to_str().unwrap_or_default()),
+            (Some(requested), _) => Ok(requested),
+            (None, Some(header)) => parse_consistency(header.to_str().unwrap_or_default()),
             (None, None) => Ok(Consistency::default()),
         }
     }
@@ -194,71 +207,75 @@ impl Query {
 }
 
 /// Whether the parameter `watch` is true.
-pub(super) fn asks_for_watch(uri: &Uri) -> bool {
+pub(super) fn is_watch_request(uri: &Uri) -> bool {
     let mut pairs = uri.query().unwrap_or("").split('&');
     pairs.any(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let value = (name == "watch").then(|| percent_decode(value)).flatten();
-        value.is_some_and(|value| flag(name, &String::from_utf8_lossy(&value)).unwrap_or(false))
+        if name != "watch" {
+            return false;
+        }
+        percent_decode(value).is_some_and(|value| {
+            parse_flag(name, &String::from_utf8_lossy(&value)).unwrap_or(false)
+        })
     })
 }
 
-fn when(name: &str, text: &str) -> Result<When, Problem> {
-    // The plus of an offset that was not percent-encoded has become a space.
-    let with_plus = || {
-        When::parse(
-            &text
-                .rsplit_once(' ')
-                .map(|(time, offset)| format!("{time}+{offset}"))?,
-        )
-    };
-    match When::read(text, false).or_else(|why| with_plus().ok_or(why)) {
-        Ok(When::Revision(0)) => Err(bad(format!("{name} must be {}", time::FORMS))),
-        when => when.map_err(|why| bad(format!("{name}: {why}"))),
+fn parse_revision_or_time(name: &str, text: &str) -> Result<When, Problem> {
+    let parsed = When::read(text, false).or_else(|error| {
+        // The plus of an offset that was not percent-encoded has become a space.
+        text.rsplit_once(' ')
+            .and_then(|(time, offset)| When::parse(&format!("{time}+{offset}")))
+            .ok_or(error)
+    });
+
+    match parsed {
+        Ok(When::Revision(0)) => Err(bad_query(format!("{name} must be {}", time::FORMS))),
+        Ok(parsed) => Ok(parsed),
+        Err(error) => Err(bad_query(format!("{name}: {error}"))),
     }
 }
 
-fn ttl_s(text: &str) -> Result<i64, Problem> {
+fn parse_ttl_s(text: &str) -> Result<i64, Problem> {
     kv_process::duration::parse_ttl_s(text)
-        .ok_or_else(|| bad("ttl must be a duration above 0, such as 30s, 1h or 7d".into()))
+        .ok_or_else(|| bad_query("ttl must be a duration above 0, such as 30s, 1h or 7d".into()))
 }
 
-fn bad(message: String) -> Problem {
+fn bad_query(message: String) -> Problem {
     Problem::bad_request("bad_query", message)
 }
 
-fn unknown(name: &str, known: &[&str]) -> Problem {
-    bad(format!(
+fn unknown_parameter(name: &str, supported: &[&str]) -> Problem {
+    bad_query(format!(
         "{UNKNOWN_PARAMETER} {name:?}; supported here: {}",
-        known.join(", ")
+        supported.join(", ")
     ))
 }
 
-fn consistency(text: &str) -> Result<Consistency, Problem> {
+fn parse_consistency(text: &str) -> Result<Consistency, Problem> {
     match text {
         "linearizable" => Ok(Consistency::Linearizable),
         "serializable" => Ok(Consistency::Serializable),
-        _ => Err(bad(
-            "consistency must be linearizable or serializable".into()
+        _ => Err(bad_query(
+            "consistency must be linearizable or serializable".into(),
         )),
     }
 }
 
-fn flag(name: &str, text: &str) -> Result<bool, Problem> {
+fn parse_flag(name: &str, text: &str) -> Result<bool, Problem> {
     match text {
         "" | "true" | "1" => Ok(true),
         "false" | "0" => Ok(false),
-        _ => Err(bad(format!("{name} must be true or false"))),
+        _ => Err(bad_query(format!("{name} must be true or false"))),
     }
 }
 
-fn number<N>(name: &str, text: &str, min: N, max: N) -> Result<N, Problem>
+fn parse_number<N>(name: &str, text: &str, min: N, max: N) -> Result<N, Problem>
 where
     N: std::str::FromStr + PartialOrd + std::fmt::Display + Copy,
 {
     match kv_process::numbers::ungrouped(text).parse::<N>() {
         Ok(number) if number >= min && number <= max => Ok(number),
-        _ => Err(bad(format!(
+        _ => Err(bad_query(format!(
             "{name} must be a whole number from {min} to {max}"
         ))),
     }
@@ -270,7 +287,7 @@ mod tests {
 
     use super::*;
 
-    const ALL: &[&str] = &[
+    const PARAMETERS: &[&str] = &[
         "consistency",
         "rev",
         "prev",
@@ -281,12 +298,13 @@ mod tests {
     ];
 
     fn parse(query: &str) -> Result<Query, Problem> {
-        Query::parse(&format!("/v1/kv/?{query}").parse().unwrap(), ALL)
+        Query::parse(&format!("/v1/kv/?{query}").parse().unwrap(), PARAMETERS)
     }
 
     #[test]
-    fn understood() {
+    fn valid_queries_are_parsed() {
         assert_eq!(parse("").unwrap(), Query::default());
+
         let query = parse(
             "rev=7&prev&prefix=a%2Fb+%ff&limit=5&cursor=x&keys_only=false&consistency=serializable",
         );
@@ -302,6 +320,7 @@ mod tests {
             ..Query::default()
         };
         assert_eq!(query.unwrap(), expected);
+
         assert_eq!(parse("&limit=1000&").unwrap().limit(), 1000);
         assert_eq!(
             parse("rev=1,433").unwrap().rev,
@@ -309,6 +328,7 @@ mod tests {
             "as the console shows it"
         );
         assert_eq!(parse("").unwrap().limit(), LIMIT_DEFAULT);
+
         for time in [
             "1970-01-01T01:00:02+01:00",
             "1970-01-01T01:00:02%2B01:00",
@@ -323,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn invalid_queries_are_rejected() {
         for query in [
             "revision=1",
             "rev",
@@ -358,6 +378,7 @@ mod tests {
             "{:?}",
             Query::parse(&uri, &["rev", "consistency"]).unwrap_err()
         );
+
         assert!(
             problem.contains("supported here: rev, consistency"),
             "{problem}"
@@ -371,25 +392,28 @@ mod tests {
             parse("").unwrap().consistency(&headers).unwrap(),
             Consistency::Linearizable
         );
+
         headers.insert(CONSISTENCY_HEADER, "serializable".parse().unwrap());
         assert_eq!(
             parse("").unwrap().consistency(&headers).unwrap(),
             Consistency::Serializable
         );
+
         let query = parse("consistency=linearizable").unwrap();
         assert_eq!(
             query.consistency(&headers).unwrap(),
             Consistency::Linearizable
         );
+
         headers.insert(CONSISTENCY_HEADER, "stale".parse().unwrap());
         assert!(parse("").unwrap().consistency(&headers).is_err());
     }
 
     proptest! {
         #[test]
-        fn never_panics(query in "[ -~]{0,40}") {
+        fn parsing_never_panics(query in "[ -~]{0,40}") {
             if let Ok(uri) = format!("/?{query}").parse::<Uri>() {
-                let _ = Query::parse(&uri, ALL);
+                let _ = Query::parse(&uri, PARAMETERS);
             }
         }
 

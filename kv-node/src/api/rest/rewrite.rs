@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, Uri};
-use kv_core::{Request as Asked, internals::KeySelector};
+use kv_core::{Request as AuthRequest, internals::KeySelector};
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Report};
 
 use super::query::{Query, RewriteQuery};
@@ -16,11 +16,11 @@ use crate::api::{
         calls::{Api, Consistency},
         session::Session,
     },
-    rewrite::{self, Later, Options, Part, REPORTED_KEYS_MAX, Rewrite, mark, upload},
+    rewrite::{self, ConflictPolicy, Options, Part, REPORTED_KEYS_MAX, Rewrite, mark, upload},
     web::{
         body::{self, BodyError},
-        limiting,
         problem::Problem,
+        write_guard,
     },
 };
 
@@ -30,7 +30,7 @@ const PART_BYTES: usize = 128 << 10;
 /// can hold for minutes.
 const SMALL_UPLOAD_BYTES: u64 = 1 << 20;
 
-const UNDO: &[&str] = &[
+const UNDO_PARAMETERS: &[&str] = &[
     "revision",
     "force",
     "keep_later",
@@ -43,7 +43,7 @@ const UNDO: &[&str] = &[
     "from",
     "part_bytes",
 ];
-const REVERT: &[&str] = &[
+const REVERT_PARAMETERS: &[&str] = &[
     "key",
     "prefix",
     "glob",
@@ -55,7 +55,7 @@ const REVERT: &[&str] = &[
     "from",
     "part_bytes",
 ];
-const IMPORT: &[&str] = &[
+const IMPORT_PARAMETERS: &[&str] = &[
     "prune",
     "exact",
     "glob",
@@ -70,70 +70,59 @@ const IMPORT: &[&str] = &[
 ];
 
 pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
-    let response = run(&api, request).await.map(Json).into_response();
+    let response = route(&api, request).await.map(Json).into_response();
     api.metrics().count_rest_response(response.status());
     response
 }
 
-async fn run(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
+async fn route(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
     let (head, body) = request.into_parts();
     let session = &api.session_from_parts(&head.headers, &head.extensions);
+
     // Authorize before reading anything, because the input can be large.
-    session.authorize(Asked::User).await?;
+    session.authorize(AuthRequest::User).await?;
+
     if head.uri.path() == "/v1/import" {
         return import(session, &head.uri, body).await;
     }
-    limiting::refuse_body(body, session.deadline()).await?;
-    match head.uri.path() {
-        "/v1/undo" => {
-            undo(
-                session,
-                Query::parse(&head.uri, UNDO)?
-                    .with_revision(session)
-                    .await?,
-            )
-            .await
-        }
-        _ => {
-            revert(
-                session,
-                Query::parse(&head.uri, REVERT)?
-                    .with_revision(session)
-                    .await?,
-            )
-            .await
-        }
+
+    write_guard::require_empty_body(body, session.deadline()).await?;
+    if head.uri.path() == "/v1/undo" {
+        let query = Query::parse(&head.uri, UNDO_PARAMETERS)?;
+        undo(session, query.resolve_revision(session).await?).await
+    } else {
+        let query = Query::parse(&head.uri, REVERT_PARAMETERS)?;
+        revert(session, query.resolve_revision(session).await?).await
     }
 }
 
-fn bad(why: impl Into<String>) -> Problem {
-    Problem::bad_request("bad_query", why)
+fn bad_query(message: impl Into<String>) -> Problem {
+    Problem::bad_request("bad_query", message)
 }
 
-async fn in_turn(
+/// Runs a rewrite within the limit on concurrent rewrites.
+async fn run_with_permit(
     session: &Session,
     rewrite: &Rewrite,
     options: &Options,
 ) -> Result<Report, Problem> {
-    let _turn = session.acquire_rewrite_permit().await?;
+    let _permit = session.acquire_rewrite_permit().await?;
     rewrite::run(session, rewrite, options).await
 }
 
-fn options(
-    Query {
-        keys,
-        rewrite: query,
-        ..
-    }: &Query,
-) -> Result<Options, Problem> {
-    if query.part_of.is_none()
-        && (query.from.is_some()
-            || query.before.is_some()
-            || query.part_bytes.is_some()
-            || query.all_parts)
-    {
-        return Err(bad("from, before, part_bytes and all_parts need part_of"));
+fn parse_options(query: &Query) -> Result<Options, Problem> {
+    let keys = query.keys;
+    let query = &query.rewrite;
+    let has_part_parameters = query.from.is_some()
+        || query.before.is_some()
+        || query.part_bytes.is_some()
+        || query.all_parts;
+    if has_part_parameters && query.part_of.is_none() {
+        return Err(bad_query(
+            "from, before, part_bytes and all_parts need part_of",
+        ));
     }
+
     let part = query.part_of.map(|_| Part {
         from: query.from.clone().unwrap_or_default(),
         before: query.before.clone(),
@@ -141,38 +130,51 @@ fn options(
     });
     Ok(Options {
         dry_run: query.dry_run,
-        previewed: query.previewed,
-        listed: keys.unwrap_or(REPORTED_KEYS_MAX).min(REPORTED_KEYS_MAX),
+        preview_revision: query.previewed,
+        listed_keys_max: keys.unwrap_or(REPORTED_KEYS_MAX).min(REPORTED_KEYS_MAX),
         part_of: query.part_of,
-        undone: None,
+        undone_revision: None,
         part,
     })
 }
 
 async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
-    let revision = query.rev.ok_or_else(|| bad("the query needs revision"))?;
-    let later = match query.rewrite {
+    let revision = query
+        .rev
+        .ok_or_else(|| bad_query("the query needs revision"))?;
+    let on_conflict = match query.rewrite {
         RewriteQuery {
             force: true,
             keep_later: true,
             ..
-        } => return Err(bad("force and keep_later exclude each other")),
-        RewriteQuery { force: true, .. } => Later::Overwrite,
+        } => return Err(bad_query("force and keep_later exclude each other")),
+        RewriteQuery { force: true, .. } => ConflictPolicy::Overwrite,
         RewriteQuery {
             keep_later: true, ..
-        } => Later::Keep,
+        } => ConflictPolicy::Keep,
         RewriteQuery { resume: true, .. }
         | RewriteQuery {
             part_of: Some(_), ..
-        } => Later::Resume,
-        _ => Later::Refuse,
+        } => ConflictPolicy::Resume,
+        _ => ConflictPolicy::Reject,
     };
-    let mut options = options(&query)?;
+
+    let mut options = parse_options(&query)?;
     match options.part.take_if(|_| query.rewrite.all_parts) {
         Some(Part { from, .. }) => {
-            undo_next_part(session, (revision, later), &from, &options).await
+            undo_next_part(session, revision, on_conflict, &from, &options).await
         }
-        None => in_turn(session, &Rewrite::Undo { revision, later }, &options).await,
+        None => {
+            run_with_permit(
+                session,
+                &Rewrite::Undo {
+                    revision,
+                    on_conflict,
+                },
+                &options,
+            )
+            .await
+        }
     }
 }
 
@@ -180,33 +182,37 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
 /// revision.
 async fn undo_next_part(
     session: &Session,
-    (revision, later): (i64, Later),
+    revision: i64,
+    on_conflict: ConflictPolicy,
     from: &[u8],
     options: &Options,
 ) -> Result<Report, Problem> {
-    let number = str::from_utf8(from).ok().and_then(|from| from.parse().ok());
-    let from = number
-        .or(from.is_empty().then_some(0))
-        .ok_or_else(|| bad("from must be the next of a report"))?;
+    let from = if from.is_empty() {
+        0
+    } else {
+        str::from_utf8(from)
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .ok_or_else(|| bad_query("from must be the next of a report"))?
+    };
+
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
     let (part, next) = session
-        .run_scan(|| mark::parts(session.node().store(), revision, from))
+        .run_scan(|| mark::next_parts(session.node().store(), revision, from))
         .await?;
+
     let options = Options {
-        undone: Some(revision),
+        undone_revision: Some(revision),
         ..options.clone()
     };
-    let mut report = in_turn(
-        session,
-        &Rewrite::Undo {
-            revision: part,
-            later,
-        },
-        &options,
-    )
-    .await?;
+    let undo_part = Rewrite::Undo {
+        revision: part,
+        on_conflict,
+    };
+    let mut report = run_with_permit(session, &undo_part, &options).await?;
+
     report.next = next.map(|next| Data(next.to_string().into()));
     report.leaves_other_parts = false;
     Ok(report)
@@ -215,57 +221,66 @@ async fn undo_next_part(
 async fn revert(session: &Session, query: Query) -> Result<Report, Problem> {
     let text = query.key.clone().xor(query.prefix.clone());
     let keys = KeySelector {
-        text: text.ok_or_else(|| bad("the query needs either key or prefix"))?,
+        text: text.ok_or_else(|| bad_query("the query needs either key or prefix"))?,
         is_prefix: query.prefix.is_some(),
         is_glob: query.rewrite.glob,
     };
     if keys.is_glob && keys.text.len() > KeySelector::GLOB_BYTES_MAX {
-        return Err(bad(format!(
+        return Err(bad_query(format!(
             "a pattern can have up to {} bytes",
             KeySelector::GLOB_BYTES_MAX
         )));
     }
-    let to = query.rev.ok_or_else(|| bad("the query needs to"))?;
-    in_turn(session, &Rewrite::Revert { keys, to }, &options(&query)?).await
+
+    let to = query.rev.ok_or_else(|| bad_query("the query needs to"))?;
+    run_with_permit(
+        session,
+        &Rewrite::Revert { keys, to },
+        &parse_options(&query)?,
+    )
+    .await
 }
 
 async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Problem> {
-    let query = Query::parse(uri, IMPORT)?;
-    let options = options(&query)?;
-    let import = upload::Import {
+    let query = Query::parse(uri, IMPORT_PARAMETERS)?;
+    let options = parse_options(&query)?;
+    let import = upload::ImportOptions {
         prune: query.rewrite.prune,
         is_prefix: !query.rewrite.exact,
         is_glob: query.rewrite.glob,
         is_restore: query.rewrite.restore,
         part: options.part.as_ref(),
     };
-    let _upload = match body.size_hint().upper() {
+
+    let _upload_permit = match body.size_hint().upper() {
         Some(..=SMALL_UPLOAD_BYTES) => None,
         _ => Some(session.acquire_upload_permit().await?),
     };
-    let json = match body::whole(body, DUMP_BYTES_MAX, session.deadline()).await {
+    let json = match body::read_to_end(body, DUMP_BYTES_MAX, session.deadline()).await {
         Err(BodyError::TooLarge) => return Err(rewrite::too_large()),
         json => json?,
     };
+
     // A permission may have been granted through another node.
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
     let caller = session.caller().await?;
     let node = session.node();
-    let parse = move || {
-        import.of(upload::parse(
-            node.store(),
-            &caller,
-            &json,
-            node.limits().max_request_bytes,
-        )?)
-    };
-    let rewrite = session.run_scan(parse).await.inspect_err(|problem| {
+
+    let parsed = session
+        .run_scan(move || {
+            let entry_bytes_max = node.limits().max_request_bytes;
+            let dump = upload::parse(node.store(), &caller, &json, entry_bytes_max)?;
+            import.build_rewrite(dump)
+        })
+        .await;
+    let rewrite = parsed.inspect_err(|problem| {
         session.audit_context().log("import", None, |line| {
             line.outcome = "refused";
             line.error = Some(problem.name());
         });
     })?;
-    in_turn(session, &rewrite, &options).await
+
+    run_with_permit(session, &rewrite, &options).await
 }

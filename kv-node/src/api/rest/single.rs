@@ -7,13 +7,15 @@ use axum::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
-use kv_core::{Command, DeleteRange, KeyValue, LeaseRevoke, Put, Range, Response as Answer};
+use kv_core::{
+    Command, DeleteRange, KeyValue, LeaseRevoke, Put, Range, Response as CommandResponse,
+};
 use serde_json::json;
 
 use super::{
-    precondition::{self, Precondition, Write},
+    precondition::{self, KeyWrite, Precondition},
     query::Query,
-    text::Item,
+    text::KeyValueJson,
 };
 use crate::api::{
     errors::ApiError,
@@ -31,30 +33,33 @@ const VERSION: HeaderName = HeaderName::from_static("quorate-version");
 const LEASE: HeaderName = HeaderName::from_static("quorate-lease");
 
 /// Reads a key.
-pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
+pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["rev", "consistency", "watch", "decode"])?;
-    let query = query.with_revision(api).await?;
+    let query = query.resolve_revision(session).await?;
     let range = Range {
         key,
         revision: query.rev.unwrap_or(0),
         ..Range::default()
     };
+
     let mut claim = MemoryClaim::new(
-        api.source(),
+        session.source(),
         &head.headers,
         &head.extensions,
         ResponseEncoding::Binary,
     );
-    let (revision, found) = api
+    let (revision, result) = session
         .range_with_claim(&mut claim, &range, query.consistency(&head.headers)?)
         .await?;
-    let Some(kv) = found.kvs.into_iter().next() else {
+    let Some(kv) = result.kvs.into_iter().next() else {
         return Err(key_not_found(revision));
     };
+
     let mut headers = metadata_headers(revision, &kv);
-    if is_known(&head.headers, kv.mod_revision) {
+    if is_cached_by_client(&head.headers, kv.mod_revision) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
+
     // A browser must never interpret a value as a page of this origin.
     headers.insert(
         header::CONTENT_TYPE,
@@ -64,8 +69,10 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
+
     let decoded = if query.decode {
-        api.run_scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
+        session
+            .run_scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
             .await
     } else {
         None
@@ -77,20 +84,23 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
 
 /// Writes a key.
 pub(super) async fn put(
-    api: &Session,
+    session: &Session,
     key: Bytes,
     head: &Parts,
     body: Body,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["prev", "ttl"])?;
-    let precondition = Precondition::of(&head.headers)?;
-    let value = whole(api, body).await?;
-    api.check_size(key.len().saturating_add(value.len()))
+    let precondition = Precondition::from_headers(&head.headers)?;
+    let value = read_body(session, body).await?;
+    session
+        .check_size(key.len().saturating_add(value.len()))
         .await?;
+
     let lease = match query.ttl_s {
-        Some(ttl_s) => Box::pin(grant_lease(api, 0, ttl_s)).await?.1,
+        Some(ttl_s) => Box::pin(grant_lease(session, 0, ttl_s)).await?.1,
         None => 0,
     };
+
     let put = Put {
         key,
         value,
@@ -98,116 +108,118 @@ pub(super) async fn put(
         prev_kv: query.prev,
         ..Put::default()
     };
-    let result = write(api, Write::Put(put), precondition).await;
+    let result = propose_write(session, KeyWrite::Put(put), precondition).await;
     if lease != 0 && result.as_ref().is_err_and(Problem::is_not_executed) {
         // If this fails too, the lease still expires.
-        let _ = Box::pin(api.propose(Command::LeaseRevoke(LeaseRevoke { id: lease }))).await;
+        let _ = Box::pin(session.propose(Command::LeaseRevoke(LeaseRevoke { id: lease }))).await;
     }
+
     match result? {
-        (revision, Answer::Put { prev_kv }) => {
+        (revision, CommandResponse::Put { prev_kv }) => {
             let created = precondition == Some(Precondition::Absent);
             let status = if created {
                 StatusCode::CREATED
             } else {
                 StatusCode::OK
             };
-            let mut headers = at(revision);
+
+            let mut headers = revision_headers(revision);
             headers.insert(MOD_REVISION, HeaderValue::from(revision));
             headers.insert(header::ETAG, etag(revision));
             if lease != 0 {
                 headers.insert(LEASE, HeaderValue::from(lease));
             }
-            Ok((
-                status,
-                headers,
-                Json(written(revision, query.prev, prev_kv, None)),
-            )
-                .into_response())
+
+            let json = write_response_json(revision, query.prev, prev_kv, None);
+            Ok((status, headers, Json(json)).into_response())
         }
         _ => Err(ApiError::UnexpectedResponse.into()),
     }
 }
 
 /// Deletes a key.
-pub(super) async fn delete(api: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
+pub(super) async fn delete(
+    session: &Session,
+    key: Bytes,
+    head: &Parts,
+) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["prev"])?;
-    let precondition = Precondition::of(&head.headers)?;
+    let precondition = Precondition::from_headers(&head.headers)?;
     if precondition == Some(Precondition::Absent) {
         return Err(Problem::bad_request(
             "bad_precondition",
             "a key that does not exist cannot be deleted",
         ));
     }
+
     let delete = DeleteRange {
         key,
         range_end: Bytes::new(),
         prev_kv: query.prev,
     };
-    match write(api, Write::Delete(delete), precondition).await? {
-        (revision, Answer::DeleteRange { deleted: 0, .. }) => Err(key_not_found(revision)),
-        (revision, Answer::DeleteRange { deleted, prev_kvs }) => {
+    match propose_write(session, KeyWrite::Delete(delete), precondition).await? {
+        (revision, CommandResponse::DeleteRange { deleted: 0, .. }) => Err(key_not_found(revision)),
+        (revision, CommandResponse::DeleteRange { deleted, prev_kvs }) => {
             let prev = prev_kvs.into_iter().next();
-            Ok((
-                at(revision),
-                Json(written(revision, query.prev, prev, Some(deleted))),
-            )
-                .into_response())
+            let json = write_response_json(revision, query.prev, prev, Some(deleted));
+            Ok((revision_headers(revision), Json(json)).into_response())
         }
         _ => Err(ApiError::UnexpectedResponse.into()),
     }
 }
 
 /// Proposes a write. Returns the revision and the response to the write itself.
-async fn write(
-    api: &Session,
-    write: Write,
+async fn propose_write(
+    session: &Session,
+    write: KeyWrite,
     precondition: Option<Precondition>,
-) -> Result<(i64, Answer), Problem> {
-    let (revision, answer) = api.propose(write.command(precondition)).await?;
+) -> Result<(i64, CommandResponse), Problem> {
+    let (revision, response) = session.propose(write.into_command(precondition)).await?;
     if precondition.is_none() {
-        return Ok((revision, answer));
+        return Ok((revision, response));
     }
-    let Answer::Txn {
+
+    let CommandResponse::Txn {
         succeeded,
         responses,
-    } = answer
+    } = response
     else {
         return Err(ApiError::UnexpectedResponse.into());
     };
     match (succeeded, responses.into_iter().next()) {
-        (true, Some((_, answer))) => Ok((revision, answer)),
-        (false, Some((_, Answer::Range(found)))) => {
-            Err(precondition_failed(revision, found.kvs.first()))
+        (true, Some((_, response))) => Ok((revision, response)),
+        (false, Some((_, CommandResponse::Range(result)))) => {
+            Err(precondition_failed(revision, result.kvs.first()))
         }
         _ => Err(ApiError::UnexpectedResponse.into()),
     }
 }
 
 /// Reads the complete body, with limits on size and time.
-async fn whole(api: &Session, body: Body) -> Result<Bytes, Problem> {
-    let bytes_max = api.node().limits().max_request_bytes;
-    body::whole(body, bytes_max, api.deadline())
+async fn read_body(session: &Session, body: Body) -> Result<Bytes, Problem> {
+    let bytes_max = session.node().limits().max_request_bytes;
+    body::read_to_end(body, bytes_max, session.deadline())
         .await
         .map_err(Problem::from)
 }
 
-fn written(
+fn write_response_json(
     revision: i64,
-    asked_for_prev: bool,
+    with_prev: bool,
     prev: Option<KeyValue>,
     deleted: Option<i64>,
 ) -> serde_json::Value {
-    let mut answer = json!({ "revision": revision });
+    let mut response = json!({ "revision": revision });
     if let Some(deleted) = deleted {
-        answer["deleted"] = deleted.into();
+        response["deleted"] = deleted.into();
     }
-    if asked_for_prev {
-        answer["prev"] = json!(prev.as_ref().map(Item::new));
+    if with_prev {
+        response["prev"] = json!(prev.as_ref().map(KeyValueJson::new));
     }
-    answer
+    response
 }
 
-fn at(revision: i64) -> HeaderMap {
+fn revision_headers(revision: i64) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(REVISION, HeaderValue::from(revision));
     headers
@@ -215,7 +227,7 @@ fn at(revision: i64) -> HeaderMap {
 
 /// The headers that describe a key.
 fn metadata_headers(revision: i64, kv: &KeyValue) -> HeaderMap {
-    let mut headers = at(revision);
+    let mut headers = revision_headers(revision);
     headers.insert(MOD_REVISION, HeaderValue::from(kv.mod_revision));
     headers.insert(CREATE_REVISION, HeaderValue::from(kv.create_revision));
     headers.insert(VERSION, HeaderValue::from(kv.version));
@@ -232,7 +244,7 @@ fn etag(mod_revision: i64) -> HeaderValue {
 }
 
 /// Whether the client already has this revision of the value, according to `If-None-Match`.
-pub(super) fn is_known(headers: &HeaderMap, mod_revision: i64) -> bool {
+pub(super) fn is_cached_by_client(headers: &HeaderMap, mod_revision: i64) -> bool {
     headers
         .get_all(header::IF_NONE_MATCH)
         .iter()
@@ -268,6 +280,7 @@ fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
                 .header(MOD_REVISION, HeaderValue::from(kv.mod_revision))
         }
     };
+
     problem
         .header(REVISION, HeaderValue::from(revision))
         .with_field("mod_revision", current.map(|kv| kv.mod_revision))
@@ -278,32 +291,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_cache_holds() {
-        let known = |value: &'static str| {
+    fn if_none_match_recognizes_the_cached_revision() {
+        let is_cached = |value: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static(value));
-            is_known(&headers, 7)
+            is_cached_by_client(&headers, 7)
         };
-        assert!(known("\"7\"") && known("W/\"7\"") && known("\"1\", \"7\"") && known("*"));
-        assert!(!known("\"8\"") && !known("7") && !known("") && !known("\"77\""));
-        assert!(!is_known(&HeaderMap::new(), 7));
+
+        assert!(
+            is_cached("\"7\"")
+                && is_cached("W/\"7\"")
+                && is_cached("\"1\", \"7\"")
+                && is_cached("*")
+        );
+        assert!(!is_cached("\"8\"") && !is_cached("7") && !is_cached("") && !is_cached("\"77\""));
+        assert!(!is_cached_by_client(&HeaderMap::new(), 7));
     }
 
     #[test]
-    fn previous_values_only_where_asked_for() {
+    fn previous_value_is_returned_only_on_request() {
         let kv = KeyValue {
             key: "k".into(),
             value: "v".into(),
             ..KeyValue::default()
         };
+
         assert_eq!(
-            written(3, false, Some(kv.clone()), None),
+            write_response_json(3, false, Some(kv.clone()), None),
             json!({"revision": 3})
         );
         assert_eq!(
-            written(3, true, None, Some(1)),
+            write_response_json(3, true, None, Some(1)),
             json!({"revision": 3, "deleted": 1, "prev": null})
         );
-        assert_eq!(written(3, true, Some(kv), None)["prev"]["value"], "v");
+        assert_eq!(
+            write_response_json(3, true, Some(kv), None)["prev"]["value"],
+            "v"
+        );
     }
 }

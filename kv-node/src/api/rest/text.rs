@@ -6,13 +6,14 @@ use serde::Serialize;
 
 /// Decodes percent-encoded text; `None` if a `%` is not followed by two hexadecimal digits.
 pub(super) fn percent_decode(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
+    let hex_digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
+
     let mut decoded = Vec::with_capacity(text.len());
     let mut bytes = text.as_bytes().iter();
     while let Some(&byte) = bytes.next() {
         if byte == b'%' {
-            let high = digit(bytes.next())?;
-            let low = digit(bytes.next())?;
+            let high = hex_digit(bytes.next())?;
+            let low = hex_digit(bytes.next())?;
             decoded.push(u8::try_from(high * 16 + low).ok()?);
         } else {
             decoded.push(byte);
@@ -23,7 +24,7 @@ pub(super) fn percent_decode(text: &str) -> Option<Vec<u8>> {
 
 /// A key in JSON. Bytes that are not UTF-8 are encoded as base64, in a field with another name.
 #[derive(Debug, Serialize)]
-pub(super) struct Item {
+pub(super) struct KeyValueJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -41,18 +42,18 @@ pub(super) struct Item {
 
 /// Only the name of a key.
 #[derive(Debug, Serialize)]
-pub(super) struct Name {
+pub(super) struct KeyJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
 }
 
-impl Name {
+impl KeyJson {
     /// The name as text, or as base64 if it is not UTF-8.
-    pub(super) fn new(key: &[u8]) -> Name {
+    pub(super) fn new(key: &[u8]) -> KeyJson {
         let (key, key_base64) = text_or_base64(key);
-        Name { key, key_base64 }
+        KeyJson { key, key_base64 }
     }
 }
 
@@ -60,21 +61,21 @@ fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-impl Item {
+impl KeyValueJson {
     /// The key with its value.
-    pub(super) fn new(kv: &KeyValue) -> Item {
+    pub(super) fn new(kv: &KeyValue) -> KeyValueJson {
         let (value, value_base64) = text_or_base64(&kv.value);
-        Item {
+        KeyValueJson {
             value,
             value_base64,
-            ..Item::without_value(kv)
+            ..KeyValueJson::without_value(kv)
         }
     }
 
     /// The key without its value.
-    pub(super) fn without_value(kv: &KeyValue) -> Item {
+    pub(super) fn without_value(kv: &KeyValue) -> KeyValueJson {
         let (key, key_base64) = text_or_base64(&kv.key);
-        Item {
+        KeyValueJson {
             key,
             key_base64,
             value: None,
@@ -87,6 +88,7 @@ impl Item {
     }
 }
 
+/// Returns `(text, base64)`, of which exactly one is set.
 fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Some(text.to_owned()), None),
@@ -102,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percent_encoding() {
+    fn percent_escapes_are_decoded_and_invalid_ones_rejected() {
         assert_eq!(
             percent_decode("a%2Fb/c%ff%00+"),
             Some(b"a/b/c\xff\0+".to_vec())
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn text_where_it_is_text() {
+    fn only_invalid_utf8_is_encoded_as_base64() {
         let kv = KeyValue {
             key: "ä".into(),
             value: "\u{1}\"".into(),
@@ -121,7 +123,11 @@ mod tests {
             ..Default::default()
         };
         let expected = json!({"key": "ä", "value": "\u{1}\"", "create_revision": 0, "mod_revision": 0, "version": 1});
-        assert_eq!(serde_json::to_value(Item::new(&kv)).unwrap(), expected);
+        assert_eq!(
+            serde_json::to_value(KeyValueJson::new(&kv)).unwrap(),
+            expected
+        );
+
         let kv = KeyValue {
             key: vec![0xff].into(),
             value: vec![0xfe, 0].into(),
@@ -132,8 +138,12 @@ mod tests {
             "key_base64": "/w==", "value_base64": "/gA=", "create_revision": 0, "mod_revision": 0, "version": 1,
             "lease": 5,
         });
-        assert_eq!(serde_json::to_value(Item::new(&kv)).unwrap(), expected);
-        let keys_only = serde_json::to_value(Item::without_value(&kv)).unwrap();
+        assert_eq!(
+            serde_json::to_value(KeyValueJson::new(&kv)).unwrap(),
+            expected
+        );
+
+        let keys_only = serde_json::to_value(KeyValueJson::without_value(&kv)).unwrap();
         assert_eq!(
             (keys_only.get("value"), keys_only.get("value_base64")),
             (None, None)
@@ -142,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_key_has_a_path(key: Vec<u8>) {
+        fn percent_encoded_key_round_trips(key: Vec<u8>) {
             let encoded: String = key.iter().map(|byte| format!("%{byte:02x}")).collect();
             prop_assert_eq!(percent_decode(&encoded), Some(key));
         }

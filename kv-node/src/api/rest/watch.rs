@@ -19,13 +19,13 @@ use serde_json::json;
 
 use super::{
     query::Query,
-    text::{Item, Name},
+    text::{KeyJson, KeyValueJson},
 };
 use crate::{
     api::{
         errors::ApiError,
         request::{calls::Consistency, session::Session},
-        web::{event_source::UNBUFFERED, problem::Problem},
+        web::{event_source::NO_BUFFERING_HEADERS, problem::Problem},
     },
     consensus::read_index::ReadBarrierError,
     watch::{Event, Feed, Filter, Interest, Notification, WatchSpec},
@@ -48,27 +48,31 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     } else {
         Query::parse(&head.uri, &["watch", "rev", "prev", "consistency"])?
     };
-    let interest = interest(key, query.prefix.clone().unwrap_or_default());
+    let interest = key_or_prefix_range(key, query.prefix.clone().unwrap_or_default());
+
     // A browser reconnects with its first URL, so the header takes precedence.
-    let resumed = next_after_last_event(&head.headers)?;
-    let from = match resumed {
+    let resume_from = parse_resume_position(&head.headers)?;
+    let from = match resume_from {
         None => query
             .first_revision(session)
             .await?
             .map(|main| Revision { main, sub: 0 }),
         from => from,
     };
+
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
     session.require_not_retired()?;
     session.authorize(Request::Read(interest.range())).await?;
+
     // A watch that waits for a future revision has been given such an ID.
-    if let Some(next) = resumed.filter(|next| Some(next.main) != query.rev) {
-        check_has_happened(session, next).await?;
+    if let Some(next) = resume_from.filter(|next| Some(next.main) != query.rev) {
+        reject_future_event_id(session, next).await?;
     }
     if from.is_some_and(|from| from.main < session.node().store().compacted()) {
         return Err(ApiError::from(Error::Compacted).into());
     }
+
     let too_many = || ApiError::from(ReadBarrierError::TooManyRequests);
     let mut feed = session.node().hub().feed().ok_or_else(too_many)?;
     let spec = WatchSpec {
@@ -83,38 +87,45 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         main: added_at + 1,
         sub: 0,
     });
-    let watch = Watch {
+
+    let watch = WatchStream {
         session: session.clone(),
         feed,
         interest,
         from,
         with_prev: query.prev,
-        cut_off: match consistency {
+        disconnect_signal: match consistency {
             Consistency::Linearizable => session.wait_until_missing_changes(Duration::ZERO),
             Consistency::Serializable => session.wait_until_retired(),
         },
         has_ended: false,
     };
+
     let first = Message::default()
         .retry(RECONNECT_AFTER)
-        .id(id_before(from));
+        .id(event_id_before(from));
     let rest = stream::unfold(Box::new(watch), |mut watch| async move {
         Some((stream::iter(watch.next().await?), watch))
     });
     let messages = stream::iter([first])
         .chain(rest.flatten())
         .map(Ok::<_, Infallible>);
-    Ok((UNBUFFERED, Sse::new(messages)).into_response())
+    Ok((NO_BUFFERING_HEADERS, Sse::new(messages)).into_response())
 }
 
 /// Refuses the ID of an event that has not happened here. It is from another history, such as that
 /// before a restore, and the watch would be silent until the revisions have caught up.
-async fn check_has_happened(session: &Session, next: Revision) -> Result<(), Problem> {
-    let last = next.main - i64::from(next.sub == 0);
+async fn reject_future_event_id(session: &Session, next: Revision) -> Result<(), Problem> {
+    let last = if next.sub == 0 {
+        next.main - 1
+    } else {
+        next.main
+    };
     if last > session.node().store().revision() {
         // This node may only be behind.
         session.read_barrier().await?;
     }
+
     match session.node().store().revision() {
         current if last > current => Err(Problem::new(
             StatusCode::GONE,
@@ -128,13 +139,14 @@ async fn check_has_happened(session: &Session, next: Revision) -> Result<(), Pro
 }
 
 /// A key or, if that is empty, a prefix.
-pub(super) fn interest(key: Bytes, prefix: Bytes) -> Interest {
+pub(super) fn key_or_prefix_range(key: Bytes, prefix: Bytes) -> Interest {
     if !key.is_empty() {
         return Interest {
             key,
             range_end: Bytes::new(),
         };
     }
+
     let range_end = prefix_end(&prefix);
     let key = if prefix.is_empty() {
         Bytes::from_static(&[0])
@@ -145,43 +157,45 @@ pub(super) fn interest(key: Bytes, prefix: Bytes) -> Interest {
 }
 
 /// The ID of a client that has everything before this write.
-fn id_before(next: Revision) -> String {
+fn event_id_before(next: Revision) -> String {
     match next.sub {
         0 => (next.main - 1).to_string(),
         sub => format!("{}.{}", next.main, sub - 1),
     }
 }
 
-/// Reverses [`id_before`].
-fn next_after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
+/// The first write after the header `Last-Event-ID`. Reverses [`event_id_before`].
+fn parse_resume_position(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) else {
         return Ok(None);
     };
-    let number = |text: &str| {
+
+    let parse_number = |text: &str| {
         text.parse::<i64>()
             .ok()
-            .filter(|number| (0..i64::MAX).contains(number))
+            .filter(|parse_number| (0..i64::MAX).contains(parse_number))
     };
     let next = id.to_str().ok().and_then(|id| match id.split_once('.') {
         Some((main, sub)) => Some(Revision {
-            main: number(main).filter(|main| *main > 0)?,
-            sub: number(sub)? + 1,
+            main: parse_number(main).filter(|main| *main > 0)?,
+            sub: parse_number(sub)? + 1,
         }),
         None => Some(Revision {
-            main: number(id)? + 1,
+            main: parse_number(id)? + 1,
             sub: 0,
         }),
     });
-    let bad = || {
-        Problem::bad_request(
+
+    match next {
+        Some(next) => Ok(Some(next)),
+        None => Err(Problem::bad_request(
             "bad_event_id",
             "Last-Event-ID must be the ID of an event, such as 12 or 12.3",
-        )
-    };
-    next.ok_or_else(bad).map(Some)
+        )),
+    }
 }
 
-struct Watch {
+struct WatchStream {
     session: Session,
     feed: Feed,
     interest: Interest,
@@ -189,20 +203,21 @@ struct Watch {
     from: Revision,
     with_prev: bool,
     /// Ends the stream if this node may miss writes, so that the client can find another one.
-    cut_off: BoxFuture<'static, ApiError>,
+    disconnect_signal: BoxFuture<'static, ApiError>,
     has_ended: bool,
 }
 
-impl Watch {
+impl WatchStream {
     /// The next messages; `None` at the end. The client learns why when it reconnects.
     async fn next(&mut self) -> Option<Messages> {
         if self.has_ended {
             return None;
         }
+
         let stopping = self.session.node().stopping();
         let ending = async {
             tokio::select! {
-                _ = &mut self.cut_off => {}
+                _ = &mut self.disconnect_signal => {}
                 () = stopping.cancelled() => {}
             }
             self.has_ended = true;
@@ -213,45 +228,43 @@ impl Watch {
             notifications = self.feed.next() => notifications.ok()?.pop(),
             () = tokio::time::sleep(IDLE_INTERVAL) => None,
         };
+
         self.session
             .check_permission(Request::Read(self.interest.range()))
             .await
             .ok()?;
+
         let message = match notification {
-            Some(Notification::Events { events, .. }) => return Some(self.messages(events)),
+            Some(Notification::Events { events, .. }) => return Some(self.encode_events(events)),
             Some(Notification::Compacted { compacted, .. }) => {
                 self.has_ended = true;
-                Some(
-                    Message::default()
-                        .event("compacted")
-                        .data(json!({ "oldest": compacted }).to_string()),
-                )
+                Message::default()
+                    .event("compacted")
+                    .data(json!({ "oldest": compacted }).to_string())
             }
-            None => {
-                let progress = self
-                    .feed
-                    .progress(None)
-                    .filter(|revision| *revision >= self.from.main);
-                Some(progress.map_or_else(
-                    || Message::default().comment("waiting"),
-                    |revision| Message::default().id(revision.to_string()),
-                ))
-            }
+            None => match self.feed.progress(None) {
+                Some(revision) if revision >= self.from.main => {
+                    Message::default().id(revision.to_string())
+                }
+                _ => Message::default().comment("waiting"),
+            },
         };
-        Some(Box::new(message.into_iter()))
+        Some(Box::new(iter::once(message)))
     }
 
     /// Encodes events one at a time, because a revision can have very many.
-    fn messages(&self, events: Vec<Arc<Event>>) -> Messages {
+    fn encode_events(&self, events: Vec<Arc<Event>>) -> Messages {
         let from = self.from;
         let with_prev = self.with_prev;
         let mut events = events
             .into_iter()
             .filter(move |event| event.at >= from)
             .peekable();
+
         Box::new(iter::from_fn(move || {
             let event = events.next()?;
             let Revision { main, sub } = event.at;
+
             // A notification has all events of its revisions.
             let next = match events.peek() {
                 Some(next) if next.at.main == main => Revision { main, sub: sub + 1 },
@@ -262,22 +275,22 @@ impl Watch {
             };
             Some(
                 Message::default()
-                    .id(id_before(next))
-                    .data(data(&event, with_prev)),
+                    .id(event_id_before(next))
+                    .data(event_json(&event, with_prev)),
             )
         }))
     }
 }
 
-fn data(event: &Event, with_prev: bool) -> String {
+fn event_json(event: &Event, with_prev: bool) -> String {
     let (kind, mut data) = match &event.record {
-        Record::Put(kv) => ("put", json!(Item::new(kv))),
-        Record::Delete { key } => ("delete", json!(Name::new(key))),
+        Record::Put(kv) => ("put", json!(KeyValueJson::new(kv))),
+        Record::Delete { key } => ("delete", json!(KeyJson::new(key))),
     };
     data["type"] = kind.into();
     data["mod_revision"] = event.at.main.into();
     if with_prev {
-        data["prev"] = json!(event.previous().map(Item::new));
+        data["prev"] = json!(event.previous().map(KeyValueJson::new));
     }
     data.to_string()
 }

@@ -10,7 +10,7 @@ use super::{error::RewriteError, select::Candidate};
 
 /// What must still be true of a key when the transaction is applied.
 #[derive(Debug)]
-pub(super) enum Guard {
+pub(super) enum KeyGuard {
     None,
     /// The key has not been written since the rewrite was planned.
     Revision,
@@ -21,151 +21,161 @@ pub(super) enum Guard {
 }
 
 /// A revision, and a key that it has written.
-pub(super) type Written = (i64, Bytes);
+pub(super) type WrittenKey = (i64, Bytes);
 
 /// A transaction under construction.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct TxnBuilder {
     txn: Txn,
     bytes: usize,
     /// The revision at which the transaction was planned.
     revision: i64,
-    rest: Option<Rest>,
-    newest: Option<Written>,
+    remaining: Option<RemainingRange>,
+    /// The latest write to a key with [`KeyGuard::Revision`].
+    latest_write: Option<WrittenKey>,
 }
 
 /// The part of a guarded range that has no comparison yet. Single-key comparisons detect deletions,
 /// and range comparisons detect new keys.
 #[derive(Debug)]
-struct Rest {
+struct RemainingRange {
     start: Bytes,
     end: Bytes,
     /// Whether the remaining range begins with leased keys.
     is_leased: bool,
     /// The last key without a lease in the remaining range.
-    last: Option<Bytes>,
+    last_unleased_key: Option<Bytes>,
 }
 
-impl Draft {
+impl TxnBuilder {
     /// For keys as they are at `revision`. The transaction fails if a key appears in `range`.
-    pub(super) fn new(range: Option<(Bytes, Bytes)>, revision: i64) -> Draft {
+    pub(super) fn new(range: Option<(Bytes, Bytes)>, revision: i64) -> TxnBuilder {
         // A single key is a range, too, so that it can be divided in the same way.
-        let rest = range.map(|(start, end)| Rest {
-            end: if end.is_empty() { after(&start) } else { end },
+        let remaining = range.map(|(start, end)| RemainingRange {
+            end: if end.is_empty() {
+                successor_key(&start)
+            } else {
+                end
+            },
             start,
             is_leased: false,
-            last: None,
+            last_unleased_key: None,
         });
-        Draft {
+
+        TxnBuilder {
             txn: Txn::default(),
             bytes: 0,
             revision,
-            rest,
-            newest: None,
+            remaining,
+            latest_write: None,
         }
     }
 
-    pub(super) fn guard(
+    /// Adds the comparisons that enforce `guard`. Keys must be added in order.
+    pub(super) fn add_guard(
         &mut self,
-        Candidate {
-            key,
-            now,
-            last_write,
-            ..
-        }: &Candidate<'_>,
-        guard: Guard,
+        candidate: &Candidate<'_>,
+        guard: KeyGuard,
     ) -> Result<(), RewriteError> {
+        let key = &candidate.key;
         // Count the key even without a comparison: a record is larger than its put, and a standby
         // must fit a revision's records into its log.
-        self.count(key.len())?;
-        let targets = match guard {
-            Guard::None => return Ok(()),
-            Guard::Leased => return self.begin_leased(),
-            Guard::Revision => {
-                if self
-                    .newest
-                    .as_ref()
-                    .is_none_or(|(newest, _)| last_write > newest)
-                {
-                    self.newest = Some((*last_write, key.clone()));
+        self.count_operation(key.len())?;
+
+        match guard {
+            KeyGuard::None => {}
+            KeyGuard::Leased => self.begin_leased_range()?,
+            KeyGuard::Revision => {
+                let latest = self.latest_write.as_ref();
+                if latest.is_none_or(|(revision, _)| candidate.last_write > *revision) {
+                    self.latest_write = Some((candidate.last_write, key.clone()));
                 }
-                self.pass(key, false)?;
-                let is_covered = now.is_none() && self.rest.is_some();
-                [
-                    Some(CompareTarget::Mod(now.map_or(0, |now| now.at.main)))
-                        .filter(|_| !is_covered),
-                    None,
-                ]
+                self.advance_to(key, false)?;
+
+                let is_covered_by_range = candidate.current.is_none() && self.remaining.is_some();
+                if !is_covered_by_range {
+                    let mod_revision = candidate.current.map_or(0, |stored| stored.at.main);
+                    self.require_equal(key, CompareTarget::Mod(mod_revision));
+                }
             }
-            Guard::Value(kv) => {
-                self.count(key.len() + kv.value.len())?;
-                self.pass(key, true)?;
-                [
-                    Some(CompareTarget::Value(kv.value)),
-                    Some(CompareTarget::Lease(kv.lease)),
-                ]
+            KeyGuard::Value(kv) => {
+                self.count_operation(key.len() + kv.value.len())?;
+                self.advance_to(key, true)?;
+                self.require_equal(key, CompareTarget::Value(kv.value));
+                self.require_equal(key, CompareTarget::Lease(kv.lease));
             }
-        };
-        let compare = |target| Compare {
+        }
+        Ok(())
+    }
+
+    fn require_equal(&mut self, key: &Bytes, target: CompareTarget) {
+        self.txn.compare.push(Compare {
             key: key.clone(),
             range_end: Bytes::new(),
             result: CompareResult::Equal,
             target,
-        };
-        self.txn
-            .compare
-            .extend(targets.into_iter().flatten().map(compare));
-        Ok(())
+        });
     }
 
     /// Starts a range of leased keys right after the previous key. Leased keys such as locks are
     /// short-lived, and do not count as conflicts.
-    fn begin_leased(&mut self) -> Result<(), RewriteError> {
-        if let Some(last) = self.rest.as_mut().and_then(|rest| rest.last.take()) {
-            self.close(after(&last))?;
+    fn begin_leased_range(&mut self) -> Result<(), RewriteError> {
+        if let Some(last) = self
+            .remaining
+            .as_mut()
+            .and_then(|remaining| remaining.last_unleased_key.take())
+        {
+            self.close_range(successor_key(&last))?;
         }
-        self.rest.iter_mut().for_each(|rest| rest.is_leased = true);
+        if let Some(remaining) = &mut self.remaining {
+            remaining.is_leased = true;
+        }
         Ok(())
     }
 
     /// Moves on to a key that has a guard of its own. With `is_exempt`, no range contains it.
-    fn pass(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
+    fn advance_to(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
         // No key precedes the start of the range, and the smallest key would mean "unbounded" as a
         // range end.
         if self
-            .rest
+            .remaining
             .as_ref()
-            .is_some_and(|rest| (is_exempt || rest.is_leased) && rest.start < key)
+            .is_some_and(|remaining| (is_exempt || remaining.is_leased) && remaining.start < key)
         {
-            self.close(key.clone())?;
+            self.close_range(key.clone())?;
         }
-        match &mut self.rest {
-            Some(rest) if is_exempt => rest.start = after(key),
-            Some(rest) => rest.last = Some(key.clone()),
+
+        match &mut self.remaining {
+            Some(remaining) if is_exempt => remaining.start = successor_key(key),
+            Some(remaining) => remaining.last_unleased_key = Some(key.clone()),
             None => {}
         }
         Ok(())
     }
 
-    /// Adds the comparison for the rest up to `end`.
-    fn close(&mut self, end: Bytes) -> Result<(), RewriteError> {
-        let Some(rest) = &mut self.rest else {
+    /// Adds the comparison for the remaining range up to `end`.
+    fn close_range(&mut self, end: Bytes) -> Result<(), RewriteError> {
+        let Some(remaining) = &mut self.remaining else {
             return Ok(());
         };
-        let (result, target) = if rest.is_leased {
+
+        let (result, target) = if remaining.is_leased {
             (CompareResult::NotEqual, CompareTarget::Lease(0))
         } else {
             (CompareResult::Less, CompareTarget::Mod(self.revision + 1))
         };
-        let key = std::mem::replace(&mut rest.start, end.clone());
-        rest.is_leased = false;
-        rest.last = None;
+
+        let key = std::mem::replace(&mut remaining.start, end.clone());
+        remaining.is_leased = false;
+        remaining.last_unleased_key = None;
+
         let range_end = match KeyRange::new(&key, &end) {
             KeyRange::Nothing => return Ok(()),
             // Compare a single key, because a permission for one key does not cover a range.
-            _ if end == after(&key) => Bytes::new(),
+            _ if end == successor_key(&key) => Bytes::new(),
             _ => end,
         };
+
         let bytes = key.len() + range_end.len();
         self.txn.compare.push(Compare {
             key,
@@ -173,17 +183,17 @@ impl Draft {
             result,
             target,
         });
-        self.count(bytes)
+        self.count_operation(bytes)
     }
 
     pub(super) fn put(&mut self, put: Put) -> Result<(), RewriteError> {
-        self.count(put.key.len() + put.value.len())?;
+        self.count_operation(put.key.len() + put.value.len())?;
         self.txn.success.push(Op::Put(put));
         Ok(())
     }
 
     pub(super) fn delete(&mut self, key: Bytes) -> Result<(), RewriteError> {
-        self.count(key.len())?;
+        self.count_operation(key.len())?;
         self.txn.success.push(Op::DeleteRange(DeleteRange {
             key,
             ..DeleteRange::default()
@@ -191,7 +201,8 @@ impl Draft {
         Ok(())
     }
 
-    fn count(&mut self, bytes: usize) -> Result<(), RewriteError> {
+    /// Adds an operation to the size of the transaction, and checks the limit.
+    fn count_operation(&mut self, bytes: usize) -> Result<(), RewriteError> {
         self.bytes += bytes + OPERATION_BYTES;
         if self.bytes > REWRITE_BYTES_MAX {
             Err(RewriteError::TooLarge)
@@ -201,15 +212,19 @@ impl Draft {
     }
 
     /// The transaction, and the key that was written last of those that must not be written again.
-    pub(super) fn finish(mut self) -> Result<(Txn, Option<Written>), RewriteError> {
-        if let Some(end) = self.rest.as_ref().map(|rest| rest.end.clone()) {
-            self.close(end)?;
+    pub(super) fn finish(mut self) -> Result<(Txn, Option<WrittenKey>), RewriteError> {
+        if let Some(end) = self
+            .remaining
+            .as_ref()
+            .map(|remaining| remaining.end.clone())
+        {
+            self.close_range(end)?;
         }
-        Ok((self.txn, self.newest))
+        Ok((self.txn, self.latest_write))
     }
 }
 
 /// The key that directly follows this one.
-fn after(key: &[u8]) -> Bytes {
+fn successor_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }

@@ -15,22 +15,23 @@ const QUOTED_BYTES_MAX: usize = 2 << 10;
 #[derive(Debug)]
 pub(super) enum RewriteError {
     Api(ApiError),
-    /// A key was written at the revision `at`. Without `is_since_undone`, that was after the
-    /// preview.
+    /// A key was written at the revision `at`: after the revision to undo if `is_since_undone`,
+    /// otherwise after the preview.
     Changed {
         key: Bytes,
         at: i64,
         is_since_undone: bool,
     },
     /// An earlier run of this undo has written a key at the revision `at`.
-    Repeated {
+    AlreadyUndone {
         key: Bytes,
         at: i64,
+        /// Whether that run was one part of a multi-part undo.
         is_part: bool,
     },
     /// Every attempt conflicted with a concurrent write. Holds a key that may have caused the
     /// conflict.
-    Overtaken(Option<Bytes>),
+    RetriesExhausted(Option<Bytes>),
     Compacted {
         oldest: i64,
     },
@@ -46,7 +47,7 @@ impl<E: Into<ApiError>> From<E> for RewriteError {
 
 impl From<RewriteError> for Problem {
     fn from(error: RewriteError) -> Problem {
-        let changed = |message| Problem::new(StatusCode::CONFLICT, "changed", message);
+        let conflict = |message| Problem::new(StatusCode::CONFLICT, "changed", message);
         match error {
             RewriteError::Api(error) => error.into(),
             RewriteError::Changed {
@@ -54,28 +55,28 @@ impl From<RewriteError> for Problem {
                 at,
                 is_since_undone,
             } => {
-                let has_changed = if is_since_undone {
+                let reason = if is_since_undone {
                     messages::CHANGED_SINCE_UNDONE
                 } else {
                     messages::CHANGED_SINCE_PREVIEW
                 };
-                changed(format!(
-                    "key {} {has_changed}, at revision {at}",
-                    quoted(&key)
+                conflict(format!(
+                    "key {} {reason}, at revision {at}",
+                    quote_key(&key)
                 ))
             }
-            RewriteError::Repeated { key, at, is_part } => changed(format!(
+            RewriteError::AlreadyUndone { key, at, is_part } => conflict(format!(
                 "key {} has changed at revision {at}, which {}",
-                quoted(&key),
+                quote_key(&key),
                 if is_part {
                     messages::PARTLY_UNDONE
                 } else {
                     messages::ALREADY_UNDONE
                 }
             )),
-            RewriteError::Overtaken(key) => {
-                let key = key.map_or("a key".to_owned(), |key| format!("key {}", quoted(&key)));
-                changed(format!(
+            RewriteError::RetriesExhausted(key) => {
+                let key = key.map_or("a key".to_owned(), |key| format!("key {}", quote_key(&key)));
+                conflict(format!(
                     "{key} {} while the change is on its way",
                     messages::KEEPS_CHANGING
                 ))
@@ -106,7 +107,7 @@ pub(in crate::api) fn too_large() -> Problem {
 }
 
 /// Quotes a key for an error message.
-pub(super) fn quoted(key: &[u8]) -> String {
+pub(super) fn quote_key(key: &[u8]) -> String {
     let key = &key[..key.len().min(QUOTED_BYTES_MAX)];
     match str::from_utf8(key) {
         Ok(text) => format!("{text:?}"),

@@ -19,10 +19,10 @@ const PART_OF: &str = "part_of";
 const AUTHORS_PER_READ: usize = 256;
 
 /// The mark to append to the author's address.
-pub(super) fn suffix(rewrite: &Rewrite, options: &Options) -> String {
+pub(super) fn address_suffix(rewrite: &Rewrite, options: &Options) -> String {
     let revision = match rewrite {
         Rewrite::Undo { revision, .. } | Rewrite::Revert { to: revision, .. } => {
-            format!("={}", options.undone.unwrap_or(*revision))
+            format!("={}", options.undone_revision.unwrap_or(*revision))
         }
         Rewrite::Import { .. } => String::new(),
     };
@@ -33,10 +33,11 @@ pub(super) fn suffix(rewrite: &Rewrite, options: &Options) -> String {
 }
 
 /// The address of an author, and its mark.
-pub(in crate::api) fn split(stored: &str) -> (&str, Option<Mark>) {
+pub(in crate::api) fn split_address(stored: &str) -> (&str, Option<Mark>) {
     let mut fields = stored.split(';');
     let address = fields.next().unwrap_or_default();
     let mut fields = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
+
     let mark = fields.next().map(|(action, revision)| {
         let mut mark = Mark::default();
         mark.action = action.to_owned();
@@ -51,33 +52,27 @@ pub(in crate::api) fn split(stored: &str) -> (&str, Option<Mark>) {
 
 /// The user and the mark of a part. Its addresses are left out, because a client can reach each
 /// node in another way.
-fn part(authorship: &Authorship) -> Option<(&str, Mark)> {
+fn multi_part_identity(authorship: &Authorship) -> Option<(&str, Mark)> {
     let Author::Client { user, address } = &authorship.author else {
         return None;
     };
-    Some((
-        user,
-        split(address).1.filter(|mark| mark.part_of.is_some())?,
-    ))
+    let (_, mark) = split_address(address);
+    let mark = mark.filter(|mark| mark.part_of.is_some())?;
+    Some((user, mark))
 }
 
 /// The mark of a revision.
-pub(super) fn of(store: &Store, revision: i64) -> Result<Option<Mark>, RewriteError> {
-    Ok(
-        match store
-            .authors(revision..=revision, 1)?
-            .pop()
-            .map(|one| one.author)
-        {
-            Some(Author::Client { address, .. }) => split(&address).1,
-            _ => None,
-        },
-    )
+pub(super) fn read(store: &Store, revision: i64) -> Result<Option<Mark>, RewriteError> {
+    let authorship = store.authors(revision..=revision, 1)?.pop();
+    match authorship.map(|authorship| authorship.author) {
+        Some(Author::Client { address, .. }) => Ok(split_address(&address).1),
+        _ => Ok(None),
+    }
 }
 
-/// Of the parts that belong with `revision`, the first one from `from` on, and the one after it.
-/// Any other revision is its only part.
-pub(in crate::api) fn parts(
+/// Finds the revisions of the multi-part rewrite that `revision` belongs to. Returns the first one
+/// from `from` on, and the one after it. An ordinary revision is its own only part.
+pub(in crate::api) fn next_parts(
     store: &Store,
     revision: i64,
     from: i64,
@@ -86,11 +81,13 @@ pub(in crate::api) fn parts(
 }
 
 fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i64>), RewriteError> {
-    let named = store.authors(revision..=revision, 1)?.pop();
-    let Some(wanted) = named.as_ref().and_then(part) else {
+    let authorship = store.authors(revision..=revision, 1)?.pop();
+    let Some(identity) = authorship.as_ref().and_then(multi_part_identity) else {
         return Ok((revision, None));
     };
-    let first = from.max(wanted.1.part_of.unwrap_or(0).saturating_add(1));
+
+    let (_, mark) = &identity;
+    let first = from.max(mark.part_of.unwrap_or(0).saturating_add(1));
     let mut found = Vec::new();
     let mut next = first;
     let newest = store.revision();
@@ -100,16 +97,17 @@ fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i6
         found.extend(
             authors
                 .iter()
-                .filter(|one| part(one).as_ref() == Some(&wanted))
-                .map(|one| one.revision),
+                .filter(|entry| multi_part_identity(entry).as_ref() == Some(&identity))
+                .map(|entry| entry.revision),
         );
     }
+
     // Check for compaction after the search, which silently misses compacted parts.
-    match store.compacted() {
-        oldest if oldest >= first => Err(RewriteError::Compacted { oldest }),
-        _ => Ok((
-            found.first().copied().unwrap_or(revision),
-            found.get(1).copied(),
-        )),
+    let oldest = store.compacted();
+    if oldest >= first {
+        return Err(RewriteError::Compacted { oldest });
     }
+
+    let first_part = found.first().copied().unwrap_or(revision);
+    Ok((first_part, found.get(1).copied()))
 }

@@ -30,11 +30,11 @@ use kv_core::{Error, Request, Response};
 use kv_proto::rewrite::Report;
 use tokio::time::Instant;
 
-use self::{error::RewriteError, plan::Planned};
+use self::{error::RewriteError, plan::RewritePlan};
 pub(super) use self::{
     error::too_large,
-    report::{REPORTED_KEYS_MAX, describe, excerpt},
-    request::{Later, Options, Part, Rewrite},
+    report::{REPORTED_KEYS_MAX, describe_values, excerpt},
+    request::{ConflictPolicy, Options, Part, Rewrite},
 };
 use super::{
     errors::ApiError,
@@ -53,29 +53,34 @@ pub(super) async fn run(
     options: &Options,
 ) -> Result<Report, Problem> {
     let subject = rewrite.subject();
-    let mark = mark::suffix(rewrite, options);
+    let mark = mark::address_suffix(rewrite, options);
     let purpose = TxnPurpose {
         action: rewrite.action(),
         detail: &subject,
         address_suffix: &mark,
     };
-    let refused = |error| log_refusal(session, purpose, Problem::from(error));
+
     let deadline = session.deadline();
-    let mut began = None;
-    let mut busy = None;
+    let mut first_attempt_revision = None;
+    let mut conflicting_write = None;
     for _ in 0..ATTEMPTS_MAX {
-        let planned = prepare(session, rewrite, options, began)
+        let plan = prepare(session, rewrite, options, first_attempt_revision)
             .await
-            .map_err(refused)?;
-        let Planned {
+            .map_err(|error| log_rejection(session, purpose, Problem::from(error)))?;
+        let RewritePlan {
             txn,
             mut report,
-            newest,
-        } = planned;
-        busy = newest
-            .filter(|(at, _)| began.is_some_and(|began| *at > began))
-            .or(busy);
-        began.get_or_insert(report.revision);
+            latest_write,
+        } = plan;
+
+        // A write since the first attempt may be what made that attempt fail.
+        if let Some((revision, key)) = latest_write
+            && first_attempt_revision.is_some_and(|first| revision > first)
+        {
+            conflicting_write = Some((revision, key));
+        }
+        first_attempt_revision.get_or_insert(report.revision);
+
         if !options.dry_run && report.changed() > 0 {
             match session
                 .propose_as_caller(session.caller().await?, Some(purpose), txn)
@@ -100,17 +105,19 @@ pub(super) async fn run(
                 Err(error) => return Err(error.into()),
             }
         }
-        let shown = report.changes.iter().map(|change| &change.key.0[..]);
+
+        let reported_keys = report.changes.iter().map(|change| &change.key.0[..]);
         session
             .audit_context()
-            .record_shown_keys("preview", purpose.detail, shown);
+            .record_shown_keys("preview", purpose.detail, reported_keys);
         return Ok(report);
     }
-    Err(RewriteError::Overtaken(busy.map(|(_, key)| key)).into())
+
+    Err(RewriteError::RetriesExhausted(conflicting_write.map(|(_, key)| key)).into())
 }
 
 /// Tells the audit log of a rewrite that has proposed nothing.
-fn log_refusal(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> Problem {
+fn log_rejection(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> Problem {
     session.audit_context().log(purpose.action, None, |line| {
         line.outcome = "refused";
         line.error = Some(problem.name());
@@ -119,27 +126,29 @@ fn log_refusal(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> 
     problem
 }
 
-/// Finds out what has to change, and whether the caller may do that. `began` is the revision of an
-/// earlier attempt.
+/// Finds out what has to change, and whether the caller may do that. `first_attempt_revision` is
+/// set on a retry.
 async fn prepare(
     session: &Session,
     rewrite: &Rewrite,
     options: &Options,
-    began: Option<i64>,
-) -> Result<Planned, RewriteError> {
+    first_attempt_revision: Option<i64>,
+) -> Result<RewritePlan, RewriteError> {
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
     if !session.node().may_use(Feature::Rewrites) {
         return Err(RewriteError::NotUpgraded);
     }
+
     let caller = session.caller().await?;
     let store = session.node().store();
-    let plan = || {
-        let planned = plan::plan(store, &caller, rewrite, options, began)?;
-        // Applying checks this again. A preview should not promise what the caller may not do.
-        store.authorize(&caller, Request::Command(&planned.txn))?;
-        Ok(planned)
-    };
-    session.run_scan(plan).await
+    session
+        .run_scan(|| {
+            let plan = plan::plan(store, &caller, rewrite, options, first_attempt_revision)?;
+            // Applying checks this again. A preview should not promise what the caller may not do.
+            store.authorize(&caller, Request::Command(&plan.txn))?;
+            Ok(plan)
+        })
+        .await
 }

@@ -6,53 +6,54 @@ use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
 use kv_store::Store;
 
 use super::{
-    draft::{Draft, Guard, Written},
+    draft::{KeyGuard, TxnBuilder, WrittenKey},
     error::RewriteError,
     mark,
-    report::{Action, Listed, Reporter},
-    request::{Later, Options, Rewrite},
-    select::{Candidate, Selecting, Source},
+    report::{Action, KeyChange, ReportBuilder},
+    request::{ConflictPolicy, Options, Rewrite},
+    select::{Candidate, CandidateFinder, ValueSource},
 };
 use crate::api::errors::ApiError;
 
 /// What a rewrite has to do.
 #[derive(Debug)]
-pub(super) struct Planned {
+pub(super) struct RewritePlan {
     pub(super) txn: Command,
     pub(super) report: Report,
     /// Of the keys that the transaction depends on, the one that was written last, with its
     /// revision.
-    pub(super) newest: Option<Written>,
+    pub(super) latest_write: Option<WrittenKey>,
 }
 
-/// Compares the keys, as they are now, with what they should become. `began` is the revision of an
-/// earlier attempt that failed with a conflict.
+/// Compares the keys, as they are now, with what they should become. `first_attempt_revision` is
+/// set on a retry after a conflict.
 pub(super) fn plan(
     store: &Store,
     caller: &Caller,
     rewrite: &Rewrite,
     options: &Options,
-    began: Option<i64>,
-) -> Result<Planned, RewriteError> {
-    let now = store.revision();
-    let selecting = Selecting {
+    first_attempt_revision: Option<i64>,
+) -> Result<RewritePlan, RewriteError> {
+    let current_revision = store.revision();
+    let finder = CandidateFinder {
         store,
         caller,
-        now,
+        current_revision,
         part: options.part.as_ref(),
     };
     let planner = Planner {
         store,
         rewrite,
         options,
-        began: began.unwrap_or(now),
-        draft: Draft::new(
+        first_attempt_revision: first_attempt_revision.unwrap_or(current_revision),
+        builder: TxnBuilder::new(
             guarded_range(rewrite).filter(|_| options.part.is_none()),
-            now,
+            current_revision,
         ),
-        reporter: Reporter::new(now, options.listed),
+        reporter: ReportBuilder::new(current_revision, options.listed_keys_max),
     };
-    planner.run(&selecting).map_err(|error| match error {
+
+    planner.run(&finder).map_err(|error| match error {
         RewriteError::Api(ApiError::Refused(Error::Compacted)) => RewriteError::Compacted {
             oldest: store.compacted(),
         },
@@ -74,9 +75,9 @@ fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
 
 /// The target state of a key.
 #[derive(Debug)]
-enum Target {
+enum TargetState {
     /// The key is already in its target state, so its value need not be read.
-    Same,
+    Unchanged,
     Absent,
     /// The lease of its earlier value has ended, and would have taken the key with it. A lock whose
     /// holder is gone must not return.
@@ -86,7 +87,7 @@ enum Target {
         lease: i64,
     },
     /// The key has a lease, so no imported file contains it, and pruning skips it.
-    Spared,
+    KeptLeased,
 }
 
 struct Planner<'a> {
@@ -94,130 +95,156 @@ struct Planner<'a> {
     rewrite: &'a Rewrite,
     options: &'a Options,
     /// A key written after this revision has conflicted with an earlier attempt.
-    began: i64,
-    draft: Draft,
-    reporter: Reporter,
+    first_attempt_revision: i64,
+    builder: TxnBuilder,
+    reporter: ReportBuilder,
 }
 
 impl Planner<'_> {
-    fn run(mut self, selecting: &Selecting<'_>) -> Result<Planned, RewriteError> {
-        let selection = selecting.select(self.rewrite)?;
+    fn run(mut self, finder: &CandidateFinder<'_>) -> Result<RewritePlan, RewriteError> {
+        let selection = finder.select(self.rewrite)?;
         if self
             .options
-            .previewed
-            .is_some_and(|previewed| previewed > selecting.now)
+            .preview_revision
+            .is_some_and(|previewed| previewed > finder.current_revision)
         {
             return Err(Error::FutureRevision.into());
         }
+
         let candidates = &selection.candidates;
-        let oldest = selecting.oldest_needed(self.rewrite);
-        let mut earlier = self.values(candidates.iter().map(|one| to_read(one).0), oldest)?;
-        let mut current =
-            self.values(candidates.iter().map(|one| to_read(one).1), selecting.now)?;
+        let oldest = finder.source_revision(self.rewrite);
+        let reads = candidates.iter().map(values_to_read);
+        let mut earlier_values =
+            self.read_values(reads.clone().map(|read| read.earlier), oldest)?;
+        let mut current_values =
+            self.read_values(reads.map(|read| read.current), finder.current_revision)?;
+
+        // The iterators yield a value only for the candidates that need one.
         for candidate in candidates {
-            let (of_earlier, of_now) = to_read(candidate);
-            let earlier = of_earlier.and_then(|_| earlier.next()).transpose()?;
-            let current = of_now.and_then(|_| current.next()).transpose()?;
-            let target = self.target(candidate, earlier, current.as_ref());
-            self.add(candidate, current, target)?;
+            let read = values_to_read(candidate);
+            let earlier = read
+                .earlier
+                .and_then(|_| earlier_values.next())
+                .transpose()?;
+            let current = read
+                .current
+                .and_then(|_| current_values.next())
+                .transpose()?;
+            let target = self.target_state(candidate, earlier, current.as_ref());
+            self.plan_key(candidate, current, target)?;
         }
+
         let mut report = self.reporter.finish(self.store)?;
         report.found_no_keys = candidates.is_empty() && self.options.part.is_none();
         report.next = selection.next.map(Data);
         if let Rewrite::Undo { revision, .. } = self.rewrite {
             report.leaves_other_parts =
-                mark::of(self.store, *revision)?.is_some_and(|mark| mark.part_of.is_some());
+                mark::read(self.store, *revision)?.is_some_and(|mark| mark.part_of.is_some());
         }
-        let (txn, newest) = self.draft.finish()?;
-        Ok(Planned {
+
+        let (txn, latest_write) = self.builder.finish()?;
+        Ok(RewritePlan {
             txn: Command::Txn(txn),
             report,
-            newest,
+            latest_write,
         })
     }
 
-    fn values<P: Iterator<Item = Option<Revision>>>(
+    fn read_values<P: Iterator<Item = Option<Revision>>>(
         &self,
-        places: P,
+        positions: P,
         revision: i64,
     ) -> Result<impl Iterator<Item = Result<KeyValue, kv_store::ReadError>> + use<P>, RewriteError>
     {
         Ok(self
             .store
-            .puts_at(places.flatten().collect(), revision, REWRITE_BYTES_MAX)?)
+            .puts_at(positions.flatten().collect(), revision, REWRITE_BYTES_MAX)?)
     }
 
-    fn target(
+    fn target_state(
         &self,
         candidate: &Candidate<'_>,
         earlier: Option<KeyValue>,
         current: Option<&KeyValue>,
-    ) -> Target {
-        let held = current.map_or(0, |kv| kv.lease);
+    ) -> TargetState {
+        let current_lease = current.map_or(0, |kv| kv.lease);
         let (value, lease) = match (candidate.source, earlier) {
-            (Source::Earlier(None), _) => return Target::Absent,
-            (Source::Earlier(Some(_)), None) => return Target::Same,
-            (Source::Earlier(_), Some(kv)) => (kv.value, kv.lease),
-            (Source::Given(entry), _) => (entry.value.clone(), entry.lease.unwrap_or(held)),
-            (Source::Surplus, _) if held == 0 => return Target::Absent,
-            (Source::Surplus, _) => return Target::Spared,
+            (ValueSource::Earlier(None), _) => return TargetState::Absent,
+            (ValueSource::Earlier(Some(_)), None) => return TargetState::Unchanged,
+            (ValueSource::Earlier(_), Some(kv)) => (kv.value, kv.lease),
+            (ValueSource::Imported(entry), _) => {
+                (entry.value.clone(), entry.lease.unwrap_or(current_lease))
+            }
+            (ValueSource::Pruned, _) if current_lease == 0 => return TargetState::Absent,
+            (ValueSource::Pruned, _) => return TargetState::KeptLeased,
         };
-        match (self.has_ended(lease), candidate.source) {
-            (false, _) => Target::Value { value, lease },
-            (true, Source::Given(_)) if held != 0 => Target::Spared,
-            (true, _) => Target::Expired,
+
+        match (self.has_lease_ended(lease), candidate.source) {
+            (false, _) => TargetState::Value { value, lease },
+            (true, ValueSource::Imported(_)) if current_lease != 0 => TargetState::KeptLeased,
+            (true, _) => TargetState::Expired,
         }
     }
 
-    fn has_ended(&self, lease: i64) -> bool {
+    fn has_lease_ended(&self, lease: i64) -> bool {
         lease != 0 && self.store.with_state(|state| state.lease(lease).is_none())
     }
 
-    fn add(
+    /// Adds what a key needs to reach its target state to the transaction and the report.
+    fn plan_key(
         &mut self,
         candidate: &Candidate<'_>,
         current: Option<KeyValue>,
-        target: Target,
+        target: TargetState,
     ) -> Result<(), RewriteError> {
-        let is_reached = match &target {
-            Target::Same | Target::Spared => true,
-            Target::Absent | Target::Expired => candidate.now.is_none(),
-            Target::Value { value, lease } => current
+        let is_at_target = match &target {
+            TargetState::Unchanged | TargetState::KeptLeased => true,
+            TargetState::Absent | TargetState::Expired => candidate.current.is_none(),
+            TargetState::Value { value, lease } => current
                 .as_ref()
                 .is_some_and(|kv| kv.value == value && kv.lease == *lease),
         };
-        let later = self.later_change(candidate)?;
-        self.check_conflict(candidate, later, is_reached)?;
-        let listed = |action, after| Listed {
+        let on_conflict = self.conflict_policy(candidate)?;
+        self.check_conflict(candidate, on_conflict, is_at_target)?;
+
+        let key_change = |action, after| KeyChange {
             action,
             key: candidate.key.clone(),
-            before: candidate.now.map(|now| now.at),
+            before: candidate.current.map(|now| now.at),
             after,
-            later: later.map(|_| candidate.last_write),
+            conflict_revision: on_conflict.map(|_| candidate.last_write),
         };
-        if is_reached {
-            if matches!(target, Target::Expired) {
-                self.reporter.add(Listed {
-                    later: None,
-                    ..listed(Action::LeaveOut, None)
+
+        if is_at_target {
+            if matches!(target, TargetState::Expired) {
+                self.reporter.add(KeyChange {
+                    conflict_revision: None,
+                    ..key_change(Action::LeaveOut, None)
                 });
             }
-            let guard = self.guard_of_unchanged(candidate, current, &target);
-            return self.draft.guard(candidate, guard);
+            let guard = self.guard_for_unchanged_key(candidate, current, &target);
+            return self.builder.add_guard(candidate, guard);
         }
-        if later == Some(Later::Keep) {
-            self.reporter.add(listed(Action::Keep, None));
+
+        if on_conflict == Some(ConflictPolicy::Keep) {
+            self.reporter.add(key_change(Action::Keep, None));
             return Ok(());
         }
-        self.draft.guard(candidate, Guard::Revision)?;
+
+        self.builder.add_guard(candidate, KeyGuard::Revision)?;
         let key = candidate.key.clone();
-        let Target::Value { value, lease } = target else {
-            self.reporter.add(listed(Action::Delete, None));
-            return self.draft.delete(key);
+        let TargetState::Value { value, lease } = target else {
+            self.reporter.add(key_change(Action::Delete, None));
+            return self.builder.delete(key);
         };
-        let action = candidate.now.map_or(Action::Create, |_| Action::Update);
-        self.reporter.add(listed(action, Some(value.clone())));
-        self.draft.put(Put {
+
+        let action = if candidate.current.is_some() {
+            Action::Update
+        } else {
+            Action::Create
+        };
+        self.reporter.add(key_change(action, Some(value.clone())));
+        self.builder.put(Put {
             key,
             value,
             lease,
@@ -226,53 +253,65 @@ impl Planner<'_> {
     }
 
     /// The conflict policy for a key, if it was written after the revision to undo.
-    fn later_change(&self, candidate: &Candidate<'_>) -> Result<Option<Later>, RewriteError> {
-        let &Rewrite::Undo { revision, later } = self.rewrite else {
+    fn conflict_policy(
+        &self,
+        candidate: &Candidate<'_>,
+    ) -> Result<Option<ConflictPolicy>, RewriteError> {
+        let &Rewrite::Undo {
+            revision,
+            on_conflict,
+        } = self.rewrite
+        else {
             return Ok(None);
         };
         if candidate.last_write <= revision {
             return Ok(None);
         }
+
         // If the undone revision attached a lease to the key, a deletion by that lease does not
         // count as a later change.
-        let mistake = self.store.with_state(|state| {
+        let undone_put = self.store.with_state(|state| {
             let trail = KeyWrites::new(state, &candidate.key);
             let writes = trail.count_through(candidate.last_write) - trail.count_through(revision);
             trail
                 .value_at(revision)
-                .filter(|_| writes == 1 && candidate.now.is_none())
+                .filter(|_| writes == 1 && candidate.current.is_none())
         });
-        let mistake = mistake
+        let undone_put = undone_put
             .map(|stored| self.store.put_at(stored.at))
             .transpose()?
             .flatten();
-        Ok((!mistake.is_some_and(|kv| self.has_ended(kv.lease))).then_some(later))
+        if undone_put.is_some_and(|kv| self.has_lease_ended(kv.lease)) {
+            return Ok(None);
+        }
+        Ok(Some(on_conflict))
     }
 
     fn check_conflict(
         &self,
         candidate: &Candidate<'_>,
-        later: Option<Later>,
-        is_reached: bool,
+        on_conflict: Option<ConflictPolicy>,
+        is_at_target: bool,
     ) -> Result<(), RewriteError> {
-        let is_since_undone =
-            later == Some(Later::Refuse) || (later == Some(Later::Resume) && !is_reached);
-        let is_written = !is_reached && later != Some(Later::Keep);
-        let is_unseen = is_written
+        let is_since_undone = on_conflict == Some(ConflictPolicy::Reject)
+            || (on_conflict == Some(ConflictPolicy::Resume) && !is_at_target);
+        let will_write = !is_at_target && on_conflict != Some(ConflictPolicy::Keep);
+        let is_changed_since_preview = will_write
             && self
                 .options
-                .previewed
+                .preview_revision
                 .is_some_and(|previewed| candidate.last_write > previewed);
-        if !is_since_undone && !is_unseen {
+        if !is_since_undone && !is_changed_since_preview {
             return Ok(());
         }
+
         let key = candidate.key.clone();
         let at = candidate.last_write;
-        Err(match (self.rewrite, mark::of(self.store, at)?) {
+        Err(match (self.rewrite, mark::read(self.store, at)?) {
             (Rewrite::Undo { revision, .. }, Some(mark))
-                if is_reached && mark.action == "undo" && mark.revision == Some(*revision) =>
+                if is_at_target && mark.action == "undo" && mark.revision == Some(*revision) =>
             {
-                RewriteError::Repeated {
+                RewriteError::AlreadyUndone {
                     key,
                     at,
                     is_part: mark.part_of.is_some(),
@@ -288,37 +327,47 @@ impl Planner<'_> {
 
     /// The guard for a key that the rewrite does not write. Concurrent writes should fail the
     /// transaction only if they move the key out of its target state.
-    fn guard_of_unchanged(
+    fn guard_for_unchanged_key(
         &self,
         candidate: &Candidate<'_>,
         current: Option<KeyValue>,
-        target: &Target,
-    ) -> Guard {
+        target: &TargetState,
+    ) -> KeyGuard {
         let may_change = self.options.part.is_some()
             || matches!(
                 self.rewrite,
                 Rewrite::Undo {
-                    later: Later::Keep,
+                    on_conflict: ConflictPolicy::Keep,
                     ..
                 }
             );
         match (target, current) {
-            _ if may_change => Guard::None,
-            (Target::Spared, _) => Guard::Leased,
+            _ if may_change => KeyGuard::None,
+            (TargetState::KeptLeased, _) => KeyGuard::Leased,
             // Comparing values makes every member read them, so do it only for keys that were
             // written since the earlier attempt.
-            (_, Some(kv)) if candidate.last_write > self.began => Guard::Value(kv),
-            _ => Guard::Revision,
+            (_, Some(kv)) if candidate.last_write > self.first_attempt_revision => {
+                KeyGuard::Value(kv)
+            }
+            _ => KeyGuard::Revision,
         }
     }
 }
 
-/// The places of the earlier and the current value, as far as the decision depends on them.
-fn to_read(candidate: &Candidate<'_>) -> (Option<Revision>, Option<Revision>) {
-    let now = candidate.now.map(|now| now.at);
-    match candidate.source {
-        Source::Earlier(Some(earlier)) if Some(earlier.at) != now => (Some(earlier.at), now),
-        Source::Earlier(_) => (None, None),
-        Source::Given(_) | Source::Surplus => (None, now),
-    }
+/// The revisions of a key's values that have to be read to determine its target state.
+struct ValuesToRead {
+    earlier: Option<Revision>,
+    current: Option<Revision>,
+}
+
+fn values_to_read(candidate: &Candidate<'_>) -> ValuesToRead {
+    let current = candidate.current.map(|stored| stored.at);
+    let (earlier, current) = match candidate.source {
+        ValueSource::Earlier(Some(earlier)) if Some(earlier.at) != current => {
+            (Some(earlier.at), current)
+        }
+        ValueSource::Earlier(_) => (None, None),
+        ValueSource::Imported(_) | ValueSource::Pruned => (None, current),
+    };
+    ValuesToRead { earlier, current }
 }

@@ -18,99 +18,108 @@ pub(super) enum Action {
     Create,
     Update,
     Delete,
+    /// The key is not restored, because its lease has ended.
     LeaveOut,
+    /// The key keeps a change that was made after the revision to undo.
     Keep,
 }
 
 /// What happens to a key.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(super) struct KeyChange {
     pub(super) action: Action,
     pub(super) key: Bytes,
     /// The revision of the current value, which is read only if the report lists the key.
     pub(super) before: Option<Revision>,
     pub(super) after: Option<Bytes>,
     /// The revision of a change since the revision to undo.
-    pub(super) later: Option<i64>,
+    pub(super) conflict_revision: Option<i64>,
 }
 
 /// Counts all keys, and lists the first.
 #[derive(Debug)]
-pub(super) struct Reporter {
+pub(super) struct ReportBuilder {
     report: Report,
     /// Keys with a later change. The report lists them first, because the user has to decide on
     /// them.
-    contested: Vec<Listed>,
-    others: Vec<Listed>,
+    conflicting: Vec<KeyChange>,
+    others: Vec<KeyChange>,
     others_max: usize,
 }
 
-impl Reporter {
-    pub(super) fn new(revision: i64, others_max: usize) -> Reporter {
+impl ReportBuilder {
+    pub(super) fn new(revision: i64, others_max: usize) -> ReportBuilder {
         let mut report = Report::default();
         report.revision = revision;
-        Reporter {
+        ReportBuilder {
             report,
-            contested: Vec::new(),
+            conflicting: Vec::new(),
             others: Vec::new(),
             others_max,
         }
     }
 
-    pub(super) fn add(&mut self, listed: Listed) {
+    pub(super) fn add(&mut self, entry: KeyChange) {
         let report = &mut self.report;
-        *match listed.action {
-            Action::Create => &mut report.created,
-            Action::Update => &mut report.updated,
-            Action::Delete => &mut report.deleted,
-            Action::LeaveOut => &mut report.left_out,
-            Action::Keep => &mut report.kept,
-        } += 1;
-        if !matches!(listed.action, Action::LeaveOut | Action::Keep) {
-            report.overwritten += usize::from(listed.later.is_some());
-            report.bytes += listed.key.len() + listed.after.as_ref().map_or(0, Bytes::len);
+        match entry.action {
+            Action::Create => report.created += 1,
+            Action::Update => report.updated += 1,
+            Action::Delete => report.deleted += 1,
+            Action::LeaveOut => report.left_out += 1,
+            Action::Keep => report.kept += 1,
         }
-        match listed.later {
-            Some(_) if self.contested.len() < REPORTED_KEYS_MAX => self.contested.push(listed),
-            None if self.others.len() < self.others_max => self.others.push(listed),
+        if !matches!(entry.action, Action::LeaveOut | Action::Keep) {
+            if entry.conflict_revision.is_some() {
+                report.overwritten += 1;
+            }
+            report.bytes += entry.key.len() + entry.after.as_ref().map_or(0, Bytes::len);
+        }
+
+        match entry.conflict_revision {
+            Some(_) if self.conflicting.len() < REPORTED_KEYS_MAX => self.conflicting.push(entry),
+            None if self.others.len() < self.others_max => self.others.push(entry),
             _ => {}
         }
     }
 
     pub(super) fn finish(mut self, store: &Store) -> Result<Report, StoreFault> {
         let mut diff_bytes = 0;
-        for listed in self
-            .contested
+        for entry in self
+            .conflicting
             .into_iter()
             .chain(self.others)
             .take(REPORTED_KEYS_MAX)
         {
-            let before = listed
+            let before = entry
                 .before
                 .map(|at| store.put_at(at))
                 .transpose()?
                 .flatten();
             let mut change = Change::default();
-            change.action = listed.action.name().to_owned();
-            change.key = excerpt(&listed.key, REPORTED_BYTES_MAX);
-            change.later = listed.later;
-            change.cut = listed.key.len() > REPORTED_BYTES_MAX;
+            change.action = entry.action.name().to_owned();
+            change.key = excerpt(&entry.key, REPORTED_BYTES_MAX);
+            change.later = entry.conflict_revision;
+            change.cut = entry.key.len() > REPORTED_BYTES_MAX;
+
             let values = [
                 before.as_ref().map(|kv| &kv.value[..]),
-                listed.after.as_deref(),
+                entry.after.as_deref(),
             ];
+
             // A new or deleted value differs in every line, and its beginning says enough.
-            let is_object = || {
-                values
+            let needs_diff = match entry.action {
+                Action::Update => true,
+                Action::Keep => false,
+                // A value with a title is a decoded object.
+                _ => values
                     .into_iter()
                     .flatten()
-                    .any(|value| title(value).is_some())
+                    .any(|value| title(value).is_some()),
             };
-            let is_wanted =
-                listed.action == Action::Update || (listed.action != Action::Keep && is_object());
-            let with_diff = is_wanted && diff_bytes < DIFFS_BYTES_MAX;
-            describe(&mut change, values, REPORTED_BYTES_MAX, with_diff);
+            let with_diff = needs_diff && diff_bytes < DIFFS_BYTES_MAX;
+            describe_values(&mut change, values, REPORTED_BYTES_MAX, with_diff);
             diff_bytes += change.diff.as_ref().map_or(0, String::len);
+
             self.report.changes.push(change);
         }
         Ok(self.report)
@@ -131,22 +140,27 @@ impl Action {
 
 /// Adds the values before and after a change: up to `bytes_max` of each, and the difference of all
 /// of them.
-pub(in crate::api) fn describe(
+pub(in crate::api) fn describe_values(
     change: &mut Change,
-    values @ [before, after]: [Option<&[u8]>; 2],
+    values: [Option<&[u8]>; 2],
     bytes_max: usize,
     with_diff: bool,
 ) {
+    let [before, after] = values;
     let existing = || values.into_iter().flatten();
-    [change.before, change.after] =
-        values.map(|value| value.map(|value| excerpt(value, bytes_max)));
+    change.before = before.map(|value| excerpt(value, bytes_max));
+    change.after = after.map(|value| excerpt(value, bytes_max));
     change.cut |= existing().any(|value| value.len() > bytes_max);
     change.object = after.or(before).and_then(title);
-    let is_plain =
-        |value: &[u8]| value.len() <= REPORTED_BYTES_MAX && str::from_utf8(value).is_ok();
-    if with_diff && (change.object.is_some() || !existing().all(is_plain)) {
+
+    // Short text can be compared without a diff.
+    if with_diff && (change.object.is_some() || !existing().all(is_short_text)) {
         change.diff = Some(diff(before, after));
     }
+}
+
+fn is_short_text(value: &[u8]) -> bool {
+    value.len() <= REPORTED_BYTES_MAX && str::from_utf8(value).is_ok()
 }
 
 /// A copy of the beginning of some bytes. Text is not cut within a character.

@@ -3,19 +3,22 @@
 use bytes::Bytes;
 use kv_core::internals::KeySelector;
 
-use super::error::quoted;
+use super::error::quote_key;
 
 /// The operation, which defines the target state of the keys.
 #[derive(Debug)]
 pub(in crate::api) enum Rewrite {
     /// The keys of this revision become what they were before it.
-    Undo { revision: i64, later: Later },
+    Undo {
+        revision: i64,
+        on_conflict: ConflictPolicy,
+    },
     /// The selected keys return to their state at a revision.
     Revert { keys: KeySelector, to: i64 },
     /// The keys get these values. Other keys of `pruned` are deleted, unless they have a lease.
     Import {
         /// Ordered by key, and without duplicates.
-        entries: Vec<Entry>,
+        entries: Vec<ImportEntry>,
         pruned: Option<KeySelector>,
         /// Whether the entries come from a backup or an archive.
         is_restore: bool,
@@ -24,9 +27,9 @@ pub(in crate::api) enum Rewrite {
 
 /// What an undo does with a key that has been written since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum Later {
-    Refuse,
-    /// Like `Refuse`, unless the key already is what it should be: an earlier attempt may have
+pub(in crate::api) enum ConflictPolicy {
+    Reject,
+    /// Like `Reject`, unless the key already is what it should be: an earlier attempt may have
     /// written it.
     Resume,
     Keep,
@@ -57,7 +60,7 @@ impl Rewrite {
                     (true, true) => "prefix",
                     (true, false) => "key",
                 };
-                format!("{kind} {} to revision {to}", quoted(&keys.text))
+                format!("{kind} {} to revision {to}", quote_key(&keys.text))
             }
             Rewrite::Import { entries, .. } => format!("{} keys", entries.len()),
         }
@@ -71,13 +74,13 @@ pub(in crate::api) struct Options {
     pub(in crate::api) dry_run: bool,
     /// The revision of a preview. Nothing is changed if a key that would be written has been
     /// written since.
-    pub(in crate::api) previewed: Option<i64>,
+    pub(in crate::api) preview_revision: Option<i64>,
     /// How many keys the report lists, besides those with a later change.
-    pub(in crate::api) listed: usize,
+    pub(in crate::api) listed_keys_max: usize,
     /// Identifies the rewrite that this part belongs to, see [`kv_proto::history::Mark::part_of`].
     pub(in crate::api) part_of: Option<i64>,
     /// The revision to name in the mark when all parts of a multi-part rewrite are undone.
-    pub(in crate::api) undone: Option<i64>,
+    pub(in crate::api) undone_revision: Option<i64>,
     /// Restricts the rewrite to one part of the keys.
     pub(in crate::api) part: Option<Part>,
 }
@@ -93,7 +96,7 @@ pub(in crate::api) struct Part {
 
 /// A key of an import.
 #[derive(Debug)]
-pub(in crate::api) struct Entry {
+pub(in crate::api) struct ImportEntry {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     /// The lease to attach. With `None`, the key keeps its current lease.

@@ -13,7 +13,7 @@ use kv_store::{HistoryError, HistoryLimits, Store};
 
 use super::{
     error::RewriteError,
-    request::{Entry, Part, Rewrite},
+    request::{ImportEntry, Part, Rewrite},
 };
 
 /// Keys visited at a time, while the state is locked.
@@ -26,20 +26,21 @@ const KEY_COST_BYTES: usize = 256;
 #[derive(Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) key: Bytes,
-    pub(super) now: Option<ValueLocation>,
+    /// Its current version; `None` if the key does not exist.
+    pub(super) current: Option<ValueLocation>,
     /// The revision of its last put or deletion; 0 if there is none.
     pub(super) last_write: i64,
-    pub(super) source: Source<'a>,
+    pub(super) source: ValueSource<'a>,
 }
 
 /// Where a key's new value comes from.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Source<'a> {
+pub(super) enum ValueSource<'a> {
     /// The key's earlier value; `None` if it did not exist.
     Earlier(Option<ValueLocation>),
-    Given(&'a Entry),
+    Imported(&'a ImportEntry),
     /// The key is missing from an import that prunes.
-    Surplus,
+    Pruned,
 }
 
 /// The candidates of a rewrite, or of one part.
@@ -52,27 +53,29 @@ pub(super) struct Selection<'a> {
     is_full: bool,
 }
 
-pub(super) struct Selecting<'a> {
+/// Finds the keys that a rewrite may have to change, and checks that the caller may read them.
+pub(super) struct CandidateFinder<'a> {
     pub(super) store: &'a Store,
     pub(super) caller: &'a Caller,
     /// The revision that counts as the current one.
-    pub(super) now: i64,
+    pub(super) current_revision: i64,
     pub(super) part: Option<&'a Part>,
 }
 
-impl Selecting<'_> {
+impl CandidateFinder<'_> {
     pub(super) fn select<'r>(&self, rewrite: &'r Rewrite) -> Result<Selection<'r>, RewriteError> {
         let mut selection = Selection::default();
         match rewrite {
-            Rewrite::Undo { revision, .. } => self.undo(*revision, &mut selection)?,
-            Rewrite::Revert { keys, to } => self.revert(keys, *to, &mut selection)?,
+            Rewrite::Undo { revision, .. } => self.select_for_undo(*revision, &mut selection)?,
+            Rewrite::Revert { keys, to } => self.select_for_revert(keys, *to, &mut selection)?,
             Rewrite::Import {
                 entries, pruned, ..
-            } => self.import(entries, pruned.as_ref(), &mut selection)?,
+            } => self.select_for_import(entries, pruned.as_ref(), &mut selection)?,
         }
+
         // Check for compaction after selecting, because a compacted value is indistinguishable from
         // one that did not exist.
-        self.check_revision(self.oldest_needed(rewrite))?;
+        self.check_revision(self.source_revision(rewrite))?;
         if selection.is_full && self.part.is_none() {
             Err(RewriteError::TooLarge)
         } else {
@@ -81,16 +84,16 @@ impl Selecting<'_> {
     }
 
     /// The revision at which the new values are read.
-    pub(super) fn oldest_needed(&self, rewrite: &Rewrite) -> i64 {
+    pub(super) fn source_revision(&self, rewrite: &Rewrite) -> i64 {
         match rewrite {
             Rewrite::Undo { revision, .. } => revision - 1,
             Rewrite::Revert { to, .. } => *to,
-            Rewrite::Import { .. } => self.now,
+            Rewrite::Import { .. } => self.current_revision,
         }
     }
 
     fn check_revision(&self, revision: i64) -> Result<(), Error> {
-        if revision > self.now {
+        if revision > self.current_revision {
             Err(Error::FutureRevision)
         } else if revision < self.store.compacted() {
             Err(Error::Compacted)
@@ -99,39 +102,49 @@ impl Selecting<'_> {
         }
     }
 
-    fn undo(&self, revision: i64, selection: &mut Selection<'_>) -> Result<(), RewriteError> {
+    fn select_for_undo(
+        &self,
+        revision: i64,
+        selection: &mut Selection<'_>,
+    ) -> Result<(), RewriteError> {
         self.check_revision(revision)
             .and(self.check_revision(revision - 1))?;
-        let undone = |key: &[u8], trail: KeyWrites<'_>| {
-            self.candidate(key, trail, Source::Earlier(trail.value_at(revision - 1)))
+
+        let undo_candidate = |key: &[u8], trail: KeyWrites<'_>| {
+            self.candidate(
+                key,
+                trail,
+                ValueSource::Earlier(trail.value_at(revision - 1)),
+            )
         };
+
         if self.part.is_none() {
-            for key in self.written_at(revision)? {
+            for key in self.keys_written_at(revision)? {
                 // Check the permission first, because later errors reveal the key.
-                self.may_read(KeyRange::One(&key))?;
-                self.add(
-                    selection,
-                    self.store
-                        .with_state(|state| undone(&key, KeyWrites::new(state, &key))),
-                );
+                self.authorize_read(KeyRange::One(&key))?;
+                let candidate = self
+                    .store
+                    .with_state(|state| undo_candidate(&key, KeyWrites::new(state, &key)));
+                self.add(selection, candidate);
             }
             return Ok(());
         }
+
         // The records of a revision are not ordered by key, and reading them all for each part
         // would take quadratic time.
-        let written = |key: &[u8], trail: KeyWrites<'_>| {
-            (trail.last_write_through(revision) == revision).then(|| undone(key, trail))
+        let pick_written = |key: &[u8], trail: KeyWrites<'_>| {
+            (trail.last_write_through(revision) == revision).then(|| undo_candidate(key, trail))
         };
-        self.walk(&[0], &[0], written, |candidate| {
-            self.may_read(KeyRange::One(&candidate.key))?;
+        self.scan_range(&[0], &[0], pick_written, |candidate| {
+            self.authorize_read(KeyRange::One(&candidate.key))?;
             Ok(self.add(selection, candidate))
         })
     }
 
-    fn written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
+    fn keys_written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
         // One revision can delete all keys of the store.
         let bytes = Cell::new(0);
-        let fits = |key: &[u8]| {
+        let count_and_check_size = |key: &[u8]| {
             bytes.set(bytes.get() + key.len() + OPERATION_BYTES);
             bytes.get() <= REWRITE_BYTES_MAX
         };
@@ -141,22 +154,24 @@ impl Selecting<'_> {
         };
         let history = self
             .store
-            .history(revision, fits, limits)
+            .history(revision, count_and_check_size, limits)
             .map_err(|error| match error {
                 HistoryError::Compacted(_) => RewriteError::from(Error::Compacted),
                 HistoryError::StoreFault(fault) => fault.into(),
             })?;
+
         if bytes.get() > REWRITE_BYTES_MAX {
             return Err(RewriteError::TooLarge);
         }
+
         // After a restore, revisions can be missing, and the history continues with a later one.
-        let own = history.records.iter().filter(|(at, _)| at.main == revision);
-        Ok(own
+        let records = history.records.iter().filter(|(at, _)| at.main == revision);
+        Ok(records
             .map(|(_, record)| Bytes::copy_from_slice(record.key()))
             .collect())
     }
 
-    fn revert(
+    fn select_for_revert(
         &self,
         keys: &KeySelector,
         to: i64,
@@ -164,63 +179,70 @@ impl Selecting<'_> {
     ) -> Result<(), RewriteError> {
         let (start, end) = self.readable_range(keys)?;
         self.check_revision(to)?;
-        let selected = |key: &[u8], trail: KeyWrites<'_>| {
+
+        let pick_relevant = |key: &[u8], trail: KeyWrites<'_>| {
             let earlier = trail.value_at(to);
-            let now = trail.value_at(self.now);
+            let current = trail.value_at(self.current_revision);
             // An atomic rewrite also depends on the unchanged keys. A rewrite in parts does not.
-            let matters = earlier != now || (now.is_some() && self.part.is_none());
-            (matters && keys.contains(key))
-                .then(|| self.candidate(key, trail, Source::Earlier(earlier)))
+            let is_relevant = earlier != current || (current.is_some() && self.part.is_none());
+            (is_relevant && keys.contains(key))
+                .then(|| self.candidate(key, trail, ValueSource::Earlier(earlier)))
         };
-        self.walk(&start, &end, selected, |candidate| {
+        self.scan_range(&start, &end, pick_relevant, |candidate| {
             Ok(self.add(selection, candidate))
         })
     }
 
-    fn import<'r>(
+    fn select_for_import<'r>(
         &self,
-        entries: &'r [Entry],
+        entries: &'r [ImportEntry],
         pruned: Option<&KeySelector>,
         selection: &mut Selection<'r>,
     ) -> Result<(), RewriteError> {
-        let given = |entry: &'r Entry| {
-            self.may_read(KeyRange::One(&entry.key))?;
-            let candidate = |state: &_| {
-                self.candidate(
-                    &entry.key,
-                    KeyWrites::new(state, &entry.key),
-                    Source::Given(entry),
-                )
-            };
-            Ok::<_, RewriteError>(self.store.with_state(candidate))
+        let import_candidate = |entry: &'r ImportEntry| {
+            self.authorize_read(KeyRange::One(&entry.key))?;
+            let candidate = self.store.with_state(|state| {
+                let trail = KeyWrites::new(state, &entry.key);
+                self.candidate(&entry.key, trail, ValueSource::Imported(entry))
+            });
+            Ok::<_, RewriteError>(candidate)
         };
+
         let mut entries = entries.iter().peekable();
         if let Some(keys) = pruned {
             let (start, end) = self.readable_range(keys)?;
-            let existing = |key: &[u8], trail: KeyWrites<'_>| {
-                (trail.value_at(self.now).is_some() && keys.contains(key))
-                    .then(|| self.candidate(key, trail, Source::Surplus))
+            let pick_existing = |key: &[u8], trail: KeyWrites<'_>| {
+                (trail.value_at(self.current_revision).is_some() && keys.contains(key))
+                    .then(|| self.candidate(key, trail, ValueSource::Pruned))
             };
-            self.walk(&start, &end, existing, |mut existing| {
+
+            // Merge the existing keys with the imported ones, which are both in order.
+            self.scan_range(&start, &end, pick_existing, |mut existing| {
                 while let Some(entry) = entries.next_if(|entry| entry.key < existing.key) {
-                    self.add(selection, given(entry)?);
+                    self.add(selection, import_candidate(entry)?);
                 }
-                let own = entries.next_if(|entry| entry.key == existing.key);
-                existing.source = own.map_or(Source::Surplus, Source::Given);
+                let imported = entries.next_if(|entry| entry.key == existing.key);
+                existing.source = imported.map_or(ValueSource::Pruned, ValueSource::Imported);
                 Ok(self.add(selection, existing))
             })?;
         }
+
         for entry in entries {
-            self.add(selection, given(entry)?);
+            self.add(selection, import_candidate(entry)?);
         }
         Ok(())
     }
 
-    fn candidate<'r>(&self, key: &[u8], trail: KeyWrites<'_>, source: Source<'r>) -> Candidate<'r> {
+    fn candidate<'r>(
+        &self,
+        key: &[u8],
+        trail: KeyWrites<'_>,
+        source: ValueSource<'r>,
+    ) -> Candidate<'r> {
         Candidate {
             key: Bytes::copy_from_slice(key),
-            now: trail.value_at(self.now),
-            last_write: trail.last_write_through(self.now),
+            current: trail.value_at(self.current_revision),
+            last_write: trail.last_write_through(self.current_revision),
             source,
         }
     }
@@ -230,52 +252,55 @@ impl Selecting<'_> {
         if selection.is_full {
             return false;
         }
+
         let (bytes, bytes_max) = match self.part {
             // The old value counts too, so that the undo of a part is no larger than the part.
             Some(part) => (candidate.bytes() + KEY_COST_BYTES, part.bytes),
             None => (candidate.key.len() + OPERATION_BYTES, REWRITE_BYTES_MAX),
         };
         selection.bytes += bytes;
-        match selection
-            .candidates
-            .last()
-            .filter(|_| selection.bytes > bytes_max)
-        {
-            Some(last) => {
+
+        match selection.candidates.last() {
+            Some(last) if selection.bytes > bytes_max => {
                 selection.next = Some(shortest_separator(&last.key, &candidate.key));
                 selection.is_full = true;
             }
-            None => selection.candidates.push(candidate),
+            _ => selection.candidates.push(candidate),
         }
         !selection.is_full
     }
 
     /// Maps each key that is in both the range and the part with `pick`, and passes the results to
-    /// `take` until it returns false.
-    fn walk<'r>(
+    /// `consume` until it returns false.
+    fn scan_range<'r>(
         &self,
         start: &[u8],
         end: &[u8],
         pick: impl Fn(&[u8], KeyWrites<'_>) -> Option<Candidate<'r>>,
-        mut take: impl FnMut(Candidate<'r>) -> Result<bool, RewriteError>,
+        mut consume: impl FnMut(Candidate<'r>) -> Result<bool, RewriteError>,
     ) -> Result<(), RewriteError> {
-        let (from, before) = self
-            .part
-            .map_or((&[][..], None), |part| (&part.from, part.before.as_ref()));
+        let (from, before) = match self.part {
+            Some(part) => (&part.from[..], part.before.as_ref()),
+            None => (&[][..], None),
+        };
         let is_in_part = |key: &[u8]| {
             KeyRange::new(start, end).contains(key) && before.is_none_or(|before| key < before)
         };
+
         let mut next = Some(Bytes::copy_from_slice(start.max(from)));
         while let Some(first) = next.filter(|first| is_in_part(first)) {
             let mut picked = Vec::new();
-            let visit = |key: &[u8], trail: KeyWrites<'_>| {
-                picked.extend(is_in_part(key).then(|| pick(key, trail)).flatten())
-            };
             next = self.store.with_state(|state| {
-                KeyWrites::visit(state, KeyRange::new(&first, end), KEYS_PER_SLICE, visit)
+                let range = KeyRange::new(&first, end);
+                KeyWrites::visit(state, range, KEYS_PER_SLICE, |key, trail| {
+                    if is_in_part(key) {
+                        picked.extend(pick(key, trail));
+                    }
+                })
             });
+
             for candidate in picked {
-                if !take(candidate)? {
+                if !consume(candidate)? {
                     return Ok(());
                 }
             }
@@ -290,12 +315,13 @@ impl Selecting<'_> {
             range_end,
             ..Range::default()
         };
+
         range.validate()?;
-        self.may_read(KeyRange::new(&range.key, &range.range_end))?;
+        self.authorize_read(KeyRange::new(&range.key, &range.range_end))?;
         Ok((range.key, range.range_end))
     }
 
-    fn may_read(&self, keys: KeyRange<'_>) -> Result<(), RewriteError> {
+    fn authorize_read(&self, keys: KeyRange<'_>) -> Result<(), RewriteError> {
         Ok(self.store.authorize(self.caller, Request::Read(keys))?)
     }
 }
@@ -303,13 +329,13 @@ impl Selecting<'_> {
 impl Candidate<'_> {
     /// The bytes of its old and its new value, each with the key.
     fn bytes(&self) -> usize {
-        let bytes =
+        let stored_bytes =
             |stored: Option<ValueLocation>| stored.map_or(self.key.len(), |stored| stored.bytes);
-        bytes(self.now)
-            + match self.source {
-                Source::Earlier(earlier) => bytes(earlier),
-                Source::Given(entry) => entry.key.len() + entry.value.len(),
-                Source::Surplus => self.key.len(),
-            }
+        let new_bytes = match self.source {
+            ValueSource::Earlier(earlier) => stored_bytes(earlier),
+            ValueSource::Imported(entry) => entry.key.len() + entry.value.len(),
+            ValueSource::Pruned => self.key.len(),
+        };
+        stored_bytes(self.current) + new_bytes
     }
 }

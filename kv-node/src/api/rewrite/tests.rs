@@ -12,10 +12,10 @@ use kv_store::{Options, Store};
 use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
 
 use super::{
-    Later, Part, Rewrite,
+    ConflictPolicy, Part, Rewrite,
     error::RewriteError,
-    plan::{Planned, plan},
-    request::Entry,
+    plan::{RewritePlan, plan},
+    request::ImportEntry,
 };
 use crate::format::types::Proposal;
 
@@ -29,9 +29,9 @@ fn apply(store: &Store, command: Command) -> Option<Response> {
 
 fn store_after(commands: impl IntoIterator<Item = Command>) -> Store {
     let store = Store::in_memory(Options::default()).unwrap();
-    commands
-        .into_iter()
-        .for_each(|command| drop(apply(&store, command)));
+    for command in commands {
+        apply(&store, command);
+    }
     store
 }
 
@@ -47,24 +47,30 @@ fn keys_at(store: &Store, revision: i64) -> BTreeMap<Bytes, (Bytes, i64)> {
     kvs.map(|kv| (kv.key, (kv.value, kv.lease))).collect()
 }
 
-fn planned(
+fn plan_rewrite(
     store: &Store,
     rewrite: &Rewrite,
     options: &super::Options,
-    began: Option<i64>,
-) -> Result<Planned, RewriteError> {
-    plan(store, &Caller::Anonymous, rewrite, options, began)
+    first_attempt_revision: Option<i64>,
+) -> Result<RewritePlan, RewriteError> {
+    plan(
+        store,
+        &Caller::Anonymous,
+        rewrite,
+        options,
+        first_attempt_revision,
+    )
 }
 
-fn txn_in(planned: Planned) -> Txn {
-    match planned.txn {
+fn into_txn(plan: RewritePlan) -> Txn {
+    match plan.txn {
         Command::Txn(txn) => txn,
         other => panic!("{other:?}"),
     }
 }
 
-fn txn_of(store: &Store, rewrite: &Rewrite) -> Result<Txn, RewriteError> {
-    planned(store, rewrite, &super::Options::default(), None).map(txn_in)
+fn plan_txn(store: &Store, rewrite: &Rewrite) -> Result<Txn, RewriteError> {
+    plan_rewrite(store, rewrite, &super::Options::default(), None).map(into_txn)
 }
 
 /// Sends each part twice, as a client does that has lost the answer.
@@ -82,17 +88,20 @@ fn run_in_parts(store: &Store, mut rewrite: Rewrite, bytes: usize) {
             }),
             ..Default::default()
         };
-        assert!(succeeds(
+
+        assert!(apply_txn(
             store,
-            txn_in(planned(store, &rewrite, &options, None).unwrap())
+            into_txn(plan_rewrite(store, &rewrite, &options, None).unwrap())
         ));
-        let again = planned(store, &rewrite, &options, None).unwrap();
-        next = again.report.next.clone().map(|next| next.0);
-        assert!(succeeds(store, txn_in(again)));
+
+        let retry = plan_rewrite(store, &rewrite, &options, None).unwrap();
+        next = retry.report.next.clone().map(|next| next.0);
+        assert!(apply_txn(store, into_txn(retry)));
     }
 }
 
-fn succeeds(store: &Store, txn: Txn) -> bool {
+/// Returns whether the transaction succeeded.
+fn apply_txn(store: &Store, txn: Txn) -> bool {
     matches!(
         apply(store, Command::Txn(txn)),
         Some(Response::Txn {
@@ -102,7 +111,7 @@ fn succeeds(store: &Store, txn: Txn) -> bool {
     )
 }
 
-fn below_a() -> KeySelector {
+fn prefix_a() -> KeySelector {
     KeySelector {
         text: "a".into(),
         is_prefix: true,
@@ -112,25 +121,28 @@ fn below_a() -> KeySelector {
 
 fn revert(to: i64) -> Rewrite {
     Rewrite::Revert {
-        keys: below_a(),
+        keys: prefix_a(),
         to,
     }
 }
 
-fn undo(revision: i64, later: Later) -> Rewrite {
-    Rewrite::Undo { revision, later }
+fn undo(revision: i64, on_conflict: ConflictPolicy) -> Rewrite {
+    Rewrite::Undo {
+        revision,
+        on_conflict,
+    }
 }
 
 /// A file with `a1=x` and `a2=x`.
 fn pruning_import() -> Rewrite {
-    let entry = |key: &'static str| Entry {
+    let entry = |key: &'static str| ImportEntry {
         key: key.into(),
         value: "x".into(),
         lease: None,
     };
     Rewrite::Import {
         entries: vec![entry("a1"), entry("a2")],
-        pruned: Some(below_a()),
+        pruned: Some(prefix_a()),
         is_restore: false,
     }
 }
@@ -156,7 +168,7 @@ fn revoke(id: i64) -> Command {
     Command::LeaseRevoke(LeaseRevoke { id })
 }
 
-fn write() -> impl Strategy<Value = Command> {
+fn arbitrary_write() -> impl Strategy<Value = Command> {
     let key = || "[ab][0-3]?".prop_map(Bytes::from);
     let put = (key(), "[xy]?", prop_oneof![3 => Just(0_i64), 1 => 1..3_i64]);
     prop_oneof![
@@ -168,94 +180,111 @@ fn write() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn writes() -> impl Strategy<Value = Vec<Command>> {
-    prop::collection::vec(write(), 1..40)
+fn arbitrary_writes() -> impl Strategy<Value = Vec<Command>> {
+    prop::collection::vec(arbitrary_write(), 1..40)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_reverted_prefix_reads_as_it_did_and_undo_takes_that_back(commands in writes(), to: Index) {
+    fn revert_restores_a_prefix_and_can_be_undone(commands in arbitrary_writes(), to: Index) {
         let store = store_after(commands);
         let now = store.revision();
         let to = 1 + to.index(now as usize) as i64;
         let before = keys_at(&store, now);
+
         let mut expected = keys_at(&store, now);
         expected.retain(|key, _| !key.starts_with(b"a"));
-        for (key, was) in keys_at(&store, to).into_iter().filter(|(key, _)| key.starts_with(b"a")) {
-            let has_ended = was.1 != 0 && store.with_state(|state| state.lease(was.1).is_none());
-            expected.extend((!has_ended).then_some((key, was)));
+        for (key, (value, lease)) in keys_at(&store, to).into_iter().filter(|(key, _)| key.starts_with(b"a")) {
+            if lease == 0 || store.with_state(|state| state.lease(lease).is_some()) {
+                expected.insert(key, (value, lease));
+            }
         }
-        prop_assert!(succeeds(&store, txn_of(&store, &revert(to)).unwrap()));
+
+        prop_assert!(apply_txn(&store, plan_txn(&store, &revert(to)).unwrap()));
         prop_assert_eq!(keys_at(&store, 0), expected.clone());
         prop_assert_eq!(store.revision(), now + i64::from(expected != before));
+
         if expected != before {
-            prop_assert!(succeeds(&store, txn_of(&store, &undo(now + 1, Later::Refuse)).unwrap()));
+            prop_assert!(apply_txn(&store, plan_txn(&store, &undo(now + 1, ConflictPolicy::Reject)).unwrap()));
             prop_assert_eq!(keys_at(&store, 0), before);
         }
     }
 
     #[test]
-    fn parts_end_where_one_revision_does(commands in writes(), to: Index, kind in 0..4_usize, bytes in 1..1_000_usize) {
-        let [whole, parts] = [(); 2].map(|()| store_after(commands.clone()));
+    fn multi_part_rewrite_equals_atomic_rewrite(commands in arbitrary_writes(), to: Index, kind in 0..4_usize, bytes in 1..1_000_usize) {
+        let whole = store_after(commands.clone());
+        let parts = store_after(commands);
         let to = 1 + to.index(whole.revision() as usize) as i64;
-        let rewrite = [revert(to), undo(to, Later::Keep), undo(to, Later::Overwrite), pruning_import()].into_iter().nth(kind).unwrap();
-        prop_assert!(succeeds(&whole, txn_of(&whole, &rewrite).unwrap()));
+        let rewrite = [revert(to), undo(to, ConflictPolicy::Keep), undo(to, ConflictPolicy::Overwrite), pruning_import()].into_iter().nth(kind).unwrap();
+
+        prop_assert!(apply_txn(&whole, plan_txn(&whole, &rewrite).unwrap()));
         run_in_parts(&parts, rewrite, bytes);
         prop_assert_eq!(keys_at(&parts, 0), keys_at(&whole, 0));
     }
 
     #[test]
-    fn a_transaction_that_was_overtaken_succeeds_only_if_it_is_still_right(
-        commands in writes(), later in prop::collection::vec(write(), 1..3), is_import: bool, is_second_attempt: bool,
+    fn stale_transaction_succeeds_only_if_it_reaches_the_target_state(
+        commands in arbitrary_writes(), later in prop::collection::vec(arbitrary_write(), 1..3), is_import: bool, is_second_attempt: bool,
     ) {
         let store = store_after(commands);
         let rewrite = if is_import { pruning_import() } else { revert(1 + store.revision() / 2) };
-        let txn = txn_in(planned(&store, &rewrite, &Default::default(), is_second_attempt.then_some(1)).unwrap());
+        let txn = into_txn(plan_rewrite(&store, &rewrite, &Default::default(), is_second_attempt.then_some(1)).unwrap());
+
         // A lease that comes into being changes what the keys should be.
-        later.into_iter().filter(|command| !matches!(command, Command::LeaseGrant(_))).for_each(|command| drop(apply(&store, command)));
-        if succeeds(&store, txn) {
-            prop_assert_eq!(txn_of(&store, &rewrite).unwrap().success, []);
+        for command in later {
+            if !matches!(command, Command::LeaseGrant(_)) {
+                apply(&store, command);
+            }
+        }
+
+        if apply_txn(&store, txn) {
+            prop_assert_eq!(plan_txn(&store, &rewrite).unwrap().success, []);
         }
     }
 
     #[test]
-    fn a_preview_is_defeated_by_exactly_the_writes_that_it_would_overwrite(commands in writes(), later in write()) {
+    fn preview_conflicts_only_with_writes_that_it_would_overwrite(commands in arbitrary_writes(), later in arbitrary_write()) {
         let store = store_after(commands);
         let previewed = store.revision();
         let rewrite = revert(1 + previewed / 2);
         apply(&store, later);
+
         let is_new = |key: &Bytes| store.with_state(|state| state.last_write(key)).is_some_and(|at| at > previewed);
-        let expected = txn_of(&store, &rewrite).unwrap().success.into_iter().find_map(|op| match op {
+        let expected = plan_txn(&store, &rewrite).unwrap().success.into_iter().find_map(|op| match op {
             Op::Put(Put { key, .. }) | Op::DeleteRange(DeleteRange { key, .. }) => Some(key).filter(is_new),
             _ => None,
         });
-        let named = match planned(&store, &rewrite, &super::Options { previewed: Some(previewed), ..Default::default() }, None) {
+
+        let actual = match plan_rewrite(&store, &rewrite, &super::Options { preview_revision: Some(previewed), ..Default::default() }, None) {
             Err(RewriteError::Changed { key, .. }) => Some(key),
             other => other.map(|_| None).unwrap(),
         };
-        prop_assert_eq!(named, expected);
+        prop_assert_eq!(actual, expected);
     }
 }
 
 #[test]
-fn busy_keys_that_stay_as_they_are_do_not_stop_an_import() {
+fn import_tolerates_concurrent_writes_to_unchanged_and_leased_keys() {
     let store = store_after([
         grant(1),
         put("a1", "x", 0),
         put("a3/lock", "1", 1),
         put("a4", "surplus", 0),
     ]);
-    let txn = txn_in(planned(&store, &pruning_import(), &Default::default(), Some(1)).unwrap());
-    for busy in [
+    let txn =
+        into_txn(plan_rewrite(&store, &pruning_import(), &Default::default(), Some(1)).unwrap());
+
+    for concurrent_write in [
         put("a1", "x", 0),
         put("a3/lock", "2", 1),
         put("a3/other", "1", 1),
     ] {
-        apply(&store, busy);
+        apply(&store, concurrent_write);
     }
-    assert!(succeeds(&store, txn));
+
+    assert!(apply_txn(&store, txn));
     assert_eq!(
         keys_at(&store, 0).into_keys().collect::<Vec<_>>(),
         ["a1", "a2", "a3/lock", "a3/other"]
@@ -263,24 +292,28 @@ fn busy_keys_that_stay_as_they_are_do_not_stop_an_import() {
 }
 
 #[test]
-fn a_mistake_goes_whatever_has_happened_to_leases() {
+fn undo_succeeds_after_a_lease_was_revoked() {
     // The good value would have gone with its lease.
     let store = store_after([grant(1), put("a", "good", 1), put("a", "bad", 0), revoke(1)]);
-    assert!(succeeds(
+    assert!(apply_txn(
         &store,
-        txn_of(&store, &undo(3, Later::Refuse)).unwrap()
+        plan_txn(&store, &undo(3, ConflictPolicy::Reject)).unwrap()
     ));
     assert!(keys_at(&store, 0).is_empty());
-    // The lease of the mistake has taken the key with it.
-    for later in [Later::Refuse, Later::Keep] {
+
+    // The lease of the undone put has taken the key with it.
+    for on_conflict in [ConflictPolicy::Reject, ConflictPolicy::Keep] {
         let store = store_after([grant(1), put("a", "good", 0), put("a", "bad", 1), revoke(1)]);
-        assert!(succeeds(&store, txn_of(&store, &undo(3, later)).unwrap()));
+        assert!(apply_txn(
+            &store,
+            plan_txn(&store, &undo(3, on_conflict)).unwrap()
+        ));
         assert_eq!(keys_at(&store, 0), keys_at(&store, 2));
     }
 }
 
 #[test]
-fn a_key_that_came_and_went_since_has_changed() {
+fn undo_conflicts_with_a_key_that_was_recreated_and_deleted() {
     let put = || {
         Command::Put(Put {
             key: "a".into(),
@@ -294,10 +327,11 @@ fn a_key_that_came_and_went_since_has_changed() {
         })
     };
     let store = store_after([put(), delete(), put(), delete()]);
-    let refused = txn_of(&store, &undo(3, Later::Refuse));
+
+    let result = plan_txn(&store, &undo(3, ConflictPolicy::Reject));
     assert!(
-        matches!(refused, Err(RewriteError::Changed { at: 5, .. })),
-        "{refused:?}"
+        matches!(result, Err(RewriteError::Changed { at: 5, .. })),
+        "{result:?}"
     );
 }
 
@@ -316,18 +350,20 @@ fn the_largest_rewrite_fits_into_the_log() {
         range_end: "b".into(),
         prev_kv: false,
     });
-    let fitting = REWRITE_BYTES_MAX >> 20;
-    let store = store_after((0..=fitting).map(put).chain([delete]));
-    let txn = txn_of(&store, &revert(1 + fitting as i64)).unwrap();
+
+    let puts_max = REWRITE_BYTES_MAX >> 20;
+    let store = store_after((0..=puts_max).map(put).chain([delete]));
+
+    let txn = plan_txn(&store, &revert(1 + puts_max as i64)).unwrap();
     assert!(Proposal::new(&Command::Txn(txn)).unwrap().fits_log());
     assert!(matches!(
-        txn_of(&store, &revert(2 + fitting as i64)),
+        plan_txn(&store, &revert(2 + puts_max as i64)),
         Err(RewriteError::TooLarge)
     ));
 }
 
 #[test]
-fn the_deletion_of_100_000_keys_with_200_bytes_each_can_be_taken_back() {
+fn deletion_of_100_000_keys_with_200_bytes_each_can_be_undone() {
     let value = Bytes::from(vec![0; 200]);
     let put = |number: usize| {
         Op::Put(Put {
@@ -345,10 +381,12 @@ fn the_deletion_of_100_000_keys_with_200_bytes_each_can_be_taken_back() {
         range_end: "b".into(),
         prev_kv: false,
     };
+
     let store = store_after([Command::Txn(fill.clone()), Command::DeleteRange(delete)]);
     store.sync().unwrap();
-    for rewrite in [revert(2), undo(3, Later::Refuse)] {
-        let txn = txn_of(&store, &rewrite).unwrap();
+
+    for rewrite in [revert(2), undo(3, ConflictPolicy::Reject)] {
+        let txn = plan_txn(&store, &rewrite).unwrap();
         assert!(txn.success == fill.success, "{rewrite:?}");
         assert!(Proposal::new(&Command::Txn(txn)).unwrap().fits_log());
     }

@@ -9,13 +9,13 @@ use kv_store::Store;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::{
-    error::{quoted, too_large},
-    request::{Entry, Part, Rewrite},
+    error::{quote_key, too_large},
+    request::{ImportEntry, Part, Rewrite},
 };
 use crate::api::{errors::ApiError, web::problem::Problem};
 
 /// What the query says about the body.
-pub(in crate::api) struct Import<'a> {
+pub(in crate::api) struct ImportOptions<'a> {
     pub(in crate::api) prune: bool,
     pub(in crate::api) is_prefix: bool,
     pub(in crate::api) is_glob: bool,
@@ -23,8 +23,8 @@ pub(in crate::api) struct Import<'a> {
     pub(in crate::api) part: Option<&'a Part>,
 }
 
-fn bad(why: impl ToString) -> Problem {
-    Problem::bad_request("bad_import", why.to_string())
+fn bad_import(reason: impl ToString) -> Problem {
+    Problem::bad_request("bad_import", reason.to_string())
 }
 
 /// Parses a body, if the caller may read its keys and they fit. `entry_bytes_max` is the limit for
@@ -37,74 +37,81 @@ pub(in crate::api) fn parse(
 ) -> Result<Dump, Problem> {
     let text = match str::from_utf8(body) {
         Ok(text) => Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text)),
-        Err(_) => Cow::Owned(kv_input::decode(body).map_err(bad)?),
+        Err(_) => Cow::Owned(kv_input::decode(body).map_err(bad_import)?),
     };
     // serde would also take the fields from an array.
     if !text.trim_start().starts_with('{') {
-        return Err(bad(
+        return Err(bad_import(
             "the body must be a JSON object, as `quorate export` writes it",
         ));
     }
-    let mut check = Check {
+
+    let mut validator = ImportValidator {
         store,
         caller,
         entry_bytes_max,
-        keys: 0,
+        key_count: 0,
         bytes: 0,
-        refusal: None,
+        rejection: None,
     };
-    let checked = (&mut check).deserialize(&mut serde_json::Deserializer::from_str(&text));
-    checked.map_err(|error| check.refusal.unwrap_or_else(|| bad(error)))?;
-    serde_json::from_str(&text).map_err(bad)
+    let checked = (&mut validator).deserialize(&mut serde_json::Deserializer::from_str(&text));
+    checked.map_err(|error| validator.rejection.unwrap_or_else(|| bad_import(error)))?;
+
+    serde_json::from_str(&text).map_err(bad_import)
 }
 
-impl Import<'_> {
+impl ImportOptions<'_> {
     /// The rewrite that a dump stands for.
-    pub(in crate::api) fn of(&self, dump: Dump) -> Result<Rewrite, Problem> {
+    pub(in crate::api) fn build_rewrite(&self, dump: Dump) -> Result<Rewrite, Problem> {
         let pruned = match (dump.prefix, self.prune) {
-            (None, true) => return Err(bad("pruning needs a prefix")),
-            (prefix, _) => prefix.filter(|_| self.prune).map(|text| KeySelector {
-                text: text.0,
+            (None, true) => return Err(bad_import("pruning needs a prefix")),
+            (Some(prefix), true) => Some(KeySelector {
+                text: prefix.0,
                 is_prefix: self.is_prefix,
                 is_glob: self.is_glob,
             }),
+            (_, false) => None,
         };
         if pruned
             .as_ref()
             .is_some_and(|keys| keys.is_glob && keys.text.len() > KeySelector::GLOB_BYTES_MAX)
         {
-            return Err(bad(format!(
+            return Err(bad_import(format!(
                 "a pattern can have up to {} bytes",
                 KeySelector::GLOB_BYTES_MAX
             )));
         }
+
+        // A restore detaches leases, unless the dump lists them. An import keeps them.
         let lease = self.is_restore.then_some(0);
-        let entries = dump.keys.into_iter().map(|entry| Entry {
+        let entries = dump.keys.into_iter().map(|entry| ImportEntry {
             key: entry.key.0,
             value: entry.value.0,
             lease,
         });
-        let mut entries: Vec<Entry> = entries.collect();
+        let mut entries: Vec<ImportEntry> = entries.collect();
         entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        for (at, Entry { key, .. }) in entries.iter().enumerate() {
-            let is_repeated = at > 0 && entries[at - 1].key == key;
-            if let Some(why) = self
-                .fault_of(key, pruned.as_ref())
-                .or(is_repeated.then_some("occurs twice"))
-            {
-                return Err(bad(format!("key {} {why}", quoted(key))));
+
+        for (index, ImportEntry { key, .. }) in entries.iter().enumerate() {
+            if let Some(reason) = self.key_error(key, pruned.as_ref()) {
+                return Err(bad_import(format!("key {} {reason}", quote_key(key))));
+            }
+            if index > 0 && entries[index - 1].key == key {
+                return Err(bad_import(format!("key {} occurs twice", quote_key(key))));
             }
         }
+
         for leased in dump.leases {
-            let at = entries
-                .binary_search_by(|entry| entry.key.cmp(&leased.key.0))
-                .ok()
-                .filter(|_| self.is_restore);
-            let at = at.ok_or_else(|| {
-                bad("`leases` needs `restore`, and may name only keys of the import")
-            })?;
-            entries[at].lease = Some(leased.lease);
+            match entries.binary_search_by(|entry| entry.key.cmp(&leased.key.0)) {
+                Ok(index) if self.is_restore => entries[index].lease = Some(leased.lease),
+                _ => {
+                    return Err(bad_import(
+                        "`leases` needs `restore`, and may name only keys of the import",
+                    ));
+                }
+            }
         }
+
         Ok(Rewrite::Import {
             entries,
             pruned,
@@ -112,35 +119,38 @@ impl Import<'_> {
         })
     }
 
-    fn fault_of(&self, key: &[u8], pruned: Option<&KeySelector>) -> Option<&'static str> {
-        let is_outside = |part: &Part| {
-            key < part.from || part.before.as_ref().is_some_and(|before| key >= before)
-        };
+    /// Why a key cannot be imported; `None` if it can.
+    fn key_error(&self, key: &[u8], pruned: Option<&KeySelector>) -> Option<&'static str> {
         if key.is_empty() {
             Some("is empty")
         } else if pruned.is_some_and(|pruned| !pruned.contains(key)) {
             Some("does not begin with the prefix that is pruned")
+        } else if let Some(part) = self.part
+            && (key < part.from || part.before.as_ref().is_some_and(|before| key >= before))
+        {
+            Some("is outside of this part")
         } else {
-            self.part
-                .is_some_and(is_outside)
-                .then_some("is outside of this part")
+            None
         }
     }
 }
 
 /// The first pass. It visits both the object and its list of keys.
-struct Check<'a> {
+struct ImportValidator<'a> {
     store: &'a Store,
     caller: &'a Caller,
     entry_bytes_max: usize,
-    keys: usize,
+    key_count: usize,
     /// A lower bound on the size of the transaction.
     bytes: usize,
-    refusal: Option<Problem>,
+    rejection: Option<Problem>,
 }
 
-impl Check<'_> {
-    fn admit(&mut self, rewrite::Entry { key, value }: &rewrite::Entry) -> Result<(), Problem> {
+impl ImportValidator<'_> {
+    fn check_entry(
+        &mut self,
+        rewrite::Entry { key, value }: &rewrite::Entry,
+    ) -> Result<(), Problem> {
         let key = &key.0;
         let value = &value.0;
         let is_new = self.store.with_state(|state| {
@@ -150,7 +160,8 @@ impl Check<'_> {
         if key.len() + value.len() > self.entry_bytes_max {
             return Err(ApiError::RequestTooLarge.into());
         }
-        self.keys += 1;
+
+        self.key_count += 1;
         self.bytes += key.len() + OPERATION_BYTES;
         if is_new {
             self.bytes += key.len() + value.len() + OPERATION_BYTES;
@@ -163,7 +174,7 @@ impl Check<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for &mut Check<'_> {
+impl<'de> DeserializeSeed<'de> for &mut ImportValidator<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -171,7 +182,7 @@ impl<'de> DeserializeSeed<'de> for &mut Check<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for &mut Check<'_> {
+impl<'de> Visitor<'de> for &mut ImportValidator<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -187,7 +198,8 @@ impl<'de> Visitor<'de> for &mut Check<'_> {
                 _ => fields.next_value::<IgnoredAny>().map(drop)?,
             }
         }
-        if leases > self.keys {
+
+        if leases > self.key_count {
             Err(de::Error::custom("there are more leases than keys"))
         } else {
             Ok(())
@@ -196,8 +208,8 @@ impl<'de> Visitor<'de> for &mut Check<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         while let Some(entry) = entries.next_element()? {
-            self.refusal = self.admit(&entry).err();
-            if self.refusal.is_some() {
+            self.rejection = self.check_entry(&entry).err();
+            if self.rejection.is_some() {
                 return Err(de::Error::custom("refused"));
             }
         }

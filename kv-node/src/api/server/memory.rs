@@ -10,32 +10,33 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use crate::runtime::resources::memory_limit_bytes;
 
 /// Clients may use a quarter of the available memory.
-const PART: u64 = 4;
+const MEMORY_DIVISOR: u64 = 4;
 /// Clients may always use at least this much.
 const BYTES_MIN: u64 = 256 << 20;
-/// Sets the result of [`for_reads`].
-const READS_VARIABLE: &str = "QUORATE_READ_MEMORY_BYTES";
+/// Sets the result of [`read_limit_bytes`].
+const READ_LIMIT_VARIABLE: &str = "QUORATE_READ_MEMORY_BYTES";
 
 /// The limit for messages of all clients together, in bytes, except for responses with a
 /// [`Reservation`].
-pub(super) fn for_messages() -> usize {
+pub(super) fn message_limit_bytes() -> usize {
     let available = memory_limit_bytes().unwrap_or(0);
-    usize::try_from((available / PART).max(BYTES_MIN)).unwrap_or(usize::MAX)
+    usize::try_from((available / MEMORY_DIVISOR).max(BYTES_MIN)).unwrap_or(usize::MAX)
 }
 
 /// The limit for all [`Reservation`]s together, in bytes. It is apart from the one for messages, so
 /// that lists, which can wait, leave memory for writes and watches, which cannot.
-pub(crate) fn for_reads() -> usize {
-    let Some(given) = env::var_os(READS_VARIABLE) else {
-        return for_messages();
+pub(crate) fn read_limit_bytes() -> usize {
+    let Some(given) = env::var_os(READ_LIMIT_VARIABLE) else {
+        return message_limit_bytes();
     };
+
     let bytes = given.to_str().and_then(|text| text.parse().ok());
     bytes.filter(|bytes| *bytes > 0).unwrap_or_else(|| {
         tracing::warn!(
             ?given,
-            "{READS_VARIABLE} is ignored, because it is not a positive number"
+            "{READ_LIMIT_VARIABLE} is ignored, because it is not a positive number"
         );
-        for_messages()
+        message_limit_bytes()
     })
 }
 
@@ -44,17 +45,17 @@ pub(crate) fn for_reads() -> usize {
 /// The server finds the reservation in the response's extensions, in an `Arc`. Such a response is
 /// never refused for lack of memory.
 pub(crate) struct Reservation {
-    place: Place,
+    allocation: Place,
     /// Keeps others waiting until the response is built.
-    exclusive: Option<OwnedSemaphorePermit>,
-    /// Dropped after the place.
-    freed: Freed,
+    exclusive_permit: Option<OwnedSemaphorePermit>,
+    /// Dropped after the allocation.
+    on_free: NotifyOnDrop,
 }
 
 /// Wakes whoever waits for memory when it is dropped.
-struct Freed(Arc<Notify>);
+struct NotifyOnDrop(Arc<Notify>);
 
-impl Drop for Freed {
+impl Drop for NotifyOnDrop {
     fn drop(&mut self) {
         self.0.notify_one();
     }
@@ -63,42 +64,42 @@ impl Drop for Freed {
 impl Reservation {
     /// Whether a response of this size counts towards a limit.
     pub(crate) fn is_needed(bytes: usize) -> bool {
-        bytes > super::SMALL_BYTES
+        bytes > super::SMALL_MESSAGE_BYTES
     }
 
-    /// Keeps a place for a response that is yet to be built. `freed` is notified whenever the place
-    /// may have become smaller.
+    /// Keeps memory for a response that is yet to be built. `on_free` is notified whenever the
+    /// allocation may have become smaller.
     pub(crate) fn new(
-        place: Place,
-        exclusive: Option<OwnedSemaphorePermit>,
-        freed: Arc<Notify>,
+        allocation: Place,
+        exclusive_permit: Option<OwnedSemaphorePermit>,
+        on_free: Arc<Notify>,
     ) -> Reservation {
-        place.moves();
+        allocation.moves();
         Reservation {
-            place,
-            exclusive,
-            freed: Freed(freed),
+            allocation,
+            exclusive_permit,
+            on_free: NotifyOnDrop(on_free),
         }
     }
 
     /// Corrects the estimate.
     pub(crate) fn resize(&self, bytes: usize) {
-        self.place.resize(bytes);
-        self.freed.0.notify_one();
+        self.allocation.resize(bytes);
+        self.on_free.0.notify_one();
     }
 
     /// Takes the reservation of a response that this task is about to send. From now on, the
     /// response is aborted if its client stalls while others wait. That includes a client that
     /// accepts not even the first byte.
-    pub(super) fn take_over(extensions: &mut Extensions) -> Option<Reservation> {
+    pub(super) fn take_from(extensions: &mut Extensions) -> Option<Reservation> {
         let mut reservation = Arc::into_inner(extensions.remove::<Arc<Reservation>>()?)?;
-        reservation.exclusive = None;
-        reservation.place.moved();
-        ends_with(&reservation.place);
+        reservation.exclusive_permit = None;
+        reservation.allocation.moved();
+        ends_with(&reservation.allocation);
         Some(reservation)
     }
 
-    pub(super) fn place(&self) -> &Place {
-        &self.place
+    pub(super) fn allocation(&self) -> &Place {
+        &self.allocation
     }
 }

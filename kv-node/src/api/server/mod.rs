@@ -6,18 +6,18 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `arriving` | incomplete requests |
-//! | `unread` | responses that clients have not read yet |
+//! | `request_body` | incomplete requests |
+//! | `response_body` | responses that clients have not read yet |
 //! | `websocket` | calls over WebSockets |
 //! | `memory` | how much memory they may use, and memory that is reserved for a response |
 //! | `switch` | routes requests, even before the node is up |
-//! | `traced` | the span of a request |
+//! | `request_span` | the span of a request |
 
-mod arriving;
 pub(crate) mod memory;
+mod request_body;
+mod request_span;
+mod response_body;
 pub(crate) mod switch;
-mod traced;
-mod unread;
 mod websocket;
 
 use std::{
@@ -29,7 +29,7 @@ use std::{
 };
 
 use axum::response::Response;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
+use http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
 use kv_serve::internals::{FileBudget, bind_host, bind_ipv6_only};
 use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
@@ -45,19 +45,19 @@ use crate::{
     security::auth::ConnectionInfo,
     telemetry::metrics::Traffic,
 };
-pub(crate) use arriving::{Arriving, PREFIX_BYTES};
 pub use kv_serve::Security;
-use traced::Traced;
-pub(crate) use unread::NextMessage;
-use unread::Unread;
-pub(crate) use websocket::SocketCall;
+pub(crate) use request_body::{PREFIX_BYTES, RequestBody};
+use request_span::RequestSpan;
+pub(crate) use response_body::NextMessageSize;
+use response_body::ResponseBody;
+pub(crate) use websocket::WebSocketCall;
 
 /// How long clients' requests in progress may continue after shutdown has begun.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// File descriptors reserved for the log, the store and calls to other members; the same number as
 /// in etcd.
-const OWN_FILES: usize = 150;
+const RESERVED_FILES: usize = 150;
 /// Maximum number of connections from other members.
 const MEMBER_CONNECTIONS_MAX: usize = 100;
 /// Maximum number of connections to ports that only serve probes and metrics.
@@ -76,7 +76,7 @@ const REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
 const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Messages up to this size do not count towards the memory limit. Each request has at most one.
-pub(crate) const SMALL_BYTES: usize = 32 << 10;
+pub(crate) const SMALL_MESSAGE_BYTES: usize = 32 << 10;
 /// Data that has made no progress for this long can be dropped to free memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -98,12 +98,12 @@ impl Bounds {
         let budget = FileBudget {
             connections_max: CONNECTIONS_MAX,
             per_connection: 1,
-            reserved: OWN_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX,
+            reserved: RESERVED_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX,
         };
         Bounds {
             clients: Clients::new(budget.connection_limit(files_max), REQUESTS_MAX),
             window_bytes: WINDOW_BYTES,
-            memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
+            memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
             traffic: |_| Some(Traffic::get()),
         }
     }
@@ -120,7 +120,7 @@ impl Bounds {
         Bounds {
             clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
             window_bytes: WINDOW_BYTES,
-            memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
+            memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
             traffic: |_| None,
         }
     }
@@ -131,7 +131,7 @@ impl Bounds {
         Bounds {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
-            memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
+            memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
             traffic: |headers| Traffic::with_member(caller_id(headers)?),
         }
     }
@@ -166,26 +166,28 @@ fn advice(error: &io::Error, flag: &str) -> String {
 /// # Errors
 /// When one of them cannot be bound.
 pub(crate) async fn listen(
-    place: &Listen,
+    endpoint: &Listen,
     flag: &'static str,
 ) -> Result<Vec<Listener>, ListenError> {
-    let failed = |source| ListenError {
-        address: place.address.clone(),
+    let listen_error = |source| ListenError {
+        address: endpoint.address.clone(),
         flag,
         source,
     };
-    if place.is_socket {
-        let listener = LocalListener::bind(Path::new(&place.address)).await;
-        return Ok(vec![Listener::Unix(listener.map_err(failed)?)]);
+
+    if endpoint.is_socket {
+        let listener = LocalListener::bind(Path::new(&endpoint.address)).await;
+        return Ok(vec![Listener::Unix(listener.map_err(listen_error)?)]);
     }
-    let listeners = bind_host(&place.address).await.map_err(failed)?;
+
+    let listeners = bind_host(&endpoint.address).await.map_err(listen_error)?;
     Ok(listeners.into_iter().map(Listener::from).collect())
 }
 
 /// As in etcd, `0.0.0.0` means all addresses, including those of IPv6. They get a socket of their
 /// own, so that clients of IPv4 keep their addresses, and a machine without IPv6 loses nothing.
 /// `None` for any other address.
-pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Listener> {
+pub(crate) fn bind_ipv6_wildcard(listener: &Listener, flag: &'static str) -> Option<Listener> {
     let Listener::Tcp(listener) = listener else {
         return None;
     };
@@ -193,6 +195,7 @@ pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Lis
         .local_addr()
         .ok()
         .filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED)?;
+
     let address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, ipv4.port()));
     let bound = bind_ipv6_only(address);
     match &bound {
@@ -209,8 +212,8 @@ pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Lis
 }
 
 /// The protocol of a port; `None` if it uses TLS and there is no certificate.
-pub(crate) fn security(place: &Listen, tls: Option<&ServerTls>) -> Option<Security> {
-    Some(match (place.http, place.https) {
+pub(crate) fn port_security(endpoint: &Listen, tls: Option<&ServerTls>) -> Option<Security> {
+    Some(match (endpoint.http, endpoint.https) {
         (_, false) => Security::Plain,
         (true, true) => Security::Either(tls?.clone()),
         (false, true) => Security::Tls(tls?.clone()),
@@ -227,7 +230,7 @@ pub async fn serve<S>(
     stop: CancellationToken,
     drain_timeout: Duration,
 ) where
-    S: Service<Request<Arriving>, Response = Response, Error = Infallible>
+    S: Service<Request<RequestBody>, Response = Response, Error = Infallible>
         + Clone
         + Send
         + Sync
@@ -248,18 +251,20 @@ pub async fn serve<S>(
         stop,
         drain_timeout,
     };
-    let connect = move |sender: Sender| {
+
+    let new_connection_handler = move |sender: Sender| {
         let service = service.clone();
         let memory = memory.clone();
         let client = client_of(sender.address.ip());
         move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(ConnectionInfo {
-                from: sender.address,
-                by_tls: sender.is_secure,
+                remote_address: sender.address,
+                is_tls: sender.is_secure,
             });
             if let Some(certificate) = &sender.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }
+
             let mut service = service.clone();
             let memory = memory.clone();
             let is_grpc = is_grpc(request.headers());
@@ -269,45 +274,49 @@ pub async fn serve<S>(
             } else {
                 None
             };
-            let traced = Traced::start(&request, is_grpc, &sender);
+            let span = RequestSpan::start(&request, is_grpc, &sender);
+
             async move {
-                let mut response = match place_for_head(request.headers(), client, &memory) {
-                    Ok(_place) => {
-                        let Ok(response) = service
-                            .call(Arriving::request(
-                                request, is_grpc, client, &memory, traffic,
-                            ))
-                            .await;
+                let mut response = match reserve_header_memory(request.headers(), client, &memory) {
+                    Ok(_reservation) => {
+                        let request = RequestBody::wrap(request, is_grpc, client, &memory, traffic);
+                        let Ok(response) = service.call(request).await;
                         response
                     }
-                    Err(refusal) => refusal.into_http(),
+                    Err(status) => status.into_http(),
                 };
+
                 transport::add_missing_metadata(response.headers_mut());
-                if let Some(traced) = traced {
-                    traced.answered(&response);
+                if let Some(span) = span {
+                    span.finish(&response);
                 }
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    websocket::take_over(&mut response, client, &memory);
+                    websocket::register_upgrade(&mut response, client, &memory);
                 }
-                Unread::answer(response, is_grpc, client, memory, traffic, version)
+                ResponseBody::wrap(response, is_grpc, client, memory, traffic, version)
             }
         }
     };
-    port.serve(listener, connect).await;
+    port.serve(listener, new_connection_handler).await;
 }
 
 /// Reserves memory for the headers of a request while it is answered, if they are large.
-fn place_for_head(
+fn reserve_header_memory(
     headers: &HeaderMap,
     client: IpAddr,
     memory: &Room,
 ) -> Result<Option<Place>, Status> {
-    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
-    let bytes: usize = headers.iter().map(bytes).sum();
-    if bytes <= SMALL_BYTES {
+    let bytes: usize = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len())
+        .sum();
+    if bytes <= SMALL_MESSAGE_BYTES {
         return Ok(None);
     }
-    memory.place(client, bytes).map(Some).ok_or_else(no_room)
+    memory
+        .place(client, bytes)
+        .map(Some)
+        .ok_or_else(out_of_memory)
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
@@ -318,6 +327,6 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The error if there is no memory for a client's messages, with etcd's text for an overloaded
 /// server.
-fn no_room() -> Status {
+fn out_of_memory() -> Status {
     ApiError::NoMemory.into()
 }

@@ -70,24 +70,24 @@ where
 /// A port whose service is set later.
 pub struct Port<S> {
     service: Arc<OnceLock<S>>,
-    before: Router,
+    startup_router: Router,
 }
 
 impl<S> Clone for Port<S> {
     fn clone(&self) -> Port<S> {
         Port {
             service: self.service.clone(),
-            before: self.before.clone(),
+            startup_router: self.startup_router.clone(),
         }
     }
 }
 
 impl<S> Port<S> {
-    /// A port on which `before` answers until the service is set.
-    pub fn new(before: Router) -> Port<S> {
+    /// A port on which `startup_router` answers until the service is set.
+    pub fn new(startup_router: Router) -> Port<S> {
         Port {
             service: Arc::default(),
-            before,
+            startup_router,
         }
     }
 
@@ -118,7 +118,7 @@ where
     fn call(&mut self, request: Request<R>) -> Self::Future {
         match self.service.get() {
             Some(service) => Either::Left(service.clone().call(request)),
-            None => Either::Right(self.before.call(request).boxed()),
+            None => Either::Right(self.startup_router.call(request).boxed()),
         }
     }
 }

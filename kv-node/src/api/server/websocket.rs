@@ -38,7 +38,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{SMALL_BYTES, memory::Reservation};
+use super::{SMALL_MESSAGE_BYTES, memory::Reservation};
 
 /// How much is read at a time. Every socket has a buffer of this size.
 const READ_BYTES: usize = 4 << 10;
@@ -49,16 +49,16 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An extension of the response that accepts a WebSocket: the call to carry.
 #[derive(Clone)]
-pub(crate) struct SocketCall {
+pub(crate) struct WebSocketCall {
     /// Size limit for a client's message.
     pub message_bytes_max: usize,
     /// Makes the call with this body. Only the body of the response is sent.
-    pub answer: Arc<dyn Fn(Body) -> BoxFuture<'static, Response> + Send + Sync>,
+    pub handler: Arc<dyn Fn(Body) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
 /// If the response accepts a WebSocket, has the port serve it afterwards.
-pub(super) fn take_over(response: &mut Response, client: IpAddr, memory: &Room) {
-    if let Some(call) = response.extensions_mut().remove::<SocketCall>() {
+pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: &Room) {
+    if let Some(call) = response.extensions_mut().remove::<WebSocketCall>() {
         let memory = memory.clone();
         let upgrade =
             Upgrade::new(move |stream| serve(stream, call.clone(), client, memory.clone()).boxed());
@@ -66,32 +66,35 @@ pub(super) fn take_over(response: &mut Response, client: IpAddr, memory: &Room) 
     }
 }
 
-async fn serve(stream: AnyStream, call: SocketCall, client: IpAddr, memory: Room) {
-    let received = Mutex::new(Received::default());
-    let mut stream = Counted {
+async fn serve(stream: AnyStream, call: WebSocketCall, client: IpAddr, memory: Room) {
+    let receive_memory = Mutex::new(ReceiveMemory::default());
+    let mut stream = CountingStream {
         stream,
-        received: &received,
+        receive_memory: &receive_memory,
         client,
         memory: &memory,
     };
+
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
         .write_buffer_size(0)
-        .max_write_buffer_size(2 * SMALL_BYTES)
+        .max_write_buffer_size(2 * SMALL_MESSAGE_BYTES)
         .max_frame_size(Some(call.message_bytes_max))
         .max_message_size(Some(call.message_bytes_max));
     let socket = WebSocketStream::from_raw_socket(&mut stream, Role::Server, Some(config)).await;
     let (mut sink, source) = socket.split();
+
     let (messages, body) = mpsc::channel(1);
     let body = Body::from_stream(ReceiverStream::new(body).map(Ok::<_, Infallible>));
-    let respond = async { send((call.answer)(body).await, &mut sink, client, &memory).await };
+    let respond = async { send((call.handler)(body).await, &mut sink, client, &memory).await };
     let code = tokio::select! {
         biased;
         code = respond => code,
-        code = receive(source, messages, &received) => code,
+        code = receive(source, messages, &receive_memory) => code,
         // Polled last, because receiving may create the memory reservation.
-        () = poll_fn(|context| received.lock().poll_lost(context)) => CloseCode::Again,
+        () = poll_fn(|context| receive_memory.lock().poll_lost(context)) => CloseCode::Again,
     };
+
     let reason = "".into();
     let close = async move {
         // Errors mean that the client has closed the socket first.
@@ -109,19 +112,19 @@ async fn serve(stream: AnyStream, call: SocketCall, client: IpAddr, memory: Room
 async fn receive(
     mut source: impl Stream<Item = Result<Message, Error>> + Unpin,
     messages: mpsc::Sender<Bytes>,
-    received: &Mutex<Received>,
+    receive_memory: &Mutex<ReceiveMemory>,
 ) -> CloseCode {
     loop {
         match source.next().await {
             Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
-                received.lock().incomplete = 0;
+                receive_memory.lock().incomplete_bytes = 0;
                 // A call with a single request reads no further ones.
                 let _ = messages.send(message.into_data()).await;
             }
             Some(Ok(Message::Close(_))) | None => return CloseCode::Normal,
             // The library answers pings. They can come in the middle of a message.
             Some(Ok(control)) => {
-                let incomplete = &mut received.lock().incomplete;
+                let incomplete = &mut receive_memory.lock().incomplete_bytes;
                 *incomplete = incomplete.saturating_sub(CONTROL_HEAD_BYTES + control.len());
             }
             Some(Err(Error::Capacity(_))) => return CloseCode::Size,
@@ -139,30 +142,37 @@ async fn send(
     memory: &Room,
 ) -> CloseCode {
     // Only responses with a single message have a reservation.
-    let reservation = Reservation::take_over(response.extensions_mut());
+    let reservation = Reservation::take_from(response.extensions_mut());
     let mut lines = response.into_body().into_data_stream();
-    while let Some(Ok(mut rest)) = lines.next().await {
-        rest.truncate(rest.trim_ascii_end().len());
+    while let Some(Ok(mut unsent)) = lines.next().await {
+        unsent.truncate(unsent.trim_ascii_end().len());
         if let Some(reservation) = &reservation {
-            reservation.resize(rest.len());
+            reservation.resize(unsent.len());
         }
-        let needs_place = rest.len() > SMALL_BYTES && reservation.is_none();
-        let own = match needs_place.then(|| memory.place(client, rest.len())) {
-            Some(None) => return CloseCode::Again,
-            place => place.flatten().inspect(ends_with),
-        };
-        let place = own
+
+        let mut message_allocation = None;
+        if unsent.len() > SMALL_MESSAGE_BYTES && reservation.is_none() {
+            let Some(allocation) = memory.place(client, unsent.len()) else {
+                return CloseCode::Again;
+            };
+            ends_with(&allocation);
+            message_allocation = Some(allocation);
+        }
+        let allocation = message_allocation
             .as_ref()
-            .or(reservation.as_ref().map(Reservation::place));
+            .or(reservation.as_ref().map(Reservation::allocation));
+
         // In fragments, because the library copies a frame into a buffer that never shrinks.
         let mut kind = Data::Text;
-        while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(SMALL_BYTES));
-            let frame = Frame::message(piece, OpCode::Data(kind), rest.is_empty());
+        while !unsent.is_empty() {
+            let piece = unsent.split_to(unsent.len().min(SMALL_MESSAGE_BYTES));
+            let frame = Frame::message(piece, OpCode::Data(kind), unsent.is_empty());
             if sink.send(Message::Frame(frame)).await.is_err() {
                 return CloseCode::Error;
             }
-            place.into_iter().for_each(Place::moved);
+            if let Some(allocation) = allocation {
+                allocation.moved();
+            }
             kind = Data::Continue;
         }
     }
@@ -172,47 +182,49 @@ async fn send(
 /// The memory for a client's messages. The library keeps its buffer, so the largest message so far
 /// counts.
 #[derive(Default)]
-struct Received {
+struct ReceiveMemory {
     /// Bytes that have arrived since the last complete message.
-    incomplete: usize,
+    incomplete_bytes: usize,
     /// The memory reservation and its size in bytes.
-    place: Option<(Place, usize)>,
+    allocation: Option<(Place, usize)>,
 }
 
-impl Received {
+impl ReceiveMemory {
     /// Counts bytes that have arrived. False if there is no memory for them.
     fn add(&mut self, bytes: usize, client: IpAddr, memory: &Room) -> bool {
-        self.incomplete += bytes;
-        match &mut self.place {
-            Some((place, size)) => {
-                let more = self.incomplete.saturating_sub(*size);
-                *size += more;
-                place.grow(more)
+        self.incomplete_bytes += bytes;
+        match &mut self.allocation {
+            Some((allocation, size)) => {
+                let extra_bytes = self.incomplete_bytes.saturating_sub(*size);
+                *size += extra_bytes;
+                allocation.grow(extra_bytes)
             }
-            None if self.incomplete <= SMALL_BYTES => true,
+            None if self.incomplete_bytes <= SMALL_MESSAGE_BYTES => true,
             None => {
-                let place = memory.place(client, self.incomplete);
-                self.place = place.map(|place| (place, self.incomplete));
-                self.place.is_some()
+                let allocation = memory.place(client, self.incomplete_bytes);
+                self.allocation = allocation.map(|allocation| (allocation, self.incomplete_bytes));
+                self.allocation.is_some()
             }
         }
     }
 
     fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
-        let place = self.place.as_ref();
-        place.map_or(Poll::Pending, |(place, _)| place.poll_lost(context))
+        let allocation = self.allocation.as_ref();
+        allocation.map_or(Poll::Pending, |(allocation, _)| {
+            allocation.poll_lost(context)
+        })
     }
 }
 
 /// A stream that counts what arrives, because the library does not show incomplete messages.
-struct Counted<'a> {
+struct CountingStream<'a> {
     stream: AnyStream,
-    received: &'a Mutex<Received>,
+    receive_memory: &'a Mutex<ReceiveMemory>,
     client: IpAddr,
     memory: &'a Room,
 }
 
-impl AsyncRead for Counted<'_> {
+impl AsyncRead for CountingStream<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -221,14 +233,18 @@ impl AsyncRead for Counted<'_> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let bytes = buffer.filled().len() - before;
-        if !self.received.lock().add(bytes, self.client, self.memory) {
+        if !self
+            .receive_memory
+            .lock()
+            .add(bytes, self.client, self.memory)
+        {
             return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Counted<'_> {
+impl AsyncWrite for CountingStream<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -257,12 +273,13 @@ mod tests {
     #[tokio::test]
     async fn an_incomplete_message_takes_memory_until_others_need_it() {
         let memory = Room::new(1 << 20, Duration::ZERO);
-        let call = SocketCall {
+        let call = WebSocketCall {
             message_bytes_max: 1 << 20,
-            answer: Arc::new(|_| std::future::pending().boxed()),
+            handler: Arc::new(|_| std::future::pending().boxed()),
         };
         let (mut client, server) = tokio::io::duplex(READ_BYTES);
         tokio::spawn(serve(Box::new(server), call, CLIENT, memory.clone()));
+
         // The head of a masked frame with 1 MiB, and half of that.
         client
             .write_all(b"\x82\xff\0\0\0\0\0\x10\0\0mask")

@@ -14,7 +14,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum transfer rate at which a body may take longer than the request timeout.
 const BYTES_PER_SECOND_MIN: usize = 8 << 10;
 /// Maximum time without progress for a body that takes longer than the request timeout.
-const STANDSTILL_MAX: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +22,14 @@ pub(in crate::api) enum BodyError {
     /// The body is larger than the limit.
     TooLarge,
     /// The connection ended before the body was complete.
-    BrokeOff,
+    Incomplete,
     /// The body did not arrive before the deadline.
     TimedOut,
 }
 
 /// Reads a complete body. Received bytes extend the deadline, so a slow link succeeds, but a client
 /// below the minimum rate times out.
-pub(in crate::api) async fn whole(
+pub(in crate::api) async fn read_to_end(
     mut body: Body,
     bytes_max: usize,
     deadline: Instant,
@@ -37,22 +37,26 @@ pub(in crate::api) async fn whole(
     let mut pieces = Vec::<Bytes>::new();
     let mut bytes = 0;
     loop {
-        let earned = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
-        let until = (deadline + earned).min(deadline.max(Instant::now() + STANDSTILL_MAX));
-        let piece = match tokio::time::timeout_at(until, body.frame()).await {
+        let extension = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
+        let frame_deadline =
+            (deadline + extension).min(deadline.max(Instant::now() + STALL_TIMEOUT));
+        let piece = match tokio::time::timeout_at(frame_deadline, body.frame()).await {
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
-            Ok(Some(Err(_))) => return Err(BodyError::BrokeOff),
+            Ok(Some(Err(_))) => return Err(BodyError::Incomplete),
             Ok(None) if pieces.len() == 1 => return Ok(pieces.swap_remove(0)),
             Ok(None) => return Ok(pieces.concat().into()),
             Err(_) => return Err(BodyError::TimedOut),
         };
+
         bytes += piece.len();
         if bytes > bytes_max {
             drop(pieces);
             discard(body).await;
             return Err(BodyError::TooLarge);
         }
-        pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
+        if !piece.is_empty() {
+            pieces.push(piece);
+        }
     }
 }
 
@@ -73,12 +77,12 @@ mod tests {
     use super::*;
 
     /// Reads a piece of this size each second, for a minute.
-    async fn arriving(bytes: usize) -> Result<usize, BodyError> {
+    async fn read_at_rate(bytes: usize) -> Result<usize, BodyError> {
         let pieces = stream::iter(0..60).then(move |_| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             Ok::<_, Infallible>(Bytes::from(vec![0; bytes]))
         });
-        let body = whole(
+        let body = read_to_end(
             Body::from_stream(pieces),
             1 << 20,
             Instant::now() + Duration::from_secs(5),
@@ -87,15 +91,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_link_is_enough_but_a_trickle_is_not() {
+    async fn body_below_the_minimum_rate_times_out() {
         assert_eq!(
-            arriving(BYTES_PER_SECOND_MIN).await,
+            read_at_rate(BYTES_PER_SECOND_MIN).await,
             Ok(60 * BYTES_PER_SECOND_MIN)
         );
         assert_eq!(
-            arriving(BYTES_PER_SECOND_MIN / 2).await,
+            read_at_rate(BYTES_PER_SECOND_MIN / 2).await,
             Err(BodyError::TimedOut)
         );
-        assert_eq!(arriving(1 << 16).await, Err(BodyError::TooLarge));
+        assert_eq!(read_at_rate(1 << 16).await, Err(BodyError::TooLarge));
     }
 }

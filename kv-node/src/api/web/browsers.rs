@@ -29,16 +29,16 @@ use super::problem::Problem;
 use crate::security::auth::ConnectionInfo;
 
 /// Paths that reveal nothing about the data. Probes can use any host name for them.
-const PROBES: [&str; 5] = ["/health", "/livez", "/readyz", "/version", "/metrics"];
+const PROBE_PATHS: [&str; 5] = ["/health", "/livez", "/readyz", "/version", "/metrics"];
 
 /// Whether a request reveals nothing about the data, so that anybody may make it.
 pub(crate) fn is_probe(uri: &Uri) -> bool {
-    let of_group = |path: &str| path.starts_with("/livez/") || path.starts_with("/readyz/");
-    PROBES.contains(&uri.path()) || of_group(uri.path())
+    let path = uri.path();
+    PROBE_PATHS.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
 }
 
 /// CORS headers for pages of allowed origins.
-const SHARED: [(HeaderName, &str); 3] = [
+const CORS_HEADERS: [(HeaderName, &str); 3] = [
     (
         header::ACCESS_CONTROL_ALLOW_METHODS,
         "POST, GET, OPTIONS, PUT, DELETE",
@@ -62,7 +62,7 @@ pub struct Browsers {
     /// addresses, `localhost` and the node's own names.
     hosts: Vec<String>,
     /// The host names in the node's own URLs.
-    own: Vec<String>,
+    local_hosts: Vec<String>,
 }
 
 /// Why a value of `--cors` is not an origin.
@@ -79,10 +79,10 @@ pub enum OriginError {
 /// What to do with a request.
 #[derive(Debug)]
 enum Admission {
-    Pass,
+    Allow,
     /// Accept it, and let pages of this origin read the response.
-    Share(HeaderValue),
-    Refuse(Problem),
+    AllowCors(HeaderValue),
+    Reject(Problem),
 }
 
 impl Browsers {
@@ -95,22 +95,24 @@ impl Browsers {
         hosts: &[String],
         urls: impl IntoIterator<Item = &'a String>,
     ) -> Result<Browsers, OriginError> {
-        let given = |list: &[String]| -> Vec<String> {
+        let normalize = |list: &[String]| -> Vec<String> {
             let list = list.iter().map(|item| item.trim().to_ascii_lowercase());
             list.filter(|item| !item.is_empty()).collect()
         };
-        let cors = given(cors)
+
+        let cors = normalize(cors)
             .iter()
             .map(|text| parse_origin(text))
             .collect::<Result<_, _>>()?;
-        let own = urls.into_iter().filter_map(|url| {
+        let local_hosts = urls.into_iter().filter_map(|url| {
             let url = url.parse::<Uri>().ok()?;
             Some(url.host()?.to_ascii_lowercase())
         });
+
         Ok(Browsers {
             cors,
-            hosts: given(hosts),
-            own: own.collect(),
+            hosts: normalize(hosts),
+            local_hosts: local_hosts.collect(),
         })
     }
 
@@ -119,7 +121,7 @@ impl Browsers {
     #[must_use]
     pub(crate) fn for_peers(&self) -> Browsers {
         Browsers {
-            own: self.own.clone(),
+            local_hosts: self.local_hosts.clone(),
             ..Browsers::default()
         }
     }
@@ -132,43 +134,47 @@ impl Browsers {
         }
     }
 
-    fn judge<B>(&self, request: &Request<B>) -> Admission {
+    fn check_request<B>(&self, request: &Request<B>) -> Admission {
         let uri = request.uri();
         let headers = request.headers();
         let origin = headers.get(header::ORIGIN);
-        let shared = origin.and_then(|origin| self.shared_with(origin));
-        let is_welcome = shared.is_some() && self.hosts.is_empty();
-        if !is_welcome && !self.knows_host(request) {
-            let host = host(uri, headers).unwrap_or_default();
-            let instead = if self.hosts.is_empty() {
+        let allowed_origin = origin.and_then(|origin| self.allow_origin_header(origin));
+        let skips_host_check = allowed_origin.is_some() && self.hosts.is_empty();
+
+        if !skips_host_check && !self.is_host_allowed(request) {
+            let host = request_host(uri, headers).unwrap_or_default();
+            let alternative = if self.hosts.is_empty() {
                 "an IP address, "
             } else {
                 ""
             };
-            return Admission::Refuse(Problem::new(
+            return Admission::Reject(Problem::new(
                 StatusCode::MISDIRECTED_REQUEST,
                 "unknown_host",
                 format!(
-                    "{host:?} is not an accepted host name of this node: use {instead}https, or start the node with \
+                    "{host:?} is not an accepted host name of this node: use {alternative}https, or start the node with \
                      --host-whitelist {host}"
                 ),
             ));
         }
-        if let Some(shared) = shared {
-            return Admission::Share(shared);
+
+        if let Some(allowed_origin) = allowed_origin {
+            return Admission::AllowCors(allowed_origin);
         }
+
         // Links to the node are harmless: the page with the link does not see the response.
         let is_link = request.method() == Method::GET
             && headers
                 .get("sec-fetch-mode")
                 .is_some_and(|mode| mode == "navigate");
         if is_link || !origin::is_another(uri, headers) {
-            return Admission::Pass;
+            return Admission::Allow;
         }
+
         let origin = origin
             .and_then(|origin| origin.to_str().ok())
             .unwrap_or("ORIGIN");
-        Admission::Refuse(Problem::new(
+        Admission::Reject(Problem::new(
             StatusCode::FORBIDDEN,
             "another_origin",
             format!(
@@ -179,45 +185,51 @@ impl Browsers {
     }
 
     /// The value of `Access-Control-Allow-Origin` if the origin is allowed.
-    fn shared_with(&self, origin: &HeaderValue) -> Option<HeaderValue> {
+    fn allow_origin_header(&self, origin: &HeaderValue) -> Option<HeaderValue> {
         if self.cors.iter().any(|allowed| allowed == "*") {
             return Some(HeaderValue::from_static("*"));
         }
-        let is_allowed =
-            |allowed: &String| origin.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
-        self.cors.iter().any(is_allowed).then(|| origin.clone())
+        let is_allowed = self
+            .cors
+            .iter()
+            .any(|allowed| origin.as_bytes().eq_ignore_ascii_case(allowed.as_bytes()));
+        is_allowed.then(|| origin.clone())
     }
 
     /// Whether the host name in the request is accepted.
-    fn knows_host<B>(&self, request: &Request<B>) -> bool {
+    fn is_host_allowed<B>(&self, request: &Request<B>) -> bool {
         let uri = request.uri();
         let headers = request.headers();
+
         // With TLS, the browser has checked the name in the certificate. Browsers use HTTP/2 only
         // with TLS.
         if request.version() >= Version::HTTP_2 || is_probe(uri) {
             return true;
         }
+
         let connection = request.extensions().get::<ConnectionInfo>();
-        let by_tls = connection.is_some_and(|one| one.by_tls);
-        let is_everybodys = self.hosts.is_empty() && !is_browser(headers);
-        if by_tls || is_everybodys {
+        let is_tls = connection.is_some_and(|connection| connection.is_tls);
+        let is_unrestricted = self.hosts.is_empty() && !is_browser(headers);
+        if is_tls || is_unrestricted {
             return true;
         }
-        let Some(host) = host(uri, headers) else {
+
+        let Some(host) = request_host(uri, headers) else {
             return self.hosts.is_empty();
         };
+
         if self.hosts.is_empty() {
             let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-            return is_address || host == "localhost" || self.own.contains(&host);
+            return is_address || host == "localhost" || self.local_hosts.contains(&host);
         }
         self.hosts
             .iter()
-            .any(|known| known == "*" || *known == host)
+            .any(|allowed| allowed == "*" || *allowed == host)
     }
 }
 
 /// The host name in a request, without the port.
-fn host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
+fn request_host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     if let Some(host) = uri.host() {
         return Some(host.to_ascii_lowercase());
     }
@@ -240,12 +252,14 @@ fn parse_origin(text: &str) -> Result<String, OriginError> {
     if text == "*" {
         return Ok(text.to_owned());
     }
+
     let address: Address = text.parse()?;
     let Some(tls) = address.tls else {
         return Err(OriginError::NoScheme(text.to_owned()));
     };
-    let (scheme, usual_port) = if tls { ("https", 443) } else { ("http", 80) };
-    let port = address.port.filter(|port| *port != usual_port);
+
+    let (scheme, default_port) = if tls { ("https", 443) } else { ("http", 80) };
+    let port = address.port.filter(|port| *port != default_port);
     Ok(format!("{scheme}://{}", Address { port, ..address }))
 }
 
@@ -270,42 +284,42 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        match self.rules.judge(&request) {
-            Admission::Pass => Either::Left(self.service.call(request)),
-            Admission::Refuse(problem) => Either::Right(ready(Ok(problem.into_response())).boxed()),
-            Admission::Share(origin) => {
+        match self.rules.check_request(&request) {
+            Admission::Allow => Either::Left(self.service.call(request)),
+            Admission::Reject(problem) => Either::Right(ready(Ok(problem.into_response())).boxed()),
+            Admission::AllowCors(origin) => {
                 // A preflight request: the browser asks whether the page is allowed.
-                let answer = if request.method() == Method::OPTIONS {
+                let response = if request.method() == Method::OPTIONS {
                     Either::Left(ready(Ok(StatusCode::OK.into_response())))
                 } else {
                     Either::Right(self.service.call(request))
                 };
-                let share = |answer: Result<Response, Infallible>| {
-                    answer.map(|answer| share(answer, origin))
-                };
-                Either::Right(answer.map(share).boxed())
+                let with_cors = response.map(|result: Result<Response, Infallible>| {
+                    result.map(|response| add_cors_headers(response, origin))
+                });
+                Either::Right(with_cors.boxed())
             }
         }
     }
 }
 
-fn share(mut answer: Response, origin: HeaderValue) -> Response {
-    let headers = answer.headers_mut();
+fn add_cors_headers(mut response: Response, origin: HeaderValue) -> Response {
+    let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
-    for (name, value) in SHARED {
+    for (name, value) in CORS_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SPEAKS: (&str, &str) = ("accept-language", "en");
+    const BROWSER_HEADER: (&str, &str) = ("accept-language", "en");
 
-    fn browsers(cors: &str, hosts: &str) -> Browsers {
+    fn new_rules(cors: &str, hosts: &str) -> Browsers {
         let list = |text: &str| -> Vec<String> { text.split(',').map(str::to_owned).collect() };
         Browsers::new(
             &list(cors),
@@ -315,34 +329,39 @@ mod tests {
         .unwrap()
     }
 
-    fn judged(rules: &Browsers, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
+    fn decision(rules: &Browsers, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        match rules.judge(&request.body(()).unwrap()) {
-            Admission::Pass => "pass".into(),
-            Admission::Share(origin) => format!("share {}", origin.to_str().unwrap()),
-            Admission::Refuse(problem) => problem.into_response().status().as_u16().to_string(),
+        match rules.check_request(&request.body(()).unwrap()) {
+            Admission::Allow => "pass".into(),
+            Admission::AllowCors(origin) => format!("share {}", origin.to_str().unwrap()),
+            Admission::Reject(problem) => problem.into_response().status().as_u16().to_string(),
         }
     }
 
     #[test]
     fn pages_of_other_origins_are_rejected() {
-        let rules = browsers("", "");
-        let here = ("host", "localhost:2379");
+        let rules = new_rules("", "");
+        let localhost = ("host", "localhost:2379");
         let evil = ("origin", "http://evil.example");
+
         for (method, headers, expected) in [
-            ("POST", &[here][..], "pass"),
-            ("POST", &[here, evil], "403"),
-            ("GET", &[here, evil], "403"),
-            ("POST", &[here, ("origin", "null")], "403"),
-            ("POST", &[here, ("origin", "http://localhost:2379")], "pass"),
-            ("GET", &[here, ("sec-fetch-site", "cross-site")], "403"),
+            ("POST", &[localhost][..], "pass"),
+            ("POST", &[localhost, evil], "403"),
+            ("GET", &[localhost, evil], "403"),
+            ("POST", &[localhost, ("origin", "null")], "403"),
+            (
+                "POST",
+                &[localhost, ("origin", "http://localhost:2379")],
+                "pass",
+            ),
+            ("GET", &[localhost, ("sec-fetch-site", "cross-site")], "403"),
             (
                 "GET",
                 &[
-                    here,
+                    localhost,
                     ("sec-fetch-site", "cross-site"),
                     ("sec-fetch-mode", "navigate"),
                 ],
@@ -351,7 +370,7 @@ mod tests {
             (
                 "POST",
                 &[
-                    here,
+                    localhost,
                     ("sec-fetch-site", "cross-site"),
                     ("sec-fetch-mode", "navigate"),
                 ],
@@ -359,7 +378,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                judged(&rules, method, "/v3/kv/range", headers),
+                decision(&rules, method, "/v3/kv/range", headers),
                 expected,
                 "{headers:?}"
             );
@@ -368,19 +387,27 @@ mod tests {
 
     #[test]
     fn dns_rebinding_is_rejected() {
-        let rules = browsers("", "");
-        let get = |path, headers: &[(&str, &str)]| judged(&rules, "GET", path, headers);
-        let rebound = [("host", "evil.example:2379"), SPEAKS];
+        let rules = new_rules("", "");
+        let get = |path, headers: &[(&str, &str)]| decision(&rules, "GET", path, headers);
+
+        let rebound = [("host", "evil.example:2379"), BROWSER_HEADER];
         assert_eq!(get("/v1/kv/a", &rebound), "421");
         assert_eq!(get("/metrics", &rebound), "pass");
+
         let post = [
             ("host", "evil.example:2379"),
             ("origin", "http://evil.example:2379"),
         ];
-        assert_eq!(judged(&rules, "POST", "/v3/kv/deleterange", &post), "421");
+        assert_eq!(decision(&rules, "POST", "/v3/kv/deleterange", &post), "421");
+
         for host in ["127.0.0.1:2379", "[::1]:2379", "localhost", "N1.lan:2379"] {
-            assert_eq!(get("/v1/kv/a", &[("host", host), SPEAKS]), "pass", "{host}");
+            assert_eq!(
+                get("/v1/kv/a", &[("host", host), BROWSER_HEADER]),
+                "pass",
+                "{host}"
+            );
         }
+
         // Other clients can use any host name.
         let node_js = [
             ("host", "db.internal"),
@@ -394,52 +421,61 @@ mod tests {
 
     #[test]
     fn the_whitelist_applies_to_all_clients() {
-        let rules = browsers("", "db.internal, 127.0.0.1");
-        let get = |path, host| judged(&rules, "GET", path, &[("host", host)]);
+        let rules = new_rules("", "db.internal, 127.0.0.1");
+        let get = |path, host| decision(&rules, "GET", path, &[("host", host)]);
         assert_eq!(get("/v1/kv/a", "DB.internal:2379"), "pass");
         assert_eq!(get("/v1/kv/a", "127.0.0.1:2379"), "pass");
         assert_eq!(get("/v1/kv/a", "localhost:2379"), "421");
         assert_eq!(get("/readyz", "10.0.0.7:2379"), "pass");
-        let all = browsers("", "*");
+
+        let all = new_rules("", "*");
         assert_eq!(
-            judged(&all, "GET", "/v1/kv/a", &[("host", "evil.example"), SPEAKS]),
+            decision(
+                &all,
+                "GET",
+                "/v1/kv/a",
+                &[("host", "evil.example"), BROWSER_HEADER]
+            ),
             "pass"
         );
+
         // Members use the names that they advertise.
         let peers = rules.for_peers();
         assert_eq!(
-            judged(&peers, "POST", "/quorate/hello", &[("host", "n2:2380")]),
+            decision(&peers, "POST", "/quorate/hello", &[("host", "n2:2380")]),
             "pass"
         );
     }
 
     #[test]
     fn pages_of_allowed_origins_are_accepted() {
-        let rules = browsers("https://app.example:443,http://b:8080/", "");
-        let ask = |rules: &Browsers, origin: &str| {
-            judged(
+        let rules = new_rules("https://app.example:443,http://b:8080/", "");
+        let put_from = |rules: &Browsers, origin: &str| {
+            decision(
                 rules,
                 "PUT",
                 "/v1/kv/a",
                 &[("host", "db.lan"), ("origin", origin)],
             )
         };
+
         assert_eq!(
-            ask(&rules, "https://app.example"),
+            put_from(&rules, "https://app.example"),
             "share https://app.example"
         );
-        assert_eq!(ask(&rules, "http://b:8080"), "share http://b:8080");
-        assert_eq!(ask(&rules, "http://app.example"), "421");
+        assert_eq!(put_from(&rules, "http://b:8080"), "share http://b:8080");
+        assert_eq!(put_from(&rules, "http://app.example"), "421");
         assert_eq!(
-            ask(
-                &browsers("https://app.example", "n1"),
+            put_from(
+                &new_rules("https://app.example", "n1"),
                 "https://app.example"
             ),
             "421"
         );
-        assert_eq!(ask(&browsers("*", ""), "null"), "share *");
-        for wrong in ["app.example", "ftp://a", "https://a/b"] {
-            let error = Browsers::new(&[wrong.to_owned()], &[], [])
+        assert_eq!(put_from(&new_rules("*", ""), "null"), "share *");
+
+        for invalid in ["app.example", "ftp://a", "https://a/b"] {
+            let error = Browsers::new(&[invalid.to_owned()], &[], [])
                 .unwrap_err()
                 .to_string();
             assert!(error.starts_with("--cors"), "{error}");

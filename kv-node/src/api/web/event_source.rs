@@ -10,10 +10,10 @@ const MEDIA_TYPE: &str = "text/event-stream";
 
 /// Disables nginx's response buffering, which would delay the messages of a stream. Set on every
 /// stream.
-pub(in crate::api) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
+pub(in crate::api) const NO_BUFFERING_HEADERS: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// Whether a request accepts nothing but server-sent events, like that of an `EventSource`.
-pub(in crate::api) fn is_asking(request: &Request) -> bool {
+pub(in crate::api) fn is_requested(request: &Request) -> bool {
     let accepted = request.headers().get(header::ACCEPT);
     request.method() == Method::GET && accepted.is_some_and(|accepted| accepted == MEDIA_TYPE)
 }
@@ -21,18 +21,20 @@ pub(in crate::api) fn is_asking(request: &Request) -> bool {
 /// Turns a transient error into a stream without events. The error's line of JSON becomes a
 /// comment.
 pub(in crate::api) fn prompt_reconnect(response: Response) -> Response {
-    let will_pass = [
+    let transient_statuses = [
         StatusCode::TOO_MANY_REQUESTS,
         StatusCode::SERVICE_UNAVAILABLE,
         StatusCode::GATEWAY_TIMEOUT,
     ];
-    if !will_pass.contains(&response.status()) {
+    if !transient_statuses.contains(&response.status()) {
         return response;
     }
+
     let text = |text| stream::iter([Ok(Bytes::from_static(text))]);
     let comment = text(b"retry: 1000\n: ")
         .chain(response.into_body().into_data_stream())
         .chain(text(b"\n\n"));
+
     let mut response = Response::new(Body::from_stream(comment));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));

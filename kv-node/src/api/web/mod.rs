@@ -6,10 +6,10 @@
 //! | `problem` | error responses as JSON |
 //! | `browsers` | which web pages may send requests |
 //! | `event_source` | keeps clients of server-sent events reconnecting |
-//! | `limiting` | rejects writes with a condition that their route would ignore |
+//! | `write_guard` | rejects writes with a condition that their route would ignore |
 
 pub(super) mod body;
 pub(super) mod browsers;
 pub(super) mod event_source;
-pub(super) mod limiting;
 pub(super) mod problem;
+pub(super) mod write_guard;

@@ -83,7 +83,9 @@ impl Problem {
 
 /// The header that must accompany the status 401. Unlike `Basic`, this scheme makes no browser ask
 /// for a password.
-pub(in crate::api) fn challenge(status: StatusCode) -> Option<[(HeaderName, &'static str); 1]> {
+pub(in crate::api) fn auth_challenge(
+    status: StatusCode,
+) -> Option<[(HeaderName, &'static str); 1]> {
     (status == StatusCode::UNAUTHORIZED)
         .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"quorate\"")])
 }
@@ -102,7 +104,7 @@ impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Problem {
         match error {
             BodyError::TooLarge => ApiError::RequestTooLarge.into(),
-            BodyError::BrokeOff => {
+            BodyError::Incomplete => {
                 Problem::bad_request("bad_body", "the request body is incomplete")
             }
             BodyError::TimedOut => Problem::new(
@@ -127,11 +129,12 @@ impl From<ApiError> for Problem {
             executed,
             ..Problem::new(http, name, message)
         };
-        let passes_soon = matches!(
+
+        let is_transient = matches!(
             http,
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
         );
-        if passes_soon {
+        if is_transient {
             problem.header(header::RETRY_AFTER, HeaderValue::from_static("1"))
         } else {
             problem
@@ -149,9 +152,10 @@ impl IntoResponse for Problem {
         if let Value::Object(body) = &mut body {
             body.extend(self.fields);
         }
+
         (
             self.status,
-            challenge(self.status),
+            auth_challenge(self.status),
             HeaderMap::from_iter(self.headers),
             Json(body),
         )
@@ -166,7 +170,7 @@ mod tests {
     use super::*;
     use crate::{consensus::read_index::ReadBarrierError, format::types::ProposeError};
 
-    async fn shown(problem: impl Into<Problem>) -> (StatusCode, HeaderMap, Value) {
+    async fn render(problem: impl Into<Problem>) -> (StatusCode, HeaderMap, Value) {
         let (parts, body) = problem.into().into_response().into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (
@@ -177,8 +181,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whether_a_request_can_be_retried() {
-        let (status, headers, body) = shown(ApiError::from(ProposeError::NoLeader)).await;
+    async fn outcome_says_whether_a_request_can_be_retried() {
+        let (status, headers, body) = render(ApiError::from(ProposeError::NoLeader)).await;
         assert_eq!(
             (status.as_u16(), &headers["retry-after"]),
             (503, &HeaderValue::from_static("1"))
@@ -186,14 +190,14 @@ mod tests {
         let expected = json!({"error": "no_leader", "message": "etcdserver: no leader", "outcome": "not executed"});
         assert_eq!(body, expected);
 
-        let (status, headers, body) = shown(ApiError::from(ProposeError::TimedOut)).await;
+        let (status, headers, body) = render(ApiError::from(ProposeError::TimedOut)).await;
         assert_eq!((status.as_u16(), headers.get("retry-after")), (504, None));
         assert_eq!(
             (&body["error"], &body["outcome"]),
             (&json!("timed_out"), &json!("unknown"))
         );
 
-        let (status, _, body) = shown(ApiError::from(ReadBarrierError::TimedOut)).await;
+        let (status, _, body) = render(ApiError::from(ReadBarrierError::TimedOut)).await;
         assert_eq!(
             (status.as_u16(), &body["outcome"]),
             (504, &json!("not executed"))
@@ -203,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn allowed_methods_are_listed() {
         let (status, headers, _) =
-            shown(Problem::method_not_allowed(&Method::POST, "GET, HEAD")).await;
+            render(Problem::method_not_allowed(&Method::POST, "GET, HEAD")).await;
         assert_eq!(
             (status.as_u16(), &headers["allow"]),
             (405, &HeaderValue::from_static("GET, HEAD"))

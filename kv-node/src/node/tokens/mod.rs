@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{Node, ReadBarrierError};
-use crate::security::auth::{Lifetime, TokenStatus};
+use crate::security::auth::{LifetimeChange, TokenStatus};
 
 /// How long a call waits for members whose response it can do without.
 const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
@@ -67,10 +67,12 @@ impl TokenSharing {
 impl Node {
     /// Checks a token against this node's own state. If it is valid, this counts as a use.
     pub(crate) fn use_token(&self, token: &[u8]) -> TokenStatus {
-        let status = self
-            .authenticator()
-            .use_token(self.store(), token, self.token_salt());
-        if let TokenStatus::Valid(_, Lifetime::Extended | Lifetime::ExtendedLate) = status {
+        let status =
+            self.authenticator()
+                .verify_and_extend_token(self.store(), token, self.token_salt());
+        if let TokenStatus::Valid(_, LifetimeChange::Extended | LifetimeChange::ExtendedLate) =
+            status
+        {
             self.inner.tokens.begin_round();
             self.inner.tokens.unsaved.notify_one();
         }

@@ -21,16 +21,19 @@ pub(crate) fn is_diagnosis_token(token: &[u8]) -> bool {
     token.starts_with(PREFIX.as_bytes())
 }
 
-pub(super) fn issue(bearer: &Bearer, secret: &Secret, until: Duration) -> String {
-    format!("{PREFIX}{}", simple::issue(bearer, &key(secret), until))
+pub(super) fn issue(bearer: &Bearer, secret: &Secret, expiry: Duration) -> String {
+    format!(
+        "{PREFIX}{}",
+        simple::issue(bearer, &derive_key(secret), expiry)
+    )
 }
 
 pub(super) fn verify(token: &[u8], secret: &Secret, now: Duration) -> Option<Bearer> {
-    let token = simple::read(token.strip_prefix(PREFIX.as_bytes())?, &key(secret))?;
-    (now < token.until).then_some(token.bearer)
+    let token = simple::decode(token.strip_prefix(PREFIX.as_bytes())?, &derive_key(secret))?;
+    (now < token.expiry).then_some(token.bearer)
 }
 
-fn key(secret: &Secret) -> Secret {
+fn derive_key(secret: &Secret) -> Secret {
     Secret(blake3::derive_key("quorate diagnosis token 1", &secret.0))
 }
 
@@ -39,19 +42,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_expires_and_is_no_ordinary_token() {
+    fn diagnosis_token_expires_and_is_not_a_simple_token() {
         let secret = Secret([7; 32]);
-        let until = Duration::from_secs(100);
+        let expiry = Duration::from_secs(100);
         let bearer = Bearer {
             name: "ann".to_owned(),
             revision: 3,
         };
-        let token = issue(&bearer, &secret, until).into_bytes();
+        let token = issue(&bearer, &secret, expiry).into_bytes();
 
-        assert_eq!(verify(&token, &secret, until / 2), Some(bearer));
-        assert_eq!(verify(&token, &secret, until), None);
-        assert_eq!(verify(&token, &Secret([8; 32]), until / 2), None);
-        assert_eq!(simple::read(&token, &secret), None);
-        assert_eq!(simple::read(&token[PREFIX.len()..], &secret), None);
+        assert_eq!(verify(&token, &secret, expiry / 2), Some(bearer));
+        assert_eq!(verify(&token, &secret, expiry), None);
+        assert_eq!(verify(&token, &Secret([8; 32]), expiry / 2), None);
+        assert_eq!(simple::decode(&token, &secret), None);
+        assert_eq!(simple::decode(&token[PREFIX.len()..], &secret), None);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) const EXTENSIONS_BYTES_MAX: usize = EXTENDED_TOKENS_MAX * ENTRY_BYTES
 
 /// What the use of a valid token has done to its lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lifetime {
+pub(crate) enum LifetimeChange {
     Unchanged,
     Extended,
     /// Less than half of it was left, so the client's next call may depend on this extension.
@@ -32,19 +32,19 @@ pub(crate) enum Lifetime {
 }
 
 /// The extended tokens that this node knows of.
-pub(crate) struct Extensions {
+pub(crate) struct TokenExtensions {
     ttl_ms: u64,
     clock: UnixClock,
     epoch: OnceLock<u64>,
-    table: RwLock<Table>,
+    table: RwLock<ExpiryTable>,
 }
 
 #[derive(Default)]
-struct Table {
+struct ExpiryTable {
     entries: BTreeMap<TokenId, Entry>,
     /// Counts the changes.
     version: u64,
-    pruned_ms: u64,
+    last_pruned_ms: u64,
 }
 
 struct Entry {
@@ -53,9 +53,9 @@ struct Entry {
     version: u64,
 }
 
-impl Extensions {
-    pub(super) fn new(ttl: Duration, clock: UnixClock) -> Extensions {
-        Extensions {
+impl TokenExtensions {
+    pub(super) fn new(ttl: Duration, clock: UnixClock) -> TokenExtensions {
+        TokenExtensions {
             ttl_ms: milliseconds(ttl),
             epoch: OnceLock::new(),
             clock,
@@ -69,27 +69,25 @@ impl Extensions {
     }
 
     /// Keeps a token valid for another TTL. `None` if it has expired, as far as this node knows.
-    pub(super) fn record_use(&self, token: &Token) -> Option<Lifetime> {
+    pub(super) fn record_use(&self, token: &Token) -> Option<LifetimeChange> {
         let now_ms = now_ms(&self.clock);
         let extended_ms = self.table.read().expiry_ms(&token.id);
-        let expiry_ms = milliseconds(token.until).max(extended_ms.unwrap_or(0));
-        match self.left_ms(expiry_ms, now_ms) {
+        let expiry_ms = milliseconds(token.expiry).max(extended_ms.unwrap_or(0));
+        match self.remaining_ms(expiry_ms, now_ms) {
             0 => return None,
-            left_ms if left_ms > self.ttl_ms => return Some(Lifetime::Unchanged),
+            remaining_ms if remaining_ms > self.ttl_ms => return Some(LifetimeChange::Unchanged),
             _ => {}
         }
 
         let mut table = self.table.write();
         self.prune(&mut table, now_ms);
-        Some(
-            if !table.extend(token.id, now_ms.saturating_add(self.ttl_ms)) {
-                Lifetime::Unchanged
-            } else if expiry_ms.saturating_sub(now_ms) < self.ttl_ms / 2 {
-                Lifetime::ExtendedLate
-            } else {
-                Lifetime::Extended
-            },
-        )
+        if !table.extend(token.id, now_ms.saturating_add(self.ttl_ms)) {
+            Some(LifetimeChange::Unchanged)
+        } else if expiry_ms.saturating_sub(now_ms) < self.ttl_ms / 2 {
+            Some(LifetimeChange::ExtendedLate)
+        } else {
+            Some(LifetimeChange::Extended)
+        }
     }
 
     /// The current version, and the encoded entries that have changed after `version`.
@@ -124,22 +122,22 @@ impl Extensions {
             && let Some((expiry, rest)) = rest.split_first_chunk()
         {
             let expiry_ms = u64::from_be_bytes(*expiry).min(latest_ms);
-            is_changed |= self.left_ms(expiry_ms, now_ms) > 0 && table.extend(*id, expiry_ms);
+            is_changed |= self.remaining_ms(expiry_ms, now_ms) > 0 && table.extend(*id, expiry_ms);
             encoded = rest;
         }
         is_changed
     }
 
     /// Removes expired entries, at most once per step.
-    fn prune(&self, table: &mut Table, now_ms: u64) {
-        if now_ms.abs_diff(table.pruned_ms) < self.step_ms() {
+    fn prune(&self, table: &mut ExpiryTable, now_ms: u64) {
+        if now_ms.abs_diff(table.last_pruned_ms) < self.step_ms() {
             return;
         }
 
-        table.pruned_ms = now_ms;
+        table.last_pruned_ms = now_ms;
         table
             .entries
-            .retain(|_, entry| self.left_ms(entry.expiry_ms, now_ms) > 0);
+            .retain(|_, entry| self.remaining_ms(entry.expiry_ms, now_ms) > 0);
         if table.is_full() {
             tracing::warn!(
                 limit = EXTENDED_TOKENS_MAX,
@@ -149,7 +147,7 @@ impl Extensions {
     }
 
     /// For how much longer a token with this expiry is accepted.
-    fn left_ms(&self, expiry_ms: u64, now_ms: u64) -> u64 {
+    fn remaining_ms(&self, expiry_ms: u64, now_ms: u64) -> u64 {
         expiry_ms
             .saturating_add(self.step_ms())
             .saturating_sub(now_ms)
@@ -160,7 +158,7 @@ impl Extensions {
     }
 }
 
-impl Table {
+impl ExpiryTable {
     fn expiry_ms(&self, id: &TokenId) -> Option<u64> {
         self.entries.get(id).map(|entry| entry.expiry_ms)
     }
@@ -172,7 +170,7 @@ impl Table {
     /// Returns `false` if the token is already valid for that long, or there is no room for it.
     fn extend(&mut self, id: TokenId, expiry_ms: u64) -> bool {
         match self.expiry_ms(&id) {
-            Some(known_ms) if known_ms >= expiry_ms => return false,
+            Some(current_ms) if current_ms >= expiry_ms => return false,
             None if self.is_full() => return false,
             _ => {}
         }
@@ -202,11 +200,15 @@ mod tests {
     }
 
     /// Uses a token that was issued at time 0.
-    fn use_at(extensions: &mut Extensions, number: usize, now_s: u64) -> Option<Lifetime> {
+    fn use_token_at(
+        extensions: &mut TokenExtensions,
+        number: usize,
+        now_s: u64,
+    ) -> Option<LifetimeChange> {
         extensions.clock = clock(now_s);
         extensions.record_use(&Token {
             id: (number as u128).to_be_bytes(),
-            until: TTL,
+            expiry: TTL,
             bearer: Bearer {
                 name: String::new(),
                 revision: 1,
@@ -216,51 +218,51 @@ mod tests {
 
     #[test]
     fn tokens_expire_unless_they_are_used() {
-        let mut extensions = Extensions::new(TTL, clock(0));
+        let mut extensions = TokenExtensions::new(TTL, clock(0));
         for (now_s, expected) in [
-            (9, Some(Lifetime::Unchanged)),
-            (169, Some(Lifetime::ExtendedLate)),
-            (179, Some(Lifetime::Extended)),
-            (188, Some(Lifetime::Unchanged)),
+            (9, Some(LifetimeChange::Unchanged)),
+            (169, Some(LifetimeChange::ExtendedLate)),
+            (179, Some(LifetimeChange::Extended)),
+            (188, Some(LifetimeChange::Unchanged)),
             (349, None),
         ] {
-            assert_eq!(use_at(&mut extensions, 1, now_s), expected, "{now_s}");
+            assert_eq!(use_token_at(&mut extensions, 1, now_s), expected, "{now_s}");
         }
-        assert_eq!(use_at(&mut extensions, 2, 170), None);
+        assert_eq!(use_token_at(&mut extensions, 2, 170), None);
     }
 
     #[test]
-    fn passing_an_entry_on_does_not_extend_it() {
-        let mut first = Extensions::new(TTL, clock(0));
-        let mut second = Extensions::new(TTL, clock(200));
-        use_at(&mut first, 1, 100);
+    fn merging_an_entry_does_not_extend_it() {
+        let mut first = TokenExtensions::new(TTL, clock(0));
+        let mut second = TokenExtensions::new(TTL, clock(200));
+        use_token_at(&mut first, 1, 100);
 
         let (version, changes) = first.changes_since(0);
         assert!(second.merge(&changes));
         assert!(!first.merge(&second.changes_since(0).1));
         assert_eq!(first.changes_since(version), (version, Vec::new()));
 
-        assert_eq!(use_at(&mut second, 1, 270), None);
-        assert!(use_at(&mut second, 1, 269).is_some());
+        assert_eq!(use_token_at(&mut second, 1, 270), None);
+        assert!(use_token_at(&mut second, 1, 269).is_some());
     }
 
     #[test]
     fn an_expiry_in_the_distant_future_is_limited() {
-        let mut extensions = Extensions::new(TTL, clock(100));
+        let mut extensions = TokenExtensions::new(TTL, clock(100));
         assert!(extensions.merge(&[&[0; 16][..], &[0xff; 11]].concat()));
-        assert_eq!(use_at(&mut extensions, 0, 280), None);
+        assert_eq!(use_token_at(&mut extensions, 0, 280), None);
     }
 
     #[test]
     fn a_full_table_keeps_its_tokens_until_they_expire() {
-        let mut extensions = Extensions::new(TTL, clock(0));
+        let mut extensions = TokenExtensions::new(TTL, clock(0));
         for number in 0..=EXTENDED_TOKENS_MAX {
-            assert!(use_at(&mut extensions, number, 20).is_some());
+            assert!(use_token_at(&mut extensions, number, 20).is_some());
         }
         assert_eq!(extensions.changes_since(0).1.len(), EXTENSIONS_BYTES_MAX);
 
-        assert!(use_at(&mut extensions, 0, 100).is_some());
-        assert!(use_at(&mut extensions, 0, 200).is_some());
+        assert!(use_token_at(&mut extensions, 0, 100).is_some());
+        assert!(use_token_at(&mut extensions, 0, 200).is_some());
         assert_eq!(extensions.changes_since(0).1.len(), ENTRY_BYTES);
     }
 }

@@ -54,8 +54,8 @@ pub enum JwtError {
 #[derive(Clone)]
 pub(crate) struct Jwt {
     algorithm: Algorithm,
-    sign: Option<EncodingKey>,
-    verify: DecodingKey,
+    signing_key: Option<EncodingKey>,
+    verifying_key: DecodingKey,
     validation: Validation,
     ttl: Duration,
 }
@@ -89,62 +89,67 @@ impl Jwt {
             "EDDSA" => Algorithm::EdDSA,
             other => other.parse().map_err(|_| JwtError::Method)?,
         };
-        let missing = |option| JwtError::NoKey {
+
+        let missing_key = |option| JwtError::NoKey {
             method: algorithm,
             option,
         };
-        let bad = |option, path, error| JwtError::Key {
+        let key_error = |option, path, error| JwtError::Key {
             option,
             path: pem::shown(path).to_owned(),
             error,
         };
-        let (sign, verify) =
+
+        let (signing_key, verifying_key) =
             if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = algorithm {
-                let secret =
-                    keys::secret(priv_key.ok_or(missing("priv-key"))?).map_err(JwtError::Secret)?;
+                let secret = keys::read_secret(priv_key.ok_or(missing_key("priv-key"))?)
+                    .map_err(JwtError::Secret)?;
                 (
                     Some(EncodingKey::from_secret(&secret)),
                     DecodingKey::from_secret(&secret),
                 )
             } else {
-                let private = |path| {
-                    keys::private(algorithm, path).map_err(|error| bad("priv-key", path, error))
-                };
-                let sign = priv_key.map(private).transpose()?;
-                let verify = match pub_key {
-                    Some(path) => keys::public(algorithm, path)
-                        .map_err(|error| bad("pub-key", path, error))?,
-                    None => sign
+                let signing_key = priv_key
+                    .map(|path| {
+                        keys::read_private_key(algorithm, path)
+                            .map_err(|error| key_error("priv-key", path, error))
+                    })
+                    .transpose()?;
+                let verifying_key = match pub_key {
+                    Some(path) => keys::read_public_key(algorithm, path)
+                        .map_err(|error| key_error("pub-key", path, error))?,
+                    None => signing_key
                         .as_ref()
-                        .and_then(|key| public(algorithm, key).ok())
-                        .ok_or(missing("pub-key"))?,
+                        .and_then(|key| derive_public_key(algorithm, key).ok())
+                        .ok_or(missing_key("pub-key"))?,
                 };
-                (sign, verify)
+                (signing_key, verifying_key)
             };
+
         let mut validation = Validation::new(algorithm);
-        // `verify` checks the expiry itself, because it uses the node's clock.
+        // `verifying_key` checks the expiry itself, because it uses the node's clock.
         validation.validate_exp = false;
         validation.required_spec_claims.clear();
         let jwt = Jwt {
             algorithm,
-            sign,
-            verify,
+            signing_key,
+            verifying_key,
             validation,
             ttl,
         };
-        jwt.check_pair()?;
+        jwt.check_key_pair()?;
         Ok(jwt)
     }
 
     /// Checks that the keys belong together, so that a mistake is reported at startup and not at
     /// the first login.
-    fn check_pair(&self) -> Result<(), JwtError> {
+    fn check_key_pair(&self) -> Result<(), JwtError> {
         let probe = Bearer {
             name: "probe".into(),
             revision: 1,
         };
         match self.issue(&probe, Duration::ZERO) {
-            Err(VerifyOnly) if self.sign.is_none() => Ok(()),
+            Err(VerifyOnly) if self.signing_key.is_none() => Ok(()),
             Ok(token) if self.verify(token.as_bytes(), Duration::ZERO) == Some(probe) => Ok(()),
             _ => Err(JwtError::Mismatch),
         }
@@ -156,12 +161,13 @@ impl Jwt {
             revision: bearer.revision,
             exp: (now + self.ttl).as_secs(),
         };
-        let key = self.sign.as_ref().ok_or(VerifyOnly)?;
+        let key = self.signing_key.as_ref().ok_or(VerifyOnly)?;
         jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|_| VerifyOnly)
     }
 
     pub(super) fn verify(&self, token: &[u8], now: Duration) -> Option<Bearer> {
-        let decoded = jsonwebtoken::decode::<Claims>(token, &self.verify, &self.validation).ok()?;
+        let decoded =
+            jsonwebtoken::decode::<Claims>(token, &self.verifying_key, &self.validation).ok()?;
         let Claims {
             username,
             revision,
@@ -175,7 +181,10 @@ impl Jwt {
 }
 
 /// The public key that belongs to a private key.
-fn public(algorithm: Algorithm, key: &EncodingKey) -> jsonwebtoken::errors::Result<DecodingKey> {
+fn derive_public_key(
+    algorithm: Algorithm,
+    key: &EncodingKey,
+) -> jsonwebtoken::errors::Result<DecodingKey> {
     DecodingKey::from_jwk(&Jwk::from_encoding_key(key, algorithm)?)
 }
 
@@ -187,12 +196,16 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(60);
 
-    fn at(secs: u64) -> Duration {
+    fn unix_time(secs: u64) -> Duration {
         Duration::from_secs(secs)
     }
 
     /// Writes a key pair to two files: private, public.
-    fn pair(dir: &Path, name: &str, algorithm: &'static SignatureAlgorithm) -> [PathBuf; 2] {
+    fn write_key_pair(
+        dir: &Path,
+        name: &str,
+        algorithm: &'static SignatureAlgorithm,
+    ) -> [PathBuf; 2] {
         let pair = KeyPair::generate_for(algorithm).unwrap();
         let paths = [
             dir.join(format!("{name}.pem")),
@@ -204,16 +217,17 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_each_kind_of_key() {
+    fn each_key_type_issues_and_verifies_tokens() {
         let dir = tempfile::tempdir().unwrap();
-        let [ec, ec_pub] = pair(dir.path(), "ec", &PKCS_ECDSA_P256_SHA256);
-        let [ed, ed_pub] = pair(dir.path(), "ed", &PKCS_ED25519);
+        let [ec, ec_pub] = write_key_pair(dir.path(), "ec", &PKCS_ECDSA_P256_SHA256);
+        let [ed, ed_pub] = write_key_pair(dir.path(), "ed", &PKCS_ED25519);
         let secret = dir.path().join("secret");
         std::fs::write(&secret, "not to be told").unwrap();
         let bearer = Bearer {
             name: "alice".into(),
             revision: 7,
         };
+
         for (method, public, private) in [
             ("HS256", None, &secret),
             ("ES256", Some(&ec_pub), &ec),
@@ -224,20 +238,22 @@ mod tests {
             let open =
                 |private| Jwt::open(method, public.map(|path| &**path), private, TTL).unwrap();
             let jwt = open(Some(&**private));
-            let token = jwt.issue(&bearer, at(100)).unwrap();
-            let verify = |token: &str, now| jwt.verify(token.as_bytes(), at(now));
+            let token = jwt.issue(&bearer, unix_time(100)).unwrap();
+            let verify = |token: &str, now| jwt.verify(token.as_bytes(), unix_time(now));
             assert_eq!(verify(&token, 159), Some(bearer.clone()), "{method}");
             assert_eq!(verify(&token, 160), None, "{method}");
+
             let (signed, signature) = token.rsplit_once('.').unwrap();
-            let other = format!("{signed}.{}", signature.chars().rev().collect::<String>());
-            assert_eq!(verify(&other, 100), None, "{method}");
+            let tampered = format!("{signed}.{}", signature.chars().rev().collect::<String>());
+            assert_eq!(verify(&tampered, 100), None, "{method}");
+
             if public.is_some() {
-                let only_reads = open(None);
+                let verify_only = open(None);
                 assert_eq!(
-                    only_reads.verify(token.as_bytes(), at(100)),
+                    verify_only.verify(token.as_bytes(), unix_time(100)),
                     Some(bearer.clone())
                 );
-                assert_eq!(only_reads.issue(&bearer, at(100)), Err(VerifyOnly));
+                assert_eq!(verify_only.issue(&bearer, unix_time(100)), Err(VerifyOnly));
             }
         }
     }
@@ -247,25 +263,28 @@ mod tests {
     #[test]
     fn a_token_cannot_choose_its_algorithm() {
         let dir = tempfile::tempdir().unwrap();
-        let [private, public] = pair(dir.path(), "ec", &PKCS_ECDSA_P256_SHA256);
+        let [private, public] = write_key_pair(dir.path(), "ec", &PKCS_ECDSA_P256_SHA256);
         let jwt = Jwt::open("ES256", Some(&public), Some(&private), TTL).unwrap();
         let forger = Jwt::open("HS256", None, Some(&public), TTL).unwrap();
         let root = Bearer {
             name: "root".into(),
             revision: 1,
         };
-        let forged = forger.issue(&root, at(100)).unwrap();
-        assert_eq!(jwt.verify(forged.as_bytes(), at(100)), None);
+
+        let forged = forger.issue(&root, unix_time(100)).unwrap();
+        assert_eq!(jwt.verify(forged.as_bytes(), unix_time(100)), None);
+
         let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MSwiZXhwIjo5OTk5OTk5OTk5fQ.";
-        assert_eq!(jwt.verify(unsigned.as_bytes(), at(100)), None);
+        assert_eq!(jwt.verify(unsigned.as_bytes(), unix_time(100)), None);
     }
 
     #[test]
-    fn mistakes_are_reported_at_startup() {
+    fn invalid_options_are_reported_at_startup() {
         let dir = tempfile::tempdir().unwrap();
-        let [ec, ec_pub] = pair(dir.path(), "ec", &PKCS_ECDSA_P256_SHA256);
-        let [_, other_pub] = pair(dir.path(), "other", &PKCS_ECDSA_P256_SHA256);
+        let [ec, ec_pub] = write_key_pair(dir.path(), "ec", &PKCS_ECDSA_P256_SHA256);
+        let [_, other_pub] = write_key_pair(dir.path(), "other", &PKCS_ECDSA_P256_SHA256);
         let missing = dir.path().join("missing");
+
         for (method, public, private, expected) in [
             (
                 "RS1",

@@ -28,18 +28,18 @@ use kv_store::Store;
 
 use bearer::Bearer;
 pub(crate) use diagnosis::is_diagnosis_token;
-pub(crate) use extensions::{EXTENSIONS_BYTES_MAX, Extensions, Lifetime};
+pub(crate) use extensions::{EXTENSIONS_BYTES_MAX, LifetimeChange, TokenExtensions};
 pub(crate) use jwt::{Jwt, JwtError};
 pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
-pub(crate) use passwords::{PasswordError, Passwords, given_hash};
+pub(crate) use passwords::{PasswordError, PasswordService, decode_bcrypt_hash};
 pub(crate) use source::{ConnectionInfo, Source};
 
 use crate::runtime::wall_clock::UnixClock;
 
 /// What a token can be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum TokenScope {
     /// Everything that its user may do.
     Full,
     /// Only reading the state of the cluster, see [`diagnosis`].
@@ -53,7 +53,7 @@ pub struct VerifyOnly;
 
 /// The kind of tokens, and what is needed to issue them.
 #[derive(Debug, Clone)]
-pub(crate) enum Tokens {
+pub(crate) enum TokenProvider {
     /// Tokens that only this cluster accepts, based on a secret that all its nodes share.
     Simple {
         /// Lifetime of a token that is not used.
@@ -63,7 +63,7 @@ pub(crate) enum Tokens {
     Jwt(Box<Jwt>),
 }
 
-impl Tokens {
+impl TokenProvider {
     /// Issues a token for a user who has authenticated.
     ///
     /// # Errors
@@ -75,8 +75,8 @@ impl Tokens {
         now: Duration,
     ) -> Result<String, VerifyOnly> {
         match self {
-            Tokens::Simple { ttl } => Ok(simple::issue(bearer, secret, now + *ttl)),
-            Tokens::Jwt(jwt) => jwt.issue(bearer, now),
+            TokenProvider::Simple { ttl } => Ok(simple::issue(bearer, secret, now + *ttl)),
+            TokenProvider::Jwt(jwt) => jwt.issue(bearer, now),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Tokens {
 pub(crate) enum TokenStatus {
     /// Authentication is disabled.
     Ignored,
-    Valid(Caller, Lifetime),
+    Valid(Caller, LifetimeChange),
     /// The token has expired, unless it was used on another member.
     Idle,
     /// The token was issued after a change of the users that this node has not applied yet.
@@ -114,15 +114,15 @@ pub enum LoginError {
 /// Authenticates clients. Clones share the thread that checks passwords, and its limits.
 #[derive(Clone)]
 pub(crate) struct Authenticator {
-    tokens: Tokens,
-    extensions: Arc<Extensions>,
+    tokens: TokenProvider,
+    extensions: Arc<TokenExtensions>,
     diagnosis_ttl: Duration,
-    passwords: Passwords,
+    passwords: PasswordService,
     /// Held while the hash of a user from etcd is replaced.
-    pub(crate) rehashing: Arc<tokio::sync::Mutex<()>>,
-    certificates: bool,
+    pub(crate) rehash_lock: Arc<tokio::sync::Mutex<()>>,
+    accepts_certificates: bool,
     local_salt: Arc<OnceLock<Secret>>,
-    now: UnixClock,
+    clock: UnixClock,
 }
 
 impl Authenticator {
@@ -130,16 +130,16 @@ impl Authenticator {
     ///
     /// # Errors
     /// See [`JwtError`].
-    pub(crate) fn new(options: &AuthOptions, now: UnixClock) -> Result<Authenticator, JwtError> {
+    pub(crate) fn new(options: &AuthOptions, clock: UnixClock) -> Result<Authenticator, JwtError> {
         Ok(Authenticator {
-            tokens: options.open()?,
-            extensions: Arc::new(Extensions::new(options.simple_ttl, now.clone())),
+            tokens: options.load_token_provider()?,
+            extensions: Arc::new(TokenExtensions::new(options.simple_ttl, clock.clone())),
             diagnosis_ttl: options.simple_ttl,
-            passwords: Passwords::new(options.bcrypt_cost),
-            rehashing: Arc::default(),
+            passwords: PasswordService::new(options.bcrypt_cost),
+            rehash_lock: Arc::default(),
             local_salt: Arc::default(),
-            certificates: options.client_certificates,
-            now,
+            accepts_certificates: options.client_certificates,
+            clock,
         })
     }
 
@@ -150,8 +150,8 @@ impl Authenticator {
 
     /// The caller for a verified client certificate with this common name. Changing the user's
     /// password does not affect it.
-    pub(crate) fn certified(&self, common_name: &str) -> Caller {
-        if !self.certificates {
+    pub(crate) fn caller_for_certificate(&self, common_name: &str) -> Caller {
+        if !self.accepts_certificates {
             return Caller::Anonymous;
         }
         Caller::User {
@@ -162,15 +162,15 @@ impl Authenticator {
 
     /// Whether the use of a token extends its lifetime.
     pub(crate) fn extends_tokens(&self) -> bool {
-        matches!(self.tokens, Tokens::Simple { .. })
+        matches!(self.tokens, TokenProvider::Simple { .. })
     }
 
-    pub(crate) fn extensions(&self) -> &Extensions {
+    pub(crate) fn extensions(&self) -> &TokenExtensions {
         &self.extensions
     }
 
     /// Checks a token against the locally applied state, and extends a valid simple token.
-    pub(crate) fn use_token(
+    pub(crate) fn verify_and_extend_token(
         &self,
         store: &Store,
         token: &[u8],
@@ -179,12 +179,13 @@ impl Authenticator {
         let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
             return TokenStatus::Ignored;
         };
-        if let Tokens::Jwt(jwt) = &self.tokens {
-            let bearer = jwt.verify(token, (self.now)());
+
+        if let TokenProvider::Jwt(jwt) = &self.tokens {
+            let bearer = jwt.verify(token, (self.clock)());
             return bearer.map_or(TokenStatus::Invalid, |bearer| check_bearer(store, &bearer));
         }
 
-        let Some(token) = simple::read(token, &secret) else {
+        let Some(token) = simple::decode(token, &secret) else {
             return TokenStatus::Invalid;
         };
         match check_bearer(store, &token.bearer) {
@@ -196,7 +197,7 @@ impl Authenticator {
         }
     }
 
-    /// Checks a token with [`Scope::Diagnosis`], according to the locally applied state.
+    /// Checks a token with [`TokenScope::Diagnosis`], according to the locally applied state.
     ///
     /// # Errors
     /// [`AuthError::InvalidToken`].
@@ -209,7 +210,8 @@ impl Authenticator {
         let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
             return Ok(());
         };
-        let bearer = diagnosis::verify(token, &secret, (self.now)());
+
+        let bearer = diagnosis::verify(token, &secret, (self.clock)());
         let Bearer { name, revision } = bearer.ok_or(AuthError::InvalidToken)?;
         store.auth(|auth| auth.caller(&name, revision)).map(drop)
     }
@@ -224,7 +226,7 @@ impl Authenticator {
         from: Source,
         name: String,
         password: String,
-        scope: Scope,
+        scope: TokenScope,
         salt: Option<Secret>,
     ) -> Result<String, LoginError> {
         let (secret, revision, hashed) = store.auth(|auth| {
@@ -232,23 +234,28 @@ impl Authenticator {
             (signing_key(auth, salt), auth.revision(), hashed)
         });
         let secret = secret.ok_or(AuthError::NotEnabled)?;
+
         if !self.passwords.verify(from, &name, password, hashed).await? {
             // With a separate password, clients send all of `--user NAME:PASSWORD` as the name.
-            let shown = name.split_inclusive(':').next().unwrap_or_default();
-            let user: String = shown.chars().take(LOGGED_NAME_CHARS_MAX).collect();
+            let without_password = name.split_inclusive(':').next().unwrap_or_default();
+            let user: String = without_password
+                .chars()
+                .take(LOGGED_NAME_CHARS_MAX)
+                .collect();
             tracing::warn!(?user, %from, "login failed");
             return Err(AuthError::Failed.into());
         }
+
         // This revision was read before the check: if the password has been changed since, the
         // token is invalid.
         let bearer = Bearer { name, revision };
-        let now = (self.now)();
+        let now = (self.clock)();
 
         // A node that cannot sign full tokens accepts no passwords, whatever the scope.
-        let full = self.tokens.issue(&bearer, &secret, now)?;
+        let full_token = self.tokens.issue(&bearer, &secret, now)?;
         Ok(match scope {
-            Scope::Full => full,
-            Scope::Diagnosis => diagnosis::issue(&bearer, &secret, now + self.diagnosis_ttl),
+            TokenScope::Full => full_token,
+            TokenScope::Diagnosis => diagnosis::issue(&bearer, &secret, now + self.diagnosis_ttl),
         })
     }
 
@@ -266,14 +273,14 @@ impl Authenticator {
 
     /// Whether no client is waiting for its password to be checked.
     pub(crate) fn is_idle(&self) -> bool {
-        self.passwords.are_idle()
+        self.passwords.is_idle()
     }
 
     /// Hashes a new password; `None` if it is empty. A user without a hash cannot log in.
     ///
     /// # Errors
     /// See [`PasswordError`].
-    pub(crate) async fn hash(
+    pub(crate) async fn hash_password(
         &self,
         from: Source,
         password: String,
@@ -288,7 +295,7 @@ impl Authenticator {
 /// Checks that the user of a token exists, and still has the same credentials.
 fn check_bearer(store: &Store, bearer: &Bearer) -> TokenStatus {
     store.auth(|auth| match auth.caller(&bearer.name, bearer.revision) {
-        Ok(caller) => TokenStatus::Valid(caller, Lifetime::Unchanged),
+        Ok(caller) => TokenStatus::Valid(caller, LifetimeChange::Unchanged),
         Err(_) if bearer.revision > auth.revision() => TokenStatus::TooNew,
         Err(_) => TokenStatus::Invalid,
     })

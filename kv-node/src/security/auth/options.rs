@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use super::{
-    Tokens,
+    TokenProvider,
     jwt::{Jwt, JwtError},
 };
 
@@ -79,17 +79,13 @@ impl TokenKind {
     /// See `TokenOptionsError`.
     pub(crate) fn parse(flag: &str) -> Result<TokenKind, TokenOptionsError> {
         let mut words = flag.split(',');
-        let known: &[&str] = match words
-            .next()
-            .unwrap_or_default()
-            .trim()
-            .to_ascii_lowercase()
-            .as_str()
-        {
+        let kind = words.next().unwrap_or_default().trim().to_ascii_lowercase();
+        let known: &[&str] = match kind.as_str() {
             "simple" => &[],
             "jwt" => &["sign-method", "pub-key", "priv-key", "ttl"],
             _ => return Err(TokenOptionsError::Kind),
         };
+
         let mut options = BTreeMap::new();
         for (number, word) in (1..).zip(words).filter(|(_, word)| !word.trim().is_empty()) {
             let (name, value) = word
@@ -107,15 +103,17 @@ impl TokenKind {
                 ),
             }
         }
-        if known.is_empty() {
+
+        if kind == "simple" {
             return Ok(TokenKind::Simple);
         }
-        let ttl = options
-            .get("ttl")
-            .map(|text| kv_process::duration::parse(text.trim()));
-        let ttl = ttl
-            .map(|ttl| ttl.ok_or(TokenOptionsError::Ttl))
-            .transpose()?;
+
+        let ttl = match options.get("ttl") {
+            Some(text) => {
+                Some(kv_process::duration::parse(text.trim()).ok_or(TokenOptionsError::Ttl)?)
+            }
+            None => None,
+        };
         let path = |name| {
             options
                 .get(name)
@@ -141,9 +139,9 @@ impl AuthOptions {
     ///
     /// # Errors
     /// See `JwtError`.
-    pub(crate) fn open(&self) -> Result<Tokens, JwtError> {
+    pub(crate) fn load_token_provider(&self) -> Result<TokenProvider, JwtError> {
         match &self.kind {
-            TokenKind::Simple => Ok(Tokens::Simple {
+            TokenKind::Simple => Ok(TokenProvider::Simple {
                 ttl: self.simple_ttl,
             }),
             TokenKind::Jwt {
@@ -153,7 +151,7 @@ impl AuthOptions {
                 ttl,
             } => {
                 let jwt = Jwt::open(sign_method, pub_key.as_deref(), priv_key.as_deref(), *ttl)?;
-                Ok(Tokens::Jwt(Box::new(jwt)))
+                Ok(TokenProvider::Jwt(Box::new(jwt)))
             }
         }
     }
@@ -164,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_etcds_flag() {
+    fn auth_token_flag_is_parsed_as_in_etcd() {
         assert_eq!(TokenKind::parse("simple"), Ok(TokenKind::Simple));
         let jwt = TokenKind::parse("jwt,pub-key=a.pub,priv-key=a.pem,sign-method=RS256,ttl=10m");
         let expected = TokenKind::Jwt {
@@ -174,7 +172,8 @@ mod tests {
             ttl: Duration::from_secs(600),
         };
         assert_eq!(jwt, Ok(expected));
-        for (flag, clean) in [
+
+        for (flag, normalized) in [
             (
                 "JWT, Sign-Method = HS256 , ttl=1m,\r",
                 "jwt,sign-method=HS256,ttl=1m",
@@ -187,9 +186,10 @@ mod tests {
         ] {
             assert_eq!(
                 TokenKind::parse(flag).unwrap(),
-                TokenKind::parse(clean).unwrap()
+                TokenKind::parse(normalized).unwrap()
             );
         }
+
         for (flag, expected) in [
             ("", "neither simple nor jwt"),
             ("jwt", "needs sign-method"),

@@ -24,7 +24,7 @@ const WAITING_MAX: usize = 1024;
 /// Hosts and users whose failed attempts are remembered.
 const FAILURES_MAX: usize = 4096;
 /// How long failures are remembered after the last pause.
-const MEMORY: Duration = Duration::from_secs(600);
+const FAILURE_RETENTION: Duration = Duration::from_secs(600);
 /// The pause after the first wrong password. It doubles with each further one in a row.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause. Shorter than the usual timeout of clients.
@@ -43,45 +43,47 @@ pub(super) struct PasswordAttempt {
 
 impl PasswordAttempt {
     pub(super) fn new(source: Source, user: Option<&str>) -> PasswordAttempt {
-        let hash = |user: &str| {
-            let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(user.as_bytes()).as_bytes();
-            u64::from_le_bytes([a, b, c, d, e, f, g, h])
-        };
         PasswordAttempt {
-            host: source.host(),
-            user: user.map(hash),
+            host: source.normalized(),
+            user: user.map(hash_user_name),
         }
     }
 
     /// This attempt, attributed to the connection's peer instead of the client that it names.
-    fn of_peer(mut self) -> PasswordAttempt {
+    fn attributed_to_peer(mut self) -> PasswordAttempt {
         self.host.client = None;
         self
     }
+}
+
+fn hash_user_name(user: &str) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(user.as_bytes()).as_bytes();
+    u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
 /// A waiting attempt, with the last turns of its peer and of its host. The lowest comes first.
 #[derive(Debug)]
 struct QueuedAttempt<J> {
     attempt: PasswordAttempt,
-    last_turns: (u64, u64),
+    last_peer_turn: u64,
+    last_host_turn: u64,
     job: J,
 }
 
 #[derive(Debug, Default)]
-struct Failures {
-    in_a_row: u32,
+struct FailureRecord {
+    consecutive: u32,
     /// The end of the pause after the last failure.
-    until: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 /// What to do next.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next<J> {
+pub(super) enum NextAction<J> {
     /// Serve this attempt.
-    Now(PasswordAttempt, J),
+    Serve(PasswordAttempt, J),
     /// Wait: all attempts in the queue are paused until then.
-    At(Instant),
+    WaitUntil(Instant),
     /// The queue is empty.
     Idle,
 }
@@ -91,8 +93,9 @@ pub(super) enum Next<J> {
 pub(super) struct PasswordQueue<J> {
     /// In order of arrival.
     waiting: Vec<QueuedAttempt<J>>,
+    /// The number of attempts served so far.
     turn: u64,
-    failures: HashMap<PasswordAttempt, Failures>,
+    failures: HashMap<PasswordAttempt, FailureRecord>,
 }
 
 impl<J> Default for PasswordQueue<J> {
@@ -113,109 +116,135 @@ impl<J> PasswordQueue<J> {
 
     /// Adds an attempt to the queue. If the queue is full, returns the job that is dropped.
     pub(super) fn push(&mut self, attempt: PasswordAttempt, job: J) -> Option<J> {
-        let last_turn = |of: fn(&QueuedAttempt<J>) -> u64, is_same: &dyn Fn(&Source) -> bool| {
-            let same = self
-                .waiting
-                .iter()
-                .find(|other| is_same(&other.attempt.host));
-            // Hosts that are new in the queue come after those that are already waiting.
-            same.map_or(self.turn, of)
-        };
-        let last_turns = (
-            last_turn(|other| other.last_turns.0, &|host| {
-                host.peer == attempt.host.peer
-            }),
-            last_turn(|other| other.last_turns.1, &|host| *host == attempt.host),
-        );
+        // Hosts that are new in the queue come after those that are already waiting.
+        let last_peer_turn = self
+            .waiting
+            .iter()
+            .find(|other| other.attempt.host.peer == attempt.host.peer)
+            .map_or(self.turn, |other| other.last_peer_turn);
+        let last_host_turn = self
+            .waiting
+            .iter()
+            .find(|other| other.attempt.host == attempt.host)
+            .map_or(self.turn, |other| other.last_host_turn);
+
         self.waiting.push(QueuedAttempt {
             attempt,
-            last_turns,
+            last_peer_turn,
+            last_host_turn,
             job,
         });
-        (self.waiting.len() > WAITING_MAX).then(|| self.waiting.remove(self.oldest_of_most()).job)
+        if self.waiting.len() <= WAITING_MAX {
+            return None;
+        }
+
+        let index = self.eviction_index();
+        Some(self.waiting.remove(index).job)
     }
 
     /// The index of the oldest attempt of the host with the most attempts, of the peer with the
     /// most.
-    fn oldest_of_most(&self) -> usize {
-        let mut of_peer = HashMap::new();
-        let mut of_host = HashMap::new();
+    fn eviction_index(&self) -> usize {
+        let mut peer_counts = HashMap::new();
+        let mut host_counts = HashMap::new();
         for QueuedAttempt { attempt, .. } in &self.waiting {
-            *of_peer.entry(attempt.host.peer).or_insert(0) += 1;
-            *of_host.entry(attempt.host).or_insert(0) += 1;
+            *peer_counts.entry(attempt.host.peer).or_insert(0) += 1;
+            *host_counts.entry(attempt.host).or_insert(0) += 1;
         }
-        let places = self.waiting.iter().enumerate().rev();
-        let most = places.max_by_key(|(_, QueuedAttempt { attempt, .. })| {
-            (of_peer[&attempt.host.peer], of_host[&attempt.host])
+
+        let entries = self.waiting.iter().enumerate().rev();
+        let busiest = entries.max_by_key(|(_, QueuedAttempt { attempt, .. })| {
+            (peer_counts[&attempt.host.peer], host_counts[&attempt.host])
         });
-        most.map_or(0, |(place, _)| place)
+        busiest.map_or(0, |(index, _)| index)
+    }
+
+    /// The end of the pause that applies to an attempt; `None` if it can be served now.
+    fn pause_end(&self, attempt: PasswordAttempt, now: Instant) -> Option<Instant> {
+        let paused_until = |attempt: PasswordAttempt| self.failures.get(&attempt)?.paused_until;
+        let latest = paused_until(attempt).max(paused_until(attempt.attributed_to_peer()));
+        latest.filter(|end| *end > now)
     }
 
     /// Removes the next attempt from the queue and returns it.
-    pub(super) fn next(&mut self, now: Instant) -> Next<J> {
-        let until = |attempt: PasswordAttempt| self.failures.get(&attempt)?.until;
-        let pause = |QueuedAttempt { attempt, .. }: &QueuedAttempt<J>| {
-            let longest = until(*attempt).max(until(attempt.of_peer()));
-            longest.filter(|until| *until > now)
-        };
-        let places = self.waiting.iter().enumerate();
-        let mut ready = places.filter(|(_, waiting)| pause(waiting).is_none());
-        let next = ready.clone().min_by_key(|(_, waiting)| waiting.last_turns);
-        let newest =
-            next.and_then(|(_, next)| ready.rfind(|(_, it)| it.attempt.host == next.attempt.host));
-        let Some((place, _)) = newest else {
+    pub(super) fn next(&mut self, now: Instant) -> NextAction<J> {
+        let pause = |queued: &QueuedAttempt<J>| self.pause_end(queued.attempt, now);
+
+        // Choose the host whose turn it is, and then its newest attempt.
+        let entries = self.waiting.iter().enumerate();
+        let mut ready = entries.filter(|(_, waiting)| pause(waiting).is_none());
+        let next = ready
+            .clone()
+            .min_by_key(|(_, waiting)| (waiting.last_peer_turn, waiting.last_host_turn));
+        let newest = next.and_then(|(_, next)| {
+            ready.rfind(|(_, queued)| queued.attempt.host == next.attempt.host)
+        });
+        let Some((index, _)) = newest else {
             return self
                 .waiting
                 .iter()
                 .filter_map(pause)
                 .min()
-                .map_or(Next::Idle, Next::At);
+                .map_or(NextAction::Idle, NextAction::WaitUntil);
         };
-        let QueuedAttempt { attempt, job, .. } = self.waiting.remove(place);
+
+        let QueuedAttempt { attempt, job, .. } = self.waiting.remove(index);
         self.turn += 1;
         for other in &mut self.waiting {
             if other.attempt.host.peer == attempt.host.peer {
-                other.last_turns.0 = self.turn;
+                other.last_peer_turn = self.turn;
             }
             if other.attempt.host == attempt.host {
-                other.last_turns.1 = self.turn;
+                other.last_host_turn = self.turn;
             }
         }
-        Next::Now(attempt, job)
+        NextAction::Serve(attempt, job)
     }
 
     /// Records whether the password of an attempt was correct.
-    pub(super) fn judged(&mut self, attempt: PasswordAttempt, is_right: bool, now: Instant) {
-        if is_right {
+    pub(super) fn record_result(
+        &mut self,
+        attempt: PasswordAttempt,
+        is_correct: bool,
+        now: Instant,
+    ) {
+        if is_correct {
             self.failures.remove(&attempt);
             return;
         }
-        self.failed(attempt, PAUSE_MAX, now);
+
+        self.record_failure(attempt, PAUSE_MAX, now);
         if attempt.host.client.is_some() {
-            self.failed(attempt.of_peer(), PEER_PAUSE_MAX, now);
+            self.record_failure(attempt.attributed_to_peer(), PEER_PAUSE_MAX, now);
         }
     }
 
-    fn failed(&mut self, attempt: PasswordAttempt, pause_max: Duration, now: Instant) {
-        let is_over = |failures: &Failures| failures.until.is_none_or(|until| until + MEMORY < now);
+    fn record_failure(&mut self, attempt: PasswordAttempt, pause_max: Duration, now: Instant) {
+        let is_expired = |failures: &FailureRecord| {
+            failures
+                .paused_until
+                .is_none_or(|until| until + FAILURE_RETENTION < now)
+        };
         if self.failures.len() >= FAILURES_MAX {
-            self.failures.retain(|_, failures| !is_over(failures));
+            self.failures.retain(|_, failures| !is_expired(failures));
         }
         if self.failures.len() >= FAILURES_MAX {
             let oldest = self
                 .failures
                 .iter()
-                .min_by_key(|(_, failures)| failures.until);
-            let oldest = oldest.map(|(attempt, _)| *attempt);
-            oldest.and_then(|oldest| self.failures.remove(&oldest));
+                .min_by_key(|(_, failures)| failures.paused_until);
+            if let Some((&oldest, _)) = oldest {
+                self.failures.remove(&oldest);
+            }
         }
+
         let failures = self.failures.entry(attempt).or_default();
-        if is_over(failures) {
-            failures.in_a_row = 0;
+        if is_expired(failures) {
+            failures.consecutive = 0;
         }
-        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(failures.in_a_row));
-        failures.in_a_row = failures.in_a_row.saturating_add(1);
-        failures.until = failures.until.max(Some(now + pause.min(pause_max)));
+        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(failures.consecutive));
+        failures.consecutive = failures.consecutive.saturating_add(1);
+        failures.paused_until = failures.paused_until.max(Some(now + pause.min(pause_max)));
     }
 }
 
@@ -235,29 +264,30 @@ mod tests {
         }
     }
 
-    fn of(peer: u8) -> PasswordAttempt {
+    fn attempt_from(peer: u8) -> PasswordAttempt {
         PasswordAttempt::new(source(peer, None), Some("root"))
     }
 
-    fn served(turns: &mut PasswordQueue<&'static str>, now: Instant) -> Vec<&'static str> {
-        let next = || match turns.next(now) {
-            Next::Now(_, job) => Some(job),
-            Next::At(_) | Next::Idle => None,
-        };
-        std::iter::from_fn(next).collect()
+    fn drain_ready(queue: &mut PasswordQueue<&'static str>, now: Instant) -> Vec<&'static str> {
+        let mut jobs = Vec::new();
+        while let NextAction::Serve(_, job) = queue.next(now) {
+            jobs.push(job);
+        }
+        jobs
     }
 
     #[test]
     fn a_client_with_many_attempts_only_delays_itself() {
         let now = Instant::now();
-        let mut turns = PasswordQueue::default();
+        let mut queue = PasswordQueue::default();
         for _ in 0..3 {
-            turns.push(of(1), "guess");
+            queue.push(attempt_from(1), "guess");
         }
-        turns.push(of(2), "alice");
-        turns.push(of(3), "bob");
+        queue.push(attempt_from(2), "alice");
+        queue.push(attempt_from(3), "bob");
+
         assert_eq!(
-            served(&mut turns, now),
+            drain_ready(&mut queue, now),
             ["guess", "alice", "bob", "guess", "guess"]
         );
     }
@@ -265,114 +295,138 @@ mod tests {
     #[test]
     fn claiming_to_be_many_hosts_gains_nothing() {
         let now = Instant::now();
-        let mut turns = PasswordQueue::default();
+        let mut queue = PasswordQueue::default();
         for claimed in 1..=3 {
-            turns.push(
+            queue.push(
                 PasswordAttempt::new(source(1, Some(claimed)), Some("root")),
                 "guess",
             );
         }
-        turns.push(of(2), "alice");
+        queue.push(attempt_from(2), "alice");
+
         assert_eq!(
-            served(&mut turns, now),
+            drain_ready(&mut queue, now),
             ["guess", "alice", "guess", "guess"]
         );
+
         // Behind a proxy, a client with many attempts does not delay the others.
         for _ in 0..3 {
-            turns.push(
+            queue.push(
                 PasswordAttempt::new(source(9, Some(1)), Some("root")),
                 "guess",
             );
         }
-        turns.push(
+        queue.push(
             PasswordAttempt::new(source(9, Some(2)), Some("root")),
             "bob",
         );
-        assert_eq!(served(&mut turns, now), ["guess", "bob", "guess", "guess"]);
+        assert_eq!(
+            drain_ready(&mut queue, now),
+            ["guess", "bob", "guess", "guess"]
+        );
     }
 
     #[test]
     fn a_wrong_password_only_delays_that_host_and_that_user() {
         let now = Instant::now();
-        let mut turns = PasswordQueue::default();
+        let mut queue = PasswordQueue::default();
         let mut pauses_ms = Vec::new();
-        let mut at = now;
+        let mut time = now;
+
         for _ in 0..8 {
-            turns.judged(of(1), false, at);
-            turns.push(of(1), "guess");
-            let Next::At(until) = turns.next(at) else {
+            queue.record_result(attempt_from(1), false, time);
+            queue.push(attempt_from(1), "guess");
+            let NextAction::WaitUntil(until) = queue.next(time) else {
                 panic!("no pause");
             };
-            pauses_ms.push((until - at).as_millis());
-            at = until;
-            assert_eq!(served(&mut turns, at), ["guess"]);
+            pauses_ms.push((until - time).as_millis());
+            time = until;
+            assert_eq!(drain_ready(&mut queue, time), ["guess"]);
         }
         assert_eq!(pauses_ms, [50, 100, 200, 400, 800, 1600, 3000, 3000]);
 
-        turns.judged(of(1), false, at);
-        turns.push(of(1), "guess");
-        turns.push(of(2), "from elsewhere");
-        turns.push(
+        queue.record_result(attempt_from(1), false, time);
+        queue.push(attempt_from(1), "guess");
+        queue.push(attempt_from(2), "from elsewhere");
+        queue.push(
             PasswordAttempt::new(source(1, None), Some("alice")),
             "another user",
         );
-        assert_eq!(served(&mut turns, at), ["from elsewhere", "another user"]);
+        assert_eq!(
+            drain_ready(&mut queue, time),
+            ["from elsewhere", "another user"]
+        );
+
         // The correct password ends the pause.
-        turns.judged(of(1), true, at);
-        assert_eq!(served(&mut turns, at), ["guess"]);
-        assert_eq!(turns.next(at), Next::Idle);
+        queue.record_result(attempt_from(1), true, time);
+        assert_eq!(drain_ready(&mut queue, time), ["guess"]);
+        assert_eq!(queue.next(time), NextAction::Idle);
     }
 
     #[test]
     fn claiming_to_be_a_proxy_does_not_avoid_the_pause() {
-        let mut at = Instant::now();
-        let mut turns = PasswordQueue::default();
-        let behind = |client| PasswordAttempt::new(source(1, Some(client)), Some("root"));
+        let mut time = Instant::now();
+        let mut queue = PasswordQueue::default();
+        let proxied_attempt = |client| PasswordAttempt::new(source(1, Some(client)), Some("root"));
         for client in 0..5 {
-            turns.judged(behind(client), false, at);
-            at += PEER_PAUSE_MAX;
+            queue.record_result(proxied_attempt(client), false, time);
+            time += PEER_PAUSE_MAX;
         }
-        turns.judged(behind(5), false, at);
-        turns.push(behind(6), "guess");
-        assert_eq!(turns.next(at), Next::At(at + PEER_PAUSE_MAX));
-        turns.push(of(2), "from elsewhere");
-        assert_eq!(served(&mut turns, at), ["from elsewhere"]);
-        assert_eq!(served(&mut turns, at + PEER_PAUSE_MAX), ["guess"]);
+
+        queue.record_result(proxied_attempt(5), false, time);
+        queue.push(proxied_attempt(6), "guess");
+        assert_eq!(
+            queue.next(time),
+            NextAction::WaitUntil(time + PEER_PAUSE_MAX)
+        );
+
+        queue.push(attempt_from(2), "from elsewhere");
+        assert_eq!(drain_ready(&mut queue, time), ["from elsewhere"]);
+        assert_eq!(drain_ready(&mut queue, time + PEER_PAUSE_MAX), ["guess"]);
     }
 
     #[test]
-    fn who_shares_an_address_with_an_attacker_waits_for_one_pause() {
+    fn user_sharing_an_address_with_an_attacker_waits_for_one_pause() {
         let now = Instant::now();
-        let mut turns = PasswordQueue::default();
+        let mut queue = PasswordQueue::default();
         for _ in 0..10 {
-            turns.judged(of(1), false, now);
+            queue.record_result(attempt_from(1), false, now);
         }
         for _ in 0..2 * WAITING_MAX {
-            turns.push(of(1), "guess");
+            queue.push(attempt_from(1), "guess");
         }
-        turns.push(of(1), "root");
-        assert_eq!(turns.next(now), Next::At(now + PAUSE_MAX));
-        assert_eq!(turns.next(now + PAUSE_MAX), Next::Now(of(1), "root"));
+        queue.push(attempt_from(1), "root");
+
+        assert_eq!(queue.next(now), NextAction::WaitUntil(now + PAUSE_MAX));
+        assert_eq!(
+            queue.next(now + PAUSE_MAX),
+            NextAction::Serve(attempt_from(1), "root")
+        );
     }
 
     #[test]
-    fn failures_are_forgotten() {
+    fn failure_records_expire_and_are_bounded() {
         let now = Instant::now();
-        let mut turns = PasswordQueue::<()>::default();
+        let mut queue = PasswordQueue::<()>::default();
         for _ in 0..20 {
-            turns.judged(of(1), false, now);
+            queue.record_result(attempt_from(1), false, now);
         }
-        let later = now + PAUSE_MAX + MEMORY + Duration::from_millis(1);
-        turns.judged(of(1), false, later);
-        assert_eq!(turns.failures[&of(1)].until, Some(later + PAUSE_MIN));
+
+        let later = now + PAUSE_MAX + FAILURE_RETENTION + Duration::from_millis(1);
+        queue.record_result(attempt_from(1), false, later);
+        assert_eq!(
+            queue.failures[&attempt_from(1)].paused_until,
+            Some(later + PAUSE_MIN)
+        );
+
         for name in 0..2 * FAILURES_MAX {
-            turns.judged(
+            queue.record_result(
                 PasswordAttempt::new(source(1, None), Some(&name.to_string())),
                 false,
                 later,
             );
         }
-        assert_eq!(turns.failures.len(), FAILURES_MAX);
+        assert_eq!(queue.failures.len(), FAILURES_MAX);
     }
 
     proptest! {
@@ -382,14 +436,15 @@ mod tests {
         #[test]
         fn no_client_is_starved(crowd in proptest::collection::vec((1_u8..6, proptest::option::of(0_u8..9)), 0..1300)) {
             let now = Instant::now();
-            let mut turns = PasswordQueue::default();
+            let mut queue = PasswordQueue::default();
             for (peer, client) in crowd {
-                turns.push(PasswordAttempt::new(source(peer, client), Some("root")), "guess");
-                prop_assert!(turns.waiting.len() <= WAITING_MAX);
+                queue.push(PasswordAttempt::new(source(peer, client), Some("root")), "guess");
+                prop_assert!(queue.waiting.len() <= WAITING_MAX);
             }
-            let left = turns.push(of(100), "alice");
-            prop_assert_ne!(left, Some("alice"));
-            let before = served(&mut turns, now).into_iter().position(|job| job == "alice");
+
+            let evicted = queue.push(attempt_from(100), "alice");
+            prop_assert_ne!(evicted, Some("alice"));
+            let before = drain_ready(&mut queue, now).into_iter().position(|job| job == "alice");
             prop_assert!(before.is_some_and(|before| before <= 5), "{before:?}");
         }
     }

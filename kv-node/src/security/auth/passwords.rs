@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::{
-    password_queue::{Next, PasswordAttempt, PasswordQueue},
+    password_queue::{NextAction, PasswordAttempt, PasswordQueue},
     source::Source,
 };
 
@@ -40,49 +40,49 @@ pub enum PasswordError {
 
 /// Hashes and checks passwords. Clones share the thread and its queue.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Passwords(Arc<PasswordsInner>);
+pub(crate) struct PasswordService(Arc<PasswordWorker>);
 
 #[derive(Debug, Default)]
-struct PasswordsInner {
+struct PasswordWorker {
     /// Uses bcrypt at this cost instead of Argon2id.
     bcrypt_cost: Option<u32>,
     /// The hash of a random password, for users that do not exist or have no password.
-    nobodys: OnceLock<PasswordHash>,
-    queue: Mutex<Queue>,
+    dummy_hash: OnceLock<PasswordHash>,
+    queue: Mutex<WorkerQueue>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    turns: PasswordQueue<Work>,
+struct WorkerQueue {
+    jobs: PasswordQueue<PasswordJob>,
     /// Runs until the queue is empty.
     worker: Option<JoinHandle<()>>,
 }
 
 /// A password to hash or check, and the channel for the result.
 #[derive(Debug)]
-enum Work {
+enum PasswordJob {
     Hash(String, oneshot::Sender<Option<PasswordHash>>),
     Verify(String, Option<PasswordHash>, oneshot::Sender<bool>),
 }
 
-impl Passwords {
+impl PasswordService {
     /// Hashes passwords with bcrypt at this cost, or with Argon2id.
-    pub(crate) fn new(bcrypt_cost: Option<u32>) -> Passwords {
-        Passwords(Arc::new(PasswordsInner {
+    pub(crate) fn new(bcrypt_cost: Option<u32>) -> PasswordService {
+        PasswordService(Arc::new(PasswordWorker {
             bcrypt_cost,
-            ..PasswordsInner::default()
+            ..PasswordWorker::default()
         }))
     }
 
     /// Whether a password that matches this hash should be hashed again.
     pub(crate) fn is_outdated(&self, password: &str, hashed: &PasswordHash) -> bool {
-        self.0.bcrypt_cost.is_none() && hashed.is_bcrypt() && is_distinct(password)
+        self.0.bcrypt_cost.is_none() && hashed.is_bcrypt() && is_bcrypt_safe(password)
     }
 
     /// Whether no password is waiting.
-    pub(crate) fn are_idle(&self) -> bool {
-        self.0.queue.lock().turns.is_empty()
+    pub(crate) fn is_idle(&self) -> bool {
+        self.0.queue.lock().jobs.is_empty()
     }
 
     /// Hashes a password with a new salt.
@@ -94,11 +94,12 @@ impl Passwords {
         source: Source,
         password: String,
     ) -> Result<PasswordHash, PasswordError> {
-        let (done, hashed) = oneshot::channel();
+        let (result_sender, hashed) = oneshot::channel();
         self.enqueue(
             PasswordAttempt::new(source, None),
-            Work::Hash(password, done),
+            PasswordJob::Hash(password, result_sender),
         )?;
+
         let hashed = hashed.await.map_err(|_| PasswordError::TooMany)?;
         hashed.ok_or(PasswordError::Unavailable)
     }
@@ -115,34 +116,35 @@ impl Passwords {
         password: String,
         hashed: Option<PasswordHash>,
     ) -> Result<bool, PasswordError> {
-        let (done, is_right) = oneshot::channel();
+        let (result_sender, is_correct) = oneshot::channel();
         self.enqueue(
             PasswordAttempt::new(source, Some(user)),
-            Work::Verify(password, hashed, done),
+            PasswordJob::Verify(password, hashed, result_sender),
         )?;
-        is_right.await.map_err(|_| PasswordError::TooMany)
+        is_correct.await.map_err(|_| PasswordError::TooMany)
     }
 
-    fn enqueue(&self, attempt: PasswordAttempt, work: Work) -> Result<(), PasswordError> {
+    fn enqueue(&self, attempt: PasswordAttempt, job: PasswordJob) -> Result<(), PasswordError> {
         let mut queue = self.0.queue.lock();
         if queue.worker.as_ref().is_none_or(JoinHandle::is_finished) {
             let shared = self.0.clone();
             let worker = thread::Builder::new()
                 .name("passwords".into())
                 // A panic only affects the waiting clients: the next password starts a new thread.
-                .spawn(move || contain(|| shared.work()));
+                .spawn(move || contain(|| shared.run()));
             queue.worker = Some(worker.map_err(|_| PasswordError::Unavailable)?);
         }
+
         // The caller whose work is dropped is notified because its channel closes.
-        drop(queue.turns.push(attempt, work));
+        drop(queue.jobs.push(attempt, job));
         self.0.changed.notify_one();
         Ok(())
     }
 }
 
-impl PasswordsInner {
+impl PasswordWorker {
     /// Works until the queue is empty.
-    fn work(&self) {
+    fn run(&self) {
         // Only on Linux is the priority that of a thread: elsewhere, this would slow down the whole
         // node. Lowering it is always permitted.
         if cfg!(target_os = "linux")
@@ -150,18 +152,19 @@ impl PasswordsInner {
         {
             tracing::debug!(%error, "cannot lower the priority of the thread that hashes passwords");
         }
+
         let mut queue = self.queue.lock();
         loop {
-            match queue.turns.next(Instant::now()) {
-                Next::Now(attempt, work) => {
+            match queue.jobs.next(Instant::now()) {
+                NextAction::Serve(attempt, job) => {
                     drop(queue);
-                    self.one(attempt, work);
+                    self.run_job(attempt, job);
                     queue = self.queue.lock();
                 }
-                Next::At(moment) => {
-                    self.changed.wait_until(&mut queue, moment);
+                NextAction::WaitUntil(deadline) => {
+                    self.changed.wait_until(&mut queue, deadline);
                 }
-                Next::Idle => {
+                NextAction::Idle => {
                     queue.worker = None;
                     return;
                 }
@@ -169,37 +172,42 @@ impl PasswordsInner {
         }
     }
 
-    fn one(&self, attempt: PasswordAttempt, work: Work) {
-        match work {
+    fn run_job(&self, attempt: PasswordAttempt, job: PasswordJob) {
+        match job {
             // A caller that is gone does not learn the result, so it does not count as an attempt.
-            Work::Verify(_, _, done) if done.is_closed() => {}
-            Work::Verify(password, hashed, done) => {
-                let nobodys = || self.nobodys.get_or_init(|| unknown(self.bcrypt_cost));
-                let is_right =
-                    is(&password, hashed.as_ref().unwrap_or_else(nobodys)) && hashed.is_some();
+            PasswordJob::Verify(_, _, result_sender) if result_sender.is_closed() => {}
+            PasswordJob::Verify(password, hashed, result_sender) => {
+                let expected = match &hashed {
+                    Some(hashed) => hashed,
+                    None => self
+                        .dummy_hash
+                        .get_or_init(|| random_password_hash(self.bcrypt_cost)),
+                };
+                let is_correct = matches_hash(&password, expected) && hashed.is_some();
+
                 self.queue
                     .lock()
-                    .turns
-                    .judged(attempt, is_right, Instant::now());
+                    .jobs
+                    .record_result(attempt, is_correct, Instant::now());
                 // The caller may have gone away in the meantime.
-                let _ = done.send(is_right);
+                let _ = result_sender.send(is_correct);
             }
-            Work::Hash(password, done) => {
-                let _ = done.send(hash(&password, self.bcrypt_cost));
+            PasswordJob::Hash(password, result_sender) => {
+                let _ = result_sender.send(hash(&password, self.bcrypt_cost));
             }
         }
     }
 }
 
 /// The hash of a random password.
-fn unknown(bcrypt_cost: Option<u32>) -> PasswordHash {
+fn random_password_hash(bcrypt_cost: Option<u32>) -> PasswordHash {
     let password: [u8; 32] = rand::random();
     let password = blake3::hash(&password).to_hex();
     hash(&password, bcrypt_cost).unwrap_or(PasswordHash(String::new()))
 }
 
 /// A hash of bcrypt in base64, as clients of etcd give it. Anything else would lock its user out.
-pub(crate) fn given_hash(encoded: &str) -> Option<PasswordHash> {
+pub(crate) fn decode_bcrypt_hash(encoded: &str) -> Option<PasswordHash> {
     use base64::{Engine, engine::general_purpose::STANDARD};
     let hash = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
     hash.parse::<bcrypt::HashParts>().ok()?;
@@ -208,23 +216,24 @@ pub(crate) fn given_hash(encoded: &str) -> Option<PasswordHash> {
 
 /// Whether bcrypt distinguishes the password from all others. It repeats a short one after a zero
 /// byte, so `a` and `a\0a` have the same hash.
-fn is_distinct(password: &str) -> bool {
+fn is_bcrypt_safe(password: &str) -> bool {
     password.len() < BCRYPT_PASSWORD_BYTES && !password.contains('\0')
 }
 
 /// Passwords that bcrypt would confuse with others are always hashed with Argon2id.
 fn hash(password: &str, bcrypt_cost: Option<u32>) -> Option<PasswordHash> {
     let salt: [u8; 16] = rand::random();
-    if let Some(cost) = bcrypt_cost.filter(|_| is_distinct(password)) {
+    if let Some(cost) = bcrypt_cost.filter(|_| is_bcrypt_safe(password)) {
         let hash = bcrypt::hash_with_salt(password, cost, salt).ok()?;
         return Some(PasswordHash(hash.format_for_version(bcrypt::Version::TwoA)));
     }
+
     let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt);
     hash.ok().map(|hash| PasswordHash(hash.to_string()))
 }
 
 /// Compares in constant time, with the parameters stored in the hash.
-fn is(password: &str, hashed: &PasswordHash) -> bool {
+fn matches_hash(password: &str, hashed: &PasswordHash) -> bool {
     if hashed.is_bcrypt() {
         return bcrypt::verify(password, &hashed.0).unwrap_or(false);
     }
@@ -238,38 +247,40 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_same_password() {
-        let passwords = Passwords::default();
-        let new = async |password: &str| {
+    async fn only_the_hashed_password_is_accepted() {
+        let passwords = PasswordService::default();
+        let new_hash = async |password: &str| {
             passwords
                 .hash(Source::default(), password.into())
                 .await
                 .unwrap()
         };
-        let hashed = new("correct horse").await;
+
+        let hashed = new_hash("correct horse").await;
         assert!(
             hashed.0.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
             "{}",
             hashed.0
         );
-        assert_ne!(new("correct horse").await, hashed);
-        let is = async |password: &str, hashed| {
+        assert_ne!(new_hash("correct horse").await, hashed);
+
+        let verify = async |password: &str, hashed| {
             let verified = passwords.verify(Source::default(), "alice", password.into(), hashed);
             verified.await.unwrap()
         };
-        assert!(is("correct horse", Some(hashed.clone())).await);
-        assert!(!is("correct horse ", Some(hashed.clone())).await);
-        assert!(!is("", Some(hashed)).await);
-        assert!(!is("correct horse", None).await);
-        assert!(!is("", Some(PasswordHash("no hash".into()))).await);
+        assert!(verify("correct horse", Some(hashed.clone())).await);
+        assert!(!verify("correct horse ", Some(hashed.clone())).await);
+        assert!(!verify("", Some(hashed)).await);
+        assert!(!verify("correct horse", None).await);
+        assert!(!verify("", Some(PasswordHash("no hash".into()))).await);
     }
 
     #[tokio::test]
-    async fn users_of_etcd_keep_their_passwords() {
+    async fn bcrypt_hashes_from_etcd_are_verified() {
         let hashed =
             PasswordHash("$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e".into());
         for (password, expected) in [("correct horse", true), ("correct", false), ("", false)] {
-            let found = Passwords::default()
+            let actual = PasswordService::default()
                 .verify(
                     Source::default(),
                     "ann",
@@ -277,15 +288,15 @@ mod tests {
                     Some(hashed.clone()),
                 )
                 .await;
-            assert_eq!(found, Ok(expected), "{password:?}");
+            assert_eq!(actual, Ok(expected), "{password:?}");
         }
     }
 
     #[tokio::test]
     async fn bcrypt_is_used_if_it_distinguishes_the_password() {
-        let passwords = Passwords::new(Some(4));
+        let passwords = PasswordService::new(Some(4));
         let long = "x".repeat(73);
-        for (password, start) in [
+        for (password, prefix) in [
             ("secret", "$2a$04$"),
             (&long, "$argon2id$"),
             ("a\0a", "$argon2id$"),
@@ -294,11 +305,11 @@ mod tests {
                 .hash(Source::default(), password.into())
                 .await
                 .unwrap();
-            assert!(hashed.0.starts_with(start), "{}", hashed.0);
-            assert!(is(password, &hashed));
+            assert!(hashed.0.starts_with(prefix), "{}", hashed.0);
+            assert!(matches_hash(password, &hashed));
             assert!(!passwords.is_outdated(password, &hashed));
             assert_eq!(
-                Passwords::default().is_outdated(password, &hashed),
+                PasswordService::default().is_outdated(password, &hashed),
                 password == "secret"
             );
         }
@@ -307,7 +318,7 @@ mod tests {
     /// The thread ends when the queue is empty; the next password starts a new one.
     #[tokio::test]
     async fn a_thread_that_has_ended_is_replaced() {
-        let passwords = Passwords::default();
+        let passwords = PasswordService::default();
         for _ in 0..2 {
             passwords.hash(Source::default(), "x".into()).await.unwrap();
             while passwords.0.queue.lock().worker.is_some() {

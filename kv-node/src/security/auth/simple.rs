@@ -17,7 +17,8 @@ use super::bearer::Bearer;
 /// Part of the MAC's input, so that the secret can be used for other purposes, too.
 const PURPOSE: &[u8] = b"quorate token 1";
 const MAC_BYTES: usize = 32;
-const NUMBERS_BYTES: usize = 16;
+/// Size of the expiry and the auth revision.
+const HEADER_BYTES: usize = 16;
 
 /// The first half of a token's MAC. It identifies the token, but cannot be used in its place.
 pub(super) type TokenId = [u8; MAC_BYTES / 2];
@@ -26,31 +27,32 @@ pub(super) type TokenId = [u8; MAC_BYTES / 2];
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Token {
     pub(super) id: TokenId,
-    pub(super) until: Duration,
+    pub(super) expiry: Duration,
     pub(super) bearer: Bearer,
 }
 
-pub(super) fn issue(bearer: &Bearer, secret: &Secret, until: Duration) -> String {
-    let mut body = Vec::with_capacity(NUMBERS_BYTES + bearer.name.len());
-    body.extend(until.as_secs().to_be_bytes());
+pub(super) fn issue(bearer: &Bearer, secret: &Secret, expiry: Duration) -> String {
+    let mut body = Vec::with_capacity(HEADER_BYTES + bearer.name.len());
+    body.extend(expiry.as_secs().to_be_bytes());
     body.extend(bearer.revision.to_be_bytes());
     body.extend(bearer.name.as_bytes());
     BASE64.encode([&mac(secret, &body).as_bytes()[..], &body].concat())
 }
 
 /// Reads a token; `None` if this cluster has not issued it.
-pub(super) fn read(token: &[u8], secret: &Secret) -> Option<Token> {
+pub(super) fn decode(token: &[u8], secret: &Secret) -> Option<Token> {
     let token = BASE64.decode(token).ok()?;
-    let (shown, body) = token.split_first_chunk::<MAC_BYTES>()?;
+    let (presented_mac, body) = token.split_first_chunk::<MAC_BYTES>()?;
     // Compares in constant time.
-    if mac(secret, body) != *shown {
+    if mac(secret, body) != *presented_mac {
         return None;
     }
-    let (until, rest) = body.split_first_chunk::<8>()?;
+
+    let (expiry, rest) = body.split_first_chunk::<8>()?;
     let (revision, name) = rest.split_first_chunk::<8>()?;
     Some(Token {
-        id: *shown.first_chunk()?,
-        until: Duration::from_secs(u64::from_be_bytes(*until)),
+        id: *presented_mac.first_chunk()?,
+        expiry: Duration::from_secs(u64::from_be_bytes(*expiry)),
         bearer: Bearer {
             name: String::from_utf8(name.to_vec()).ok()?,
             revision: u64::from_be_bytes(*revision),
@@ -73,31 +75,32 @@ mod tests {
 
     const SECRET: Secret = Secret([7; 32]);
 
-    fn at(secs: u64) -> Duration {
+    fn unix_time(secs: u64) -> Duration {
         Duration::from_secs(secs)
     }
 
     proptest! {
         #[test]
-        fn only_own_tokens_are_accepted(
+        fn foreign_and_tampered_tokens_are_rejected(
             name in "\\PC{0,20}",
             revision: u64,
             flip in any::<prop::sample::Index>(),
             bit in 0..8_u8,
         ) {
             let bearer = Bearer { name, revision };
-            let token = issue(&bearer, &SECRET, at(100));
-            prop_assert_eq!(read(token.as_bytes(), &SECRET).map(|token| token.bearer), Some(bearer));
-            prop_assert_eq!(read(token.as_bytes(), &Secret([8; 32])), None);
-            let mut other = BASE64.decode(&token).unwrap();
-            let place = flip.index(other.len());
-            other[place] ^= 1 << bit;
-            prop_assert_eq!(read(BASE64.encode(other).as_bytes(), &SECRET), None);
+            let token = issue(&bearer, &SECRET, unix_time(100));
+            prop_assert_eq!(decode(token.as_bytes(), &SECRET).map(|token| token.bearer), Some(bearer));
+            prop_assert_eq!(decode(token.as_bytes(), &Secret([8; 32])), None);
+
+            let mut tampered = BASE64.decode(&token).unwrap();
+            let index = flip.index(tampered.len());
+            tampered[index] ^= 1 << bit;
+            prop_assert_eq!(decode(BASE64.encode(tampered).as_bytes(), &SECRET), None);
         }
 
         #[test]
-        fn garbage_is_no_token(garbage: Vec<u8>) {
-            prop_assert_eq!(read(&garbage, &SECRET), None);
+        fn random_bytes_are_rejected(garbage: Vec<u8>) {
+            prop_assert_eq!(decode(&garbage, &SECRET), None);
         }
     }
 }

@@ -16,9 +16,9 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionInfo {
     /// The client's address.
-    pub from: SocketAddr,
+    pub remote_address: SocketAddr,
     /// Whether it uses TLS.
-    pub by_tls: bool,
+    pub is_tls: bool,
 }
 
 /// Where a request comes from, as far as known.
@@ -32,11 +32,12 @@ pub(crate) struct Source {
 
 impl Source {
     /// The source of a request with these headers and extensions.
-    pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Source {
+    pub(crate) fn from_request(headers: &HeaderMap, extensions: &Extensions) -> Source {
         // Set by the JSON gateway, which calls services on behalf of its clients.
         if let Some(source) = extensions.get::<Source>() {
             return *source;
         }
+
         let connection = extensions.get::<ConnectionInfo>();
         // Each proxy appends the address of its own client, so the last address is from our peer.
         let client = headers
@@ -44,8 +45,9 @@ impl Source {
             .iter()
             .next_back()
             .and_then(|list| list.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
+
         Source {
-            peer: connection.map(|connection| connection.from.ip().to_canonical()),
+            peer: connection.map(|connection| connection.remote_address.ip().to_canonical()),
             client,
         }
     }
@@ -70,7 +72,7 @@ impl Source {
     /// Normalizes the addresses so that each host has one. With IPv6, a host can use any address in
     /// its /64 network.
     #[must_use]
-    pub(crate) fn host(self) -> Source {
+    pub(crate) fn normalized(self) -> Source {
         Source {
             peer: self.peer.map(client_of),
             client: self.client.map(client_of),
@@ -95,28 +97,28 @@ mod tests {
     fn source(from: &str, forwarded_for: Option<&'static str>) -> Source {
         let mut extensions = Extensions::new();
         extensions.insert(ConnectionInfo {
-            from: from.parse().unwrap(),
-            by_tls: false,
+            remote_address: from.parse().unwrap(),
+            is_tls: false,
         });
         let mut headers = HeaderMap::new();
         if let Some(list) = forwarded_for {
             headers.insert(FORWARDED_FOR, list.parse().unwrap());
         }
-        Source::of(&headers, &extensions)
+        Source::from_request(&headers, &extensions)
     }
 
     #[test]
-    fn a_client_and_its_proxy() {
+    fn source_displays_the_client_and_its_proxy() {
         assert_eq!(source("[::ffff:10.0.0.1]:7", None).to_string(), "10.0.0.1");
-        let behind = source("10.0.0.1:7", Some("1.1.1.1, 10.0.0.9"));
-        assert_eq!(behind.to_string(), "10.0.0.9 through 10.0.0.1");
+        let proxied = source("10.0.0.1:7", Some("1.1.1.1, 10.0.0.9"));
+        assert_eq!(proxied.to_string(), "10.0.0.9 through 10.0.0.1");
         assert_eq!(source("10.0.0.1:7", Some("root\"")).to_string(), "10.0.0.1");
         assert_eq!(Source::default().to_string(), "unknown");
     }
 
     #[test]
     fn all_addresses_of_an_ipv6_network_are_one_host() {
-        let host = |from| source(from, None).host();
+        let host = |from| source(from, None).normalized();
         assert_eq!(host("[2001:db8::1]:1"), host("[2001:db8::2:3]:4"));
         assert_ne!(host("[2001:db8::1]:1"), host("[2001:db8:0:1::1]:1"));
         assert_ne!(host("10.0.0.1:1"), host("10.0.0.2:1"));

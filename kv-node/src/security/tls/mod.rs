@@ -175,10 +175,10 @@ pub(crate) struct TlsArgs {
     pub peer_crl_file: Option<PathBuf>,
     /// Oldest version of TLS that is accepted, from clients and members: TLS1.2 or TLS1.3 [default:
     /// TLS1.2]
-    #[arg(long, env = "QUORATE_TLS_MIN_VERSION", value_name = "VERSION", value_parser = version)]
+    #[arg(long, env = "QUORATE_TLS_MIN_VERSION", value_name = "VERSION", value_parser = parse_version)]
     pub tls_min_version: Option<Version>,
     /// Newest version of TLS that is accepted [default: TLS1.3]
-    #[arg(long, env = "QUORATE_TLS_MAX_VERSION", value_name = "VERSION", value_parser = version)]
+    #[arg(long, env = "QUORATE_TLS_MAX_VERSION", value_name = "VERSION", value_parser = parse_version)]
     pub tls_max_version: Option<Version>,
     /// Cipher suites that are accepted with TLS 1.2 [default: all that are supported]
     #[arg(
@@ -205,7 +205,7 @@ pub struct Tls {
 
 impl TlsArgs {
     /// The files that the flags name, checked against the addresses that the node listens on.
-    /// `own_urls` are those that it advertises, and `peer_urls` those of all members.
+    /// `local_urls` are those that it advertises, and `peer_urls` those of all members.
     ///
     /// # Errors
     /// When another file or an https URL requires a file that is not given; the message names the
@@ -214,57 +214,60 @@ impl TlsArgs {
         &self,
         client: &[Listen],
         peer: &[Listen],
-        own_urls: &[String],
+        local_urls: &[String],
         peer_urls: &[&str],
     ) -> Result<Tls, TlsFlagsError> {
-        let (mut clients, makes_client) = self.clients()?;
-        let (mut peers, makes_peer) = self.peers()?;
+        let (mut client_port, is_client_self_signed) = self.client_port_files()?;
+        let (mut peer_port, is_peer_self_signed) = self.peer_port_files()?;
         let protocols = self.protocols()?;
-        for files in clients.iter_mut().chain(&mut peers) {
+        for files in client_port.iter_mut().chain(&mut peer_port) {
             files.protocols = protocols.clone();
         }
-        fits(
+
+        check_listen_urls(
             client,
-            clients.is_some(),
+            client_port.is_some(),
             "--listen-client-urls",
             CLIENT_FLAGS,
         )?;
-        fits(peer, peers.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
-        let dials = peers.is_some() || urls::any_https(peer_urls);
+        check_listen_urls(peer, peer_port.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
+
+        let dials_with_tls = peer_port.is_some() || urls::any_https(peer_urls);
         Ok(Tls {
-            dial: dials.then(|| {
-                self.with_peer_client(ClientFiles {
+            dial: dials_with_tls.then(|| {
+                self.with_peer_client_certificate(ClientFiles {
                     ca: self.peer_trusted_ca_file.clone(),
                     // As in etcd, this also restricts the members that the node connects to.
-                    allowed: peers
+                    allowed: peer_port
                         .as_ref()
-                        .map(|peers| peers.allowed.clone())
+                        .map(|peer_port| peer_port.allowed.clone())
                         .unwrap_or_default(),
                     cert: self.peer_cert_file.clone(),
                     key: self.peer_key_file.clone(),
                     // As in etcd: no CA vouches for the certificates that members create.
-                    insecure_skip_verify: makes_peer,
+                    insecure_skip_verify: is_peer_self_signed,
                     flags: PEER_FLAGS,
                 })
             }),
             own: Own {
-                client: clients.take_if(|_| makes_client),
-                peer: peers.take_if(|_| makes_peer),
-                hosts: urls::certificate_hosts(&[client, peer].concat(), own_urls),
+                client: client_port.take_if(|_| is_client_self_signed),
+                peer: peer_port.take_if(|_| is_peer_self_signed),
+                hosts: urls::certificate_hosts(&[client, peer].concat(), local_urls),
                 years: self.self_signed_cert_validity,
             },
-            client: clients,
-            peer: peers,
+            client: client_port,
+            peer: peer_port,
         })
     }
 
     /// Replaces the certificate for connections to members with the one that is given only for
     /// them. If that cannot be used, the node still starts, as it did in releases that ignored
     /// these flags.
-    fn with_peer_client(&self, usual: ClientFiles) -> ClientFiles {
+    fn with_peer_client_certificate(&self, default_files: ClientFiles) -> ClientFiles {
         if self.peer_client_cert_file.is_none() && self.peer_client_key_file.is_none() {
-            return usual;
+            return default_files;
         }
+
         let files = ClientFiles {
             cert: self.peer_client_cert_file.clone(),
             key: self.peer_client_key_file.clone(),
@@ -273,8 +276,9 @@ impl TlsArgs {
                 key: "--peer-client-key-file",
                 ..PEER_FLAGS
             },
-            ..usual.clone()
+            ..default_files.clone()
         };
+
         match ClientTls::load(files.clone()) {
             Ok(_) => files,
             Err(error) => {
@@ -282,20 +286,21 @@ impl TlsArgs {
                     "connecting to members with --peer-cert-file: {}",
                     with_causes(&error)
                 );
-                usual
+                default_files
             }
         }
     }
 
     /// The files for connections from clients, and whether the node creates them itself.
-    fn clients(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
+    fn client_port_files(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
         let files = [self.cert_file.clone(), self.key_file.clone()];
-        let makes_own = is_needed("--auto-tls", self.auto_tls, &files);
-        let [cert, key] = if makes_own {
+        let is_self_signed = should_self_sign("--auto-tls", self.auto_tls, &files);
+        let [cert, key] = if is_self_signed {
             self_signed::paths("client")
         } else {
             files
         };
+
         let mut files = ServerFiles::of_flags(
             CLIENT_FLAGS,
             cert.as_ref(),
@@ -303,26 +308,28 @@ impl TlsArgs {
             self.trusted_ca_file.as_ref(),
             self.client_cert_auth,
         )?;
+
         let allowed = Allowed {
             common_names: Vec::new(),
-            hosts: hosts(
+            hosts: parse_hosts(
                 "--client-cert-allowed-hostname",
                 &self.client_cert_allowed_hostname,
             )?,
-            revoked: revoked("--client-crl-file", self.client_crl_file.as_ref()),
+            revoked: revocation_file("--client-crl-file", self.client_crl_file.as_ref()),
         };
-        restrict(&mut files, allowed, CLIENT_FLAGS)?;
-        Ok((files, makes_own))
+        restrict_certificates(&mut files, allowed, CLIENT_FLAGS)?;
+        Ok((files, is_self_signed))
     }
 
     /// The files for connections from members, and whether the node creates them itself.
-    fn peers(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
+    fn peer_port_files(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
         let files = [self.peer_cert_file.clone(), self.peer_key_file.clone()];
-        let makes_own = is_needed("--peer-auto-tls", self.peer_auto_tls, &files);
-        if makes_own && self.peer_trusted_ca_file.is_some() {
+        let is_self_signed = should_self_sign("--peer-auto-tls", self.peer_auto_tls, &files);
+        if is_self_signed && self.peer_trusted_ca_file.is_some() {
             return Err(TlsFlagsError::SelfSignedWithCa);
         }
-        let [cert, key] = if makes_own {
+
+        let [cert, key] = if is_self_signed {
             self_signed::paths("peer")
         } else {
             files
@@ -334,16 +341,17 @@ impl TlsArgs {
             self.peer_trusted_ca_file.as_ref(),
             self.peer_client_cert_auth,
         )?;
+
         let allowed = Allowed {
-            common_names: given(&self.peer_cert_allowed_cn).cloned().collect(),
-            hosts: hosts(
+            common_names: non_empty(&self.peer_cert_allowed_cn).cloned().collect(),
+            hosts: parse_hosts(
                 "--peer-cert-allowed-hostname",
                 &self.peer_cert_allowed_hostname,
             )?,
-            revoked: revoked("--peer-crl-file", self.peer_crl_file.as_ref()),
+            revoked: revocation_file("--peer-crl-file", self.peer_crl_file.as_ref()),
         };
-        restrict(&mut files, allowed, PEER_FLAGS)?;
-        Ok((files, makes_own))
+        restrict_certificates(&mut files, allowed, PEER_FLAGS)?;
+        Ok((files, is_self_signed))
     }
 
     fn protocols(&self) -> Result<Protocols, TlsFlagsError> {
@@ -351,8 +359,9 @@ impl TlsArgs {
         let protocols = Protocols {
             min: self.tls_min_version.unwrap_or(default.min),
             max: self.tls_max_version.unwrap_or(default.max),
-            suites: suites(&self.cipher_suites)?,
+            suites: parse_cipher_suites(&self.cipher_suites)?,
         };
+
         if protocols.min > protocols.max {
             return Err(TlsFlagsError::NoVersion);
         }
@@ -367,15 +376,15 @@ impl TlsArgs {
 }
 
 /// Whether the node has to create a certificate. As in etcd, given files take precedence.
-fn is_needed(flag: &str, is_given: bool, files: &[Option<PathBuf>; 2]) -> bool {
+fn should_self_sign(flag: &str, auto_tls: bool, files: &[Option<PathBuf>; 2]) -> bool {
     let has_files = files.iter().any(Option::is_some);
-    if is_given && has_files {
+    if auto_tls && has_files {
         tracing::warn!("{flag} has no effect: a certificate is configured");
     }
-    is_given && !has_files
+    auto_tls && !has_files
 }
 
-fn version(text: &str) -> Result<Version, &'static str> {
+fn parse_version(text: &str) -> Result<Version, &'static str> {
     match text {
         "TLS1.2" => Ok(Version::Tls12),
         "TLS1.3" => Ok(Version::Tls13),
@@ -384,8 +393,9 @@ fn version(text: &str) -> Result<Version, &'static str> {
 }
 
 /// The cipher suites with these names; `None` if there are no names.
-fn suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, TlsFlagsError> {
-    let suite = |name: &String| {
+fn parse_cipher_suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, TlsFlagsError> {
+    let mut suites = Vec::new();
+    for name in non_empty(names) {
         let (suite, is_supported) =
             cipher_suite(name).ok_or_else(|| TlsFlagsError::UnknownSuite(name.clone()))?;
         if !is_supported {
@@ -393,32 +403,30 @@ fn suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, TlsFlagsError> {
                 "--cipher-suites: {name} is not supported: clients that need it cannot connect"
             );
         }
-        Ok(suite)
-    };
-    let suites: Vec<CipherSuite> = given(names)
-        .map(suite)
-        .collect::<Result<_, TlsFlagsError>>()?;
+        suites.push(suite);
+    }
+
     Ok((!suites.is_empty()).then_some(suites))
 }
 
 /// As in etcd, https requires a certificate, but a certificate without https only causes a warning.
-fn fits(
+fn check_listen_urls(
     listen: &[Listen],
     has_files: bool,
     flag: &'static str,
     flags: Flags,
 ) -> Result<(), TlsFlagsError> {
     let cert = flags.cert;
-    for place in listen {
-        if place.https && !has_files {
+    for endpoint in listen {
+        if endpoint.https && !has_files {
             return Err(TlsFlagsError::NoCertificate {
                 flag,
-                url: place.url(true),
+                url: endpoint.url(true),
                 files: flags,
             });
         }
-        if place.http && has_files {
-            let url = place.url(false);
+        if endpoint.http && has_files {
+            let url = endpoint.url(false);
             tracing::warn!(
                 "{flag}: {url} does not use TLS although a certificate is configured ({cert})"
             );
@@ -428,24 +436,29 @@ fn fits(
 }
 
 /// The names given with a flag. As in etcd, empty ones are ignored.
-fn given(names: &[String]) -> impl Iterator<Item = &String> {
+fn non_empty(names: &[String]) -> impl Iterator<Item = &String> {
     names.iter().filter(|name| !name.is_empty())
 }
 
-fn hosts(flag: &'static str, names: &[String]) -> Result<Vec<ServerName<'static>>, TlsFlagsError> {
-    let host = |name: &String| {
-        ServerName::try_from(name.clone()).map_err(|_| TlsFlagsError::NotAHost(flag, name.clone()))
-    };
-    given(names).map(host).collect()
+fn parse_hosts(
+    flag: &'static str,
+    names: &[String],
+) -> Result<Vec<ServerName<'static>>, TlsFlagsError> {
+    non_empty(names)
+        .map(|name| {
+            ServerName::try_from(name.clone())
+                .map_err(|_| TlsFlagsError::NotAHost(flag, name.clone()))
+        })
+        .collect()
 }
 
-fn revoked(flag: &'static str, path: Option<&PathBuf>) -> Option<RevocationFile> {
+fn revocation_file(flag: &'static str, path: Option<&PathBuf>) -> Option<RevocationFile> {
     let path = path?.clone();
     Some(RevocationFile { flag, path })
 }
 
 /// Accepts only these certificates.
-fn restrict(
+fn restrict_certificates(
     files: &mut Option<ServerFiles>,
     allowed: Allowed,
     flags: Flags,
@@ -453,27 +466,29 @@ fn restrict(
     if !allowed.common_names.is_empty() && !allowed.hosts.is_empty() {
         return Err(TlsFlagsError::NamesAndHosts);
     }
-    match files.as_mut().filter(|files| files.trusted_ca.is_some()) {
-        Some(files) => files.allowed = allowed,
-        None => {
-            let unused = match &allowed.revoked {
-                Some(file) => Some(file.flag),
-                None => (!allowed.is_everybody()).then_some("a list of allowed names"),
-            };
-            if let Some(restriction) = unused {
-                return Err(TlsFlagsError::NoCa {
-                    restriction,
-                    ca: flags.ca,
-                });
-            }
-        }
+
+    if let Some(files) = files
+        && files.trusted_ca.is_some()
+    {
+        files.allowed = allowed;
+        return Ok(());
     }
-    Ok(())
+
+    // Without a CA, no certificates are requested, so a restriction would have no effect.
+    let restriction = match &allowed.revoked {
+        Some(file) => file.flag,
+        None if allowed.is_everybody() => return Ok(()),
+        None => "a list of allowed names",
+    };
+    Err(TlsFlagsError::NoCa {
+        restriction,
+        ca: flags.ca,
+    })
 }
 
 /// The loaded files.
 #[derive(Clone, Default)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedTls {
     /// For connections from clients.
     pub client: Option<ServerTls>,
     /// For connections from members.
@@ -482,9 +497,9 @@ pub(crate) struct Loaded {
     pub dial: Option<ClientTls>,
 }
 
-impl Loaded {
+impl LoadedTls {
     /// The files for each kind of connection, as they are now.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = CertificateStatus> {
+    pub(crate) fn files_in_use(&self) -> impl Iterator<Item = CertificateStatus> {
         let servers = self
             .client
             .iter()
@@ -499,8 +514,8 @@ impl Tls {
     ///
     /// # Errors
     /// When a file cannot be used; the message names the flag and the file.
-    pub(crate) fn load(&self) -> Result<Loaded, TlsError> {
-        Ok(Loaded {
+    pub(crate) fn load(&self) -> Result<LoadedTls, TlsError> {
+        Ok(LoadedTls {
             client: self.client.clone().map(ServerTls::load).transpose()?,
             peer: self.peer.clone().map(ServerTls::load).transpose()?,
             dial: self.dial.clone().map(ClientTls::load).transpose()?,
@@ -511,9 +526,9 @@ impl Tls {
     ///
     /// # Errors
     /// When they cannot be created or used.
-    pub(crate) fn load_own(
+    pub(crate) fn load_self_signed(
         &self,
-        loaded: &mut Loaded,
+        loaded: &mut LoadedTls,
         data_dir: &Path,
     ) -> Result<(), SelfSignedError> {
         for (files, tls) in [
@@ -521,7 +536,7 @@ impl Tls {
             (&self.own.peer, &mut loaded.peer),
         ] {
             if let Some(files) = files {
-                *tls = Some(self.own.load(files, data_dir)?);
+                *tls = Some(self.own.load_or_create(files, data_dir)?);
             }
         }
         Ok(())
@@ -533,14 +548,14 @@ impl Tls {
     /// # Errors
     /// When a file cannot be read.
     pub(crate) fn peer_port_warnings(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
-        let checked = self
+        let peer_with_ca = self
             .peer
             .as_ref()
             .filter(|files| files.trusted_ca.is_some());
-        let open = peer
+        let unprotected = peer
             .iter()
-            .filter(|listen| listen.http || checked.is_none());
-        let mut warnings: Vec<String> = open
+            .filter(|listen| listen.http || peer_with_ca.is_none());
+        let mut warnings: Vec<String> = unprotected
             .map(|Listen { address, .. }| {
                 format!(
                     "peer port {address} (--listen-peer-urls) accepts connections without a certificate: anyone who can \
@@ -549,7 +564,8 @@ impl Tls {
                 )
             })
             .collect();
-        if let (Some(client), Some(peer)) = (&self.client, checked)
+
+        if let (Some(client), Some(peer)) = (&self.client, peer_with_ca)
             && peer.allowed.is_everybody()
             && client.shares_trust_with(peer)?
         {

@@ -46,7 +46,7 @@ pub(super) fn paths(port: &str) -> [Option<PathBuf>; 2] {
 impl Own {
     /// Loads a certificate, and creates it if it does not exist. As in etcd, an existing one is
     /// never replaced, because clients may trust exactly this one.
-    pub(super) fn load(
+    pub(super) fn load_or_create(
         &self,
         files: &ServerFiles,
         data_dir: &Path,
@@ -56,11 +56,13 @@ impl Own {
             key: data_dir.join(&files.key),
             ..files.clone()
         };
+
         if !files.cert.exists() || !files.key.exists() {
             let created = self.create(&files.cert, &files.key);
             created.map_err(|error| SelfSignedError::Create(files.cert.clone(), error))?;
             tracing::info!(cert = %files.cert.display(), "created a self-signed certificate");
         }
+
         Ok(ServerTls::load(files)?)
     }
 
@@ -80,6 +82,7 @@ impl Own {
             .push(DnType::OrganizationName, "Quorate");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let now = SystemTime::now();
         params.not_before = now.into();
         params.not_after = (now + YEAR * self.years.into()).into();

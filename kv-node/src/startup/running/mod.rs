@@ -82,7 +82,7 @@ use crate::{
     },
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::urls::Listen,
-    security::{auth::Authenticator, tls::Loaded},
+    security::{auth::Authenticator, tls::LoadedTls},
     telemetry::{audit::Audit, metrics},
 };
 use consensus::RaftComponents;
@@ -103,7 +103,7 @@ pub type PeerPort = Front<GuardedPeerServer>;
 /// A node's ports and data directory. They are open before Raft starts.
 pub struct Running {
     settings: Settings,
-    tls: Loaded,
+    tls: LoadedTls,
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
     audit: Option<Audit>,
@@ -161,7 +161,7 @@ pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunErr
     let mut backup = Backup::find(&settings.data_dir)?;
     let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
 
-    let mut running = Running::new(settings, audit, dir, backup_hash, Loaded::default())?;
+    let mut running = Running::new(settings, audit, dir, backup_hash, LoadedTls::default())?;
     running.backup = backup;
     Ok(running)
 }
@@ -230,7 +230,9 @@ impl Running {
             settings.wal_dir.as_deref(),
             has_log,
         )?);
-        settings.tls.load_own(&mut tls, &settings.data_dir)?;
+        settings
+            .tls
+            .load_self_signed(&mut tls, &settings.data_dir)?;
 
         let mut backup = Backup::find(&settings.data_dir)?;
         let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
@@ -320,7 +322,7 @@ impl Running {
         audit: Option<Audit>,
         dir: DataDir,
         backup_hash: Option<String>,
-        tls: Loaded,
+        tls: LoadedTls,
     ) -> Result<Running, RunError> {
         if settings.measures_calls {
             metrics::measure_calls();
@@ -522,7 +524,7 @@ impl Running {
 fn add_ipv6_listeners(ports: &mut Vec<(Listener, Security)>, flag: &'static str) {
     let mut ipv6_ports = Vec::new();
     for (listener, security) in ports.iter() {
-        if let Some(ipv6_listener) = server::ipv6_beside(listener, flag) {
+        if let Some(ipv6_listener) = server::bind_ipv6_wildcard(listener, flag) {
             ipv6_ports.push((ipv6_listener, security.clone()));
         }
     }
@@ -536,7 +538,7 @@ async fn listen_all(
 ) -> Result<Vec<(Listener, Security)>, RunError> {
     let mut listeners = Vec::new();
     for address in addresses {
-        let security = server::security(address, tls.as_ref())
+        let security = server::port_security(address, tls.as_ref())
             .ok_or_else(|| RunError::NoCertificate(address.url(true)))?;
         let bound = server::listen(address, flag).await?;
         listeners.extend(

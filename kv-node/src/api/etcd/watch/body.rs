@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{
     api::errors::transport,
-    api::server::{NextMessage, PREFIX_BYTES, SMALL_BYTES},
-    watch::Priority,
+    api::server::{NextMessageSize, PREFIX_BYTES, SMALL_MESSAGE_BYTES},
+    watch::WatchPriority,
 };
 
 /// Maximum number of frames of a stream that the connection has not written yet.
@@ -56,8 +56,8 @@ pub(super) struct WatchBody {
     /// Encoded events that are in no frame yet.
     pending_slice: Bytes,
     encoder: EventEncoder,
-    priority: Arc<Priority>,
-    next_message: NextMessage,
+    priority: Arc<WatchPriority>,
+    next_message: NextMessageSize,
     unwritten: Arc<UnwrittenFrames>,
 }
 
@@ -114,8 +114,8 @@ impl WatchBody {
     pub(super) fn new(
         batches: BoxStream<'static, Result<ResponseBatch, Status>>,
         encoder: EventEncoder,
-        priority: Arc<Priority>,
-        next_message: NextMessage,
+        priority: Arc<WatchPriority>,
+        next_message: NextMessageSize,
     ) -> WatchBody {
         WatchBody {
             batches: Some(batches),
@@ -147,7 +147,7 @@ impl WatchBody {
 
         ready!(self.unwritten.poll_below(UNWRITTEN_FRAMES_MAX, context));
         if self.batch.is_lagging {
-            self.priority.sent_late();
+            self.priority.record_late_send();
         }
         Poll::Ready(self.next_data().map(|data| self.unwritten.track(data)))
     }
@@ -160,7 +160,7 @@ impl WatchBody {
         {
             match self.encoded_events {
                 // The port can refuse a large response, so it begins a frame.
-                None if response.encoded_bytes > SMALL_BYTES && !buffer.is_empty() => break,
+                None if response.encoded_bytes > SMALL_MESSAGE_BYTES && !buffer.is_empty() => break,
                 None => {
                     encode_response_head(response, &mut buffer)?;
                     self.next_message
@@ -181,7 +181,7 @@ impl WatchBody {
                 Some(_) => {
                     let data = self
                         .pending_slice
-                        .split_to(self.pending_slice.len().min(SMALL_BYTES));
+                        .split_to(self.pending_slice.len().min(SMALL_MESSAGE_BYTES));
                     self.pop_finished_response();
                     return Ok(data);
                 }
@@ -284,13 +284,14 @@ mod tests {
             batches.boxed(),
             EventEncoder::default(),
             Arc::default(),
-            NextMessage::default(),
+            NextMessageSize::default(),
         )
     }
 
     #[test]
     fn frames_are_made_as_earlier_ones_are_written() {
-        let mut body = watch_body([response_with_value_sizes(1, &[SMALL_BYTES; 10])].into());
+        let mut body =
+            watch_body([response_with_value_sizes(1, &[SMALL_MESSAGE_BYTES; 10])].into());
         let mut unwritten_frames: Vec<_> =
             std::iter::from_fn(|| body.frame().now_or_never()).collect();
         assert_eq!(unwritten_frames.len(), UNWRITTEN_FRAMES_MAX);
@@ -319,7 +320,7 @@ mod tests {
             let trailers = loop {
                 match body.frame().now_or_never().unwrap().unwrap().unwrap().into_data() {
                     Ok(data) => {
-                        prop_assert!((1..=SMALL_BYTES).contains(&data.len()));
+                        prop_assert!((1..=SMALL_MESSAGE_BYTES).contains(&data.len()));
                         sent.extend_from_slice(&data);
                     }
                     Err(frame) => break frame.into_trailers().unwrap(),

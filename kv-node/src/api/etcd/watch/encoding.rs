@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use prost::encoding::message as field;
 
 use crate::{
-    api::{etcd::convert, server::SMALL_BYTES},
+    api::{etcd::convert, server::SMALL_MESSAGE_BYTES},
     watch::{Event, WatchSpec},
 };
 
@@ -102,7 +102,7 @@ impl EncodedRun {
         let mut length = 0;
         for event in events {
             let end = length + view.encoded_len(event);
-            if length > 0 && end > SMALL_BYTES {
+            if length > 0 && end > SMALL_MESSAGE_BYTES {
                 break;
             }
             event_ends.push((event.at, end));

@@ -34,7 +34,7 @@ use crate::{
     api::{
         errors::ApiError,
         request::{calls::Api, session::Session},
-        server::NextMessage,
+        server::NextMessageSize,
     },
     consensus::read_index::ReadBarrierError,
 };
@@ -145,7 +145,7 @@ impl watch_server::Watch for WatchService {
         let batches = serve_stream(session, request.into_inner(), needs_leader).await?;
 
         let priority = self.api.node().hub().priority().clone();
-        let next_message = NextMessage::default();
+        let next_message = NextMessageSize::default();
         let body = WatchBody::new(
             batches,
             self.encoder.clone(),

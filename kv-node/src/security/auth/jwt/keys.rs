@@ -11,7 +11,7 @@ use kv_tls::pem::{self, PrivateKeyDer, PublicKey};
 
 /// The secret of an HS method. As in etcd, every byte of the file belongs to it, also a newline:
 /// other programs verify tokens with the same file.
-pub(super) fn secret(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read_secret(path: &Path) -> io::Result<Vec<u8>> {
     let secret = kv_input::read(path, pem::FILE_BYTES_MAX)?;
     if secret.is_empty() {
         Err(io::Error::other("it is empty, so anyone could sign tokens"))
@@ -21,45 +21,47 @@ pub(super) fn secret(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// The key that signs tokens.
-pub(super) fn private(algorithm: Algorithm, path: &Path) -> io::Result<EncodingKey> {
+pub(super) fn read_private_key(algorithm: Algorithm, path: &Path) -> io::Result<EncodingKey> {
     let key = pem::private_key(path)?;
-    let pkcs8 = armored("PRIVATE KEY", key.secret_der());
+    let pkcs8 = encode_pem("PRIVATE KEY", key.secret_der());
     // `openssl ecparam -genkey` writes SEC 1, which jsonwebtoken does not read.
-    let elliptic = |curve| {
+    let parse_ec_key = |curve| {
         let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der()).ok()?;
         Some(EncodingKey::from_ec_der(pair.to_pkcs8v1().ok()?.as_ref()))
     };
+
     let key = match (algorithm, &key) {
-        (Algorithm::ES256, _) => elliptic(&ECDSA_P256_SHA256_FIXED_SIGNING),
-        (Algorithm::ES384, _) => elliptic(&ECDSA_P384_SHA384_FIXED_SIGNING),
+        (Algorithm::ES256, _) => parse_ec_key(&ECDSA_P256_SHA256_FIXED_SIGNING),
+        (Algorithm::ES384, _) => parse_ec_key(&ECDSA_P384_SHA384_FIXED_SIGNING),
         (Algorithm::EdDSA, _) => EncodingKey::from_ed_pem(&pkcs8).ok(),
         (_, PrivateKeyDer::Pkcs1(key)) => Some(EncodingKey::from_rsa_der(key.secret_pkcs1_der())),
         _ => EncodingKey::from_rsa_pem(&pkcs8).ok(),
     };
-    key.ok_or_else(|| unfit(algorithm))
+    key.ok_or_else(|| wrong_key_type(algorithm))
 }
 
 /// The key that verifies tokens.
-pub(super) fn public(algorithm: Algorithm, path: &Path) -> io::Result<DecodingKey> {
+pub(super) fn read_public_key(algorithm: Algorithm, path: &Path) -> io::Result<DecodingKey> {
     let text = match pem::public_key(path)? {
-        PublicKey::Info(der) => armored("PUBLIC KEY", &der),
-        PublicKey::Rsa(der) => armored("RSA PUBLIC KEY", &der),
+        PublicKey::Info(der) => encode_pem("PUBLIC KEY", &der),
+        PublicKey::Rsa(der) => encode_pem("RSA PUBLIC KEY", &der),
     };
+
     let key = match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(&text),
         Algorithm::EdDSA => DecodingKey::from_ed_pem(&text),
         _ => DecodingKey::from_rsa_pem(&text),
     };
-    key.map_err(|_| unfit(algorithm))
+    key.map_err(|_| wrong_key_type(algorithm))
 }
 
 /// PEM, because jsonwebtoken only checks the kind of a key if it gets that.
-fn armored(label: &str, der: &[u8]) -> Vec<u8> {
+fn encode_pem(label: &str, der: &[u8]) -> Vec<u8> {
     let base64 = BASE64_STANDARD.encode(der);
     format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n").into_bytes()
 }
 
-fn unfit(algorithm: Algorithm) -> io::Error {
+fn wrong_key_type(algorithm: Algorithm) -> io::Error {
     io::Error::other(format!(
         "no key for {algorithm:?}: it is of another kind, or on another curve"
     ))

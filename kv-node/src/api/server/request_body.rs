@@ -22,7 +22,7 @@ use kv_serve::{Place, Room};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
-use super::{SMALL_BYTES, no_room};
+use super::{SMALL_MESSAGE_BYTES, out_of_memory};
 use crate::api::errors::transport;
 use crate::telemetry::metrics::Traffic;
 
@@ -30,62 +30,64 @@ use crate::telemetry::metrics::Traffic;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Paths of the JSON gateway. It limits the time for a single message itself, and a body with a
 /// stream of messages may stay open between them, as with gRPC.
-const GATEWAY: [&str; 2] = ["/v3/", "/v3beta/"];
+const GATEWAY_PATHS: [&str; 2] = ["/v3/", "/v3beta/"];
 /// Length of the prefix of each gRPC message: a compression flag and the length of the message.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The body of an incoming request.
-pub struct Arriving {
+pub struct RequestBody {
     body: Incoming,
     is_http2: bool,
-    message: Message,
+    message: PartialMessage,
     traffic: Option<&'static Traffic>,
 }
 
 /// The message that is being received.
-struct Message {
+struct PartialMessage {
     framing: Framing,
     client: IpAddr,
     memory: Room,
-    place: Option<Place>,
+    reservation: Option<Place>,
     may_pause: bool,
-    pause: Option<Pin<Box<Sleep>>>,
+    pause_timer: Option<Pin<Box<Sleep>>>,
 }
 
 /// The position in a stream of gRPC messages.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Framing {
+    /// How much of the prefix has arrived.
     prefix_bytes: usize,
-    length: u32,
-    received: usize,
+    payload_bytes: u32,
+    received_bytes: usize,
 }
 
-impl Arriving {
+impl RequestBody {
     /// Wraps the body of a client's request.
-    pub(super) fn request(
+    pub(super) fn wrap(
         request: Request<Incoming>,
         is_grpc: bool,
         client: IpAddr,
         memory: &Room,
         traffic: Option<&'static Traffic>,
-    ) -> Request<Arriving> {
+    ) -> Request<RequestBody> {
         let framing = if is_grpc {
             Framing::default()
         } else {
-            Framing::none()
+            Framing::unframed()
         };
-        let message = Message {
+        let message = PartialMessage {
             framing,
             client,
             memory: memory.clone(),
-            place: None,
-            may_pause: GATEWAY
+            reservation: None,
+            may_pause: GATEWAY_PATHS
                 .iter()
                 .any(|path| request.uri().path().starts_with(path)),
-            pause: None,
+            pause_timer: None,
         };
+
         let is_http2 = request.version() == Version::HTTP_2;
-        request.map(|body| Arriving {
+        request.map(|body| RequestBody {
             body,
             is_http2,
             message,
@@ -94,40 +96,49 @@ impl Arriving {
     }
 }
 
-impl Message {
-    fn take(&mut self, data: &[u8]) -> Result<(), Status> {
-        self.pause = None;
-        if self.framing.push(data) {
-            self.place = None;
+impl PartialMessage {
+    /// Accounts for received data. Fails if there is no memory for it.
+    fn record_data(&mut self, data: &[u8]) -> Result<(), Status> {
+        self.pause_timer = None;
+        if self.framing.advance(data) {
+            self.reservation = None;
         }
-        let there = self.framing.bytes();
-        let has_room = match &self.place {
-            Some(place) => place.grow(data.len()),
-            None if there <= SMALL_BYTES => true,
+
+        let pending_bytes = self.framing.pending_bytes();
+        let has_memory = match &self.reservation {
+            Some(reservation) => reservation.grow(data.len()),
+            None if pending_bytes <= SMALL_MESSAGE_BYTES => true,
             None => {
-                self.place = self.memory.place(self.client, there);
-                self.place.is_some()
+                self.reservation = self.memory.place(self.client, pending_bytes);
+                self.reservation.is_some()
             }
         };
-        if has_room { Ok(()) } else { Err(no_room()) }
+        if has_memory {
+            Ok(())
+        } else {
+            Err(out_of_memory())
+        }
     }
 
     /// Called when no data is available. Ready with an error once the rest of the message is no
     /// longer awaited.
-    fn wait(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        if self.framing.bytes() == 0 {
+    fn poll_abort(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+        if self.framing.pending_bytes() == 0 {
             return Poll::Pending;
         }
-        if let Some(place) = &self.place
-            && place.poll_lost(context).is_ready()
+        if let Some(reservation) = &self.reservation
+            && reservation.poll_lost(context).is_ready()
         {
-            return Poll::Ready(no_room());
+            return Poll::Ready(out_of_memory());
         }
+
         if self.may_pause {
             return Poll::Pending;
         }
-        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(PAUSE_MAX)));
-        pause
+        let timer = self
+            .pause_timer
+            .get_or_insert_with(|| Box::pin(sleep(PAUSE_MAX)));
+        timer
             .poll_unpin(context)
             .map(|()| transport::REQUEST_TIMED_OUT.into())
     }
@@ -135,31 +146,34 @@ impl Message {
 
 impl Framing {
     /// For a body that is not a stream of gRPC messages: one message that never ends.
-    fn none() -> Framing {
+    fn unframed() -> Framing {
         Framing {
             prefix_bytes: PREFIX_BYTES,
-            length: u32::MAX,
-            received: 0,
+            payload_bytes: u32::MAX,
+            received_bytes: 0,
         }
     }
 
     /// Advances by `data`; returns true if this completed a message.
-    fn push(&mut self, mut data: &[u8]) -> bool {
+    fn advance(&mut self, mut data: &[u8]) -> bool {
         let mut has_ended = false;
         while let Some((first, rest)) = data.split_first() {
             if self.prefix_bytes < PREFIX_BYTES {
                 // The first of the five bytes is the compression flag. The others shift it out of
                 // the length.
-                self.length = self.length << 8 | u32::from(*first);
+                self.payload_bytes = self.payload_bytes << 8 | u32::from(*first);
                 self.prefix_bytes += 1;
                 data = rest;
             } else {
-                let missing = self.length as usize - self.received;
+                let missing = self.payload_bytes as usize - self.received_bytes;
                 let (part, rest) = data.split_at(missing.min(data.len()));
-                self.received += part.len();
+                self.received_bytes += part.len();
                 data = rest;
             }
-            if self.prefix_bytes == PREFIX_BYTES && self.received == self.length as usize {
+
+            if self.prefix_bytes == PREFIX_BYTES
+                && self.received_bytes == self.payload_bytes as usize
+            {
                 *self = Framing::default();
                 has_ended = true;
             }
@@ -168,12 +182,12 @@ impl Framing {
     }
 
     /// How many bytes of the incomplete message have arrived.
-    fn bytes(&self) -> usize {
-        self.prefix_bytes + self.received
+    fn pending_bytes(&self) -> usize {
+        self.prefix_bytes + self.received_bytes
     }
 }
 
-impl Body for Arriving {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -187,7 +201,7 @@ impl Body for Arriving {
             Poll::Pending => {
                 return this
                     .message
-                    .wait(context)
+                    .poll_abort(context)
                     .map(|status| Some(Err(status.into())));
             }
             Poll::Ready(Some(Ok(frame))) => {
@@ -195,16 +209,14 @@ impl Body for Arriving {
                     if let Some(traffic) = this.traffic {
                         traffic.received.increment(data.len() as u64);
                     }
-                    this.message.take(data)?;
+                    this.message.record_data(data)?;
                 }
             }
             // hyper reports a reset with the code NO_ERROR like the end of the body. Half a value
             // must never be written.
             Poll::Ready(None) if this.is_http2 && !this.body.is_end_stream() => {
-                return Poll::Ready(Some(Err(Status::cancelled(
-                    "the client has reset the stream",
-                )
-                .into())));
+                let status = Status::cancelled("the client has reset the stream");
+                return Poll::Ready(Some(Err(status.into())));
             }
             Poll::Ready(_) => {}
         }
@@ -239,10 +251,12 @@ mod tests {
             let frames: Vec<Vec<u8>> = lengths.iter().map(frame).collect();
             let all = frames.concat();
             let cut = cut.min(all.len());
+
             let mut framing = Framing::default();
             for chunk in all[..cut].chunks(step) {
-                framing.push(chunk);
+                framing.advance(chunk);
             }
+
             let mut unfinished = cut;
             for frame in frames {
                 match unfinished.checked_sub(frame.len()) {
@@ -250,7 +264,7 @@ mod tests {
                     None => break,
                 }
             }
-            prop_assert_eq!(framing.bytes(), unfinished);
+            prop_assert_eq!(framing.pending_bytes(), unfinished);
         }
     }
 }

@@ -24,16 +24,16 @@ use http_body::{Frame, SizeHint};
 use kv_serve::{Place, Room, ends_with};
 use tonic::Status;
 
-use super::{SMALL_BYTES, memory::Reservation, no_room};
+use super::{SMALL_MESSAGE_BYTES, memory::Reservation, out_of_memory};
 use crate::api::errors::transport;
 use crate::telemetry::metrics::Traffic;
 
 /// In the extensions of a response whose body divides large messages into frames itself. Such a
 /// message counts towards the limit like any other, because the body holds what it is made from.
 #[derive(Clone, Default)]
-pub(crate) struct NextMessage(Arc<AtomicUsize>);
+pub(crate) struct NextMessageSize(Arc<AtomicUsize>);
 
-impl NextMessage {
+impl NextMessageSize {
     /// Called by the body before it returns the frame in which a message of this size begins. A
     /// large one must come first in its frame.
     pub(crate) fn announce(&self, bytes: usize) {
@@ -46,7 +46,7 @@ impl NextMessage {
 }
 
 /// The body of an outgoing response.
-pub(super) struct Unread {
+pub(super) struct ResponseBody {
     body: Body,
     client: IpAddr,
     memory: Room,
@@ -55,64 +55,71 @@ pub(super) struct Unread {
     /// The maximum size of a piece.
     piece_bytes: usize,
     /// The unsent rest of the last message, and the memory reserved for it.
-    rest: Bytes,
-    place: Option<Place>,
-    next_message: Option<NextMessage>,
+    unsent: Bytes,
+    allocation: Option<Place>,
+    next_message: Option<NextMessageSize>,
     /// How much of the last message the body has yet to return.
-    awaited_bytes: usize,
-    /// Memory for each message in turn, instead of `place`.
+    pending_bytes: usize,
+    /// Memory for each message in turn, instead of `allocation`.
     reservation: Option<Reservation>,
-    is_refused: bool,
+    is_aborted: bool,
     traffic: Option<&'static Traffic>,
 }
 
-impl Unread {
+impl ResponseBody {
     /// Wraps the body of a response.
-    pub(super) fn answer(
+    pub(super) fn wrap(
         mut response: Response<Body>,
         is_grpc: bool,
         client: IpAddr,
         memory: Room,
         traffic: Option<&'static Traffic>,
         version: Version,
-    ) -> Response<Unread> {
+    ) -> Response<ResponseBody> {
         let has_length = http_body::Body::size_hint(response.body())
             .exact()
             .is_some();
         let piece_bytes = match version {
-            Version::HTTP_2 => SMALL_BYTES,
+            Version::HTTP_2 => SMALL_MESSAGE_BYTES,
             // Without chunks, clients do not see the pieces.
-            _ if has_length => SMALL_BYTES,
+            _ if has_length => SMALL_MESSAGE_BYTES,
             _ => usize::MAX,
         };
-        let reservation = Reservation::take_over(response.extensions_mut());
+
+        let reservation = Reservation::take_from(response.extensions_mut());
         let next_message = response.extensions_mut().remove();
-        response.map(|body| Unread {
+        response.map(|body| ResponseBody {
             body,
             client,
             memory,
             is_grpc,
             piece_bytes,
-            rest: Bytes::new(),
-            place: None,
+            unsent: Bytes::new(),
+            allocation: None,
             next_message,
-            awaited_bytes: 0,
+            pending_bytes: 0,
             reservation,
-            is_refused: false,
+            is_aborted: false,
             traffic,
         })
     }
 
     fn next_piece(&mut self) -> Option<Bytes> {
-        if self.rest.is_empty() {
-            self.place.take_if(|_| self.awaited_bytes == 0);
+        if self.unsent.is_empty() {
+            if self.pending_bytes == 0 {
+                self.allocation = None;
+            }
             return None;
         }
-        let reserved = self.reservation.as_ref().map(Reservation::place);
-        if let Some(place) = self.place.as_ref().or(reserved) {
-            place.moved();
+
+        let reserved = self.reservation.as_ref().map(Reservation::allocation);
+        if let Some(allocation) = self.allocation.as_ref().or(reserved) {
+            allocation.moved();
         }
-        Some(self.rest.split_to(self.piece_bytes.min(self.rest.len())))
+        Some(
+            self.unsent
+                .split_to(self.piece_bytes.min(self.unsent.len())),
+        )
     }
 
     /// The next frame of the service. The time that the service takes is no stall of the client.
@@ -124,42 +131,47 @@ impl Unread {
         let Some(reservation) = &self.reservation else {
             return http_body::Body::poll_frame(body, context);
         };
-        reservation.place().moves();
+
+        reservation.allocation().moves();
         let frame = ready!(http_body::Body::poll_frame(body, context));
         if let Some(Ok(frame)) = &frame {
             reservation.resize(frame.data_ref().map_or(0, Bytes::len));
         }
-        reservation.place().moved();
+        reservation.allocation().moved();
         Poll::Ready(frame)
     }
 
     /// Accounts for a large message; false if there is no memory for it.
-    fn has_room_for(&mut self, bytes: usize) -> bool {
+    fn try_reserve(&mut self, bytes: usize) -> bool {
         if self.reservation.is_some() {
             return true;
         }
-        self.place = self.memory.place(self.client, bytes);
-        self.place
-            .as_ref()
-            .inspect(|place| ends_with(place))
-            .is_some()
+        self.allocation = self.memory.place(self.client, bytes);
+        let Some(allocation) = &self.allocation else {
+            return false;
+        };
+
+        // Abort the response if the memory is reclaimed.
+        ends_with(allocation);
+        true
     }
 
     /// Ends the response, because there is no memory for the next message. The request may have
     /// been executed, so this must not be the error of a rejected one. With this code, etcd's
     /// client libraries also resume a watch.
-    fn refuse(&mut self) -> Result<Frame<Bytes>, BoxError> {
-        self.is_refused = true;
+    fn abort(&mut self) -> Result<Frame<Bytes>, BoxError> {
+        self.is_aborted = true;
         if !self.is_grpc {
-            return Err(no_room().into());
+            return Err(out_of_memory().into());
         }
+
         let mut trailers = http::HeaderMap::new();
         Status::from(transport::RESPONSE_NOT_SENT).add_header(&mut trailers)?;
         Ok(Frame::trailers(trailers))
     }
 }
 
-impl http_body::Body for Unread {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -168,12 +180,13 @@ impl http_body::Body for Unread {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
-        if this.is_refused {
+        if this.is_aborted {
             return Poll::Ready(None);
         }
         if let Some(piece) = this.next_piece() {
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
+
         let frame = match ready!(this.poll_body(context)) {
             Some(Ok(frame)) => frame,
             end => return Poll::Ready(end.map(|frame| frame.map_err(Into::into))),
@@ -181,6 +194,7 @@ impl http_body::Body for Unread {
         if let (Some(traffic), Some(data)) = (this.traffic, frame.data_ref()) {
             traffic.sent.increment(data.len() as u64);
         }
+
         let data = match frame.into_data() {
             Ok(data) => data,
             Err(mut frame) => {
@@ -190,24 +204,26 @@ impl http_body::Body for Unread {
                 return Poll::Ready(Some(Ok(frame)));
             }
         };
-        if this.awaited_bytes == 0 {
-            let announced = this.next_message.as_ref().map_or(0, NextMessage::take);
+
+        if this.pending_bytes == 0 {
+            let announced = this.next_message.as_ref().map_or(0, NextMessageSize::take);
             let bytes = announced.max(data.len());
-            if bytes <= SMALL_BYTES {
+            if bytes <= SMALL_MESSAGE_BYTES {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
-            if !this.has_room_for(bytes) {
-                return Poll::Ready(Some(this.refuse()));
+            if !this.try_reserve(bytes) {
+                return Poll::Ready(Some(this.abort()));
             }
-            this.awaited_bytes = bytes;
+            this.pending_bytes = bytes;
         }
-        this.awaited_bytes = this.awaited_bytes.saturating_sub(data.len());
-        this.rest = data;
+
+        this.pending_bytes = this.pending_bytes.saturating_sub(data.len());
+        this.unsent = data;
         Poll::Ready(this.next_piece().map(|piece| Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_refused || self.rest.is_empty() && self.body.is_end_stream()
+        self.is_aborted || self.unsent.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -226,14 +242,15 @@ mod tests {
     use super::*;
 
     /// A response with one message in three frames.
-    fn in_frames(memory: &Room) -> Unread {
-        let next_message = NextMessage::default();
-        next_message.announce(3 * SMALL_BYTES);
-        let frames = stream::repeat(Ok::<_, Infallible>(vec![0_u8; SMALL_BYTES])).take(3);
+    fn three_frame_body(memory: &Room) -> ResponseBody {
+        let next_message = NextMessageSize::default();
+        next_message.announce(3 * SMALL_MESSAGE_BYTES);
+        let frames = stream::repeat(Ok::<_, Infallible>(vec![0_u8; SMALL_MESSAGE_BYTES])).take(3);
         let mut response = Response::new(Body::from_stream(frames));
         response.extensions_mut().insert(next_message);
+
         let client = IpAddr::from([127, 0, 0, 1]);
-        Unread::answer(
+        ResponseBody::wrap(
             response,
             true,
             client,
@@ -245,16 +262,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_in_several_frames_counts_whole() {
-        let memory = Room::new(7 * SMALL_BYTES, Duration::from_secs(3600));
-        let [mut first, mut second, mut third] = [(); 3].map(|()| in_frames(&memory));
+    async fn multi_frame_message_reserves_its_full_size() {
+        let memory = Room::new(7 * SMALL_MESSAGE_BYTES, Duration::from_secs(3600));
+        let [mut first, mut second, mut third] = [(); 3].map(|()| three_frame_body(&memory));
+
         for _ in 0..3 {
             assert!(first.frame().await.unwrap().unwrap().is_data());
-            assert_eq!(memory.taken(), 3 * SMALL_BYTES);
+            assert_eq!(memory.taken(), 3 * SMALL_MESSAGE_BYTES);
         }
+
         assert!(second.frame().await.unwrap().unwrap().is_data());
         assert!(third.frame().await.unwrap().unwrap().is_trailers());
         assert!(first.frame().await.is_none());
-        assert_eq!(memory.taken(), 3 * SMALL_BYTES);
+        assert_eq!(memory.taken(), 3 * SMALL_MESSAGE_BYTES);
     }
 }

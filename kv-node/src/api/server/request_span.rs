@@ -7,7 +7,7 @@ use kv_serve::Sender;
 use quorate_trace::{Context, Span};
 
 /// A recorded request whose response has not begun yet.
-pub(super) struct Traced {
+pub(super) struct RequestSpan {
     span: Span,
     protocol: Protocol,
 }
@@ -17,9 +17,13 @@ enum Protocol {
     Grpc { is_unary: bool },
 }
 
-impl Traced {
+impl RequestSpan {
     /// Starts the span, if the request belongs to a trace that is recorded.
-    pub(super) fn start<B>(request: &Request<B>, is_grpc: bool, sender: &Sender) -> Option<Traced> {
+    pub(super) fn start<B>(
+        request: &Request<B>,
+        is_grpc: bool,
+        sender: &Sender,
+    ) -> Option<RequestSpan> {
         Context::of(request.headers())?;
         let (mut span, protocol) = if is_grpc {
             let method = Method::of_path(request.uri().path());
@@ -29,22 +33,30 @@ impl Traced {
         } else {
             (Span::http(request, sender.is_secure), Protocol::Http)
         };
+
         span.set("client.address", sender.address.ip().to_canonical());
-        span.is_recorded().then_some(Traced { span, protocol })
+        span.is_recorded().then_some(RequestSpan { span, protocol })
     }
 
     /// Ends the span. That of a stream only covers its opening, because a watch can last for
     /// months.
-    pub(super) fn answered<B>(mut self, response: &Response<B>) {
+    pub(super) fn finish<B>(mut self, response: &Response<B>) {
         let Protocol::Grpc { is_unary } = self.protocol else {
             return self.span.answered(response.status());
         };
+
         // A call that fails before its first message has its status in the head, and a unary call
         // has only one message.
         let status = response.headers().get("grpc-status");
         let code = status.and_then(|code| code.to_str().ok()?.parse().ok());
-        if let Some(code) = code.or(is_unary.then_some(0)) {
-            self.span.answered_grpc(code);
+        match code {
+            Some(code) => {
+                self.span.answered_grpc(code);
+            }
+            None if is_unary => {
+                self.span.answered_grpc(0);
+            }
+            None => {}
         }
     }
 }
