@@ -23,10 +23,10 @@ use super::{
     formats::OutputFormats,
     global::WriteOut,
     json::{self, Json},
-    output::{print, table},
+    output::{new_table, print},
     password,
     range_warning::note_range,
-    ranges::bounds,
+    ranges::key_bounds,
     text,
     values::{bytes_parser, range_end_parser},
 };
@@ -149,7 +149,7 @@ pub struct KeysArgs {
 
 impl KeysArgs {
     fn bounds(&self) -> (Bytes, Bytes) {
-        bounds(
+        key_bounds(
             &self.key,
             self.range_end.as_ref(),
             self.prefix,
@@ -463,7 +463,7 @@ fn name_list_formats<'a>(
 
 fn read_new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     if interactive {
-        password::ask_new(&plain(user))
+        password::prompt_for_new_password(&plain(user))
     } else {
         password::read_line()
     }
@@ -477,7 +477,7 @@ fn user_json(response: &AuthUserGetResponse) -> Json {
 }
 
 fn user_table(user: &str, roles: &[String]) -> String {
-    let mut table = table(["USER", "ROLES"]);
+    let mut table = new_table(["USER", "ROLES"]);
     table.add_row([user, roles.join("\n").as_str()]);
     format!("{table}\n")
 }
@@ -496,7 +496,7 @@ fn auth_status_json(response: &AuthStatusResponse) -> Json {
 }
 
 fn auth_status_table(response: &AuthStatusResponse) -> String {
-    let mut table = table(["ENABLED", "AUTH REVISION"]);
+    let mut table = new_table(["ENABLED", "AUTH REVISION"]);
     table.add_row([
         response.enabled.to_string(),
         response.auth_revision.to_string(),
@@ -526,7 +526,7 @@ fn permission_json(permission: &Permission) -> Json {
 }
 
 fn role_table(role: &str, response: &AuthRoleGetResponse) -> String {
-    let mut table = table(["ROLE", "PERMISSION", "KEYS"]);
+    let mut table = new_table(["ROLE", "PERMISSION", "KEYS"]);
     for permission in &response.perm {
         let kind = permission.perm_type().as_str_name().to_lowercase();
         table.add_row([role.to_owned(), kind, format_permitted_keys(permission)].map(plain));
@@ -557,16 +557,16 @@ fn format_permitted_keys(permission: &Permission) -> String {
     let Permission { key, range_end, .. } = permission;
     let range = format_range(key, range_end);
     if !range_end.is_empty() && &range_end[..] != ZERO_KEY && *range_end == prefix_end(key) {
-        return format!("{range} (prefix {})", text::key(key));
+        return format!("{range} (prefix {})", text::format_key(key));
     }
     range
 }
 
 fn format_range(key: &Bytes, range_end: &Bytes) -> String {
-    let first = text::key(key);
+    let first = text::format_key(key);
     match &range_end[..] {
         [] => first.into_owned(),
         ZERO_KEY => format!("[{first}, <open ended>"),
-        end => format!("[{first}, {})", text::key(end)),
+        end => format!("[{first}, {})", text::format_key(end)),
     }
 }

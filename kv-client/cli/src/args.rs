@@ -29,7 +29,7 @@ use super::snapshot::SnapshotAction;
 use super::standby::StandbyCommand;
 use super::top::TopArgs;
 use super::watch::{WATCH_HELP, WatchArgs};
-use super::when::{RevOrTime, or_time};
+use super::when::{RevOrTime, with_time_help};
 use super::when_text;
 
 /// Command-line client for Quorate and any etcd v3 server.
@@ -96,7 +96,7 @@ pub(crate) enum Action {
         /// Wait until the space has been freed
         #[arg(long)]
         physical: bool,
-        #[arg(help = or_time("The oldest revision that can still be read afterwards"))]
+        #[arg(help = with_time_help("The oldest revision that can still be read afterwards"))]
         #[arg(value_name = "REV", value_parser = when_text::parse, allow_negative_numbers = true)]
         revision: When,
     },
@@ -205,8 +205,8 @@ pub(crate) enum EndpointAction {
     HashKv {
         #[command(flatten, next_display_order = 1)]
         endpoints: EndpointArgs,
-        #[arg(help = or_time("The revision; 0 for the current one"), display_order = 0)]
-        #[arg(long, default_value = "0", value_parser = when_text::parse_or_zero)]
+        #[arg(help = with_time_help("The revision; 0 for the current one"), display_order = 0)]
+        #[arg(long, default_value = "0", value_parser = when_text::parse_allowing_zero)]
         rev: When,
     },
 }

@@ -9,7 +9,7 @@ use super::{
     commands::{CommandResult, Session},
     exit::Exit,
     global::WriteOut,
-    output::{print, table},
+    output::{new_table, print},
 };
 use kv_client::{Autopilot, AutopilotDecision, AutopilotMember};
 use kv_process::plain::{self, Plain, plain};
@@ -53,7 +53,7 @@ fn format_lines(report: &Autopilot) -> String {
 }
 
 fn format_report(report: &Autopilot, now: SystemTime) -> String {
-    let mut members = table(["ID", "NAME", "ZONE", "ROLE", "HEALTH", "FOR", "NEXT"]);
+    let mut members = new_table(["ID", "NAME", "ZONE", "ROLE", "HEALTH", "FOR", "NEXT"]);
     for member in &report.members {
         members.add_row(member_cells(report, member));
     }

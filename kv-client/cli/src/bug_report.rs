@@ -21,7 +21,7 @@ use super::{
     commands::{CommandResult, Session},
     exit::{Exit, Failure},
     output::print,
-    overview::OLD_MS,
+    overview::STALE_AFTER_MS,
 };
 
 /// What is saved of a cluster's state. Others, such as the busiest prefixes, can have the names of
@@ -204,8 +204,11 @@ fn reported_member_ids(views: &[EndpointView]) -> BTreeSet<&str> {
         views.iter().filter_map(|view| view.result.as_ref().ok())
     {
         let members = cluster["members"].as_array().into_iter().flatten();
-        let current =
-            members.filter(|member| member["age_ms"].as_u64().is_some_and(|ms| ms <= OLD_MS));
+        let current = members.filter(|member| {
+            member["age_ms"]
+                .as_u64()
+                .is_some_and(|ms| ms <= STALE_AFTER_MS)
+        });
         let ids = current.filter_map(|member| member["id"].as_str());
         reported_ids.extend(ids.filter(|id| evidence.get(id).is_some()));
     }

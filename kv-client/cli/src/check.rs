@@ -11,7 +11,7 @@ use super::{
     exit::{Exit, Failure},
     global::{Global, WriteOut},
     json,
-    output::{print, table},
+    output::{new_table, print},
     values::parse_duration,
 };
 use crate::bench::{self, Performance, WriteWorkload};
@@ -155,7 +155,7 @@ impl Session {
                 ])))?;
             }
             WriteOut::Table => {
-                let mut table = table(["VERDICT", "WHY"]);
+                let mut table = new_table(["VERDICT", "WHY"]);
                 for Criterion { passed, text } in &criteria {
                     table.add_row([label(*passed), text]);
                 }

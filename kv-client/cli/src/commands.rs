@@ -15,13 +15,13 @@ use super::{
     fields,
     formats::OutputFormats,
     global::{Global, WriteOut},
+    hint_command::HintCommandBuilder,
     json,
     key_args::{Consistency, DelArgs, GetArgs, GetExtra, RangeArgs, TxnArgs},
     lines,
     output::{self, RangeView, print},
-    pasteable::Pasteable,
-    range_warning::{count_keys, note_range, pause, warn_of_range, warn_of_ranges},
-    rights::Needs,
+    permissions::RequiredPermissions,
+    range_warning::{count_keys, note_range, pause_for_cancel, warn_of_range, warn_of_ranges},
     script, text,
     undo_hint::offer_undo,
 };
@@ -57,8 +57,8 @@ impl Session {
     }
 
     /// Builds commands that reach the same cluster as this one.
-    pub(super) fn command_formatter(&self) -> Pasteable {
-        Pasteable::new(&self.global, self.caller)
+    pub(super) fn command_formatter(&self) -> HintCommandBuilder {
+        HintCommandBuilder::new(&self.global, self.caller)
     }
 
     pub(super) async fn offer_undo(
@@ -101,7 +101,7 @@ impl Session {
         range: &RangeArgs,
         extra: GetExtra,
     ) -> Result<RangeResponse, Failure> {
-        let request = extra.revisions.filter(range.request());
+        let request = extra.revisions.apply_filters(range.request());
         let request = request.map_err(|reason| Failure::usage(reason, "swap them, or omit one"))?;
 
         let response = if extra.stream {
@@ -157,7 +157,7 @@ impl Session {
         } else {
             let formats = OutputFormats::new(
                 || json::range(&response),
-                || output::range(&response, view, notation),
+                || output::format_range(&response, view, notation),
             )
             .fields(|| fields::range(&response))
             .protobuf(&response);
@@ -169,7 +169,7 @@ impl Session {
         }
 
         if range.is_single_key() && response.count == 0 {
-            let message = format!("key {:?} not found", text::key(&range.key));
+            let message = format!("key {:?} not found", text::format_key(&range.key));
             return Err(Failure::new(
                 Exit::NotFound,
                 message,
@@ -193,7 +193,7 @@ impl Session {
             let keys = count_keys(&self.client, &request).await;
             all_keys::warn_of_deletion(keys);
             if !is_confirmed {
-                pause().await;
+                pause_for_cancel().await;
             }
         } else if should_warn_range {
             warn_of_range(&self.client, &request, is_confirmed).await;
@@ -202,7 +202,7 @@ impl Session {
         let response = self.client.delete_range(request.clone()).await?;
         let formats = OutputFormats::new(
             || json::del(&response),
-            || output::del(&response, self.global.notation()),
+            || output::format_delete(&response, self.global.notation()),
         )
         .fields(|| fields::del(&response))
         .protobuf(&response);
@@ -221,7 +221,7 @@ impl Session {
         result
     }
 
-    fn read_txn(&self, args: TxnArgs) -> Result<script::Script, Failure> {
+    fn read_txn(&self, args: TxnArgs) -> Result<script::TxnScript, Failure> {
         // Standard output is reserved for the response.
         let mut stderr = std::io::stderr();
         let should_prompt = args.interactive || std::io::stdin().is_terminal();
@@ -251,13 +251,14 @@ impl Session {
         let should_warn_all_keys = may_delete_all && self.caller != Caller::Etcdctl;
         if should_warn_all_keys {
             all_keys::warn_of_deletion(None);
-            pause().await;
+            pause_for_cancel().await;
         }
 
-        let required_permissions = Needs::of(&Request::RequestTxn(script.request.clone()));
+        let required_permissions =
+            RequiredPermissions::for_request(&Request::RequestTxn(script.request.clone()));
         let response = match self.client.txn(script.request).await.map_err(Failure::from) {
             Err(denied) if denied.is_denied() => {
-                let hint = Box::pin(required_permissions.hint(self.config.clone())).await;
+                let hint = Box::pin(required_permissions.into_hint(self.config.clone())).await;
                 return Err(Failure::new(denied.exit, denied.message, hint));
             }
             response => response?,
@@ -275,7 +276,7 @@ impl Session {
         self.show(
             OutputFormats::new(
                 || json::txn(&response),
-                || output::txn(&response, views, self.global.notation()),
+                || output::format_txn(&response, views, self.global.notation()),
             )
             .fields(|| fields::txn(&response))
             .protobuf(&response),

@@ -24,7 +24,7 @@ use crate::help::with_name_and_help;
 use crate::key_args::{Consistency, GetExtra, PutExtra};
 use crate::member_ref::MemberRef;
 use crate::members::MemberAction;
-use crate::parse::matches;
+use crate::parse::parse_with_warnings;
 use crate::snapshot::SnapshotAction;
 use crate::transport::TransportArgs;
 use crate::when::RevOrTime;
@@ -177,7 +177,7 @@ pub fn command(program: &str) -> clap::Command {
 /// # Errors
 /// If the command line is invalid, or asks for help.
 pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error> {
-    Args::from_arg_matches(&matches(&command(program), arguments)?)
+    Args::from_arg_matches(&parse_with_warnings(&command(program), arguments)?)
 }
 
 /// Runs a command. Its response goes to standard output, errors go to standard error.

@@ -15,10 +15,10 @@ use self::{draft::Draft, editor::Editor};
 use crate::{
     commands::{CommandResult, Session},
     exit::{Exit, Failure},
+    hint_command::shell_quote_path,
     interrupts::Interrupts,
     key_args::ABSENT_REVISION,
-    pasteable::path_word,
-    put::{Attempt, put_if},
+    put::{PutOutcome, put_if_unchanged},
     text::quoted,
     values::bytes_parser,
 };
@@ -111,12 +111,12 @@ impl Session {
             ..PutRequest::default()
         };
 
-        match put_if(&self.client, request, original.mod_revision).await {
-            Ok(Attempt::Written(response)) => {
+        match put_if_unchanged(&self.client, request, original.mod_revision).await {
+            Ok(PutOutcome::Written(response)) => {
                 draft.remove();
                 self.show_put(&response, false)
             }
-            Ok(Attempt::Conflict(current)) => {
+            Ok(PutOutcome::Conflict(current)) => {
                 Err(self.report_edit_conflict(&draft, &original.key, current))
             }
             Err(error) => {
@@ -162,7 +162,7 @@ impl Session {
 
     /// Says where the edits are, and how to store them in place of exactly this version of the key.
     fn print_draft_instructions(&self, draft: &Draft, replaced: &KeyValue) {
-        let file = path_word(draft.path());
+        let file = shell_quote_path(draft.path());
         let mut put_command = match replaced.mod_revision {
             ABSENT_REVISION => format!("put --file {file} --if-absent"),
             revision => format!("put --file {file} --if-revision {revision}"),

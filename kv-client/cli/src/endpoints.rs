@@ -14,7 +14,7 @@ use super::{
     global::{Global, WriteOut},
     hints::connection_hint,
     json::{self, Json},
-    output::{self, NoResponse, table},
+    output::{self, NoResponse, new_table},
 };
 use kv_client::{Config, Error};
 
@@ -51,7 +51,7 @@ impl Session {
             })
             .await;
 
-        let rows: Vec<output::StatusOf<'_>> = responses
+        let rows: Vec<output::EndpointStatus<'_>> = responses
             .iter()
             .map(|response| {
                 (
@@ -166,7 +166,7 @@ fn health_line(response: &EndpointResponse<String>) -> String {
 }
 
 fn health_table(responses: &[EndpointResponse<String>]) -> String {
-    let mut table = table(["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
+    let mut table = new_table(["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
     for response in responses {
         let (took, error) = match response.display_result() {
             Ok(took) => (took.clone(), String::new()),
@@ -207,7 +207,7 @@ fn hash_line(response: &EndpointResponse<HashKvResponse>) -> String {
 }
 
 fn hash_table(responses: &[EndpointResponse<HashKvResponse>]) -> String {
-    let mut table = table(["ENDPOINT", "HASH"]);
+    let mut table = new_table(["ENDPOINT", "HASH"]);
     for response in responses {
         table.add_row(hash_cells(response));
     }

@@ -7,7 +7,7 @@ use crate::args::{Action, Cli};
 use crate::caller::Caller;
 use crate::key_args::GetExtra;
 use crate::members::MemberAction;
-use crate::run::report;
+use crate::run::run_and_report;
 use crate::snapshot::SnapshotAction;
 use crate::when::RevOrTime;
 use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
@@ -43,7 +43,7 @@ impl Cli {
             _ => Exit::Ok,
         };
 
-        match report(self, Caller::Etcdctl).await {
+        match run_and_report(self, Caller::Etcdctl).await {
             exit if exit == tolerated_exit => ExitCode::SUCCESS,
             exit => exit.into(),
         }

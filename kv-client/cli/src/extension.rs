@@ -10,7 +10,7 @@ pub fn table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let mut table = output::table(headings);
+    let mut table = output::new_table(headings);
     table.add_rows(rows.into_iter().map(|row| row.map(plain)));
     format!("{table}\n")
 }

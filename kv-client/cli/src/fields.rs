@@ -82,7 +82,7 @@ impl Fields {
     }
 
     pub(super) fn render(self, notation: Notation) -> String {
-        if notation == Notation::Usual {
+        if notation == Notation::Text {
             return self.text;
         }
 

@@ -3,8 +3,8 @@
 use super::{
     args::Cli,
     lines::MemoryLines,
-    program::OWN_NAME,
-    repl::{Commands, Line, Words},
+    program::CLIENT_PROGRAM,
+    repl::{CommandCompleter, CommandInterpreter, ParsedLine},
     script,
 };
 use clap::Parser;
@@ -17,13 +17,13 @@ use clap::Parser;
 pub fn line(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let assert_has_message = |error: &clap::Error| assert!(!error.render().to_string().is_empty());
-    match Commands::new(vec!["--endpoints".into(), "a:1".into()]).read(&text) {
-        Line::Usage(error) => assert_has_message(&error),
-        Line::Wrong(reason) => assert!(!reason.is_empty()),
-        Line::Command(_) | Line::Empty | Line::Leave => {}
+    match CommandInterpreter::new(vec!["--endpoints".into(), "a:1".into()]).parse_line(&text) {
+        ParsedLine::Usage(error) => assert_has_message(&error),
+        ParsedLine::Invalid(reason) => assert!(!reason.is_empty()),
+        ParsedLine::Command(_) | ParsedLine::Empty | ParsedLine::Quit => {}
     }
 
-    for candidate in Words(Cli::parser(OWN_NAME)).candidates(&text) {
+    for candidate in CommandCompleter(Cli::parser(CLIENT_PROGRAM)).candidates(&text) {
         let last = text.rsplit(char::is_whitespace).next().unwrap_or_default();
         assert!(candidate.starts_with(last), "{candidate} for {last}");
     }

@@ -91,13 +91,13 @@ impl Global {
         if self.hex {
             Notation::Hex
         } else {
-            Notation::Usual
+            Notation::Text
         }
     }
 
     /// Finds the endpoints, and prompts for a missing password.
     pub(crate) async fn resolve(&mut self) -> Result<(), Failure> {
-        self.released.endpoints = self.transport.endpoints(&self.endpoints).await?;
+        self.released.endpoints = self.transport.resolve_endpoints(&self.endpoints).await?;
         self.resolve_password()
     }
 
@@ -110,7 +110,7 @@ impl Global {
         {
             self.released.password = Some(match &self.transport.password_file {
                 Some(file) => password::read_file(file)?,
-                None => password::ask(&format!("Password of {user}: "))?,
+                None => password::prompt_for_login(&format!("Password of {user}: "))?,
             });
             self.is_password_from_file = self.transport.password_file.is_some();
         }

@@ -11,7 +11,7 @@ use clap::{Arg, Command, CommandFactory};
 
 use super::args::Cli;
 use super::global::output_alias;
-use super::program::{ETCDCTL, OWN_NAME};
+use super::program::{CLIENT_PROGRAM, ETCDCTL};
 
 /// The exit codes in short, for `-h`.
 const EXIT_CODES_SHORT: &str = "\
@@ -70,10 +70,10 @@ pub fn after_long_help(program: &str) -> String {
 
 /// Replaces this program's name in a text.
 fn replace_program_name(text: &str, program: &str) -> String {
-    if program == OWN_NAME {
+    if program == CLIENT_PROGRAM {
         return text.to_owned();
     }
-    text.replace(OWN_NAME, program)
+    text.replace(CLIENT_PROGRAM, program)
 }
 
 impl Cli {

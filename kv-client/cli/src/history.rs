@@ -19,7 +19,7 @@ use crate::{
     global::WriteOut,
     output::print,
     text, value_diff,
-    values::{Grouped, bytes_parser},
+    values::{GroupedDigitsParser, bytes_parser},
     when_text,
 };
 
@@ -50,16 +50,16 @@ pub(crate) struct HistoryArgs {
     #[arg(long)]
     diff: bool,
     /// Show at most this many revisions; 0 for all
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = Grouped(clap::value_parser!(u32)))]
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = GroupedDigitsParser(clap::value_parser!(u32)))]
     limit: u32,
     /// List at most this many keys of each revision
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = Grouped(clap::value_parser!(u16).range(..=20_000)))]
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u16).range(..=20_000)))]
     keys: u16,
 }
 
 impl Session {
     pub(crate) async fn history(&self, args: &HistoryArgs) -> CommandResult {
-        self.check_report_form()?;
+        self.check_report_format()?;
         let history = self.fetch_history(args).await?;
 
         print(match self.write_out {
@@ -85,7 +85,7 @@ impl Session {
         };
         Err(Failure::new(
             Exit::NotFound,
-            format!("key {:?} has no history", text::key(&args.key)),
+            format!("key {:?} has no history", text::format_key(&args.key)),
             format!("add --prefix for all keys that begin with it{compaction_note}"),
         ))
     }
@@ -215,7 +215,7 @@ fn describe_change(change: &Change) -> String {
     plain(format!(
         "{}d {}{object}",
         change.action,
-        text::key(&change.key.0)
+        text::format_key(&change.key.0)
     ))
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::ValueEnum;
 
-use super::values::{bytes_parser, parse_lease, parse_not_negative, parse_ttl, range_end_parser};
+use super::values::{bytes_parser, parse_lease, parse_non_negative, parse_ttl, range_end_parser};
 
 /// The revision that comparisons see for a key that does not exist.
 pub(crate) const ABSENT_REVISION: i64 = 0;
@@ -63,7 +63,7 @@ pub(crate) struct RevisionArgs {
         default_value_t = 0,
         hide_default_value = true
     )]
-    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub(crate) min_mod_rev: i64,
     /// Only keys that were last changed at this revision or earlier
     #[arg(
@@ -72,7 +72,7 @@ pub(crate) struct RevisionArgs {
         default_value_t = 0,
         hide_default_value = true
     )]
-    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub(crate) max_mod_rev: i64,
     /// Only keys that were created at this revision or later
     #[arg(
@@ -81,7 +81,7 @@ pub(crate) struct RevisionArgs {
         default_value_t = 0,
         hide_default_value = true
     )]
-    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub(crate) min_create_rev: i64,
     /// Only keys that were created at this revision or earlier
     #[arg(
@@ -90,7 +90,7 @@ pub(crate) struct RevisionArgs {
         default_value_t = 0,
         hide_default_value = true
     )]
-    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub(crate) max_create_rev: i64,
 }
 
@@ -140,10 +140,10 @@ pub struct RangeArgs {
     #[arg(long)]
     pub from_key: bool,
     /// Return at most this many keys; 0 for all
-    #[arg(long, default_value_t = 0, value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(long, default_value_t = 0, value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub limit: i64,
     /// Read the state at this revision; 0 for the current one
-    #[arg(long, default_value_t = 0, value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(long, default_value_t = 0, value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub rev: i64,
     /// Order of the keys
     #[arg(long, ignore_case = true)]
@@ -241,7 +241,7 @@ pub(crate) struct PutExtra {
     #[arg(long, conflicts_with_all = ["if_revision", "ignore_value", "ignore_lease"])]
     pub(crate) if_absent: bool,
     /// Write only if the key last changed at REV; 0 means absent
-    #[arg(long, value_name = "REV", value_parser = parse_not_negative, allow_negative_numbers = true)]
+    #[arg(long, value_name = "REV", value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub(crate) if_revision: Option<i64>,
 }
 

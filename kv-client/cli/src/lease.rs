@@ -15,7 +15,7 @@ use super::exit::{Exit, Failure};
 use super::fields::Fields;
 use super::formats::OutputFormats;
 use super::json::{self, Json};
-use super::output::table;
+use super::output::new_table;
 use super::text;
 use super::values::{parse_lease, parse_positive};
 use kv_client::{Error, LeaseLoss};
@@ -280,7 +280,7 @@ fn grant_line(response: &LeaseGrantResponse) -> String {
 }
 
 fn grant_table(response: &LeaseGrantResponse) -> String {
-    let mut table = table(["ID", "TTL S"]);
+    let mut table = new_table(["ID", "TTL S"]);
     table.add_row([format_lease_id(response.id), response.ttl.to_string()]);
     format!("{table}\n")
 }
@@ -303,7 +303,7 @@ fn list_lines(response: &LeaseLeasesResponse) -> String {
 }
 
 fn list_table(response: &LeaseLeasesResponse) -> String {
-    let mut table = table(["ID"]);
+    let mut table = new_table(["ID"]);
     for lease in &response.leases {
         table.add_row([format_lease_id(lease.id)]);
     }
@@ -350,7 +350,7 @@ fn ttl_line(id: i64, response: &LeaseTimeToLiveResponse, with_keys: bool) -> Str
 }
 
 fn ttl_table(id: i64, response: &LeaseTimeToLiveResponse) -> String {
-    let mut table = table(["ID", "GRANTED TTL S", "REMAINING S", "KEYS"]);
+    let mut table = new_table(["ID", "GRANTED TTL S", "REMAINING S", "KEYS"]);
     table.add_row([
         format_lease_id(id),
         response.granted_ttl.to_string(),
@@ -369,6 +369,10 @@ fn ttl_fields(response: &LeaseTimeToLiveResponse) -> Fields {
 }
 
 fn join_keys(response: &LeaseTimeToLiveResponse, separator: &str) -> String {
-    let keys: Vec<_> = response.keys.iter().map(|key| text::key(key)).collect();
+    let keys: Vec<_> = response
+        .keys
+        .iter()
+        .map(|key| text::format_key(key))
+        .collect();
     keys.join(separator)
 }

@@ -68,7 +68,7 @@ impl Session {
             () = closed(), if args.command.is_empty() => return revoke_on_closed_output(lease).await,
         };
 
-        let result = match Program::of_words(&args.command) {
+        let result = match Program::from_words(&args.command) {
             Some(program) => {
                 let variables = [
                     ("ETCD_LOCK_KEY", OsString::from_vec(lock.key().to_vec())),
@@ -78,7 +78,7 @@ impl Session {
                 // a password.
                 let use_process_group = File::open("/dev/tty").is_err();
                 tokio::select! {
-                    code = program.run_until_asked(variables, &mut interrupts, use_process_group) => code.map(Exit::Program),
+                    code = program.run_forwarding_signals(variables, &mut interrupts, use_process_group) => code.map(Exit::Program),
                     loss = lease.lost() => Err(Error::LeaseLost(loss).into()),
                 }
             }
@@ -163,7 +163,7 @@ impl Session {
         self.show(
             OutputFormats::new(
                 || json::range(response),
-                || output::range(response, view, self.global.notation()),
+                || output::format_range(response, view, self.global.notation()),
             )
             .table(|| kv_table(&response.kvs))
             .fields(|| fields::range(response))

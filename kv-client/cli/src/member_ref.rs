@@ -7,7 +7,7 @@ use kv_client::Error;
 use kv_process::{errln, numbers};
 use kv_proto::etcdserverpb::Member;
 
-use crate::{caller::Caller, commands::Session, exit::Failure, text::hex};
+use crate::{caller::Caller, commands::Session, exit::Failure, text::format_id};
 
 /// The digits of an ID with its leading zeros.
 const ID_DIGITS: usize = 16;
@@ -24,7 +24,9 @@ pub(crate) enum MemberRef {
 impl MemberRef {
     pub(crate) fn parse(text: &str) -> Result<MemberRef, &'static str> {
         match numbers::id(text) {
-            Some(id) if hex(id) == text || text.len() >= ID_DIGITS => Ok(MemberRef::Number(id)),
+            Some(id) if format_id(id) == text || text.len() >= ID_DIGITS => {
+                Ok(MemberRef::Number(id))
+            }
             // An unset variable must not select a member that has no name yet.
             _ if text.trim().is_empty() => Err("expected a member's name or ID"),
             _ => Ok(MemberRef::Text(text.to_owned())),
@@ -35,7 +37,7 @@ impl MemberRef {
 impl Session {
     pub(crate) async fn resolve_member_id(&self, member: &MemberRef) -> Result<u64, Failure> {
         let (id, name) = match member {
-            MemberRef::Number(id) => (Some(*id), hex(*id)),
+            MemberRef::Number(id) => (Some(*id), format_id(*id)),
             MemberRef::Text(text) => (numbers::id(text), text.clone()),
         };
 
@@ -95,7 +97,7 @@ fn resolve_name(members: &[Member], name: &str) -> Result<u64, Failure> {
             ))
         }
         several => {
-            let ids: Vec<String> = several.iter().copied().map(hex).collect();
+            let ids: Vec<String> = several.iter().copied().map(format_id).collect();
             Err(Failure::usage(
                 format!(
                     "{} members have the name {name:?}: {}",

@@ -18,7 +18,7 @@ use super::{
     json::{self, Json},
     key_args::Consistency,
     member_ref::MemberRef,
-    output::{member_lines, member_table, print, table},
+    output::{member_lines, member_table, new_table, print},
     text,
 };
 use kv_client::Error;
@@ -359,8 +359,8 @@ impl Session {
             || {
                 format!(
                     "Leadership transferred from {} to {}\n",
-                    text::hex(old_leader),
-                    text::hex(id)
+                    text::format_id(old_leader),
+                    text::format_id(id)
                 )
             },
         );
@@ -541,9 +541,12 @@ fn alarms_json(response: &AlarmResponse) -> Json {
 }
 
 fn alarms_table(alarms: &[AlarmMember]) -> String {
-    let mut table = table(["MEMBER", "ALARM"]);
+    let mut table = new_table(["MEMBER", "ALARM"]);
     for alarm in alarms {
-        table.add_row([text::hex(alarm.member_id), alarm_name(alarm).to_owned()]);
+        table.add_row([
+            text::format_id(alarm.member_id),
+            alarm_name(alarm).to_owned(),
+        ]);
     }
     format!("{table}\n")
 }
@@ -581,7 +584,7 @@ fn startup_variables(name: &str, added: &Member, members: &[Member]) -> String {
         let name = match &member.name {
             _ if member.id == added.id => name.to_owned(),
             // The other members are recognized by their URLs.
-            name if name.contains(NAME_DELIMITERS) => text::hex(member.id),
+            name if name.contains(NAME_DELIMITERS) => text::format_id(member.id),
             name => name.clone(),
         };
         cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));

@@ -642,7 +642,7 @@ struct SourceBackup {
 impl SourceBackup {
     async fn download(source: &SourceCluster) -> Result<SourceBackup, Failure> {
         let path = std::env::temp_dir();
-        let file = snapshot::temporary_file(&path).map_err(snapshot::suggest_tmpdir)?;
+        let file = snapshot::create_temp_file(&path).map_err(snapshot::suggest_tmpdir)?;
         source
             .save_backup(&file, &path)
             .await

@@ -16,7 +16,7 @@ use super::text::{self, Notation};
 
 /// An empty table with these headings. It is as wide as its content, so that cells are not cut off
 /// in pipes.
-pub(crate) fn table<const N: usize>(headings: [&str; N]) -> Table {
+pub(crate) fn new_table<const N: usize>(headings: [&str; N]) -> Table {
     let mut table = Table::new();
     table
         .load_style(presets::ASCII_FULL_CONDENSED)
@@ -40,12 +40,17 @@ pub(super) struct RangeView {
     pub(super) count_only: bool,
 }
 
-pub(super) fn range(answer: &RangeResponse, view: RangeView, notation: Notation) -> String {
+pub(super) fn format_range(
+    response: &RangeResponse,
+    view: RangeView,
+    notation: Notation,
+) -> String {
     if view.count_only {
-        return format!("{}\n", answer.count);
+        return format!("{}\n", response.count);
     }
+
     let mut out = String::new();
-    for kv in &answer.kvs {
+    for kv in &response.kvs {
         if view.keys_only {
             out.push_str(&notation.key(&kv.key));
             out.push('\n');
@@ -57,17 +62,17 @@ pub(super) fn range(answer: &RangeResponse, view: RangeView, notation: Notation)
 }
 
 /// Exactly the stored bytes, each value followed by a newline.
-pub(super) fn raw_values(answer: &RangeResponse) -> Vec<u8> {
+pub(super) fn raw_values(response: &RangeResponse) -> Vec<u8> {
     let mut out = Vec::new();
-    for kv in &answer.kvs {
+    for kv in &response.kvs {
         out.extend_from_slice(&kv.value);
         out.push(b'\n');
     }
     out
 }
 
-pub(super) fn readable_values(answer: &RangeResponse, notation: Notation) -> String {
-    answer
+pub(super) fn readable_values(response: &RangeResponse, notation: Notation) -> String {
+    response
         .kvs
         .iter()
         .map(|kv| format!("{}\n", notation.value(&kv.value)))
@@ -75,7 +80,7 @@ pub(super) fn readable_values(answer: &RangeResponse, notation: Notation) -> Str
 }
 
 pub(super) fn kv_table(kvs: &[KeyValue]) -> String {
-    let mut table = table([
+    let mut table = new_table([
         "KEY",
         "VALUE",
         "VERSION",
@@ -83,53 +88,59 @@ pub(super) fn kv_table(kvs: &[KeyValue]) -> String {
         "MODIFIED AT",
         "LEASE",
     ]);
+
     for kv in kvs {
         let lease = if kv.lease == 0 {
             String::new()
         } else {
-            text::hex(kv.lease.cast_unsigned())
+            text::format_id(kv.lease.cast_unsigned())
         };
         table.add_row([
-            text::key(&kv.key).into_owned(),
-            text::value(&kv.value).replace("\r\n", "\n"),
+            text::format_key(&kv.key).into_owned(),
+            text::format_value(&kv.value).replace("\r\n", "\n"),
             kv.version.to_string(),
             kv.create_revision.to_string(),
             kv.mod_revision.to_string(),
             lease,
         ]);
     }
+
     format!("{table}\n")
 }
 
-pub(super) fn put(answer: &PutResponse, notation: Notation) -> String {
+pub(super) fn format_put(response: &PutResponse, notation: Notation) -> String {
     let mut out = "OK\n".to_owned();
-    if let Some(kv) = &answer.prev_kv {
+    if let Some(kv) = &response.prev_kv {
         push_kv(&mut out, kv, notation);
     }
     out
 }
 
-pub(super) fn del(answer: &DeleteRangeResponse, notation: Notation) -> String {
-    let mut out = format!("{}\n", answer.deleted);
-    answer
-        .prev_kvs
-        .iter()
-        .for_each(|kv| push_kv(&mut out, kv, notation));
+pub(super) fn format_delete(response: &DeleteRangeResponse, notation: Notation) -> String {
+    let mut out = format!("{}\n", response.deleted);
+    for kv in &response.prev_kvs {
+        push_kv(&mut out, kv, notation);
+    }
     out
 }
 
 /// The branch that was run, then the response of each of its requests after an empty line, as in
 /// etcdctl.
-pub(super) fn txn(answer: &TxnResponse, views: &[RangeView], notation: Notation) -> String {
-    let mut out = if answer.succeeded {
+pub(super) fn format_txn(
+    response: &TxnResponse,
+    views: &[RangeView],
+    notation: Notation,
+) -> String {
+    let mut out = if response.succeeded {
         "SUCCESS\n"
     } else {
         "FAILURE\n"
     }
     .to_owned();
-    for (index, op) in answer.responses.iter().enumerate() {
+
+    for (index, op) in response.responses.iter().enumerate() {
         out.push('\n');
-        out.push_str(&op_answer(
+        out.push_str(&format_response_op(
             op,
             views.get(index).copied().unwrap_or_default(),
             notation,
@@ -138,12 +149,12 @@ pub(super) fn txn(answer: &TxnResponse, views: &[RangeView], notation: Notation)
     out
 }
 
-fn op_answer(op: &ResponseOp, view: RangeView, notation: Notation) -> String {
+fn format_response_op(op: &ResponseOp, view: RangeView, notation: Notation) -> String {
     match &op.response {
-        Some(Op::ResponseRange(answer)) => range(answer, view, notation),
-        Some(Op::ResponsePut(answer)) => put(answer, notation),
-        Some(Op::ResponseDeleteRange(answer)) => del(answer, notation),
-        Some(Op::ResponseTxn(answer)) => txn(answer, &[], notation),
+        Some(Op::ResponseRange(response)) => format_range(response, view, notation),
+        Some(Op::ResponsePut(response)) => format_put(response, notation),
+        Some(Op::ResponseDeleteRange(response)) => format_delete(response, notation),
+        Some(Op::ResponseTxn(response)) => format_txn(response, &[], notation),
         None => String::new(),
     }
 }
@@ -154,51 +165,56 @@ fn op_answer(op: &ResponseOp, view: RangeView, notation: Notation) -> String {
 pub(super) struct NoResponse(pub(super) String);
 
 /// The response of one endpoint, or why there is none.
-pub(super) type StatusOf<'a> = (&'a str, Result<&'a StatusResponse, NoResponse>);
+pub(super) type EndpointStatus<'a> = (&'a str, Result<&'a StatusResponse, NoResponse>);
 
-pub(super) fn status_table(all: &[StatusOf<'_>]) -> String {
-    let mut table = table([
+pub(super) fn status_table(statuses: &[EndpointStatus<'_>]) -> String {
+    let mut table = new_table([
         "ENDPOINT", "ID", "VERSION", "DB SIZE", "LEADER", "LEARNER", "TERM", "INDEX", "APPLIED",
         "ERRORS",
     ]);
-    for (endpoint, answer) in all {
-        table.add_row(status_cells(endpoint, answer));
+    for (endpoint, response) in statuses {
+        table.add_row(status_cells(endpoint, response));
     }
     format!("{table}\n")
 }
 
-pub(super) fn status_lines(all: &[StatusOf<'_>]) -> String {
-    all.iter()
-        .map(|(endpoint, answer)| format!("{}\n", status_cells(endpoint, answer).join(", ")))
+pub(super) fn status_lines(statuses: &[EndpointStatus<'_>]) -> String {
+    statuses
+        .iter()
+        .map(|(endpoint, response)| format!("{}\n", status_cells(endpoint, response).join(", ")))
         .collect()
 }
 
-fn status_cells(endpoint: &str, answer: &Result<&StatusResponse, NoResponse>) -> [String; 10] {
-    let unknown = String::new;
-    let answer = match answer {
-        Ok(answer) => answer,
+fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) -> [String; 10] {
+    let response = match response {
+        Ok(response) => response,
         Err(error) => {
-            let mut cells: [String; 10] = std::array::from_fn(|_| unknown());
+            let mut cells: [String; 10] = std::array::from_fn(|_| String::new());
             cells[0] = plain(endpoint);
             cells[9] = error.to_string();
             return cells;
         }
     };
-    let id = answer.header.as_ref().map_or(0, |header| header.member_id);
-    let mut errors = answer.errors.clone();
-    if answer.leader == 0 && errors.is_empty() {
+
+    let id = response
+        .header
+        .as_ref()
+        .map_or(0, |header| header.member_id);
+    let mut errors = response.errors.clone();
+    if response.leader == 0 && errors.is_empty() {
         errors.push("no leader".to_owned());
     }
+
     [
         endpoint.to_owned(),
-        text::hex(id),
-        answer.version.clone(),
-        text::size(answer.db_size.cast_unsigned()),
-        (answer.leader == id && id != 0).to_string(),
-        answer.is_learner.to_string(),
-        answer.raft_term.to_string(),
-        answer.raft_index.to_string(),
-        answer.raft_applied_index.to_string(),
+        text::format_id(id),
+        response.version.clone(),
+        text::format_size(response.db_size.cast_unsigned()),
+        (response.leader == id && id != 0).to_string(),
+        response.is_learner.to_string(),
+        response.raft_term.to_string(),
+        response.raft_index.to_string(),
+        response.raft_applied_index.to_string(),
         errors.join("; "),
     ]
     .map(plain)
@@ -213,7 +229,7 @@ fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
             "started"
         };
         [
-            text::hex(member.id),
+            text::format_id(member.id),
             status.to_owned(),
             member.name.clone(),
             member.peer_ur_ls.join(","),
@@ -225,7 +241,7 @@ fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
 }
 
 pub(super) fn member_table(members: &[Member]) -> String {
-    let mut table = table([
+    let mut table = new_table([
         "ID",
         "STATUS",
         "NAME",
@@ -233,9 +249,10 @@ pub(super) fn member_table(members: &[Member]) -> String {
         "CLIENT ADDRS",
         "LEARNER",
     ]);
-    member_cells(members).for_each(|cells| {
+
+    for cells in member_cells(members) {
         table.add_row(cells);
-    });
+    }
     format!("{table}\n")
 }
 
@@ -253,16 +270,15 @@ pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
         .ok()
         .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());
     let escaped = text.map(kv_process::plain::json);
-    kv_process::output::print(escaped.as_ref().map_or(out.as_ref(), String::as_bytes)).map_err(
-        |error| {
-            let what = format!("cannot write to standard output: {error}");
-            Failure::new(
-                Exit::Other,
-                what,
-                "the request itself was executed; only its output is missing",
-            )
-        },
-    )
+    let bytes = escaped.as_ref().map_or(out.as_ref(), String::as_bytes);
+
+    kv_process::output::print(bytes).map_err(|error| {
+        Failure::new(
+            Exit::Other,
+            format!("cannot write to standard output: {error}"),
+            "the request itself was executed; only its output is missing",
+        )
+    })
 }
 
 #[cfg(test)]

@@ -12,27 +12,27 @@ use kv_proto::diagnosis::Finding;
 use serde_json::json;
 use tonic::Code;
 
-use self::survey::Survey;
+use self::survey::EndpointSurvey;
 use super::{
     commands::{CommandResult, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
     global::WriteOut,
-    output::{print, table},
-    text::plain_report,
+    output::{new_table, print},
+    text::escape_report,
 };
 
 /// What to do if a user gets no response: the login may be the reason.
-const LOCKED_OUT: &str = "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
+const LOGIN_FAILURE_HINT: &str = "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
 /// Without a response for this long, the figures of a member are old.
-pub(super) const OLD_MS: u64 = 3_000;
+pub(super) const STALE_AFTER_MS: u64 = 3_000;
 
 /// The exit codes of `--check`, which are those of monitoring plugins.
 const WARNING: Exit = Exit::Program(1);
 const CRITICAL: Exit = Exit::Program(2);
 
 impl Session {
-    pub(super) async fn overview(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
+    pub(super) async fn show_overview(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
         // These are etcdctl's forms of its own status.
         if matches!(self.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
             let hint = "use -w table, simple or json";
@@ -45,8 +45,9 @@ impl Session {
                 self.status(args, WriteOut::Table).await
             };
         }
-        let shown = Box::pin(self.diagnose(args, is_check)).await;
-        shown.map_err(|failure| Failure {
+
+        let outcome = Box::pin(self.diagnose(args, is_check)).await;
+        outcome.map_err(|failure| Failure {
             exit: if is_check { CRITICAL } else { failure.exit },
             ..failure
         })
@@ -54,16 +55,18 @@ impl Session {
 
     async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
         let client = self.diagnosis_client()?;
-        let (report, survey) = tokio::join!(cluster_report(&client), Survey::start(self));
-        let worst = match report {
+        let (report, survey) = tokio::join!(cluster_report(&client), EndpointSurvey::start(self));
+
+        let check_exit = match report {
             Ok(report) => self.show_cluster(report, survey).await?,
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
             }) => self.show_endpoints(args, is_check, survey).await?,
-            Err(error) => return Err(self.without_report(error)),
+            Err(error) => return Err(self.report_request_failure(error)),
         };
-        Ok(if is_check { worst } else { Exit::Ok })
+
+        Ok(if is_check { check_exit } else { Exit::Ok })
     }
 
     /// For servers without a report, such as etcd. Returns the exit code for `--check`.
@@ -71,25 +74,29 @@ impl Session {
         &self,
         args: EndpointArgs,
         is_check: bool,
-        survey: Survey<'_>,
+        survey: EndpointSurvey<'_>,
     ) -> CommandResult {
         // Unlike its status, an endpoint's health includes the alarms.
-        let shown = if is_check {
+        let outcome = if is_check {
             self.health(args).await
         } else {
             self.status(args, WriteOut::Table).await
         };
 
-        let Some(finding) = survey.finish(false).await.several_clusters else {
-            return shown;
+        let Some(finding) = survey.finish(false).await.multiple_clusters else {
+            return outcome;
         };
-        errln!("{}", paragraph(&finding).trim());
-        shown.and(Ok(CRITICAL))
+        errln!("{}", format_finding(&finding).trim());
+        outcome.and(Ok(CRITICAL))
     }
 
     /// Prints the report, and returns the exit code for `--check`.
-    async fn show_cluster(&self, report: ClusterReport, survey: Survey<'_>) -> CommandResult {
-        let form = self.write_out.unwrap_or(WriteOut::Table);
+    async fn show_cluster(
+        &self,
+        report: ClusterReport,
+        survey: EndpointSurvey<'_>,
+    ) -> CommandResult {
+        let format = self.write_out.unwrap_or(WriteOut::Table);
         let ClusterReport {
             mut cluster,
             copies,
@@ -99,13 +106,15 @@ impl Session {
             .iter()
             .any(|finding| finding.code == "history-forked");
         let faults = survey
-            .finish(severity(&cluster, findings.iter()) == Exit::Ok)
+            .finish(check_exit_code(&cluster, findings.iter()) == Exit::Ok)
             .await;
 
         // The finding about a fork names both sides already, and has the exact steps.
-        if let Some(finding) = faults.several_clusters.filter(|_| !is_forked) {
-            if form == WriteOut::Simple {
-                errln!("{}", paragraph(&finding).trim());
+        if let Some(finding) = faults.multiple_clusters
+            && !is_forked
+        {
+            if format == WriteOut::Simple {
+                errln!("{}", format_finding(&finding).trim());
             }
             cluster.summary = format!(
                 "{}. Showing only cluster {}",
@@ -114,11 +123,11 @@ impl Session {
             findings.insert(0, finding);
         }
 
-        let unusable = unexplained(&cluster, faults.unusable);
-        let worst = severity(&cluster, findings.iter().chain(&unusable));
-        match form {
-            WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
-            WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
+        let unusable = unexplained_endpoint_findings(&cluster, faults.unusable);
+        let check_exit = check_exit_code(&cluster, findings.iter().chain(&unusable));
+        match format {
+            WriteOut::Json => print(plain::json(&format_json(&cluster, &copies, &findings)))?,
+            WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(unusable);
                 let pasteable = self.command_formatter();
@@ -126,15 +135,16 @@ impl Session {
                     .iter_mut()
                     .filter_map(|finding| finding.problem.command.as_mut())
                 {
-                    *command = pasteable.remedy(command);
+                    *command = pasteable.complete_remedy(command);
                 }
-                print(whole(&plain_report(&cluster), &findings) + &of_copies(&copies))?
+                print(format_report(&escape_report(&cluster), &findings) + &format_copies(&copies))?
             }
         }
 
         if cluster.leader.is_some() {
-            return Ok(worst);
+            return Ok(check_exit);
         }
+
         let hint = if is_forked {
             "resolve the forked history first"
         } else {
@@ -143,10 +153,10 @@ impl Session {
         Err(Failure::new(Exit::NoQuorum, "there is no leader", hint))
     }
 
-    fn without_report(&self, error: Error) -> Failure {
+    fn report_request_failure(&self, error: Error) -> Failure {
         let mut failure = Failure::from(error);
         if failure.is_quorum_error() && self.config.credentials.is_some() {
-            failure.hint = LOCKED_OUT.to_owned();
+            failure.hint = LOGIN_FAILURE_HINT.to_owned();
         }
         failure
     }
@@ -154,23 +164,27 @@ impl Session {
 
 /// The findings about failed endpoints, except for those of members that do not respond. Such a
 /// member has a finding already.
-fn unexplained(cluster: &Cluster, unusable: Vec<(String, Finding)>) -> Vec<Finding> {
+fn unexplained_endpoint_findings(
+    cluster: &Cluster,
+    unusable: Vec<(String, Finding)>,
+) -> Vec<Finding> {
     let silent = cluster
         .members
         .iter()
         .filter(|member| member.health == "silent");
     let explained: Vec<String> = silent
         .flat_map(|member| &member.client_urls)
-        .map(|url| address(url))
+        .map(|url| normalize_address(url))
         .collect();
+
     let others = unusable
         .into_iter()
-        .filter(|(endpoint, _)| !explained.contains(&address(endpoint)));
+        .filter(|(endpoint, _)| !explained.contains(&normalize_address(endpoint)));
     others.map(|(_, finding)| finding).collect()
 }
 
 /// The host and port of an endpoint, in a form that can be compared.
-fn address(endpoint: &str) -> String {
+fn normalize_address(endpoint: &str) -> String {
     let address = endpoint
         .split_once("://")
         .map_or(endpoint, |(_, rest)| rest);
@@ -181,11 +195,16 @@ fn address(endpoint: &str) -> String {
 
 /// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some
 /// seconds before there is a finding.
-fn severity<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
+fn check_exit_code<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
     let severities: Vec<&str> = findings.map(|finding| &*finding.problem.severity).collect();
-    if severities.contains(&"error") || cluster.failure_tolerance.is_some_and(|spare| spare < 0) {
+    if severities.contains(&"error")
+        || cluster
+            .failure_tolerance
+            .is_some_and(|tolerance| tolerance < 0)
+    {
         return CRITICAL;
     }
+
     let are_healthy = cluster
         .members
         .iter()
@@ -197,52 +216,63 @@ fn severity<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) 
     }
 }
 
-fn as_json(cluster: &Cluster, copies: &Copies, findings: &[Finding]) -> String {
-    let mut all = json!(cluster);
-    let mut more = json!(copies);
-    if let (Some(all), Some(more)) = (all.as_object_mut(), more.as_object_mut()) {
-        all.append(more);
+fn format_json(cluster: &Cluster, copies: &Copies, findings: &[Finding]) -> String {
+    let mut report = json!(cluster);
+    let mut copy_fields = json!(copies);
+    if let (Some(report), Some(copy_fields)) = (report.as_object_mut(), copy_fields.as_object_mut())
+    {
+        report.append(copy_fields);
     }
-    all["problems"] = json!(findings);
-    format!("{all}\n")
+
+    report["problems"] = json!(findings);
+    format!("{report}\n")
 }
 
 /// A line each for the archive and the standby, if there are any.
-fn of_copies(copies: &Copies) -> String {
-    let lines = [
+fn format_copies(copies: &Copies) -> String {
+    let copies = [
         ("Archive", copies.archive.as_ref().map(Archive::in_words)),
         ("Standby", copies.standby.as_ref().map(Standby::in_words)),
     ];
-    let line =
-        |(title, text): (&str, Option<String>)| Some(format!("{title}: {}\n", plain::Plain(text?)));
-    match lines.into_iter().filter_map(line).collect::<String>() {
-        none if none.is_empty() => none,
-        lines => format!("\n{lines}"),
+
+    let mut lines = String::new();
+    for (title, text) in copies {
+        if let Some(text) = text {
+            lines += &format!("{title}: {}\n", plain::Plain(text));
+        }
+    }
+
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\n{lines}")
     }
 }
 
-const TITLES: [&str; 8] = [
+const COLUMN_TITLES: [&str; 8] = [
     "NAME", "ROLE", "HEALTH", "BEHIND", "KEYS", "STORE", "UP", "VERSION",
 ];
 
-fn whole(cluster: &Cluster, findings: &[Finding]) -> String {
-    let mut members = table(TITLES);
+fn format_report(cluster: &Cluster, findings: &[Finding]) -> String {
+    let mut members = new_table(COLUMN_TITLES);
     for member in &cluster.members {
-        members.add_row(cells(member));
+        members.add_row(member_cells(member));
     }
-    let findings: String = findings.iter().map(paragraph).collect();
-    let note = size_note(cluster).map_or_else(String::new, |note| format!("\nnote: {note}\n"));
+
+    let findings: String = findings.iter().map(format_finding).collect();
+    let note =
+        cluster_size_note(cluster).map_or_else(String::new, |note| format!("\nnote: {note}\n"));
     format!("{}\n{members}\n{findings}{note}", headline(cluster))
 }
 
 /// Explains why a working cluster with an even number of nodes tolerates no more failures than a
 /// smaller one. That is no fault, so it is not a finding.
-fn size_note(cluster: &Cluster) -> Option<String> {
-    let do_all_work = cluster
+fn cluster_size_note(cluster: &Cluster) -> Option<String> {
+    let are_all_running = cluster
         .members
         .iter()
         .all(|member| matches!(&*member.health, "healthy" | "impaired"));
-    if cluster.leader.is_none() || !do_all_work {
+    if cluster.leader.is_none() || !are_all_running {
         return None;
     }
 
@@ -250,11 +280,11 @@ fn size_note(cluster: &Cluster) -> Option<String> {
         .members
         .iter()
         .filter(|member| member.role == "learner");
-    if let Some((learner, next)) =
-        learners.find_map(|member| Some((name(member), member.next.as_ref()?)))
+    if let Some((learner, next_step)) =
+        learners.find_map(|member| Some((member_name(member), member.next.as_ref()?)))
     {
         return Some(format!(
-            "{learner} has a copy of the data, but no vote. It {next}."
+            "{learner} has a copy of the data, but no vote. It {next_step}."
         ));
     }
 
@@ -268,7 +298,7 @@ fn size_note(cluster: &Cluster) -> Option<String> {
 }
 
 /// What is wrong, the evidence, and the remedy.
-fn paragraph(finding: &Finding) -> String {
+fn format_finding(finding: &Finding) -> String {
     let Problem {
         severity,
         text,
@@ -281,12 +311,19 @@ fn paragraph(finding: &Finding) -> String {
     } else {
         format!(" [{}]", finding.code)
     };
+
     let mut lines = vec![format!("{severity}: {text}{code}")];
-    lines.extend(finding.evidence.iter().map(|seen| format!("  - {seen}")));
+    lines.extend(
+        finding
+            .evidence
+            .iter()
+            .map(|observation| format!("  - {observation}")),
+    );
     lines.push(format!(
         "  {fix} {}",
         command.as_deref().unwrap_or_default()
     ));
+
     let lines = lines
         .iter()
         .map(|line| plain::plain(line.trim_end()) + "\n");
@@ -294,11 +331,11 @@ fn paragraph(finding: &Finding) -> String {
 }
 
 /// One line per member, for scripts.
-fn lines(cluster: &Cluster) -> String {
+fn format_member_lines(cluster: &Cluster) -> String {
     cluster
         .members
         .iter()
-        .map(|member| format!("{}\n", cells(member).join(", ")))
+        .map(|member| format!("{}\n", member_cells(member).join(", ")))
         .collect()
 }
 
@@ -309,13 +346,13 @@ pub(super) fn headline(cluster: &Cluster) -> String {
         .iter()
         .find(|member| Some(&member.id) == cluster.leader.as_ref());
     let leader = leader.map_or_else(String::new, |leader| {
-        format!("; {} leads in term {}", name(leader), cluster.term)
+        format!("; {} leads in term {}", member_name(leader), cluster.term)
     });
     format!("{}{leader}", cluster.summary)
 }
 
 /// The name of a member, or its ID before it has started once.
-pub(super) fn name(member: &Member) -> &str {
+pub(super) fn member_name(member: &Member) -> &str {
     if member.name.is_empty() {
         &member.id
     } else {
@@ -324,7 +361,7 @@ pub(super) fn name(member: &Member) -> &str {
 }
 
 /// `unreachable for 34 s`
-fn health_since(member: &Member) -> String {
+fn format_health(member: &Member) -> String {
     let health = health(&member.health);
     match member.silent_for_ms {
         Some(ms) if member.silent_for_at_least => format!("{health} for over {}", duration(ms)),
@@ -334,22 +371,24 @@ fn health_since(member: &Member) -> String {
 }
 
 /// What a member says about itself, unless that is old.
-pub(super) fn current(member: &Member) -> Option<&Node> {
-    let is_old = member.health == "silent" || member.age_ms.is_some_and(|age| age > OLD_MS);
-    member.node.as_ref().filter(|_| !is_old)
+pub(super) fn fresh_node_status(member: &Member) -> Option<&Node> {
+    let is_stale =
+        member.health == "silent" || member.age_ms.is_some_and(|age| age > STALE_AFTER_MS);
+    if is_stale { None } else { member.node.as_ref() }
 }
 
-fn cells(member: &Member) -> [String; 8] {
-    let of_node = |value: fn(&Node) -> String| current(member).map_or_else(String::new, value);
+fn member_cells(member: &Member) -> [String; 8] {
+    let node_cell =
+        |value: fn(&Node) -> String| fresh_node_status(member).map_or_else(String::new, value);
     [
-        name(member).to_owned(),
+        member_name(member).to_owned(),
         member.role.clone(),
-        health_since(member),
+        format_health(member),
         member.lag.map_or_else(String::new, |lag| lag.to_string()),
-        of_node(|node| node.keys.to_string()),
-        of_node(|node| crate::text::binary_size(node.db_bytes)),
-        of_node(|node| duration(node.uptime_ms)),
-        of_node(|node| node.version.clone()),
+        node_cell(|node| node.keys.to_string()),
+        node_cell(|node| crate::text::format_binary_size(node.db_bytes)),
+        node_cell(|node| duration(node.uptime_ms)),
+        node_cell(|node| node.version.clone()),
     ]
 }
 
@@ -361,44 +400,49 @@ pub(super) mod tests {
 
     #[test]
     fn a_silent_member_explains_only_its_own_endpoint() {
-        let mut cluster = cluster();
+        let mut cluster = sample_cluster();
         let silent = cluster
             .members
             .iter_mut()
             .find(|member| member.health == "silent");
         silent.unwrap().client_urls = vec!["http://127.0.0.1:2379".to_owned()];
-        for (endpoint, shown) in [
+
+        for (endpoint, expected_findings) in [
             ("http://127.0.0.1:2379/", 0),
             ("localhost:2379", 0),
             ("127.0.0.1:2479", 1),
             ("https://n1:2379", 1),
         ] {
             let unusable = vec![(endpoint.to_owned(), Finding::default())];
-            assert_eq!(unexplained(&cluster, unusable).len(), shown, "{endpoint}");
+            assert_eq!(
+                unexplained_endpoint_findings(&cluster, unusable).len(),
+                expected_findings,
+                "{endpoint}"
+            );
         }
     }
 
     #[test]
     fn an_even_number_of_voters_gets_a_note_unless_one_is_down() {
-        let mut cluster = cluster();
+        let mut cluster = sample_cluster();
         cluster.members = vec![cluster.members[0].clone(); 4];
         cluster.voters = 4;
-        let printed = whole(&cluster, &[]);
+        let printed = format_report(&cluster, &[]);
         assert!(
             printed.contains("\nnote: 4 voters tolerate no more failures than 3."),
             "{printed}"
         );
 
         cluster.members[3].health = "silent".to_owned();
-        assert_eq!(size_note(&cluster), None);
+        assert_eq!(cluster_size_note(&cluster), None);
 
         cluster.members.pop();
         cluster.voters = 3;
-        assert_eq!(size_note(&cluster), None);
+        assert_eq!(cluster_size_note(&cluster), None);
     }
 
     /// Two members respond, and a third one does not.
-    pub(crate) fn cluster() -> Cluster {
+    pub(crate) fn sample_cluster() -> Cluster {
         let member = |id: &str, role: &str, last| Member {
             id: id.to_owned(),
             name: format!("n{id}"),
@@ -426,7 +470,8 @@ pub(super) mod tests {
             }),
             ..Member::default()
         };
-        let gone = Member {
+
+        let unreachable_member = Member {
             id: "3".to_owned(),
             name: "n3".to_owned(),
             role: "voter".to_owned(),
@@ -439,6 +484,7 @@ pub(super) mod tests {
             }),
             ..Member::default()
         };
+
         Cluster {
             leader: Some("2".to_owned()),
             term: 5,
@@ -451,7 +497,7 @@ pub(super) mod tests {
                 command: Some("quorate member remove 3".to_owned()),
                 unreachable: vec!["3".to_owned()],
             }],
-            members: vec![member("1", "voter", 97), member("2", "leader", 100), gone],
+            members: vec![member("1", "voter", 97), member("2", "leader", 100), unreachable_member],
             timeline: vec![Event {
                 at_unix_ms: 1_000,
                 kind: "election".to_owned(),
@@ -468,33 +514,35 @@ pub(super) mod tests {
 
     #[test]
     fn a_check_exits_with_the_worst_severity() {
-        let code = |members: usize, failure_tolerance, severities: &[&str]| {
+        let exit_code = |member_count: usize, failure_tolerance, severities: &[&str]| {
             let mut cluster = Cluster {
                 failure_tolerance,
-                ..cluster()
+                ..sample_cluster()
             };
-            cluster.members.truncate(members);
+            cluster.members.truncate(member_count);
             let mut findings = vec![Finding::default(); severities.len()];
             for (finding, severity) in findings.iter_mut().zip(severities) {
                 finding.problem.severity = (*severity).to_owned();
             }
-            severity(&cluster, findings.iter()).code()
+            check_exit_code(&cluster, findings.iter()).code()
         };
-        assert_eq!(code(2, Some(0), &[]), 0);
-        assert_eq!(code(2, Some(0), &["warning"]), 1);
-        assert_eq!(code(3, Some(0), &[]), 1, "a member is silent");
-        assert_eq!(code(2, None, &[]), 1, "the leader has not reported");
-        assert_eq!(code(2, Some(0), &["warning", "error"]), 2);
-        assert_eq!(code(2, Some(-1), &[]), 2);
+
+        assert_eq!(exit_code(2, Some(0), &[]), 0);
+        assert_eq!(exit_code(2, Some(0), &["warning"]), 1);
+        assert_eq!(exit_code(3, Some(0), &[]), 1, "a member is silent");
+        assert_eq!(exit_code(2, None, &[]), 1, "the leader has not reported");
+        assert_eq!(exit_code(2, Some(0), &["warning", "error"]), 2);
+        assert_eq!(exit_code(2, Some(-1), &[]), 2);
     }
 
     #[test]
-    fn the_cluster_as_people_read_it() {
+    fn report_shows_headline_members_and_findings() {
         let mut finding = Finding::default();
-        finding.problem = cluster().problems.remove(0);
+        finding.problem = sample_cluster().problems.remove(0);
         finding.code = "member-down".to_owned();
         finding.evidence = vec!["n1 and n2 to n3: refused".to_owned()];
-        insta::assert_snapshot!(whole(&cluster(), &[finding]), @r"
+
+        insta::assert_snapshot!(format_report(&sample_cluster(), &[finding]), @r"
         2 of 3 voters respond: cannot lose another node; n2 leads in term 5
         +------+--------+----------------------+--------+------+-------+--------+---------+
         | NAME | ROLE   | HEALTH               | BEHIND | KEYS | STORE | UP     | VERSION |

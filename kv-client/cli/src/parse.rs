@@ -6,7 +6,7 @@ use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
 use super::help::{concise::with_concise_help, suggestions::with_safe_suggestions};
-use super::{args::Cli, groups::with_grouped_help, program::OWN_NAME, snapshot::rejected};
+use super::{args::Cli, groups::with_grouped_help, program::CLIENT_PROGRAM, snapshot::rejected};
 
 impl Cli {
     /// Parses `arguments`, the first of which is the program. `program` is its name in help texts,
@@ -17,29 +17,30 @@ impl Cli {
     pub fn read(program: &str, version: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
         let parser =
             with_concise_help(with_grouped_help(Cli::parser(program))).version(version.to_owned());
-        Cli::from_arg_matches(&matches(&parser, arguments)?)
+        Cli::from_arg_matches(&parse_with_warnings(&parser, arguments)?)
     }
 
     /// For `arguments` that [`Cli::read`] has rejected: if they are a restore, keeps nodes from
     /// starting on its empty directory.
     pub fn mark_rejected_restore(arguments: &[OsString]) {
-        let parser = rejected::lenient(Cli::parser(OWN_NAME));
-        if let Ok(matches) = in_either_order(&parser, arguments, &mut Vec::new()) {
-            rejected::mark_target(&matches);
+        let parser = rejected::make_lenient(Cli::parser(CLIENT_PROGRAM));
+        if let Ok(matches) = parse_in_either_order(&parser, arguments, &mut Vec::new()) {
+            rejected::mark_restore_target(&matches);
         }
     }
 }
 
 /// Parses a command line, and prints the warnings about it.
-pub(super) fn matches(
+pub(super) fn parse_with_warnings(
     parser: &clap::Command,
     arguments: &[OsString],
 ) -> Result<ArgMatches, clap::Error> {
-    let mut warnings = misspelled_variables();
-    let matches = in_either_order(parser, arguments, &mut warnings);
-    warnings
-        .iter()
-        .for_each(|warning| errln!("warning: {warning}"));
+    let mut warnings = misspelled_variable_warnings();
+    let matches = parse_in_either_order(parser, arguments, &mut warnings);
+    for warning in &warnings {
+        errln!("warning: {warning}");
+    }
+
     matches.map_err(|error| {
         with_safe_suggestions(error, parser, arguments.get(1..).unwrap_or_default())
     })
@@ -47,19 +48,20 @@ pub(super) fn matches(
 
 /// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide
 /// puts `--data-dir` there.
-fn in_either_order(
+fn parse_in_either_order(
     parser: &clap::Command,
     arguments: &[OsString],
     warnings: &mut Vec<String>,
 ) -> Result<ArgMatches, clap::Error> {
-    let mut matches = |arguments: &[OsString]| {
+    let mut try_parse = |arguments: &[OsString]| {
         settings::matches(parser.clone(), arguments, is_setting, &mut |warning| {
             warnings.push(warning)
         })
     };
-    matches(arguments).or_else(|error| match restore_first(arguments) {
+
+    try_parse(arguments).or_else(|error| match move_restore_to_front(arguments) {
         Some(reordered) if error.kind() == ErrorKind::UnknownArgument => {
-            matches(&reordered).or(Err(error))
+            try_parse(&reordered).or(Err(error))
         }
         _ => Err(error),
     })
@@ -73,45 +75,56 @@ fn is_setting(arg: &Arg) -> bool {
         || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
 }
 
-/// Warnings about variables that are nearly one that is missing. Others, such as `ETCDCTL_API`, are
-/// there for etcdctl.
-fn misspelled_variables() -> Vec<String> {
-    let set = settings::variable_names("ETCDCTL_");
-    if set.is_empty() {
+/// Warnings about variables whose names resemble that of an unset variable. Others, such as
+/// `ETCDCTL_API`, are there for etcdctl.
+fn misspelled_variable_warnings() -> Vec<String> {
+    let defined_names = settings::variable_names("ETCDCTL_");
+    if defined_names.is_empty() {
         return Vec::new();
     }
+
     let command = Cli::command();
-    let known = command
+    let supported_names = command
         .get_arguments()
         .filter_map(|arg| arg.get_env()?.to_str());
-    let known: Vec<_> = known.map(str::to_owned).collect();
-    let warning = |name: &String| {
-        let meant = settings::similar_variable(name, &known)?;
-        let is_missing = !set.iter().any(|name| name == meant);
-        is_missing.then(|| {
-            format!(
-                "{} has no effect (did you mean {meant}?)",
+    let supported_names: Vec<_> = supported_names.map(str::to_owned).collect();
+
+    let mut warnings = Vec::new();
+    for name in &defined_names {
+        if let Some(intended) = settings::similar_variable(name, &supported_names)
+            && !defined_names.iter().any(|name| name == intended)
+        {
+            warnings.push(format!(
+                "{} has no effect (did you mean {intended}?)",
                 name.escape_debug()
-            )
-        })
-    };
-    set.iter().filter_map(warning).collect()
+            ));
+        }
+    }
+    warnings
 }
 
 /// The command line with `snapshot restore` at its beginning, if it has these words later.
-fn restore_first(arguments: &[OsString]) -> Option<Vec<OsString>> {
+fn move_restore_to_front(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let (program, rest) = arguments.split_at_checked(1)?;
-    let at = rest
+    let index = rest
         .windows(2)
         .position(|pair| pair == ["snapshot", "restore"])?;
-    Some([program, &rest[at..at + 2], &rest[..at], &rest[at + 2..]].concat())
+    Some(
+        [
+            program,
+            &rest[index..index + 2],
+            &rest[..index],
+            &rest[index + 2..],
+        ]
+        .concat(),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<String, ErrorKind> {
+    fn parse_to_debug_string(line: &str) -> Result<String, ErrorKind> {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let args = Cli::read("q", "1", &arguments).map_err(|error| error.kind())?;
         Ok(format!("{args:?}"))
@@ -119,18 +132,24 @@ mod tests {
 
     #[test]
     fn flags_of_a_restore_can_come_first() {
-        let usual = parsed("q snapshot restore file --data-dir d --name n").unwrap();
+        let usual = parse_to_debug_string("q snapshot restore file --data-dir d --name n").unwrap();
         assert_eq!(
-            parsed("q --data-dir d snapshot restore file --name n"),
+            parse_to_debug_string("q --data-dir d snapshot restore file --name n"),
             Ok(usual)
         );
+
         assert!(
-            parsed("q -w json put snapshot restore")
+            parse_to_debug_string("q -w json put snapshot restore")
                 .unwrap()
                 .contains("Put")
         );
-        for wrong in ["q --data-dir d defrag", "q --unknown snapshot restore file"] {
-            assert_eq!(parsed(wrong), Err(ErrorKind::UnknownArgument), "{wrong}");
+
+        for invalid in ["q --data-dir d defrag", "q --unknown snapshot restore file"] {
+            assert_eq!(
+                parse_to_debug_string(invalid),
+                Err(ErrorKind::UnknownArgument),
+                "{invalid}"
+            );
         }
     }
 }

@@ -16,36 +16,37 @@ const PASSWORD_BYTES_MAX: usize = 4096;
 const TERMINAL_BYTES_MAX: usize = 4094;
 
 /// Prompts for a password at the terminal.
-pub(super) fn ask(question: &str) -> Result<String, Failure> {
+pub(super) fn prompt_for_login(question: &str) -> Result<String, Failure> {
     prompt(
         question,
         "pass it with --user NAME:PASSWORD, --password, or ETCDCTL_PASSWORD",
     )
 }
 
-fn prompt(question: &str, otherwise: &'static str) -> Result<String, Failure> {
+fn prompt(question: &str, no_terminal_hint: &'static str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(
             "there is no terminal to prompt for a password",
-            otherwise,
+            no_terminal_hint,
         ));
     }
-    rpassword::prompt_password(question).map_err(unreadable)
+
+    rpassword::prompt_password(question).map_err(read_failure)
 }
 
 /// Prompts for a new password twice.
-pub(super) fn ask_new(user: &str) -> Result<String, Failure> {
-    let otherwise = "pass the new one as NAME:PASSWORD, --new-user-password, or on standard input with --interactive=false";
-    let first = prompt(&format!("New password for {user}: "), otherwise)?;
-    if first.is_empty() {
+pub(super) fn prompt_for_new_password(user: &str) -> Result<String, Failure> {
+    let no_terminal_hint = "pass the new one as NAME:PASSWORD, --new-user-password, or on standard input with --interactive=false";
+    let password = prompt(&format!("New password for {user}: "), no_terminal_hint)?;
+    if password.is_empty() {
         return Err(Failure::usage(
             "the password is empty",
             "nothing was sent; type a password, or create the user with --no-password",
         ));
     }
 
-    if prompt("Repeat the password: ", otherwise)? == first {
-        Ok(first)
+    if prompt("Repeat the password: ", no_terminal_hint)? == password {
+        Ok(password)
     } else {
         Err(Failure::usage("the passwords do not match", "try again"))
     }
@@ -58,6 +59,7 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
         Ok(password) => return Ok(password),
         Err(error) => format!("cannot be read: {error}"),
     };
+
     Err(Failure::usage(
         format!("--password-file {} {problem}", file.display()),
         "nothing was sent; name a text file that contains the password",
@@ -70,26 +72,28 @@ pub(super) fn read_line() -> Result<String, Failure> {
         // Only the first line of a script shows its encoding.
         let line = SharedStdin
             .next_line()
-            .map_err(unreadable)?
+            .map_err(read_failure)?
             .unwrap_or_default();
-        return first_line(&mut line.as_bytes(), PASSWORD_BYTES_MAX).map_err(unreadable);
+        return read_first_line(&mut line.as_bytes(), PASSWORD_BYTES_MAX).map_err(read_failure);
     }
+
     let mut input = io::stdin().lock();
     let bytes_max = if input.is_terminal() {
         TERMINAL_BYTES_MAX
     } else {
         PASSWORD_BYTES_MAX
     };
-    first_line(&mut input, bytes_max).map_err(unreadable)
+    read_first_line(&mut input, bytes_max).map_err(read_failure)
 }
 
-fn first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> {
+fn read_first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> {
     // In UTF-16, the byte of a newline also occurs inside other characters.
     let text = match input.fill_buf()? {
         [0xfe | 0xff, ..] => kv_input::decode(&kv_input::read_from(input, bytes_max)?)?,
         _ => String::from_utf8(kv_input::read_line(input, bytes_max)?.unwrap_or_default())
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))?,
     };
+
     Ok(text
         .trim_start_matches('\u{feff}')
         .lines()
@@ -99,7 +103,7 @@ fn first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> 
         .to_owned())
 }
 
-fn unreadable(error: io::Error) -> Failure {
+fn read_failure(error: io::Error) -> Failure {
     let hint = match error.kind() {
         io::ErrorKind::FileTooLarge => "use a shorter one",
         io::ErrorKind::InvalidData => "save it as UTF-8, or use another one",

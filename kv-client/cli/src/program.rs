@@ -13,7 +13,7 @@ use super::exit::{Exit, Failure};
 use super::interrupts::Interrupts;
 
 /// The program's name in the texts of this crate. It is replaced by that of the running program.
-pub(super) const OWN_NAME: &str = "kv-client";
+pub(super) const CLIENT_PROGRAM: &str = "kv-client";
 
 /// The name under which the client behaves like etcd's.
 pub(super) const ETCDCTL: &str = "etcdctl";
@@ -28,14 +28,17 @@ pub(super) fn node_command() -> String {
         .next()
         .map(PathBuf::from)
         .unwrap_or_default();
-    if program.file_name().is_some_and(|name| name == OWN_NAME) {
+    if program
+        .file_name()
+        .is_some_and(|name| name == CLIENT_PROGRAM)
+    {
         program.set_file_name(NODE_PROGRAM);
     }
     format!("{} node", kv_process::shell::word(&program))
 }
 
 /// The name and value of an environment variable.
-type Variable = (&'static str, OsString);
+type EnvVariable = (&'static str, OsString);
 
 /// A command and its arguments.
 #[derive(Clone, Debug)]
@@ -51,13 +54,13 @@ impl Program {
     }
 
     /// The program and arguments in these words, or `None` if there are none.
-    pub(super) fn of_words(words: &[OsString]) -> Option<Program> {
+    pub(super) fn from_words(words: &[OsString]) -> Option<Program> {
         let (name, args) = words.split_first()?;
         Some(Program::new(name, args))
     }
 
     /// Runs a command line in the shell.
-    pub(super) fn of_shell(line: &OsString) -> Program {
+    pub(super) fn from_shell_line(line: &OsString) -> Program {
         Program {
             words: vec!["/bin/sh".into(), "-c".into(), line.clone()],
         }
@@ -68,10 +71,10 @@ impl Program {
     /// killed if the future is dropped.
     pub(super) async fn run<const N: usize>(
         &self,
-        variables: [Variable; N],
+        variables: [EnvVariable; N],
     ) -> Result<u8, Failure> {
         let status = self.command(&variables).status().await;
-        self.code(status, &variables)
+        self.exit_code(status, &variables)
     }
 
     /// Like `run`, but forwards a stop signal to the program, and waits until it has exited.
@@ -79,9 +82,9 @@ impl Program {
     /// With `as_group`, the program's descendants are signalled and killed with it, because they do
     /// the work of a script. They get a separate process group, which signals from a terminal do
     /// not reach.
-    pub(super) async fn run_until_asked<const N: usize>(
+    pub(super) async fn run_forwarding_signals<const N: usize>(
         &self,
-        variables: [Variable; N],
+        variables: [EnvVariable; N],
         interrupts: &mut Interrupts,
         as_group: bool,
     ) -> Result<u8, Failure> {
@@ -91,11 +94,12 @@ impl Program {
         }
         let mut child = match command.spawn() {
             Ok(child) => child,
-            Err(error) => return self.code(Err(error), &variables),
+            Err(error) => return self.exit_code(Err(error), &variables),
         };
         let group = as_group.then(|| Group::of(&child));
+
         let status = loop {
-            let asked = async {
+            let stop_signal = async {
                 if as_group {
                     interrupts.next().await
                 } else {
@@ -105,16 +109,17 @@ impl Program {
             };
             tokio::select! {
                 status = child.wait() => break status,
-                () = asked => terminate(&child, as_group),
+                () = stop_signal => terminate(&child, as_group),
             }
         };
+
         if let Some(group) = group {
             group.release();
         }
-        self.code(status, &variables)
+        self.exit_code(status, &variables)
     }
 
-    fn command(&self, variables: &[Variable]) -> Command {
+    fn command(&self, variables: &[EnvVariable]) -> Command {
         let mut command = Command::new(&self.words[0]);
         command
             .args(&self.words[1..])
@@ -123,8 +128,12 @@ impl Program {
         command
     }
 
-    fn code(&self, status: io::Result<ExitStatus>, variables: &[Variable]) -> Result<u8, Failure> {
-        let status = status.map_err(|error| self.not_started(&error, variables))?;
+    fn exit_code(
+        &self,
+        status: io::Result<ExitStatus>,
+        variables: &[EnvVariable],
+    ) -> Result<u8, Failure> {
+        let status = status.map_err(|error| self.spawn_failure(&error, variables))?;
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
         Ok(code
             .and_then(|code| u8::try_from(code).ok())
@@ -133,28 +142,36 @@ impl Program {
 
     /// Explains why the program has not started. The limits differ between systems, so they are not
     /// checked beforehand.
-    fn not_started(&self, error: &io::Error, variables: &[Variable]) -> Failure {
-        let what = |why: &str| format!("{} cannot be run: {why}", self.words[0].to_string_lossy());
+    fn spawn_failure(&self, error: &io::Error, variables: &[EnvVariable]) -> Failure {
+        let message = |reason: &str| {
+            format!(
+                "{} cannot be run: {reason}",
+                self.words[0].to_string_lossy()
+            )
+        };
         let words = self.words.iter().map(|word| ("an argument", word));
-        let mut passed = words.chain(variables.iter().map(|(name, value)| (*name, value)));
+        let mut inputs = words.chain(variables.iter().map(|(name, value)| (*name, value)));
+
         if error.kind() == io::ErrorKind::ArgumentListTooLong
-            && let Some((name, value)) = passed.clone().max_by_key(|(_, value)| value.len())
+            && let Some((name, value)) = inputs.clone().max_by_key(|(_, value)| value.len())
         {
-            let why = format!(
+            let reason = format!(
                 "{name} has {} bytes, which is too long for the operating system (Linux allows 128 KiB)",
                 value.len()
             );
             let hint =
                 "let the command read large keys and values from standard input, or with `get`";
-            return Failure::new(Exit::Other, what(&why), hint);
+            return Failure::new(Exit::Other, message(&reason), hint);
         }
-        if let Some((name, _)) = passed.find(|(_, value)| value.as_encoded_bytes().contains(&0)) {
-            let why =
+
+        if let Some((name, _)) = inputs.find(|(_, value)| value.as_encoded_bytes().contains(&0)) {
+            let reason =
                 format!("{name} contains a NUL byte, which the operating system cannot pass on");
-            return Failure::usage(what(&why), "use a name or argument without it");
+            return Failure::usage(message(&reason), "use a name or argument without it");
         }
+
         Failure::usage(
-            what(&error.to_string()),
+            message(&error.to_string()),
             "check the name of the command, and pass its arguments as separate words",
         )
     }
@@ -170,22 +187,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_script_runs_is_killed_with_it() {
+    async fn cancelled_script_kills_its_child_processes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pipe");
-        let made = std::process::Command::new("mkfifo").arg(&path).status();
-        assert!(made.unwrap().success());
+        let mkfifo_status = std::process::Command::new("mkfifo").arg(&path).status();
+        assert!(mkfifo_status.unwrap().success());
         let mut pipe = pipe::OpenOptions::new().open_receiver(&path).unwrap();
+
         // The process in the background keeps the pipe open for as long as it runs.
         let line = format!("(echo; exec sleep 600) >{} & wait", path.display());
-        let script = Program::of_shell(&line.into());
+        let script = Program::from_shell_line(&line.into());
         let mut interrupts = Interrupts::listen().unwrap();
         tokio::select! {
-            code = script.run_until_asked([], &mut interrupts, true) => panic!("ended: {code:?}"),
+            code = script.run_forwarding_signals([], &mut interrupts, true) => panic!("ended: {code:?}"),
             started = pipe.read_u8() => assert_eq!(started.unwrap(), b'\n'),
         }
+
         let mut rest = Vec::new();
-        let ended = tokio::time::timeout(Duration::from_secs(60), pipe.read_to_end(&mut rest));
-        ended.await.expect("it still runs").unwrap();
+        let pipe_closed =
+            tokio::time::timeout(Duration::from_secs(60), pipe.read_to_end(&mut rest));
+        pipe_closed.await.expect("it still runs").unwrap();
     }
 }

@@ -11,7 +11,7 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb::KeyValue;
 
-use self::value::Source;
+use self::value::ValueSource;
 use crate::{
     caller::Caller,
     commands::{CommandResult, Session},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The result of a conditional put.
-pub(crate) enum Attempt {
+pub(crate) enum PutOutcome {
     Written(PutResponse),
     /// Nothing was written. Contains the key as it is now, if it exists.
     Conflict(Option<KeyValue>),
@@ -33,29 +33,30 @@ pub(crate) enum Attempt {
 
 impl Session {
     pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> CommandResult {
-        let source = Source::of(args, extra);
+        let source = ValueSource::from_args(args, extra);
         let value = source.read().await?;
-        let is_input_empty = value.is_empty() && !matches!(source, Source::Argument(_));
-        if is_input_empty && matches!(source, Source::Stdin) && self.caller == Caller::Etcdctl {
+        let is_input_empty = value.is_empty() && !matches!(source, ValueSource::Argument(_));
+        if is_input_empty && matches!(source, ValueSource::Stdin) && self.caller == Caller::Etcdctl
+        {
             return Err(Failure::usage(
                 "put has no value, and standard input is empty",
                 "nothing was sent; to store an empty value, pass '' as the value",
             ));
         }
 
-        let answer = Box::pin(self.send_put(args.request(value), extra)).await;
-        let answer = self.with_lease_hint(args.lease, answer).await?;
-        let shown = self.show_put(&answer, args.prev_kv);
+        let response = Box::pin(self.send_put(args.request(value), extra)).await;
+        let response = self.with_lease_hint(args.lease, response).await?;
+        let outcome = self.show_put(&response, args.prev_kv);
 
         if is_input_empty {
             errln!(
                 "warning: {source} is empty, so {} now has an empty value",
                 quoted(&args.key)
             );
-            self.offer_undo(answer.header.as_ref(), &args.key, b"")
+            self.offer_undo(response.header.as_ref(), &args.key, b"")
                 .await;
         }
-        shown
+        outcome
     }
 
     async fn send_put(
@@ -72,25 +73,28 @@ impl Session {
         };
 
         let key = request.key.clone();
-        let attempt = match extra.ttl_s {
-            Some(ttl_s) => put_with_ttl_if(client, request, ttl_s, expected).await?,
-            None => put_if(client, request, expected).await?,
+        let outcome = match extra.ttl_s {
+            Some(ttl_s) => put_with_ttl_if_unchanged(client, request, ttl_s, expected).await?,
+            None => put_if_unchanged(client, request, expected).await?,
         };
-        match attempt {
-            Attempt::Written(answer) => Ok(answer),
-            Attempt::Conflict(current) => Err(conflict(&key, expected, current.as_ref())),
+        match outcome {
+            PutOutcome::Written(response) => Ok(response),
+            PutOutcome::Conflict(current) => {
+                Err(conflict_failure(&key, expected, current.as_ref()))
+            }
         }
     }
 
-    pub(crate) fn show_put(&self, answer: &PutResponse, has_prev_kv: bool) -> CommandResult {
+    pub(crate) fn show_put(&self, response: &PutResponse, has_prev_kv: bool) -> CommandResult {
         let forms = OutputFormats::new(
-            || json::put(answer),
-            || output::put(answer, self.global.notation()),
+            || json::put(response),
+            || output::format_put(response, self.global.notation()),
         )
-        .fields(|| fields::put(answer))
-        .protobuf(answer);
+        .fields(|| fields::put(response))
+        .protobuf(response);
+
         self.show(if has_prev_kv {
-            forms.table(|| output::kv_table(answer.prev_kv.as_slice()))
+            forms.table(|| output::kv_table(response.prev_kv.as_slice()))
         } else {
             forms
         })
@@ -98,27 +102,27 @@ impl Session {
 }
 
 /// Writes a key if its last change has the revision `expected`, which can be [`ABSENT_REVISION`].
-pub(crate) async fn put_if(
+pub(crate) async fn put_if_unchanged(
     client: &Client,
     put: PutRequest,
     expected: i64,
-) -> Result<Attempt, Error> {
-    let mut answer = client.txn(transaction(put, expected)).await?;
-    let (prev_kv, current) = match answer.responses.pop().and_then(|op| op.response) {
+) -> Result<PutOutcome, Error> {
+    let mut response = client.txn(conditional_put_txn(put, expected)).await?;
+    let (prev_kv, current) = match response.responses.pop().and_then(|op| op.response) {
         Some(Response::ResponsePut(put)) => (put.prev_kv, None),
         Some(Response::ResponseRange(mut range)) => (None, range.kvs.pop()),
         _ => (None, None),
     };
 
-    if !answer.succeeded {
-        return Ok(Attempt::Conflict(current));
+    if !response.succeeded {
+        return Ok(PutOutcome::Conflict(current));
     }
     // The headers within a transaction have only the revision.
-    let header = answer.header;
-    Ok(Attempt::Written(PutResponse { header, prev_kv }))
+    let header = response.header;
+    Ok(PutOutcome::Written(PutResponse { header, prev_kv }))
 }
 
-fn transaction(put: PutRequest, expected: i64) -> TxnRequest {
+fn conditional_put_txn(put: PutRequest, expected: i64) -> TxnRequest {
     let is_unchanged = Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -131,38 +135,38 @@ fn transaction(put: PutRequest, expected: i64) -> TxnRequest {
         ..RangeRequest::default()
     };
 
-    let only = |request| {
+    let single_op = |request| {
         vec![RequestOp {
             request: Some(request),
         }]
     };
     TxnRequest {
         compare: vec![is_unchanged],
-        success: only(Request::RequestPut(put)),
-        failure: only(Request::RequestRange(read)),
+        success: single_op(Request::RequestPut(put)),
+        failure: single_op(Request::RequestRange(read)),
     }
 }
 
-async fn put_with_ttl_if(
+async fn put_with_ttl_if_unchanged(
     client: &Client,
     put: PutRequest,
     ttl_s: i64,
     expected: i64,
-) -> Result<Attempt, Error> {
+) -> Result<PutOutcome, Error> {
     let lease = client.lease_grant(ttl_s, 0).await?.id;
-    let attempt = put_if(client, PutRequest { lease, ..put }, expected).await;
+    let outcome = put_if_unchanged(client, PutRequest { lease, ..put }, expected).await;
 
     if matches!(
-        attempt,
-        Ok(Attempt::Conflict(_)) | Err(Error::Rejected { .. })
+        outcome,
+        Ok(PutOutcome::Conflict(_)) | Err(Error::Rejected { .. })
     ) {
         // If this fails too, the lease still expires.
         let _ = client.lease_revoke(lease).await;
     }
-    attempt
+    outcome
 }
 
-fn conflict(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {
+fn conflict_failure(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {
     let read_again = "read the key again; `get -w table` shows its value and revision";
     let (state, advice) = match current.map(|kv| kv.mod_revision) {
         None => ("does not exist".to_owned(), "--if-absent creates it"),
@@ -175,6 +179,7 @@ fn conflict(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {
             read_again,
         ),
     };
+
     Failure::new(
         Exit::CompareFailed,
         format!("key {} {state}", quoted(key)),

@@ -13,7 +13,7 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use crate::text::quoted;
 
 /// Long enough to read the warning and press Ctrl-C.
-const PAUSE: Duration = Duration::from_secs(4);
+const CANCEL_WINDOW: Duration = Duration::from_secs(4);
 
 /// Says how many keys the range has. In a terminal, it then leaves time to cancel, unless
 /// `is_confirmed`.
@@ -22,10 +22,10 @@ pub(crate) async fn warn_of_range(
     deletion: &DeleteRangeRequest,
     is_confirmed: bool,
 ) {
-    let keys = count_keys(client, deletion).await;
-    warn(deletion, keys);
-    if keys != Some(0) && !is_confirmed {
-        pause().await;
+    let key_count = count_keys(client, deletion).await;
+    print_warning(deletion, key_count);
+    if key_count != Some(0) && !is_confirmed {
+        pause_for_cancel().await;
     }
 }
 
@@ -45,10 +45,10 @@ pub(crate) async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -
 /// stays a single request, as in etcdctl.
 pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
     for deletion in deletions {
-        warn(deletion, None);
+        print_warning(deletion, None);
     }
     if !deletions.is_empty() {
-        pause().await;
+        pause_for_cancel().await;
     }
 }
 
@@ -64,22 +64,25 @@ pub(crate) fn note_range(key: &[u8], range_end: Option<&Bytes>) {
     }
 }
 
-fn warn(deletion: &DeleteRangeRequest, keys: Option<usize>) {
+fn print_warning(deletion: &DeleteRangeRequest, key_count: Option<usize>) {
     errln!(
         "warning: del with two arguments deletes a range: {} from {} up to {}. Quote a key that contains spaces, or pass --range",
-        keys.map_or_else(|| "all keys".to_owned(), |keys| count(keys, "key")),
+        key_count.map_or_else(
+            || "all keys".to_owned(),
+            |key_count| count(key_count, "key")
+        ),
         quoted(&deletion.key),
         quoted(&deletion.range_end)
     );
 }
 
 /// Leaves time to cancel, if somebody is watching.
-pub(crate) async fn pause() {
+pub(crate) async fn pause_for_cancel() {
     if std::io::stderr().is_terminal() {
         errln!(
             "continuing in {} s; press Ctrl-C to cancel",
-            PAUSE.as_secs()
+            CANCEL_WINDOW.as_secs()
         );
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(CANCEL_WINDOW).await;
     }
 }

@@ -9,23 +9,24 @@ use kv_client::{internals::ZERO_KEY, prefix_end};
 
 /// `key` and `range_end` of a request. An empty key with `--prefix` or `--from-key` means every
 /// key, as in etcdctl.
-pub(super) fn bounds(
+pub(super) fn key_bounds(
     key: &Bytes,
     range_end: Option<&Bytes>,
     prefix: bool,
     from_key: bool,
 ) -> (Bytes, Bytes) {
-    let first = || {
+    let start_key = || {
         if key.is_empty() {
             Bytes::from_static(ZERO_KEY)
         } else {
             key.clone()
         }
     };
+
     if from_key {
-        (first(), Bytes::from_static(ZERO_KEY))
+        (start_key(), Bytes::from_static(ZERO_KEY))
     } else if prefix {
-        (first(), prefix_end(key))
+        (start_key(), prefix_end(key))
     } else {
         (key.clone(), range_end.cloned().unwrap_or_default())
     }
@@ -40,12 +41,13 @@ impl RangeArgs {
 
     /// The request to send.
     pub(crate) fn request(&self) -> RangeRequest {
-        let (key, range_end) = bounds(
+        let (key, range_end) = key_bounds(
             &self.key,
             self.range_end.as_ref(),
             self.prefix,
             self.from_key,
         );
+
         let order = match self.order {
             None => SortOrder::None,
             Some(Order::Ascend) => SortOrder::Ascend,
@@ -58,6 +60,7 @@ impl RangeArgs {
             Some(SortBy::Value) => SortTarget::Value,
             Some(SortBy::Version) => SortTarget::Version,
         };
+
         RangeRequest {
             key,
             range_end,
@@ -75,7 +78,7 @@ impl RangeArgs {
 
 impl RevisionArgs {
     /// The request with these filters, or why no key can pass them.
-    pub(crate) fn filter(self, request: RangeRequest) -> Result<RangeRequest, String> {
+    pub(crate) fn apply_filters(self, request: RangeRequest) -> Result<RangeRequest, String> {
         for (kind, min, max) in [
             ("mod", self.min_mod_rev, self.max_mod_rev),
             ("create", self.min_create_rev, self.max_create_rev),
@@ -86,6 +89,7 @@ impl RevisionArgs {
                 ));
             }
         }
+
         Ok(RangeRequest {
             min_mod_revision: self.min_mod_rev,
             max_mod_revision: self.max_mod_rev,
@@ -104,7 +108,7 @@ impl DelArgs {
 
     /// The request to send.
     pub(crate) fn request(&self) -> DeleteRangeRequest {
-        let (key, range_end) = bounds(
+        let (key, range_end) = key_bounds(
             &self.key,
             self.range_end.as_ref(),
             self.prefix,
@@ -136,23 +140,27 @@ impl PutArgs {
 mod tests {
     use bytes::Bytes;
 
-    use super::bounds;
+    use super::key_bounds;
 
     #[test]
-    fn what_the_flags_mean() {
+    fn range_flags_select_the_expected_bounds() {
         let key = Bytes::from_static(b"k");
         let end = Bytes::from_static(b"m");
         let text = |(key, end): (Bytes, Bytes)| format!("{key:?} {end:?}");
-        assert_eq!(text(bounds(&key, None, false, false)), r#"b"k" b"""#);
-        assert_eq!(text(bounds(&key, Some(&end), false, false)), r#"b"k" b"m""#);
-        assert_eq!(text(bounds(&key, None, true, false)), r#"b"k" b"l""#);
-        assert_eq!(text(bounds(&key, None, false, true)), r#"b"k" b"\0""#);
+
+        assert_eq!(text(key_bounds(&key, None, false, false)), r#"b"k" b"""#);
         assert_eq!(
-            text(bounds(&Bytes::new(), None, true, false)),
+            text(key_bounds(&key, Some(&end), false, false)),
+            r#"b"k" b"m""#
+        );
+        assert_eq!(text(key_bounds(&key, None, true, false)), r#"b"k" b"l""#);
+        assert_eq!(text(key_bounds(&key, None, false, true)), r#"b"k" b"\0""#);
+        assert_eq!(
+            text(key_bounds(&Bytes::new(), None, true, false)),
             r#"b"\0" b"\0""#
         );
         assert_eq!(
-            text(bounds(&Bytes::new(), None, false, true)),
+            text(key_bounds(&Bytes::new(), None, false, true)),
             r#"b"\0" b"\0""#
         );
     }

@@ -23,24 +23,28 @@ pub struct RecoverArgs {
 
 /// Runs the command and returns its exit code.
 pub(super) async fn run(RecoverArgs { args }: &RecoverArgs) -> CommandResult {
-    let own = find().ok_or_else(|| {
+    let node_program = find_node_program().ok_or_else(|| {
         Failure::new(
             Exit::Other,
             format!("{NODE_PROGRAM} is not installed"),
             "recover needs the quorate binary, next to this binary or in PATH",
         )
     })?;
+
     let args = [&[OsString::from("recover")], &args[..]].concat();
-    Ok(Exit::Program(Program::new(own, &args).run([]).await?))
+    Ok(Exit::Program(
+        Program::new(node_program, &args).run([]).await?,
+    ))
 }
 
-/// Looks for it next to this program, then in PATH.
-fn find() -> Option<PathBuf> {
-    let beside = env::current_exe()
+/// Looks for the node's program next to this program, then in PATH.
+fn find_node_program() -> Option<PathBuf> {
+    let exe_dir = env::current_exe()
         .ok()
-        .and_then(|own| Some(own.parent()?.to_owned()));
+        .and_then(|exe| Some(exe.parent()?.to_owned()));
     let path = env::var_os("PATH").unwrap_or_default();
-    beside
+
+    exe_dir
         .into_iter()
         .chain(env::split_paths(&path))
         .map(|dir| dir.join(NODE_PROGRAM))

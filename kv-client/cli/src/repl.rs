@@ -30,53 +30,62 @@ use super::{
 
 /// Also replaces the program's name in help texts and errors.
 const PROMPT: &str = "kv>";
-/// See [`has_doubtful_value`].
-const DOUBTFUL: &str = "the value would lose quotes or backslashes: put all of it in single quotes to keep them, or leave them out";
+/// See [`has_ambiguous_value`].
+const AMBIGUOUS_VALUE_MESSAGE: &str = "the value would lose quotes or backslashes: put all of it in single quotes to keep them, or leave them out";
 
 /// Runs a command, and prints its error, if any.
-pub(super) type Execute = fn(Cli) -> LocalBoxFuture<'static, Exit>;
+pub(super) type ExecuteFn = fn(Cli) -> LocalBoxFuture<'static, Exit>;
 
 /// Reads and runs commands until the end of the input.
-pub(super) async fn run(global: &Global, execute: Execute) -> CommandResult {
-    let commands = Commands::new(own_flags(std::env::args_os().skip(1)));
+pub(super) async fn run(global: &Global, execute: ExecuteFn) -> CommandResult {
+    let interpreter = CommandInterpreter::new(inherited_flags(std::env::args_os().skip(1)));
     if std::io::stdin().is_terminal() {
-        prompt(&commands, global, execute).await
+        run_interactive(&interpreter, global, execute).await
     } else {
-        script(&commands, global, execute).await
+        run_script(&interpreter, global, execute).await
     }
 }
 
 /// Runs what is typed. The exit code is 0, because all errors have been seen.
-async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> CommandResult {
+async fn run_interactive(
+    interpreter: &CommandInterpreter,
+    global: &Global,
+    execute: ExecuteFn,
+) -> CommandResult {
     let config = Config::builder()
         .max_history_size(history::LINES_MAX)
         .and_then(|builder| builder.history_ignore_dups(true))
-        .map_err(unusable)?
+        .map_err(terminal_failure)?
         .history_ignore_space(true)
         .completion_type(rustyline::CompletionType::List)
         .build();
-    let mut editor: Editor<Words, FileHistory> = Editor::with_config(config).map_err(unusable)?;
-    editor.set_helper(Some(Words(commands.parser.clone())));
-    let file = history::load(editor.history_mut());
+    let mut editor: Editor<CommandCompleter, FileHistory> =
+        Editor::with_config(config).map_err(terminal_failure)?;
+    editor.set_helper(Some(CommandCompleter(interpreter.parser.clone())));
+    let history_file = history::load(editor.history_mut());
+
     loop {
         match tokio::task::block_in_place(|| editor.readline(&format!("{PROMPT} "))) {
             Ok(line) => {
-                if history::keeps(&line) {
+                if history::should_record(&line) {
                     let _ = editor.add_history_entry(&line);
                 }
-                if matches!(commands.run(&line, global, execute).await, LineResult::Left)
-                    || is_closed()
+                if matches!(
+                    interpreter.run_line(&line, global, execute).await,
+                    LineResult::Quit
+                ) || is_closed()
                 {
                     break;
                 }
             }
             Err(ReadlineError::Interrupted) => {}
             Err(ReadlineError::Eof) => break,
-            Err(error) => return Err(unusable(error)),
+            Err(error) => return Err(terminal_failure(error)),
         }
     }
-    if let Some(file) = &file
-        && let Err(error) = editor.save_history(file)
+
+    if let Some(history_file) = &history_file
+        && let Err(error) = editor.save_history(history_file)
     {
         tracing::debug!(%error, "cannot save the history");
     }
@@ -84,88 +93,99 @@ async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Comma
 }
 
 /// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
-async fn script(commands: &Commands, global: &Global, execute: Execute) -> CommandResult {
-    let stopped =
-        |what: String| Failure::usage(what, "earlier commands have run; later commands have not");
+async fn run_script(
+    interpreter: &CommandInterpreter,
+    global: &Global,
+    execute: ExecuteFn,
+) -> CommandResult {
+    let script_failure = |message: String| {
+        Failure::usage(
+            message,
+            "earlier commands have run; later commands have not",
+        )
+    };
+
     let mut lines = SharedStdin::for_commands();
     let mut exit = Exit::Ok;
-    while let Some(line) = tokio::task::block_in_place(|| lines.next_line())
-        .map_err(|error| stopped(format!("a line of standard input cannot be read: {error}")))?
-    {
-        match commands.run(&line, global, execute).await {
-            LineResult::Left => break,
-            LineResult::Ran(Exit::Ok) => {}
+    while let Some(line) = tokio::task::block_in_place(|| lines.next_line()).map_err(|error| {
+        script_failure(format!("a line of standard input cannot be read: {error}"))
+    })? {
+        match interpreter.run_line(&line, global, execute).await {
+            LineResult::Quit => break,
+            LineResult::Finished(Exit::Ok) => {}
             // The requests of an invalid transaction would otherwise run as commands, whatever its
             // compares say.
-            LineResult::Ran(Exit::Usage) if is_transaction(commands, &line) => {
-                return Err(stopped(
+            LineResult::Finished(Exit::Usage) if is_transaction(interpreter, &line) => {
+                return Err(script_failure(
                     "the script ends at this invalid transaction".to_owned(),
                 ));
             }
-            LineResult::Ran(failed) => exit = failed,
+            LineResult::Finished(failed) => exit = failed,
         }
         if is_closed() {
             break;
         }
     }
+
     Ok(exit)
 }
 
 /// Whether a line is the command `txn`, or an invalid attempt at it.
-fn is_transaction(commands: &Commands, line: &str) -> bool {
-    match commands.read(line) {
-        Line::Command(line) => matches!(line.action, Some(Action::Txn(_))),
+fn is_transaction(interpreter: &CommandInterpreter, line: &str) -> bool {
+    match interpreter.parse_line(line) {
+        ParsedLine::Command(line) => matches!(line.action, Some(Action::Txn(_))),
         _ => line.split_whitespace().next() == Some("txn"),
     }
 }
 
 /// The result of a line.
 enum LineResult {
-    Ran(Exit),
-    Left,
+    Finished(Exit),
+    Quit,
 }
 
-/// The commands of the prompt.
-pub(crate) struct Commands {
+/// Parses and runs the lines of the prompt.
+pub(crate) struct CommandInterpreter {
     parser: clap::Command,
     /// The flags of this program's own command line, which apply to every line.
     flags: Vec<OsString>,
 }
 
 /// A parsed line.
-pub(crate) enum Line {
+pub(crate) enum ParsedLine {
     /// An empty line.
     Empty,
     /// `exit` or `quit`.
-    Leave,
+    Quit,
     /// A command.
     Command(Box<Cli>),
     /// Not a command, and why.
-    Wrong(String),
+    Invalid(String),
     /// Output of clap: an error, or the requested help.
     Usage(clap::Error),
 }
 
-impl Commands {
-    /// Creates the commands. These flags are added to each of them.
-    pub(crate) fn new(flags: Vec<OsString>) -> Commands {
-        Commands {
+impl CommandInterpreter {
+    /// Creates an interpreter that adds these flags to each command.
+    pub(crate) fn new(flags: Vec<OsString>) -> CommandInterpreter {
+        CommandInterpreter {
             parser: with_concise_help(with_grouped_help(Cli::parser(PROMPT))).no_binary_name(true),
             flags,
         }
     }
 
-    pub(crate) fn read(&self, line: &str) -> Line {
+    pub(crate) fn parse_line(&self, line: &str) -> ParsedLine {
         let words = match shell::split(line) {
             Ok(words) => words,
-            Err(error) => return Line::Wrong(error.to_string()),
+            Err(error) => return ParsedLine::Invalid(error.to_string()),
         };
         match words.first().map(|word| word.text.as_str()) {
-            None => return Line::Empty,
-            Some("exit" | "quit") => return Line::Leave,
-            Some("repl") => return Line::Wrong("the prompt is already running".to_owned()),
+            None => return ParsedLine::Empty,
+            Some("exit" | "quit") => return ParsedLine::Quit,
+            Some("repl") => return ParsedLine::Invalid("the prompt is already running".to_owned()),
             Some(_) => {}
         }
+
         let texts = words.iter().map(|word| OsString::from(&word.text));
         let arguments: Vec<_> = self.flags.iter().cloned().chain(texts).collect();
         let parsed = self
@@ -173,32 +193,37 @@ impl Commands {
             .clone()
             .try_get_matches_from(&arguments)
             .and_then(|matches| Cli::from_arg_matches(&matches));
+
         match parsed {
-            Ok(line) if has_doubtful_value(&line, &words) => Line::Wrong(DOUBTFUL.to_owned()),
-            Ok(line) if matches!(line.action, Some(Action::Bench(BenchAction::Kube(_)))) => {
-                Line::Wrong("bench kube does not run at the prompt".to_owned())
+            Ok(line) if has_ambiguous_value(&line, &words) => {
+                ParsedLine::Invalid(AMBIGUOUS_VALUE_MESSAGE.to_owned())
             }
-            Ok(line) => Line::Command(Box::new(line)),
-            Err(error) => Line::Usage(with_safe_suggestions(error, &self.parser, &arguments)),
+            Ok(line) if matches!(line.action, Some(Action::Bench(BenchAction::Kube(_)))) => {
+                ParsedLine::Invalid("bench kube does not run at the prompt".to_owned())
+            }
+            Ok(line) => ParsedLine::Command(Box::new(line)),
+            Err(error) => ParsedLine::Usage(with_safe_suggestions(error, &self.parser, &arguments)),
         }
     }
 
-    async fn run(&self, line: &str, global: &Global, execute: Execute) -> LineResult {
-        match self.read(line) {
-            Line::Empty => LineResult::Ran(Exit::Ok),
-            Line::Leave => LineResult::Left,
-            Line::Command(line) => LineResult::Ran(one(*line, global, execute).await),
-            Line::Wrong(why) => {
-                errln!("error: {why}{}", words::note_on(line));
-                LineResult::Ran(Exit::Usage)
+    async fn run_line(&self, line: &str, global: &Global, execute: ExecuteFn) -> LineResult {
+        match self.parse_line(line) {
+            ParsedLine::Empty => LineResult::Finished(Exit::Ok),
+            ParsedLine::Quit => LineResult::Quit,
+            ParsedLine::Command(line) => {
+                LineResult::Finished(run_command(*line, global, execute).await)
             }
-            Line::Usage(error) => {
+            ParsedLine::Invalid(reason) => {
+                errln!("error: {reason}{}", words::suspicious_char_note(line));
+                LineResult::Finished(Exit::Usage)
+            }
+            ParsedLine::Usage(error) => {
                 let _ = error.print();
-                let note = words::note_on(line);
+                let note = words::suspicious_char_note(line);
                 if !note.is_empty() {
                     errln!("{}", note.trim_start());
                 }
-                LineResult::Ran(if error.use_stderr() {
+                LineResult::Finished(if error.use_stderr() {
                     Exit::Usage
                 } else {
                     Exit::Ok
@@ -210,34 +235,37 @@ impl Commands {
 
 /// Whether a command would store a value such as `name="x"`, which is one text for a shell and
 /// another for `txn`.
-fn has_doubtful_value(line: &Cli, words: &[shell::Word]) -> bool {
-    let value = match &line.action {
+fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
+    let value = match &cli.action {
         Some(Action::Put { args, .. }) => &args.value,
         Some(Action::Elect(elect)) => &elect.proposal,
         _ => &None,
     };
-    let mut doubtful = words.iter().filter(|word| word.is_doubtful);
-    doubtful.any(|word| value.as_deref() == Some(word.text.as_bytes()))
+
+    let mut ambiguous_words = words.iter().filter(|word| word.is_ambiguous);
+    ambiguous_words.any(|word| value.as_deref() == Some(word.text.as_bytes()))
 }
 
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles
 /// interrupts itself.
-async fn one(mut line: Cli, global: &Global, execute: Execute) -> Exit {
-    let own = &mut line.global.released;
-    if own.password.is_none() && own.user == global.user {
-        own.password.clone_from(&global.password);
-        line.global.is_password_from_file = global.is_password_from_file;
+async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit {
+    let options = &mut cli.global.released;
+    if options.password.is_none() && options.user == global.user {
+        options.password.clone_from(&global.password);
+        cli.global.is_password_from_file = global.is_password_from_file;
     }
+
     // Clients of etcd could not write until the next attempt if a move ended halfway.
     // During an edit, Ctrl-C is meant for the editor.
-    let listens_itself = matches!(
-        line.action,
+    let handles_interrupts = matches!(
+        cli.action,
         Some(Action::Lock(_) | Action::Elect(_) | Action::Migrate(_) | Action::Edit(_))
     );
-    let command = execute(line);
-    if listens_itself {
+    let command = execute(cli);
+    if handles_interrupts {
         return command.await;
     }
+
     tokio::select! {
         exit = command => exit,
         Ok(()) = tokio::signal::ctrl_c() => {
@@ -248,15 +276,15 @@ async fn one(mut line: Cli, global: &Global, execute: Execute) -> Exit {
 }
 
 /// The arguments of this process without the word `repl`.
-fn own_flags(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
+fn inherited_flags(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.collect();
-    if let Some(place) = words.iter().position(|word| word == "repl") {
-        words.remove(place);
+    if let Some(index) = words.iter().position(|word| word == "repl") {
+        words.remove(index);
     }
     words
 }
 
-fn unusable(error: ReadlineError) -> Failure {
+fn terminal_failure(error: ReadlineError) -> Failure {
     Failure::new(
         Exit::Other,
         format!("the terminal cannot be used: {error}"),
@@ -265,18 +293,19 @@ fn unusable(error: ReadlineError) -> Failure {
 }
 
 /// Completes the names of commands and flags.
-pub(crate) struct Words(pub(crate) clap::Command);
+pub(crate) struct CommandCompleter(pub(crate) clap::Command);
 
-impl Words {
+impl CommandCompleter {
     /// The possible completions of the last word in a line.
     pub(crate) fn candidates(&self, line: &str) -> Vec<String> {
         let mut command = &self.0;
         let (before, last) = line.rsplit_once(char::is_whitespace).unwrap_or(("", line));
         for word in before.split_whitespace() {
-            if let Some(found) = command.find_subcommand(word) {
-                command = found;
+            if let Some(subcommand) = command.find_subcommand(word) {
+                command = subcommand;
             }
         }
+
         let names = command
             .get_subcommands()
             .map(|command| command.get_name().to_owned());
@@ -289,18 +318,19 @@ impl Words {
             )
             .flat_map(|argument| argument.get_long_and_visible_aliases().unwrap_or_default())
             .map(|long| format!("--{long}"));
-        let mut found: Vec<String> = if last.starts_with('-') {
+
+        let mut candidates: Vec<String> = if last.starts_with('-') {
             flags.filter(|name| name.starts_with(last)).collect()
         } else {
             names.filter(|name| name.starts_with(last)).collect()
         };
-        found.sort();
-        found.dedup();
-        found
+        candidates.sort();
+        candidates.dedup();
+        candidates
     }
 }
 
-impl Completer for Words {
+impl Completer for CommandCompleter {
     type Candidate = Pair;
 
     fn complete(
@@ -310,50 +340,50 @@ impl Completer for Words {
         _: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let line = &line[..end];
-        let start = line.rfind(char::is_whitespace).map_or(0, |place| place + 1);
-        let pair = |name: String| Pair {
+        let start = line.rfind(char::is_whitespace).map_or(0, |index| index + 1);
+        let pairs = self.candidates(line).into_iter().map(|name| Pair {
             display: name.clone(),
             replacement: name + " ",
-        };
-        Ok((start, self.candidates(line).into_iter().map(pair).collect()))
+        });
+        Ok((start, pairs.collect()))
     }
 }
 
-impl Hinter for Words {
+impl Hinter for CommandCompleter {
     type Hint = String;
 }
 
-impl Highlighter for Words {
+impl Highlighter for CommandCompleter {
     fn highlight<'l>(&self, line: &'l str, _: usize) -> Cow<'l, str> {
         Cow::Borrowed(line)
     }
 }
 
-impl Validator for Words {}
+impl Validator for CommandCompleter {}
 
-impl Helper for Words {}
+impl Helper for CommandCompleter {}
 
 #[cfg(test)]
 mod tests {
-    use super::{Words, own_flags};
+    use super::{CommandCompleter, inherited_flags};
     use crate::args::Cli;
 
     #[test]
     fn completes_commands_and_flags() {
-        let words = Words(Cli::parser("kv-client"));
-        assert_eq!(words.candidates("ge"), ["get"]);
-        assert_eq!(words.candidates("lease gr"), ["grant"]);
-        assert_eq!(words.candidates("get k --pre"), ["--prefix"]);
-        assert_eq!(words.candidates("lease list --endp"), ["--endpoints"]);
-        assert!(words.candidates("").contains(&"watch".to_owned()));
-        assert!(words.candidates("get k ").is_empty());
+        let completer = CommandCompleter(Cli::parser("kv-client"));
+        assert_eq!(completer.candidates("ge"), ["get"]);
+        assert_eq!(completer.candidates("lease gr"), ["grant"]);
+        assert_eq!(completer.candidates("get k --pre"), ["--prefix"]);
+        assert_eq!(completer.candidates("lease list --endp"), ["--endpoints"]);
+        assert!(completer.candidates("").contains(&"watch".to_owned()));
+        assert!(completer.candidates("get k ").is_empty());
     }
 
     #[test]
-    fn keeps_its_flags() {
+    fn inherited_flags_omit_the_repl_subcommand() {
         let words = ["--endpoints", "a:1", "repl", "-w", "json"].map(Into::into);
         assert_eq!(
-            own_flags(words.into_iter()),
+            inherited_flags(words.into_iter()),
             ["--endpoints", "a:1", "-w", "json"]
         );
     }

@@ -22,10 +22,10 @@ use super::{
     lease::LeaseCommand,
     members::MemberCommand,
     migrate, output,
-    program::OWN_NAME,
-    ranges::bounds,
+    permissions::RequiredPermissions,
+    program::CLIENT_PROGRAM,
+    ranges::key_bounds,
     recover, repl,
-    rights::Needs,
     snapshot::{self, SnapshotAction, SnapshotCommand},
     when::RevOrTime,
 };
@@ -36,7 +36,7 @@ impl Cli {
     ///
     /// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
     pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
-        Box::pin(async { report(self, Caller::Shell).await.into() })
+        Box::pin(async { run_and_report(self, Caller::Shell).await.into() })
     }
 
     /// What to log unless `RUST_LOG` is set.
@@ -57,16 +57,16 @@ pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
 }
 
 /// Runs a line of `repl`. The output of a script is read later, by somebody who has a shell.
-fn report_line(line: Cli) -> LocalBoxFuture<'static, Exit> {
+fn run_repl_line(line: Cli) -> LocalBoxFuture<'static, Exit> {
     if std::io::stdin().is_terminal() {
-        report(line, Caller::Prompt)
+        run_and_report(line, Caller::Prompt)
     } else {
-        report(line, Caller::Shell)
+        run_and_report(line, Caller::Shell)
     }
 }
 
 /// Runs a command and prints its error, if any.
-pub(crate) fn report(
+pub(crate) fn run_and_report(
     Cli { mut global, action }: Cli,
     caller: Caller,
 ) -> LocalBoxFuture<'static, Exit> {
@@ -78,59 +78,68 @@ pub(crate) fn report(
                     restore,
                 )))) = &action
                 {
-                    restore.mark_target();
+                    restore.mark_target_unfinished();
                 }
                 Err(failure)
             }
         };
+
         let mut failure = match outcome {
             Ok(exit) => return exit,
             Err(failure) => failure,
         };
-        if let Some(action) = action.filter(|_| failure.is_denied())
-            && let Some(hint) = missing_right(&global, &action).await
+
+        if let Some(action) = action
+            && failure.is_denied()
+            && let Some(hint) = missing_permission_hint(&global, &action).await
         {
             failure = Failure::new(failure.exit, failure.message, hint);
         }
-        explain(&global, failure)
+        print_failure(&global, failure)
     })
 }
 
 /// What a command needs that has been denied. `None` if the command has said so itself, or it
 /// depends on the data.
-async fn missing_right(global: &Global, action: &Action) -> Option<String> {
-    let needs = match action {
-        Action::Get { get, .. } => Needs::of(&Request::RequestRange(get.args.range.request())),
-        Action::Ls(args) => Needs::of(&Request::RequestRange(args.to_get_args().range.request())),
+async fn missing_permission_hint(global: &Global, action: &Action) -> Option<String> {
+    let required = match action {
+        Action::Get { get, .. } => {
+            RequiredPermissions::for_request(&Request::RequestRange(get.args.range.request()))
+        }
+        Action::Ls(args) => RequiredPermissions::for_request(&Request::RequestRange(
+            args.to_get_args().range.request(),
+        )),
         Action::Edit(args) => {
-            Needs::of_keys(Type::Readwrite, (args.key.clone(), Default::default()))
+            RequiredPermissions::for_keys(Type::Readwrite, args.key.clone(), Default::default())
         }
         Action::Put { args, extra } if extra.expected_revision().is_some() => {
             // The condition reads the key, as --prev-kv does.
             let mut request = args.request(Default::default());
             request.prev_kv = true;
-            Needs::of(&Request::RequestPut(request))
+            RequiredPermissions::for_request(&Request::RequestPut(request))
         }
         Action::Put { args, .. } => {
-            Needs::of(&Request::RequestPut(args.request(Default::default())))
+            RequiredPermissions::for_request(&Request::RequestPut(args.request(Default::default())))
         }
         Action::Del {
             args,
             dry_run: false,
             ..
-        } => Needs::of(&Request::RequestDeleteRange(args.request())),
+        } => RequiredPermissions::for_request(&Request::RequestDeleteRange(args.request())),
         Action::Watch(RevOrTime { args, .. }) => {
-            let keys = bounds(
+            let (key, range_end) = key_bounds(
                 args.key.as_ref()?,
                 args.range_end.as_ref(),
                 args.prefix,
                 args.from_key,
             );
-            Needs::of_keys(Type::Read, keys)
+            RequiredPermissions::for_keys(Type::Read, key, range_end)
         }
-        Action::Lock(args) => Needs::of_queue(&args.name, Type::Readwrite),
-        Action::Elect(args) if args.listen => Needs::of_queue(&args.name, Type::Read),
-        Action::Elect(args) => Needs::of_queue(&args.name, Type::Readwrite),
+        Action::Lock(args) => RequiredPermissions::for_queue(&args.name, Type::Readwrite),
+        Action::Elect(args) if args.listen => {
+            RequiredPermissions::for_queue(&args.name, Type::Read)
+        }
+        Action::Elect(args) => RequiredPermissions::for_queue(&args.name, Type::Readwrite),
         Action::Lease(_) => {
             return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
         }
@@ -140,7 +149,7 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
             ..
         } => {
             let delete = args.request();
-            Needs::of_keys(Type::Readwrite, (delete.key, delete.range_end))
+            RequiredPermissions::for_keys(Type::Readwrite, delete.key, delete.range_end)
         }
         Action::History(_) => {
             return Some("this needs read permission for all affected keys".to_owned());
@@ -153,7 +162,8 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
             return Some("this needs the root role; as root: user grant-role NAME root".to_owned());
         }
     };
-    Some(Box::pin(needs.hint(global.config())).await)
+
+    Some(Box::pin(required.into_hint(global.config())).await)
 }
 
 /// For commands in other crates that should connect and fail like those of the client.
@@ -165,30 +175,31 @@ impl Global {
     pub async fn client(&mut self) -> Result<Client, Exit> {
         self.resolve()
             .await
-            .map_err(|failure| explain(self, failure))?;
+            .map_err(|failure| print_failure(self, failure))?;
         self.client_at_endpoints()
     }
 
     /// Like `client`, but ignores the flags that change the endpoints.
     pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
         self.resolve_password()
-            .map_err(|failure| explain(self, failure))?;
+            .map_err(|failure| print_failure(self, failure))?;
         self.connect(self.config())
             .map_err(|error| self.report(error))
     }
 
     /// Prints an error with a hint, and returns its exit code.
     pub fn report(&self, error: Error) -> Exit {
-        explain(self, error.into())
+        print_failure(self, error.into())
     }
 }
 
 /// Prints a failure, and returns its exit code.
-fn explain(global: &Global, mut failure: Failure) -> Exit {
+fn print_failure(global: &Global, mut failure: Failure) -> Exit {
     // Some hints suggest a serializable read, which logs in as well.
     if failure.exit == Exit::NoQuorum && failure.is_quorum_error() && global.user.is_some() {
         failure.hint += "; without a majority, --user can see the status, but only a user certificate (--cert) can read keys";
     }
+
     errln!("error: {}", failure.message);
     errln!("hint: {}", failure.hint);
     failure.exit
@@ -196,17 +207,18 @@ fn explain(global: &Global, mut failure: Failure) -> Exit {
 
 async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> CommandResult {
     if let Some(command) = command {
-        check_form(global.write_out, command)?;
+        check_output_format(global.write_out, command)?;
     }
+
     match command {
-        None if std::io::stdin().is_terminal() => Box::pin(repl::run(global, report_line)).await,
+        None if std::io::stdin().is_terminal() => Box::pin(repl::run(global, run_repl_line)).await,
         None => Err(Failure::usage(
             "no command given",
             "--help lists the commands, and repl reads them from standard input",
         )),
-        Some(Action::Repl) => Box::pin(repl::run(global, report_line)).await,
+        Some(Action::Repl) => Box::pin(repl::run(global, run_repl_line)).await,
         Some(Action::Completion { shell }) => {
-            output::print(completion(*shell, Cli::parser(OWN_NAME)))?;
+            output::print(completion(*shell, Cli::parser(CLIENT_PROGRAM)))?;
             Ok(Exit::Ok)
         }
         Some(Action::Version) => {
@@ -230,22 +242,23 @@ async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> 
         Some(Action::Check(command)) => check::run(global, command).await,
         Some(Action::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
         Some(Action::Migrate(args)) => Box::pin(migrate::run(global, args)).await,
-        Some(command) => Box::pin(in_session(global, command, caller)).await,
+        Some(command) => Box::pin(dispatch_in_session(global, command, caller)).await,
     }
 }
 
 /// Runs the commands that need only a few calls.
-async fn in_session(global: &Global, command: &Action, caller: Caller) -> CommandResult {
+async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) -> CommandResult {
     let session = Session {
         caller,
         ..Session::new(global)?
     };
+
     match command {
         Action::Get {
             get: RevOrTime { args, time },
             extra,
         } => {
-            session.check_is_no_time(args.range.rev).await?;
+            session.reject_timestamp_as_revision(args.range.rev).await?;
             let mut args = args.clone();
             if let Some(time) = time {
                 args.range.rev = session.revision_at(*time).await?;
@@ -276,14 +289,14 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Comman
             args,
             report: None,
             check,
-        } => session.overview(*args, *check).await,
+        } => session.show_overview(*args, *check).await,
         Action::Status {
             report: Some(file), ..
         } => Box::pin(session.save_report(file)).await,
         Action::Top(args) => Box::pin(session.top(*args)).await,
-        Action::Endpoint(command) => endpoint(&session, *command).await,
+        Action::Endpoint(command) => run_endpoint_command(&session, *command).await,
         Action::Watch(RevOrTime { args, time }) => {
-            session.check_is_no_time(args.rev).await?;
+            session.reject_timestamp_as_revision(args.rev).await?;
             let mut args = args.clone();
             if let Some(time) = time {
                 args.rev = session.revision_at(*time).await? + 1;
@@ -306,9 +319,9 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Comman
         Action::Role(command) => session.run_role_command(command).await,
         Action::Auth(command) => session.run_auth_command(*command).await,
         Action::History(args) => Box::pin(session.history(args)).await,
-        Action::Rewrite(command) => Box::pin(session.rewrite_command(command)).await,
+        Action::Rewrite(command) => Box::pin(session.run_rewrite_command(command)).await,
         Action::Archive(command) => Box::pin(archive::run(global, command)).await,
-        Action::Standby(command) => Box::pin(session.standby_command(command)).await,
+        Action::Standby(command) => Box::pin(session.run_standby_command(command)).await,
         Action::Completion { .. }
         | Action::Version
         | Action::Recover(_)
@@ -320,7 +333,7 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Comman
     }
 }
 
-async fn endpoint(session: &Session, command: EndpointAction) -> CommandResult {
+async fn run_endpoint_command(session: &Session, command: EndpointAction) -> CommandResult {
     match command {
         EndpointAction::Status(args) => session.status(args, WriteOut::Simple).await,
         EndpointAction::Health(args) => session.health(args).await,
@@ -334,19 +347,20 @@ async fn endpoint(session: &Session, command: EndpointAction) -> CommandResult {
 
 /// Rejects output formats that etcdctl does not support, with the same message, but before anything
 /// is sent.
-fn check_form(write_out: Option<WriteOut>, command: &Action) -> Result<(), Failure> {
+fn check_output_format(write_out: Option<WriteOut>, command: &Action) -> Result<(), Failure> {
     let name = match write_out {
-        Some(WriteOut::Fields) if lacks_fields(command) => "fields",
-        Some(WriteOut::Protobuf) if lacks_protobuf(command) => "protobuf",
+        Some(WriteOut::Fields) if lacks_fields_format(command) => "fields",
+        Some(WriteOut::Protobuf) if lacks_protobuf_format(command) => "protobuf",
         _ => return Ok(()),
     };
+
     Err(Failure::usage(
         format!("{name} not supported as output format"),
         "nothing was sent; this command supports -w simple and -w json",
     ))
 }
 
-fn lacks_fields(command: &Action) -> bool {
+fn lacks_fields_format(command: &Action) -> bool {
     match command {
         Action::Member(member) => !matches!(member.command, MemberCommand::List),
         Action::User(UserCommand::Get { detail, .. }) => !detail,
@@ -357,7 +371,7 @@ fn lacks_fields(command: &Action) -> bool {
     }
 }
 
-fn lacks_protobuf(command: &Action) -> bool {
+fn lacks_protobuf_format(command: &Action) -> bool {
     matches!(
         command,
         Action::Status { .. }

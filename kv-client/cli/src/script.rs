@@ -16,7 +16,7 @@ use super::{
     output::RangeView,
     words::{self, WordError},
 };
-use request::Requests;
+use request::RequestParser;
 
 /// The most lines of a transaction. By default, servers accept 128 in each part.
 const LINES_MAX: usize = 1_000_000;
@@ -25,7 +25,7 @@ const MESSAGE_CHARS_MAX: usize = 300;
 
 /// A transaction, and how to print the responses of its ranges.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Script {
+pub(super) struct TxnScript {
     pub(super) request: TxnRequest,
     pub(super) success_views: Vec<RangeView>,
     pub(super) failure_views: Vec<RangeView>,
@@ -46,7 +46,7 @@ pub(super) enum ScriptError {
     Line {
         number: usize,
         error: LineError,
-        /// See [`words::note_on`].
+        /// See [`words::suspicious_char_note`].
         note: String,
     },
 }
@@ -86,79 +86,90 @@ pub(super) enum LineError {
 }
 
 impl LineError {
-    fn at(self, number: usize, line: &str) -> ScriptError {
+    fn at_line(self, number: usize, line: &str) -> ScriptError {
         ScriptError::Line {
             number,
             error: self,
-            note: words::note_on(line),
+            note: words::suspicious_char_note(line),
         }
     }
 }
 
 #[derive(Clone, Copy)]
-enum Part {
+enum TxnPart {
     Compares,
     Success,
     Failure,
 }
 
 /// The parts, and the questions for them.
-const PARTS: [(Part, &str); 3] = [
-    (Part::Compares, "compares:"),
-    (Part::Success, "success requests (get, put, del):"),
-    (Part::Failure, "failure requests (get, put, del):"),
+const PARTS: [(TxnPart, &str); 3] = [
+    (TxnPart::Compares, "compares:"),
+    (TxnPart::Success, "success requests (get, put, del):"),
+    (TxnPart::Failure, "failure requests (get, put, del):"),
 ];
 
 /// Reads a transaction, and asks for each part on `prompt` if there is one.
 pub(super) fn read(
     lines: &mut dyn LineSource,
     mut prompt: Option<&mut dyn Write>,
-) -> Result<Script, ScriptError> {
-    let mut input = Input {
+) -> Result<TxnScript, ScriptError> {
+    let mut input = LineReader {
         lines,
-        number: 0,
-        bytes: 0,
+        line_number: 0,
+        bytes_read: 0,
         has_lines: false,
     };
-    let mut script = Script::default();
-    let mut requests = Requests::new();
-    let mut add = |(part, number, line): (Part, usize, String)| {
-        let added = script.add(part, line.trim(), &mut requests);
-        added.map_err(|error| error.at(number, &line))
+    let mut script = TxnScript::default();
+    let mut request_parser = RequestParser::new();
+    let mut add_line = |part: TxnPart, number: usize, line: String| {
+        let added = script.add_line(part, line.trim(), &mut request_parser);
+        added.map_err(|error| error.at_line(number, &line))
     };
+
     // Unless somebody waits for each line, all are read first, so that too many are refused at
     // once.
     let mut unparsed = Vec::new();
     for (part, question) in PARTS {
         if let Some(prompt) = &mut prompt {
-            let asked = writeln!(prompt, "{question}").and_then(|()| prompt.flush());
-            asked.map_err(ScriptError::Prompt)?;
+            let prompted = writeln!(prompt, "{question}").and_then(|()| prompt.flush());
+            prompted.map_err(ScriptError::Prompt)?;
         }
-        while let Some(line) = input.next()?.filter(|line| !line.trim().is_empty()) {
+        while let Some(line) = input.next_line()?.filter(|line| !line.trim().is_empty()) {
             match prompt {
-                Some(_) => add((part, input.number, line))?,
-                None => unparsed.push((part, input.number, line)),
+                Some(_) => add_line(part, input.line_number, line)?,
+                None => unparsed.push((part, input.line_number, line)),
             }
         }
     }
-    unparsed.into_iter().try_for_each(add)?;
+
+    for (part, number, line) in unparsed {
+        add_line(part, number, line)?;
+    }
     input.expect_end()?;
-    script.implicit_ranges = requests.implicit_ranges;
+
+    script.implicit_ranges = request_parser.implicit_ranges;
     script.is_input_empty = !input.has_lines;
     Ok(script)
 }
 
-impl Script {
-    fn add(&mut self, part: Part, line: &str, requests: &mut Requests) -> Result<(), LineError> {
+impl TxnScript {
+    fn add_line(
+        &mut self,
+        part: TxnPart,
+        line: &str,
+        request_parser: &mut RequestParser,
+    ) -> Result<(), LineError> {
         let (ops, views) = match part {
-            Part::Compares => {
+            TxnPart::Compares => {
                 self.request.compare.push(compare::parse(line)?);
                 return Ok(());
             }
-            Part::Success => (&mut self.request.success, &mut self.success_views),
-            Part::Failure => (&mut self.request.failure, &mut self.failure_views),
+            TxnPart::Success => (&mut self.request.success, &mut self.success_views),
+            TxnPart::Failure => (&mut self.request.failure, &mut self.failure_views),
         };
-        let (op, view) = requests.parse(line)?;
+
+        let (op, view) = request_parser.parse(line)?;
         ops.push(op);
         views.push(view);
         Ok(())
@@ -166,31 +177,33 @@ impl Script {
 }
 
 /// Lines, counted and limited.
-struct Input<'a> {
+struct LineReader<'a> {
     lines: &'a mut dyn LineSource,
     /// The number of the last line read, starting with 1.
-    number: usize,
-    bytes: usize,
+    line_number: usize,
+    bytes_read: usize,
     has_lines: bool,
 }
 
-impl Input<'_> {
+impl LineReader<'_> {
     /// The next line, or `None` at the end of the text.
-    fn next(&mut self) -> Result<Option<String>, ScriptError> {
-        self.number += 1;
-        let failed = |error: LineError| error.at(self.number, "");
+    fn next_line(&mut self) -> Result<Option<String>, ScriptError> {
+        self.line_number += 1;
+        let with_line_number = |error: LineError| error.at_line(self.line_number, "");
         let line = self.lines.next_line().map_err(LineError::Unreadable);
-        let Some(line) = line.map_err(failed)? else {
+        let Some(line) = line.map_err(with_line_number)? else {
             return Ok(None);
         };
+
         self.has_lines = true;
-        self.bytes += line.len();
-        if self.bytes > INPUT_BYTES_MAX {
-            return Err(failed(LineError::TooLong));
+        self.bytes_read += line.len();
+        if self.bytes_read > INPUT_BYTES_MAX {
+            return Err(with_line_number(LineError::TooLong));
         }
-        if self.number > LINES_MAX {
-            return Err(failed(LineError::TooManyLines));
+        if self.line_number > LINES_MAX {
+            return Err(with_line_number(LineError::TooManyLines));
         }
+
         Ok(Some(line))
     }
 
@@ -198,10 +211,10 @@ impl Input<'_> {
     /// then drops the last one.
     fn expect_end(&mut self) -> Result<(), ScriptError> {
         while !self.lines.is_finished()
-            && let Some(line) = self.next()?
+            && let Some(line) = self.next_line()?
         {
             if !line.trim().is_empty() {
-                return Err(LineError::FourthPart.at(self.number, ""));
+                return Err(LineError::FourthPart.at_line(self.line_number, ""));
             }
         }
         Ok(())

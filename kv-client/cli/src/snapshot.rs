@@ -21,8 +21,8 @@ use kv_backup::{Backup, internals::BackupOrigin};
 use kv_process::{errln, plain::Plain};
 
 use super::{archive::ReadFlags, commands::CommandResult, exit::Failure, global::Global};
-use files::{beside, put_in_place};
-pub(super) use files::{suggest_tmpdir, temporary_file, unreadable, unwritable};
+use files::{append_extension, rename_durably};
+pub(super) use files::{create_temp_file, read_failure, suggest_tmpdir, write_failure};
 use restore::{RESTORE_HELP, Restore};
 pub(super) use save::{download, save_silently};
 
@@ -58,7 +58,7 @@ pub(crate) enum SnapshotAction {
     Basic(SnapshotCommand),
     /// Delete old backups, but never the last one with writes that the cluster has lost
     #[command(after_help = prune::HELP)]
-    Prune(prune::Prune),
+    Prune(prune::PruneArgs),
 }
 
 /// Runs one of the commands.
@@ -77,36 +77,41 @@ pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResu
 /// The backup in a file or at a URL, decrypted and unpacked, but not checked yet. `None` for a URL
 /// without an object, such as that of an archive. Prints a warning if the backup is marked as
 /// incomplete.
-pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<File>, Failure> {
-    let source = match remote::open(file, read, &std::env::temp_dir()).await? {
-        remote::Place::Local => source::Source::open(file)?,
-        remote::Place::Copy(copy) => source::Source::of(Ok(copy), file)?,
-        remote::Place::Archive(_) => return Ok(None),
+pub(super) async fn open_plain_backup(
+    file: &Path,
+    read_flags: &ReadFlags,
+) -> Result<Option<File>, Failure> {
+    let source = match remote::open(file, read_flags, &std::env::temp_dir()).await? {
+        remote::BackupLocation::Local => source::BackupSource::open(file)?,
+        remote::BackupLocation::TempCopy(copy) => source::BackupSource::from_file(Ok(copy), file)?,
+        remote::BackupLocation::Archive(_) => return Ok(None),
     };
     let plain = source.into_plain_file().map_err(suggest_tmpdir)?;
+
     // The caller checks the whole file, and explains any damage.
     if let Ok(Backup::Etcd(database)) = plain
         .try_clone()
         .map_err(Into::into)
         .and_then(Backup::of_file)
     {
-        warn_of(&BackupOrigin::from_database(&database).unwrap_or_default());
+        print_origin_warning(&BackupOrigin::from_database(&database).unwrap_or_default());
     }
     Ok(Some(plain))
 }
 
 /// Tells the user if a backup is incomplete, or may be behind its cluster.
-fn warn_of(origin: &BackupOrigin) {
+fn print_origin_warning(origin: &BackupOrigin) {
     if let Some(warning) = origin.warning() {
         errln!("warning: {}", Plain(warning));
     }
 }
 
 /// Shows how many bytes a step has dealt with, if somebody can see it.
-pub(super) fn progress(step: &'static str) -> ProgressBar {
+pub(super) fn byte_progress_bar(step: &'static str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
+
     let style = ProgressStyle::with_template(
         "{msg} {bytes} of about {total_bytes}  {binary_bytes_per_sec}",
     );

@@ -19,7 +19,7 @@ use crate::{
     confirm::confirm,
     exit::{Exit, Failure},
     output::print,
-    text::size,
+    text::format_size,
 };
 
 const PROMOTE_HELP: &str = "\
@@ -54,7 +54,7 @@ pub(crate) enum StandbyCommand {
 }
 
 impl Session {
-    pub(crate) async fn standby_command(
+    pub(crate) async fn run_standby_command(
         &self,
         StandbyCommand::Promote { force, yes }: &StandbyCommand,
     ) -> CommandResult {
@@ -67,8 +67,9 @@ impl Session {
                 hint,
             ));
         }
+
         let report = self
-            .standby_report(is_standby)
+            .poll_standby_report(is_standby)
             .await?
             .filter(is_standby)
             .ok_or_else(|| {
@@ -86,12 +87,17 @@ impl Session {
                 hint,
             ));
         }
+
         if *force {
-            errln!("If the primary does not answer: {}", missing(&report));
+            errln!(
+                "If the primary does not answer: {}",
+                describe_data_loss(&report)
+            );
             if !yes {
                 confirm("Promote? [y/N] ", "nothing was changed; pass --yes")?;
             }
         }
+
         let promotion = if *force {
             Promotion::Forced
         } else {
@@ -100,8 +106,9 @@ impl Session {
         let after = self.promote(promotion).await?;
         if after.source.is_some() {
             let is_fenced = report.state() == Some(StandbyState::Fenced);
-            return Err(self.given_up(*force, is_fenced).await?);
+            return Err(self.promotion_failure(*force, is_fenced).await?);
         }
+
         let epoch = Epoch::from_revision(after.revision);
         if epoch <= Epoch::from_revision(before.revision) {
             print(
@@ -109,20 +116,24 @@ impl Session {
             )?;
             return Ok(Exit::Ok);
         }
+
+        self.print_forced_promotion(epoch).await
+    }
+
+    async fn print_forced_promotion(&self, epoch: Epoch) -> CommandResult {
         print(format!(
             "Promoted by force: this cluster accepts writes from revision {} on. Stop the other cluster, or keep its clients away from it.\n",
             epoch.first_revision()
         ))?;
+
         // The promotion has succeeded, whatever becomes of this request.
         let report = self
-            .standby_report(|report| report.forced_because.is_some())
+            .poll_standby_report(|report| report.forced_because.is_some())
             .await;
-        if let Some(why) = report
-            .ok()
-            .flatten()
-            .and_then(|report| report.forced_because)
+        if let Ok(Some(report)) = report
+            && let Some(reason) = report.forced_because
         {
-            errln!("It could not copy any more writes: {}", Plain(why));
+            errln!("It could not copy any more writes: {}", Plain(reason));
         }
         Ok(Exit::Ok)
     }
@@ -132,46 +143,52 @@ impl Session {
         let cutover = StandbyChange::Cutover { id: promotion.id() }
             .to_bytes()
             .expect("it is small");
-        let mut now = self.client.change_standby(cutover.into()).await?;
+        let mut state = self.client.change_standby(cutover.into()).await?;
         errln!("Waiting for the last writes of the primary");
-        let mut shown = String::new();
-        let mut shown_at = Instant::now();
-        while now.has_cutover {
+
+        let mut last_line = String::new();
+        let mut last_progress_at = Instant::now();
+        while state.has_cutover {
             tokio::time::sleep(POLL_INTERVAL).await;
-            now = self.client.standby().await.map_err(|error| {
+            state = self.client.standby().await.map_err(|error| {
                 Failure::new(
                     Exit::OutcomeUnknown,
                     format!("outcome unknown: {error}"),
                     "the promotion continues in the background: see `status`",
                 )
             })?;
-            if now.has_cutover && shown_at.elapsed() >= PROGRESS_INTERVAL {
-                shown_at = Instant::now();
+
+            if state.has_cutover && last_progress_at.elapsed() >= PROGRESS_INTERVAL {
+                last_progress_at = Instant::now();
                 let report = self
                     .client
                     .cluster_with_copies()
                     .await
                     .ok()
                     .and_then(|(_, copies)| copies.standby);
-                if let Some(line) = report.as_ref().map(progress).filter(|line| *line != shown) {
+                if let Some(line) = report
+                    .as_ref()
+                    .map(describe_progress)
+                    .filter(|line| *line != last_line)
+                {
                     errln!("  {}", Plain(&line));
-                    shown = line;
+                    last_line = line;
                 }
             }
         }
-        Ok(now)
+        Ok(state)
     }
 
-    /// Polls the leader's report on the standby until it satisfies `is_new`, or the limit of polls
-    /// is reached.
-    async fn standby_report(
+    /// Polls the leader's report on the standby until it satisfies `is_expected`, or the limit of
+    /// polls is reached.
+    async fn poll_standby_report(
         &self,
-        is_new: impl Fn(&Standby) -> bool,
+        is_expected: impl Fn(&Standby) -> bool,
     ) -> Result<Option<Standby>, Failure> {
         let mut report = None;
         for _ in 0..REPORT_POLLS_MAX {
             report = self.client.cluster_with_copies().await?.1.standby;
-            if report.as_ref().is_some_and(&is_new) {
+            if report.as_ref().is_some_and(&is_expected) {
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -179,15 +196,20 @@ impl Session {
         Ok(report)
     }
 
-    async fn given_up(&self, is_forced: bool, is_fenced: bool) -> Result<Failure, Failure> {
+    async fn promotion_failure(
+        &self,
+        is_forced: bool,
+        is_fenced: bool,
+    ) -> Result<Failure, Failure> {
         let report = self
-            .standby_report(|report| report.promotion_error.is_some())
+            .poll_standby_report(|report| report.promotion_error.is_some())
             .await?
             .unwrap_or_default();
-        let why = report
+        let reason = report
             .promotion_error
             .as_deref()
             .unwrap_or("its leader has changed");
+
         let hint = if is_forced {
             "run this again".to_owned()
         } else if is_fenced {
@@ -195,12 +217,13 @@ impl Session {
         } else {
             format!(
                 "run this again; if the primary is lost, add --force: {}",
-                missing(&report)
+                describe_data_loss(&report)
             )
         };
+
         Ok(Failure::new(
             Exit::Other,
-            format!("not promoted: {}", Plain(why)),
+            format!("not promoted: {}", Plain(reason)),
             hint,
         ))
     }
@@ -211,8 +234,8 @@ fn is_standby(report: &Standby) -> bool {
 }
 
 /// How far a promotion is.
-fn progress(standby: &Standby) -> String {
-    let of = standby
+fn describe_progress(standby: &Standby) -> String {
+    let target_note = standby
         .source_revision
         .filter(|source| *source > standby.revision)
         .map_or(String::new(), |source| format!(" of {source}"));
@@ -220,25 +243,30 @@ fn progress(standby: &Standby) -> String {
         (Some(download), _) => {
             let total = download
                 .total_bytes
-                .map_or(String::new(), |total| format!(" of {}", size(total)));
-            format!(", fetching a full backup: {}{total}", size(download.bytes))
+                .map_or(String::new(), |total| format!(" of {}", format_size(total)));
+            format!(
+                ", fetching a full backup: {}{total}",
+                format_size(download.bytes)
+            )
         }
         (None, Some(error)) => format!(", still trying: {error}"),
         (None, None) => String::new(),
     };
-    format!("at revision {}{of}{detail}", standby.revision)
+
+    format!("at revision {}{target_note}{detail}", standby.revision)
 }
 
 /// What a forced promotion would lose.
-fn missing(standby: &Standby) -> String {
-    let known = match standby
+fn describe_data_loss(standby: &Standby) -> String {
+    let lag_note = match standby
         .source_revision
         .map_or(0, |source| source - standby.revision)
     {
         ..=0 => String::new(),
         behind => format!("; it is known to have {behind} more"),
     };
-    let since = match standby.complete_unix_ms {
+
+    let sync_note = match standby.complete_unix_ms {
         // A standby is up to date with an archive even if the primary stopped uploading long ago.
         _ if standby.of.as_deref().is_some_and(is_archive_url) => {
             ". This cluster knows only what has reached the archive: `archive list` shows the time of its last change".to_owned()
@@ -250,8 +278,9 @@ fn missing(standby: &Standby) -> String {
         ),
         None => String::new(),
     };
+
     format!(
-        "its writes after revision {} will be missing{known}{since}",
+        "its writes after revision {} will be missing{lag_note}{sync_note}",
         standby.revision
     )
 }

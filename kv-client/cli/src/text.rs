@@ -9,12 +9,12 @@ use kv_proto::cluster::Cluster;
 use serde_json::Value;
 
 /// The prefix of base64 text.
-const MARK: &str = "base64:";
+const BASE64_PREFIX: &str = "base64:";
 
 /// How keys, values and IDs are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notation {
-    Usual,
+    Text,
     /// etcdctl's `--hex`.
     Hex,
 }
@@ -22,14 +22,14 @@ pub(crate) enum Notation {
 impl Notation {
     pub(crate) fn key(self, bytes: &[u8]) -> Cow<'_, str> {
         match self {
-            Notation::Usual => key(bytes),
+            Notation::Text => format_key(bytes),
             Notation::Hex => bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect(),
         }
     }
 
     pub(crate) fn value(self, bytes: &[u8]) -> Cow<'_, str> {
         match self {
-            Notation::Usual => value(bytes),
+            Notation::Text => format_value(bytes),
             Notation::Hex => self.key(bytes),
         }
     }
@@ -37,29 +37,29 @@ impl Notation {
 
 /// A key on one line: unchanged if it is UTF-8 without control characters, otherwise as base64 with
 /// a prefix. A terminal would interpret control characters.
-pub(crate) fn key(bytes: &[u8]) -> Cow<'_, str> {
-    readable(bytes, |c| c.is_control())
+pub(crate) fn format_key(bytes: &[u8]) -> Cow<'_, str> {
+    text_or_base64(bytes, |c| c.is_control())
 }
 
 /// A value. Unlike a key, it may contain tabs, and line ends of either kind. A carriage return
 /// alone would hide what is before it.
-pub(crate) fn value(bytes: &[u8]) -> Cow<'_, str> {
+pub(crate) fn format_value(bytes: &[u8]) -> Cow<'_, str> {
     let mut after_returns = bytes.split(|byte| *byte == b'\r').skip(1);
     let is_crlf = after_returns.all(|rest| rest.starts_with(b"\n"));
-    readable(bytes, |c| {
+    text_or_base64(bytes, |c| {
         c.is_control() && c != '\n' && c != '\t' && !(c == '\r' && is_crlf)
     })
 }
 
-fn readable(bytes: &[u8], is_unfit: impl Fn(char) -> bool) -> Cow<'_, str> {
+fn text_or_base64(bytes: &[u8], needs_encoding: impl Fn(char) -> bool) -> Cow<'_, str> {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(is_unfit) => Cow::Borrowed(text),
-        _ => Cow::Owned(format!("{MARK}{}", base64(bytes))),
+        Ok(text) if !text.contains(needs_encoding) => Cow::Borrowed(text),
+        _ => Cow::Owned(format!("{BASE64_PREFIX}{}", base64(bytes))),
     }
 }
 
 /// A report whose texts are all [`plain`]. Most of them can contain the name of a member.
-pub(crate) fn plain_report(cluster: &Cluster) -> Cluster {
+pub(crate) fn escape_report(cluster: &Cluster) -> Cluster {
     fn escape(value: &mut Value) {
         match value {
             Value::String(text) => *text = plain(&*text),
@@ -68,6 +68,7 @@ pub(crate) fn plain_report(cluster: &Cluster) -> Cluster {
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
+
     let mut report = serde_json::json!(cluster);
     escape(&mut report);
     serde_json::from_value(report).expect("the report was read from JSON")
@@ -99,10 +100,12 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
                 c => out.push_str(&format!("\\U{:08x}", c as u32)),
             }
         }
+
         for byte in chunk.invalid() {
             out.push_str(&format!("\\x{byte:02x}"));
         }
     }
+
     out.push('"');
     out
 }
@@ -115,25 +118,27 @@ fn is_printable(c: char) -> bool {
 }
 
 /// An ID as etcdctl's tables print it.
-pub(crate) fn hex(id: u64) -> String {
+pub(crate) fn format_id(id: u64) -> String {
     format!("{id:x}")
 }
 
 /// A size with two digits, as etcdctl and etcdutl print it: `980 B`, `2.1 MB`, `20 kB`.
-pub(crate) fn size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }
+
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let unit = bytes.ilog10() / 3;
+    // Rounds half up, to one decimal place.
     let value = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
-    let digits = usize::from(value < 10.0);
+    let digits = if value < 10.0 { 1 } else { 0 };
     format!("{value:.digits$} {}", units[unit as usize])
 }
 
 /// A size in the units of quotas and of the console, for output that etcd's tools do not have:
 /// `12 MiB`.
-pub(crate) fn binary_size(bytes: u64) -> String {
+pub(crate) fn format_binary_size(bytes: u64) -> String {
     match bytes {
         ..1024 => format!("{bytes} B"),
         1024..0x10_0000 => format!("{} KiB", bytes >> 10),
@@ -144,29 +149,29 @@ pub(crate) fn binary_size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{key, quoted, size, value};
+    use super::{format_key, format_size, format_value, quoted};
 
     #[test]
-    fn text_stays_text() {
+    fn printable_text_is_unchanged() {
         for text in ["", "plain", "Zoë 名前 🦀", "a b", "base64"] {
-            assert_eq!(key(text.as_bytes()), text);
-            assert_eq!(value(text.as_bytes()), text);
+            assert_eq!(format_key(text.as_bytes()), text);
+            assert_eq!(format_value(text.as_bytes()), text);
         }
-        assert_eq!(value(b"two\n\tlines"), "two\n\tlines");
-        assert_eq!(value(b"two\r\nlines\r\n"), "two\r\nlines\r\n");
-        assert_eq!(value(b"a\rb"), "base64:YQ1i");
+        assert_eq!(format_value(b"two\n\tlines"), "two\n\tlines");
+        assert_eq!(format_value(b"two\r\nlines\r\n"), "two\r\nlines\r\n");
+        assert_eq!(format_value(b"a\rb"), "base64:YQ1i");
     }
 
     #[test]
-    fn the_rest_is_marked() {
-        assert_eq!(key(b"\xff\x00"), "base64:/wA=");
-        assert_eq!(key(b"two\nlines"), "base64:dHdvCmxpbmVz");
-        assert_eq!(value(b"\x1b[2J"), "base64:G1sySg==");
-        assert_eq!(value("\u{9b}2J".as_bytes()), "base64:wpsySg==");
+    fn unprintable_bytes_are_shown_as_base64() {
+        assert_eq!(format_key(b"\xff\x00"), "base64:/wA=");
+        assert_eq!(format_key(b"two\nlines"), "base64:dHdvCmxpbmVz");
+        assert_eq!(format_value(b"\x1b[2J"), "base64:G1sySg==");
+        assert_eq!(format_value("\u{9b}2J".as_bytes()), "base64:wpsySg==");
     }
 
     #[test]
-    fn quotes() {
+    fn quoting_matches_go() {
         for (bytes, expected) in [
             (&b"plain"[..], r#""plain""#),
             (b"it's `so`", r#""it's `so`""#),
@@ -191,7 +196,7 @@ mod tests {
             (9_960, "10 kB"),
             (999_960, "1000 kB"),
         ] {
-            assert_eq!(size(bytes), expected);
+            assert_eq!(format_size(bytes), expected);
         }
     }
 }

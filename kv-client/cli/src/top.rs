@@ -15,12 +15,13 @@ use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::Alar
 use kv_proto::internals::ErrorCode;
 use kv_proto::usage::Usage;
 use ratatui::crossterm::event::{self, Event, KeyEvent, KeyEventKind};
+use ratatui::layout::Size;
 use tokio::sync::mpsc;
 use tonic::Code;
 
 use self::{
-    draw::{KEYS, draw, picture, rendered},
-    screen::{Action, Pressed, Screen},
+    draw::{KEY_HELP, draw, render_screen, render_to_text},
+    screen::{Action, KeyOutcome, Screen},
 };
 use super::{
     commands::{CommandResult, Session},
@@ -29,18 +30,18 @@ use super::{
     members::parse_member,
     output::print,
     snapshot,
-    text::binary_size,
-    text::plain_report,
+    text::escape_report,
+    text::format_binary_size,
 };
 
 /// Interval of the updates.
-const INTERVAL: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often `--once` asks again if the load is not known yet.
-const LOAD_TRIES: usize = 5;
+const LOAD_RETRIES: usize = 5;
 /// How often the thread that reads keys checks whether it is still needed.
-const KEY_INTERVAL: Duration = Duration::from_millis(100);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Size of the picture that `--once` prints.
-const ONCE: (u16, u16) = (80, 24);
+const ONCE_SIZE: Size = Size::new(80, 24);
 
 /// Arguments of `top`.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -61,10 +62,11 @@ impl Session {
                 "use --once to print the cluster as text",
             ));
         }
+
         let mut terminal = ratatui::init();
-        let ended = self.follow(&mut terminal).await;
+        let outcome = self.run_top_event_loop(&mut terminal).await;
         ratatui::restore();
-        ended
+        outcome
     }
 
     async fn top_once(&self) -> CommandResult {
@@ -76,28 +78,31 @@ impl Session {
         } else {
             client.usage().await.ok()
         };
+
         // A node knows the load from its second report on. Behind a balancer, the next request may
         // reach another one.
-        for _ in 0..LOAD_TRIES {
+        for _ in 0..LOAD_RETRIES {
             if cluster.members.iter().any(|member| member.load.is_some()) {
                 break;
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
             cluster = client.cluster().await?;
         }
+
         let mut screen = Screen {
-            cluster: plain_report(&cluster),
+            cluster: escape_report(&cluster),
             ..Screen::default()
         };
-        let picture = picture(&mut screen, ONCE, SystemTime::now());
+        let screen_text = render_screen(&mut screen, ONCE_SIZE, SystemTime::now());
         // The last lines say what the keys do.
-        let lines: Vec<&str> = picture
+        let lines: Vec<&str> = screen_text
             .lines()
-            .take(usize::from(ONCE.1) - KEYS.len())
+            .take(usize::from(ONCE_SIZE.height) - KEY_HELP.len())
             .collect();
         print(format!("{}\n", lines.join("\n").trim_end()))?;
+
         if let Some(usage) = usage.map(Ok) {
-            let lists = rendered((ONCE.0, usage::HEIGHT), |frame| {
+            let lists = render_to_text(Size::new(ONCE_SIZE.width, usage::HEIGHT), |frame| {
                 usage::draw(frame, Some(&usage), frame.area())
             });
             print(format!("\n{}\n", lists.trim_end()))?;
@@ -105,44 +110,49 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    async fn follow(&self, terminal: &mut ratatui::DefaultTerminal) -> CommandResult {
+    async fn run_top_event_loop(&self, terminal: &mut ratatui::DefaultTerminal) -> CommandResult {
         let mut screen = Screen::default();
-        let mut keys = keys();
-        let mut reports = reports(self.diagnosis_client()?);
-        let mut usages = self.usages();
+        let mut keys = spawn_key_reader();
+        let mut reports = spawn_report_poller(self.diagnosis_client()?);
+        let mut usages = self.spawn_usage_poller();
         // A backup can take minutes. Meanwhile, the screen is updated, and keys work.
         let mut actions: FuturesUnordered<LocalBoxFuture<'_, Result<String, Failure>>> =
             FuturesUnordered::new();
+
         loop {
             screen.is_working = !actions.is_empty();
             if let Err(error) = terminal.draw(|frame| draw(frame, &mut screen, SystemTime::now())) {
                 errln!("cannot draw: {error}");
                 return Ok(Exit::Other);
             }
+
             tokio::select! {
                 Some(report) = reports.recv() => match report {
-                    Ok(cluster) => (screen.cluster, screen.lost) = (plain_report(&cluster), None),
+                    Ok(cluster) => {
+                        screen.cluster = escape_report(&cluster);
+                        screen.report_error = None;
+                    }
                     // Behind a balancer, some nodes may run an older release.
                     Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.is_empty() => {}
                     // Later, it may be temporary: a node may have too many requests. The last
                     // screen then stays.
                     Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
-                    Err(error) => screen.lost = Some(plain(error)),
+                    Err(error) => screen.report_error = Some(plain(error)),
                 },
                 Some(usage) = usages.recv() => screen.usage = Some(usage.map_err(plain)),
-                key = keys.recv() => match key.map(|key| screen.press(key)) {
-                    None | Some(Pressed::Quit) => return Ok(Exit::Ok),
-                    Some(Pressed::Nothing) => {}
-                    Some(Pressed::Do(action)) => actions.push(Box::pin(self.act(action))),
+                key = keys.recv() => match key.map(|key| screen.handle_key(key)) {
+                    None | Some(KeyOutcome::Quit) => return Ok(Exit::Ok),
+                    Some(KeyOutcome::Nothing) => {}
+                    Some(KeyOutcome::Run(action)) => actions.push(Box::pin(self.run_top_action(action))),
                 },
-                Some(done) = actions.next() => screen.message = done.unwrap_or_else(|failure| failure.message),
+                Some(result) = actions.next() => screen.message = result.unwrap_or_else(|failure| failure.message),
             }
         }
     }
 
     /// Polls the usage statistics. Stops if the user lacks the permission, because repeated denials
     /// would fill the audit log.
-    fn usages(&self) -> mpsc::Receiver<Result<Usage, Error>> {
+    fn spawn_usage_poller(&self) -> mpsc::Receiver<Result<Usage, Error>> {
         let (sender, usages) = mpsc::channel(1);
         let client = self.client.clone();
         tokio::spawn(async move {
@@ -153,19 +163,19 @@ impl Session {
                 if sender.send(usage).await.is_err() || is_denied {
                     return;
                 }
-                tokio::time::sleep(INTERVAL).await;
+                tokio::time::sleep(REFRESH_INTERVAL).await;
             }
         });
         usages
     }
 
     /// Makes a change, and says what has happened.
-    async fn act(&self, action: Action) -> Result<String, Failure> {
-        let id = |text: &str| parse_member(text).map_err(|error| Failure::usage(error, ""));
+    async fn run_top_action(&self, action: Action) -> Result<String, Failure> {
+        let parse_id = |text: &str| parse_member(text).map_err(|error| Failure::usage(error, ""));
         match action {
-            Action::Lead(member) => self.client.make_leader(id(&member)?).await?,
-            Action::Promote(member) => drop(self.client.member_promote(id(&member)?).await?),
-            Action::Remove(member) => drop(self.client.member_remove(id(&member)?).await?),
+            Action::TransferLeader(member) => self.client.make_leader(parse_id(&member)?).await?,
+            Action::Promote(member) => drop(self.client.member_promote(parse_id(&member)?).await?),
+            Action::Remove(member) => drop(self.client.member_remove(parse_id(&member)?).await?),
             Action::Add(url) => {
                 let request = MemberAddRequest {
                     peer_ur_ls: vec![url],
@@ -188,30 +198,40 @@ impl Session {
             Action::BackUp(file) => {
                 let endpoint = self.endpoints.first().map_or("", String::as_str);
                 let size = snapshot::save_silently(&self.client, endpoint, &file).await?;
-                return Ok(format!("Saved {} ({}).", file.display(), binary_size(size)));
+                return Ok(format!(
+                    "Saved {} ({}).",
+                    file.display(),
+                    format_binary_size(size)
+                ));
             }
             Action::ClearAlarms => {
-                let ask = |action: AlarmAction| AlarmRequest {
+                let alarm_request = |action: AlarmAction| AlarmRequest {
                     action: action.into(),
                     ..AlarmRequest::default()
                 };
-                for alarm in self.client.alarm(ask(AlarmAction::Get)).await?.alarms {
+                for alarm in self
+                    .client
+                    .alarm(alarm_request(AlarmAction::Get))
+                    .await?
+                    .alarms
+                {
                     let request = AlarmRequest {
                         member_id: alarm.member_id,
                         alarm: alarm.alarm,
-                        ..ask(AlarmAction::Deactivate)
+                        ..alarm_request(AlarmAction::Deactivate)
                     };
                     self.client.alarm(request).await?;
                 }
             }
         }
+
         Ok("Done.".to_owned())
     }
 }
 
 /// A report every second. They are requested by a task of their own, so that keys work while the
 /// cluster does not respond.
-fn reports(client: Client) -> mpsc::Receiver<Result<Cluster, Error>> {
+fn spawn_report_poller(client: Client) -> mpsc::Receiver<Result<Cluster, Error>> {
     let (sender, reports) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut had_leader = true;
@@ -229,18 +249,18 @@ fn reports(client: Client) -> mpsc::Receiver<Result<Cluster, Error>> {
             if sender.send(report).await.is_err() {
                 return;
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     });
     reports
 }
 
 /// The pressed keys, read by a thread of their own, because reading them blocks.
-fn keys() -> mpsc::Receiver<KeyEvent> {
+fn spawn_key_reader() -> mpsc::Receiver<KeyEvent> {
     let (sender, keys) = mpsc::channel(16);
     std::thread::spawn(move || {
         while !sender.is_closed() {
-            let key = match event::poll(KEY_INTERVAL) {
+            let key = match event::poll(KEY_POLL_INTERVAL) {
                 Ok(true) => event::read(),
                 Ok(false) => continue,
                 Err(_) => return,

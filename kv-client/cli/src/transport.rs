@@ -115,6 +115,7 @@ impl TransportArgs {
         let default = Options::default();
         let limit = |bytes: Option<usize>| bytes.filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         let timeout = self.keepalive_timeout.filter(|timeout| !timeout.is_zero());
+
         Options {
             keep_alive_interval: match self.keepalive_time {
                 None => default.keep_alive_interval,
@@ -129,34 +130,36 @@ impl TransportArgs {
         }
     }
 
-    fn domain(&self) -> Option<&str> {
+    fn discovery_domain(&self) -> Option<&str> {
         self.discovery_srv
             .as_deref()
             .filter(|domain| !domain.is_empty())
     }
 
     /// The endpoints to use in place of those that were `given`.
-    pub(crate) async fn endpoints(&self, given: &[String]) -> Result<Vec<String>, Failure> {
-        let Some(domain) = self.domain() else {
+    pub(crate) async fn resolve_endpoints(&self, given: &[String]) -> Result<Vec<String>, Failure> {
+        let Some(domain) = self.discovery_domain() else {
             return Ok(given
                 .iter()
-                .map(|endpoint| self.secured(endpoint))
+                .map(|endpoint| self.apply_default_scheme(endpoint))
                 .collect());
         };
+
         let suffix = self.discovery_srv_name.as_deref().unwrap_or_default();
-        let listed = srv_urls("etcd-client", domain, suffix).await;
-        let urls = listed
+        let discovered = srv_urls("etcd-client", domain, suffix).await;
+        let urls = discovered
             .map_err(|error| error.to_string())
-            .and_then(|urls| self.accepted(urls));
-        urls.map_err(|why| {
-            let what = format!("--discovery-srv {}: {why}", domain.escape_debug());
+            .and_then(|urls| self.filter_discovered_urls(urls));
+
+        urls.map_err(|reason| {
+            let message = format!("--discovery-srv {}: {reason}", domain.escape_debug());
             let hint =
                 "nothing was sent; check the domain's SRV records, or use --endpoints instead";
-            Failure::new(Exit::NoQuorum, what, hint)
+            Failure::new(Exit::NoQuorum, message, hint)
         })
     }
 
-    fn secured(&self, endpoint: &str) -> String {
+    fn apply_default_scheme(&self, endpoint: &str) -> String {
         if self.insecure_transport == Some(false) && !endpoint.contains("://") {
             format!("https://{endpoint}")
         } else {
@@ -164,13 +167,15 @@ impl TransportArgs {
         }
     }
 
-    fn accepted(&self, urls: Vec<String>) -> Result<Vec<String>, String> {
-        let is_accepted =
-            |url: &String| self.insecure_discovery != Some(false) || url.starts_with("https://");
-        let (accepted, ignored): (Vec<_>, Vec<_>) = urls.into_iter().partition(is_accepted);
+    fn filter_discovered_urls(&self, urls: Vec<String>) -> Result<Vec<String>, String> {
+        let allows_insecure = self.insecure_discovery != Some(false);
+        let (accepted, ignored): (Vec<_>, Vec<_>) = urls
+            .into_iter()
+            .partition(|url| allows_insecure || url.starts_with("https://"));
         for url in &ignored {
             errln!("warning: {url:?} has no TLS, and --insecure-discovery=false ignores it");
         }
+
         match (&accepted[..], &ignored[..]) {
             ([], []) => Err("the domain lists no endpoints".to_owned()),
             ([], _) => Err("the domain lists no endpoints with TLS".to_owned()),
@@ -186,7 +191,7 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
-    fn parsed(flags: &str) -> TransportArgs {
+    fn parse_flags(flags: &str) -> TransportArgs {
         let words = format!("q get k {flags}");
         let words: Vec<_> = words.split_whitespace().map(OsString::from).collect();
         Cli::read("q", "1", &words).unwrap().global.transport
@@ -201,7 +206,7 @@ mod tests {
             ("--insecure-transport=false", "https://a:1"),
             ("--insecure-transport=0", "https://a:1"),
         ] {
-            let endpoints = parsed(flags).endpoints(&given).await.unwrap();
+            let endpoints = parse_flags(flags).resolve_endpoints(&given).await.unwrap();
             assert_eq!(endpoints, [first, "http://b:1"], "{flags}");
         }
     }
@@ -209,13 +214,17 @@ mod tests {
     #[test]
     fn secure_discovery_needs_tls() {
         let urls = || vec!["http://a:1".to_owned(), "https://b:1".to_owned()];
-        let insecure = parsed("-d example.com.");
-        assert_eq!(insecure.accepted(urls()), Ok(urls()));
-        let secure = parsed("-d example.com. --insecure-discovery=false");
-        assert_eq!(secure.accepted(urls()).unwrap(), ["https://b:1"]);
+        let insecure = parse_flags("-d example.com.");
+        assert_eq!(insecure.filter_discovered_urls(urls()), Ok(urls()));
+
+        let secure = parse_flags("-d example.com. --insecure-discovery=false");
+        assert_eq!(
+            secure.filter_discovered_urls(urls()).unwrap(),
+            ["https://b:1"]
+        );
         assert!(
             secure
-                .accepted(urls()[..1].to_vec())
+                .filter_discovered_urls(urls()[..1].to_vec())
                 .unwrap_err()
                 .ends_with("with TLS")
         );
@@ -224,7 +233,7 @@ mod tests {
     #[test]
     fn pings_are_never_more_frequent_than_etcd_tolerates() {
         for (time, seconds) in [("2s", Some(6)), ("1m", Some(60)), ("0", None)] {
-            let options = parsed(&format!("--keepalive-time {time}")).options();
+            let options = parse_flags(&format!("--keepalive-time {time}")).options();
             assert_eq!(
                 options.keep_alive_interval,
                 seconds.map(Duration::from_secs)
@@ -236,8 +245,9 @@ mod tests {
     #[test]
     fn secrets_can_begin_with_a_hyphen() {
         for secret in ["-W-H0Mj5", "-wjson", "--H0Mj5"] {
-            let token = parsed(&format!("--auth-jwt-token {secret}")).auth_jwt_token;
+            let token = parse_flags(&format!("--auth-jwt-token {secret}")).auth_jwt_token;
             assert_eq!(token.unwrap(), secret);
+
             let words = format!(
                 "q user add a --new-user-password {secret} --user root --password {secret}"
             );
@@ -249,6 +259,6 @@ mod tests {
 
     #[test]
     fn a_token_is_not_shown() {
-        assert!(!format!("{:?}", parsed("--auth-jwt-token s3cret")).contains("s3cret"));
+        assert!(!format!("{:?}", parse_flags("--auth-jwt-token s3cret")).contains("s3cret"));
     }
 }

@@ -7,7 +7,7 @@ use kv_client::{Client, Code, Error, When};
 use kv_process::errln;
 use kv_proto::etcdserverpb::ResponseHeader;
 
-use crate::pasteable::{Pasteable, key_arguments};
+use crate::hint_command::{HintCommandBuilder, key_arguments};
 
 /// The write is done, so its hint must not hold up the command for long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -15,7 +15,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Prints the command that reverses the write with this header, which has changed these keys.
 pub(crate) async fn offer_undo(
     client: &Client,
-    pasteable: &Pasteable,
+    hint_builder: &HintCommandBuilder,
     header: Option<&ResponseHeader>,
     (key, range_end): (&[u8], &[u8]),
 ) {
@@ -23,10 +23,10 @@ pub(crate) async fn offer_undo(
         return;
     };
 
-    if lacks_undo(client, revision).await {
+    if is_undo_unsupported(client, revision).await {
         errln!(
             "this server has no undo; to read the previous state: {} {}",
-            pasteable.command(&format!("get --rev {}", revision - 1)),
+            hint_builder.command(&format!("get --rev {}", revision - 1)),
             key_arguments(key, range_end)
         );
         return;
@@ -42,12 +42,13 @@ pub(crate) async fn offer_undo(
     if is_range && !std::io::stdin().is_terminal() {
         words += " --in-parts";
     }
-    errln!("to undo this: {}", pasteable.command(&words));
+
+    errln!("to undo this: {}", hint_builder.command(&words));
 }
 
 /// The command that reverses all parts of a rewrite, of which `revision` is one.
-pub(crate) fn undo_all_parts(pasteable: &Pasteable, revision: i64) -> String {
-    pasteable.command(&format!("undo {revision} --all-parts{}", unattended_flag()))
+pub(crate) fn undo_all_parts_command(hint_builder: &HintCommandBuilder, revision: i64) -> String {
+    hint_builder.command(&format!("undo {revision} --all-parts{}", unattended_flag()))
 }
 
 /// Without a terminal, `undo` cannot ask for confirmation.
@@ -59,7 +60,7 @@ fn unattended_flag() -> &'static str {
     }
 }
 
-async fn lacks_undo(client: &Client, revision: i64) -> bool {
+async fn is_undo_unsupported(client: &Client, revision: i64) -> bool {
     let probe = Box::pin(client.revision_at(When::Revision(revision)));
     matches!(
         tokio::time::timeout(PROBE_TIMEOUT, probe).await,

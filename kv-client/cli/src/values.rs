@@ -16,7 +16,7 @@ pub(crate) fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {
 /// Like [`bytes_parser`], for the end of a range.
 pub(crate) fn range_end_parser() -> impl TypedValueParser<Value = Bytes> {
     bytes_parser().try_map(|end| {
-        if is_typeset_flag(&end) {
+        if is_flag_with_typographic_dash(&end) {
             Err("this looks like a flag with a typographic dash: write it with two hyphens")
         } else {
             Ok(end)
@@ -26,7 +26,7 @@ pub(crate) fn range_end_parser() -> impl TypedValueParser<Value = Bytes> {
 
 /// Whether a word is a flag whose hyphens a word processor has replaced. As the end of a range,
 /// `—prefix` sorts after nearly all keys.
-pub(crate) fn is_typeset_flag(word: &[u8]) -> bool {
+pub(crate) fn is_flag_with_typographic_dash(word: &[u8]) -> bool {
     const DASHES: [char; 5] = ['‐', '‑', '–', '—', '−'];
     const FLAGS: [&str; 8] = [
         "prefix",
@@ -38,12 +38,14 @@ pub(crate) fn is_typeset_flag(word: &[u8]) -> bool {
         "rev",
         "limit",
     ];
+
     let Some(rest) = str::from_utf8(word)
         .ok()
         .and_then(|word| word.strip_prefix(DASHES))
     else {
         return false;
     };
+
     let rest = rest.replace(DASHES, "-");
     let name = rest.trim_start_matches('-').split('=').next();
     name.is_some_and(|name| FLAGS.contains(&name))
@@ -52,10 +54,10 @@ pub(crate) fn is_typeset_flag(word: &[u8]) -> bool {
 /// Reads a duration as etcdctl does: `500ms`, `5s`, `1m30s`, and also a bare number of seconds.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse::<u64>() {
-        return positive(Duration::from_secs(seconds));
+        return check_duration_range(Duration::from_secs(seconds));
     }
     let duration = kv_process::duration::parse(text);
-    positive(duration.ok_or("expected a duration such as 500ms, 5s or 1m30s")?)
+    check_duration_range(duration.ok_or("expected a duration such as 500ms, 5s or 1m30s")?)
 }
 
 /// Reads a TTL, in seconds.
@@ -67,7 +69,7 @@ pub(crate) fn parse_ttl(text: &str) -> Result<i64, String> {
 /// The longest duration that is accepted: a day. Anything longer is most likely a mistake.
 const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 
-fn positive(duration: Duration) -> Result<Duration, String> {
+fn check_duration_range(duration: Duration) -> Result<Duration, String> {
     if duration.is_zero() || duration > DURATION_MAX {
         return Err("must be greater than 0 and at most 24h".to_owned());
     }
@@ -76,7 +78,7 @@ fn positive(duration: Duration) -> Result<Duration, String> {
 
 /// Reads a number that cannot be negative, such as a limit or a revision to read at. The console
 /// shows them as `1,433`.
-pub(crate) fn parse_not_negative(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_non_negative(text: &str) -> Result<i64, String> {
     match numbers::ungrouped(text).parse::<i64>() {
         Ok(number) if number < 0 => Err("must not be negative".to_owned()),
         Ok(number) => Ok(number),
@@ -86,9 +88,9 @@ pub(crate) fn parse_not_negative(text: &str) -> Result<i64, String> {
 
 /// A parser of numbers that also reads them as `100,000`.
 #[derive(Clone)]
-pub(crate) struct Grouped<P>(pub(crate) P);
+pub(crate) struct GroupedDigitsParser<P>(pub(crate) P);
 
-impl<P: TypedValueParser> TypedValueParser for Grouped<P> {
+impl<P: TypedValueParser> TypedValueParser for GroupedDigitsParser<P> {
     type Value = P::Value;
 
     fn parse_ref(
@@ -105,7 +107,7 @@ impl<P: TypedValueParser> TypedValueParser for Grouped<P> {
 
 /// Reads a number that is at least 1.
 pub(crate) fn parse_positive(text: &str) -> Result<i64, String> {
-    match parse_not_negative(text)? {
+    match parse_non_negative(text)? {
         0 => Err("must be at least 1".to_owned()),
         number => Ok(number),
     }
@@ -125,10 +127,10 @@ pub(crate) fn parse_lease(text: &str) -> Result<i64, String> {
 mod tests {
     use std::time::Duration;
 
-    use super::{parse_duration, parse_lease, parse_not_negative, parse_positive};
+    use super::{parse_duration, parse_lease, parse_non_negative, parse_positive};
 
     #[test]
-    fn durations() {
+    fn durations_are_parsed_within_their_range() {
         for (text, ms) in [
             ("5s", 5_000),
             ("500ms", 500),
@@ -142,6 +144,7 @@ mod tests {
                 "{text}"
             );
         }
+
         for text in [
             "",
             "0",
@@ -159,12 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn numbers() {
-        assert_eq!(parse_not_negative("0"), Ok(0));
+    fn numbers_accept_digit_groups_and_reject_negatives() {
+        assert_eq!(parse_non_negative("0"), Ok(0));
         assert_eq!(parse_positive("1"), Ok(1));
         assert_eq!(parse_positive("1,433"), Ok(1433));
         assert_eq!(parse_positive("9223372036854775807"), Ok(i64::MAX));
-        for parse in [parse_not_negative, parse_positive] {
+
+        for parse in [parse_non_negative, parse_positive] {
             assert_eq!(parse("-1"), Err("must not be negative".to_owned()));
             for text in ["", "x", "1.5", "1.433", "1,5", "9223372036854775808"] {
                 assert!(parse(text).is_err(), "{text}");
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn leases() {
+    fn lease_ids_are_parsed_in_hex_and_decimal() {
         assert_eq!(parse_lease("694d77aa9e38260f"), Ok(0x694d_77aa_9e38_260f));
         assert_eq!(parse_lease("0xff"), Ok(255));
         assert_eq!(
@@ -184,6 +188,7 @@ mod tests {
         for text in ["fffffffffffffff0", "-000000000000010"] {
             assert_eq!(parse_lease(text), Ok(-16), "{text}");
         }
+
         for text in ["", "xyz", "--1", "1ffffffffffffffff", "-ffffffffffffffff"] {
             assert!(parse_lease(text).is_err(), "{text}");
         }

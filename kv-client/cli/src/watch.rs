@@ -19,12 +19,12 @@ use super::{
     formats::OutputFormats,
     global::WriteOut,
     json,
-    output::{print, push_kv, table},
+    output::{new_table, print, push_kv},
     program::Program,
     range_warning::note_range,
-    ranges::bounds,
+    ranges::key_bounds,
     text,
-    values::{bytes_parser, parse_not_negative, range_end_parser},
+    values::{bytes_parser, parse_non_negative, range_end_parser},
 };
 use kv_client::{Error, WatchItem};
 
@@ -55,7 +55,7 @@ pub struct WatchArgs {
     #[arg(long)]
     pub from_key: bool,
     /// Start with the changes at this revision; 0 for changes from now on
-    #[arg(long, default_value_t = 0, value_parser = parse_not_negative)]
+    #[arg(long, default_value_t = 0, value_parser = parse_non_negative)]
     pub rev: i64,
     /// Also print the previous value
     #[arg(long)]
@@ -84,20 +84,23 @@ pub struct WatchArgs {
 impl WatchArgs {
     fn request(&self) -> WatchCreateRequest {
         let key = self.key.clone().unwrap_or_default();
-        let (key, range_end) = bounds(&key, self.range_end.as_ref(), self.prefix, self.from_key);
-        let filters = [
-            (self.no_put, FilterType::Noput),
-            (self.no_delete, FilterType::Nodelete),
-        ];
-        let filters = filters
-            .into_iter()
-            .filter_map(|(is_set, filter)| is_set.then_some(filter.into()));
+        let (key, range_end) =
+            key_bounds(&key, self.range_end.as_ref(), self.prefix, self.from_key);
+
+        let mut filters = Vec::new();
+        if self.no_put {
+            filters.push(FilterType::Noput.into());
+        }
+        if self.no_delete {
+            filters.push(FilterType::Nodelete.into());
+        }
+
         WatchCreateRequest {
             key,
             range_end,
             start_revision: self.rev,
             progress_notify: self.progress_notify,
-            filters: filters.collect(),
+            filters,
             prev_kv: self.prev_kv,
             ..Default::default()
         }
@@ -105,8 +108,8 @@ impl WatchArgs {
 
     fn program(&self) -> Option<Program> {
         match &self.exec {
-            Some(line) => Some(Program::of_shell(line)),
-            None => Program::of_words(&self.command),
+            Some(line) => Some(Program::from_shell_line(line)),
+            None => Program::from_words(&self.command),
         }
     }
 }
@@ -114,37 +117,45 @@ impl WatchArgs {
 impl Session {
     pub(super) async fn watch(&self, args: &WatchArgs) -> CommandResult {
         if args.interactive {
-            Box::pin(self.watch_what_is_read()).await
+            Box::pin(self.watch_interactively()).await
         } else {
-            let (_nobody, asked) = watch::channel(());
-            self.watch_one(args, asked).await
+            let (_sender, progress_requests) = watch::channel(());
+            self.run_watch(args, progress_requests).await
         }
     }
 
-    /// Runs one watch, and requests its progress whenever `asked` changes.
-    async fn watch_one(&self, args: &WatchArgs, mut asked: watch::Receiver<()>) -> CommandResult {
+    /// Runs one watch, and requests its progress whenever `progress_requests` changes.
+    async fn run_watch(
+        &self,
+        args: &WatchArgs,
+        mut progress_requests: watch::Receiver<()>,
+    ) -> CommandResult {
         note_range(
             args.key.as_deref().unwrap_or_default(),
             args.range_end.as_ref(),
         );
         let program = args.program();
         let mut watch = self.client.watch(args.request()).await?;
+
         loop {
             let item = tokio::select! {
                 item = watch.next() => item,
                 // A command has effects even if nobody reads the output.
                 () = closed(), if program.is_none() => return Ok(Exit::Ok),
-                Ok(()) = asked.changed() => {
+                Ok(()) = progress_requests.changed() => {
                     watch.request_progress();
                     continue;
                 }
             };
+
             match item {
                 Some(Ok(WatchItem::Events { events, .. })) => match &program {
-                    Some(program) => run_for_each(program, &events).await?,
-                    None => self.events(watch.header(), events)?,
+                    Some(program) => run_for_each_event(program, &events).await?,
+                    None => self.print_watch_events(watch.header(), events)?,
                 },
-                Some(Ok(WatchItem::Progress { .. })) => self.progress(watch.header())?,
+                Some(Ok(WatchItem::Progress { .. })) => {
+                    self.print_watch_progress(watch.header())?
+                }
                 Some(Ok(WatchItem::Interrupted { reason })) => {
                     errln!(
                         "watch interrupted: {}; resuming as soon as a server is available",
@@ -155,81 +166,91 @@ impl Session {
                     errln!("watch resumed at {endpoint} from revision {revision}");
                 }
                 Some(Ok(_)) => {}
-                Some(Err(error)) => return Err(self.ended(watch.header(), error)?),
+                Some(Err(error)) => return Err(self.watch_failure(watch.header(), error)?),
                 None => return Err(Failure::usage("the watch has ended", "watch again")),
             }
         }
     }
 
-    fn events(&self, header: ResponseHeader, events: Vec<Event>) -> Result<(), Failure> {
-        let answer = WatchResponse {
+    fn print_watch_events(
+        &self,
+        header: ResponseHeader,
+        events: Vec<Event>,
+    ) -> Result<(), Failure> {
+        let response = WatchResponse {
             header: Some(header),
             events,
             ..Default::default()
         };
+
         let lines = || {
-            answer
+            response
                 .events
                 .iter()
                 .map(|event| event_lines(event, self.global.notation()))
                 .collect()
         };
-        let forms = forms(&answer, lines).table(|| events_table(&answer.events));
+        let forms = output_formats(&response, lines).table(|| events_table(&response.events));
         self.show(forms).map(drop)
     }
 
-    fn progress(&self, header: ResponseHeader) -> Result<(), Failure> {
-        let answer = WatchResponse {
+    fn print_watch_progress(&self, header: ResponseHeader) -> Result<(), Failure> {
+        let response = WatchResponse {
             header: Some(header),
             ..Default::default()
         };
         let line = || format!("progress notify: {}\n", header.revision);
+
         if self.write_out == Some(WriteOut::Fields) {
             // etcdctl prints both.
             print(line())?;
         }
-        self.show(forms(&answer, line)).map(drop)
+        self.show(output_formats(&response, line)).map(drop)
     }
 
     /// The failure that ends a watch. If the history was compacted, the reason is also printed as a
     /// response, for scripts.
-    fn ended(&self, header: ResponseHeader, error: Error) -> Result<Failure, Failure> {
+    fn watch_failure(&self, header: ResponseHeader, error: Error) -> Result<Failure, Failure> {
         if let Error::Compacted { revision } = error {
-            let answer = WatchResponse {
+            let response = WatchResponse {
                 header: Some(header),
                 compact_revision: revision,
                 canceled: true,
                 ..Default::default()
             };
-            self.show(forms(&answer, String::new))?;
+            self.show(output_formats(&response, String::new))?;
         }
         Ok(error.into())
     }
 }
 
 /// The output formats of a response, with these lines.
-fn forms<'a>(answer: &'a WatchResponse, lines: impl FnOnce() -> String + 'a) -> OutputFormats<'a> {
-    OutputFormats::new(|| json::watch(answer), lines)
-        .fields(|| fields::watch(answer))
-        .protobuf(answer)
+fn output_formats<'a>(
+    response: &'a WatchResponse,
+    lines: impl FnOnce() -> String + 'a,
+) -> OutputFormats<'a> {
+    OutputFormats::new(|| json::watch(response), lines)
+        .fields(|| fields::watch(response))
+        .protobuf(response)
 }
 
 /// Runs the command for each event in turn, so that each run sees the effects of earlier ones.
-async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure> {
+async fn run_for_each_event(program: &Program, events: &[Event]) -> Result<(), Failure> {
     for event in events {
         let Some(kv) = &event.kv else { continue };
         let variables = [
             ("ETCD_WATCH_REVISION", kv.mod_revision.to_string()),
             (
                 "ETCD_WATCH_EVENT_TYPE",
-                text::quoted(name(event).as_bytes()),
+                text::quoted(event_type_name(event).as_bytes()),
             ),
             ("ETCD_WATCH_KEY", text::quoted(&kv.key)),
             ("ETCD_WATCH_VALUE", text::quoted(&kv.value)),
         ];
         let variables = variables.map(|(name, value)| (name, OsString::from(value)));
+
         let code = program.run(variables).await.map_err(|mut failure| {
-            let key = text::key(&kv.key);
+            let key = text::format_key(&kv.key);
             let revision = kv.mod_revision;
             failure.message = format!(
                 "the change of {key:.100} at revision {revision} was not handled: {}",
@@ -241,6 +262,7 @@ async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure
             );
             failure
         })?;
+
         if code != 0 {
             errln!(
                 "the command ended with exit code {code} at revision {}",
@@ -251,7 +273,7 @@ async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure
     Ok(())
 }
 
-fn name(event: &Event) -> &'static str {
+fn event_type_name(event: &Event) -> &'static str {
     match event.r#type() {
         EventType::Put => "PUT",
         EventType::Delete => "DELETE",
@@ -259,26 +281,26 @@ fn name(event: &Event) -> &'static str {
 }
 
 fn event_lines(event: &Event, notation: text::Notation) -> String {
-    let mut out = format!("{}\n", name(event));
-    let both = [&event.prev_kv, &event.kv];
-    both.into_iter()
-        .flatten()
-        .for_each(|kv| push_kv(&mut out, kv, notation));
+    let mut out = format!("{}\n", event_type_name(event));
+    for kv in [&event.prev_kv, &event.kv].into_iter().flatten() {
+        push_kv(&mut out, kv, notation);
+    }
     out
 }
 
 fn events_table(events: &[Event]) -> String {
-    let mut table = table(["EVENT", "KEY", "VALUE", "REVISION", "PREVIOUS VALUE"]);
-    let value = |kv: &KeyValue| text::value(&kv.value).into_owned();
+    let mut table = new_table(["EVENT", "KEY", "VALUE", "REVISION", "PREVIOUS VALUE"]);
+    let value = |kv: &KeyValue| text::format_value(&kv.value).into_owned();
     for event in events {
         let Some(kv) = &event.kv else { continue };
         table.add_row([
-            name(event).to_owned(),
-            text::key(&kv.key).into_owned(),
+            event_type_name(event).to_owned(),
+            text::format_key(&kv.key).into_owned(),
             value(kv),
             kv.mod_revision.to_string(),
             event.prev_kv.as_ref().map(value).unwrap_or_default(),
         ]);
     }
+
     format!("{table}\n")
 }

@@ -6,7 +6,7 @@ use kv_client::When;
 use kv_process::time;
 
 /// Follows the reason why a text is refused.
-const ACCEPTED: &str = "\
+const TIME_FORMATS_HELP: &str = "\
 Accepted forms of a time:
   ago          90s, 2d12h, '10 minutes ago', now-5m
   local        14:30, '2:30 pm', 'yesterday 23:50', 2026-03-01, '2026-03-01 14:30:15', 'Mar 1 2026 14:30'
@@ -14,7 +14,7 @@ Accepted forms of a time:
   since 1970   @1772375400";
 
 /// Reads a revision, which may be 0, or a time.
-pub(crate) fn parse_or_zero(text: &str) -> Result<When, String> {
+pub(crate) fn parse_allowing_zero(text: &str) -> Result<When, String> {
     match time::When::read(text, true) {
         Ok(time::When::Revision(revision)) => Ok(When::Revision(revision)),
         Ok(time::When::At(unix_ms)) => Ok(When::At(
@@ -23,17 +23,17 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<When, String> {
         Ok(time::When::Ago(ago)) => Ok(When::Ago(ago)),
         _ if text.parse::<i64>().is_ok() => Err("must not be negative".to_owned()),
         other => {
-            let why = other
+            let reason = other
                 .err()
                 .unwrap_or_else(|| format!("expected {}", time::FORMS));
-            Err(format!("{why}\n\n{ACCEPTED}"))
+            Err(format!("{reason}\n\n{TIME_FORMATS_HELP}"))
         }
     }
 }
 
 /// Reads a revision or a time.
 pub(crate) fn parse(text: &str) -> Result<When, String> {
-    match parse_or_zero(text)? {
+    match parse_allowing_zero(text)? {
         When::Revision(0) => Err("must be at least 1".to_owned()),
         when => Ok(when),
     }

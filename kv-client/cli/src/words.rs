@@ -25,28 +25,28 @@ const APOSTROPHE: &str = r#""'"'"#;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WordError {
     #[error("the quote {0} is not closed")]
-    OpenQuote(char),
+    UnclosedQuote(char),
     #[error("the line ends with a backslash")]
-    OpenEscape,
+    TrailingBackslash,
     #[error(
         "text directly after the closing quote {0}: put the whole key or value in one pair of quotes"
     )]
-    AfterQuote(char),
+    TextAfterQuote(char),
     #[error(r"unknown escape \{0}: write \\ for a backslash, or use single quotes")]
     UnknownEscape(char),
     #[error(r#"\{0} is not a valid escape, such as \x7f, \177, \u00e9 or \U0001f980"#)]
-    WrongEscape(String),
+    InvalidEscape(String),
     #[error(
         "a word looks like JSON but is not valid, and would lose its quotes: put it in single quotes"
     )]
-    BrokenJson,
+    InvalidJson,
     #[error("the line has more than the limit of {WORDS_MAX} words")]
-    TooMany,
+    TooManyWords,
 }
 
 /// The words of a line.
 #[derive(Debug, Default)]
-pub(super) struct Words {
+pub(super) struct SplitLine {
     pub(super) words: Vec<Vec<u8>>,
     /// Whether there are two words such as `a"b c"`, which are one for a shell.
     pub(super) splits_quotes: bool,
@@ -58,21 +58,23 @@ pub(super) fn is_space(c: char) -> bool {
 }
 
 /// Splits a line at the characters that are `is_space`, except within quotes.
-pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<Words, WordError> {
-    let mut found = Words::default();
-    let mut has_flags = true;
-    let mut open = None;
+pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<SplitLine, WordError> {
+    let mut split_line = SplitLine::default();
+    let mut accepts_flags = true;
+    let mut open_quote = None;
     let mut rest = line.trim_start_matches(is_space);
+
     while !rest.is_empty() {
-        if found.words.len() == WORDS_MAX {
-            return Err(WordError::TooMany);
+        if split_line.words.len() == WORDS_MAX {
+            return Err(WordError::TooManyWords);
         }
-        let (flag, value) = rest.split_at(if has_flags { flag_length(rest) } else { 0 });
+
+        let (flag, value) = rest.split_at(if accepts_flags { flag_length(rest) } else { 0 });
         let (word, after) = match value.chars().next() {
             Some(quote @ ('"' | '\'')) => {
-                let (word, after) = quoted(value)?;
+                let (word, after) = parse_quoted(value)?;
                 if after.starts_with(|c| !is_space(c)) {
-                    return Err(WordError::AfterQuote(quote));
+                    return Err(WordError::TextAfterQuote(quote));
                 }
                 ([flag.as_bytes(), &word].concat(), after)
             }
@@ -81,17 +83,18 @@ pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<Words, Wor
                 let unpaired = ['"', '\'']
                     .into_iter()
                     .find(|quote| word.matches(*quote).count() % 2 == 1);
-                found.splits_quotes |=
-                    unpaired == open && open.is_some_and(|quote| word.ends_with(quote));
-                open = open.or(unpaired);
+                split_line.splits_quotes |=
+                    unpaired == open_quote && open_quote.is_some_and(|quote| word.ends_with(quote));
+                open_quote = open_quote.or(unpaired);
                 (word.into(), after)
             }
         };
-        has_flags &= word != b"--";
-        found.words.push(word);
+
+        accepts_flags &= word != b"--";
+        split_line.words.push(word);
         rest = after.trim_start_matches(is_space);
     }
-    Ok(found)
+    Ok(split_line)
 }
 
 /// The length of `--name=` at the beginning of a text, or 0.
@@ -106,20 +109,22 @@ fn flag_length(text: &str) -> usize {
 
 /// Reads the string that a text begins with, whose first character is its quote. Returns its bytes,
 /// and the rest of the text. Only double quotes have escapes.
-pub(super) fn quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
+pub(super) fn parse_quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
     let mut chars = text.chars();
     let quote = chars.next().unwrap_or('"');
     let mut bytes = Vec::new();
     let mut rest = chars.as_str();
+
     loop {
         let end = rest
             .bytes()
             .position(|byte| char::from(byte) == quote || (byte == b'\\' && quote == '"'));
-        let (plain, mark) = rest.split_at(end.ok_or(WordError::OpenQuote(quote))?);
-        bytes.extend(plain.as_bytes());
-        rest = &mark[1..];
-        if mark.starts_with('\\') {
-            rest = escape(rest, &mut bytes)?;
+        let (literal, from_delimiter) = rest.split_at(end.ok_or(WordError::UnclosedQuote(quote))?);
+        bytes.extend(literal.as_bytes());
+        rest = &from_delimiter[1..];
+
+        if from_delimiter.starts_with('\\') {
+            rest = decode_escape(rest, &mut bytes)?;
         } else if let ('\'', Some(more)) = (quote, rest.strip_prefix(APOSTROPHE)) {
             bytes.push(b'\'');
             rest = more;
@@ -130,9 +135,10 @@ pub(super) fn quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
 }
 
 /// Appends what the text after a backslash stands for, and returns the rest of it.
-fn escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, WordError> {
-    let wrong = |length| WordError::WrongEscape(text.chars().take(length).collect());
-    let (byte, length) = match text.chars().next().ok_or(WordError::OpenEscape)? {
+fn decode_escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, WordError> {
+    let invalid_escape = |length| WordError::InvalidEscape(text.chars().take(length).collect());
+    // The value of the escape, and its length without the backslash.
+    let (byte, length) = match text.chars().next().ok_or(WordError::TrailingBackslash)? {
         c @ ('"' | '\\' | '\'') => (Some(c.into()), 1),
         'a' => (Some(7), 1),
         'b' => (Some(8), 1),
@@ -141,35 +147,36 @@ fn escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, WordError> 
         'v' => (Some(11), 1),
         'f' => (Some(12), 1),
         'r' => (Some(13), 1),
-        'x' => (number(text.get(1..3), 16), 3),
-        '0'..='7' => (number(text.get(..3), 8), 3),
+        'x' => (parse_digits(text.get(1..3), 16), 3),
+        '0'..='7' => (parse_digits(text.get(..3), 8), 3),
         kind @ ('u' | 'U') => {
             let length = if kind == 'u' { 5 } else { 9 };
-            let single = number(text.get(1..length), 16).and_then(char::from_u32);
-            let found = single
+            let single = parse_digits(text.get(1..length), 16).and_then(char::from_u32);
+            let decoded = single
                 .map(|c| (c, &text[length..]))
-                .or_else(|| surrogates(text));
-            let (c, rest) = found.ok_or_else(|| wrong(length))?;
+                .or_else(|| decode_surrogate_pair(text));
+            let (c, rest) = decoded.ok_or_else(|| invalid_escape(length))?;
             bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes());
             return Ok(rest);
         }
         other => return Err(WordError::UnknownEscape(other)),
     };
+
     let byte = byte.and_then(|byte| u8::try_from(byte).ok());
-    bytes.push(byte.ok_or_else(|| wrong(length))?);
+    bytes.push(byte.ok_or_else(|| invalid_escape(length))?);
     Ok(&text[length..])
 }
 
 /// Reads `ud83e\udd80`, and returns the rest.
-fn surrogates(text: &str) -> Option<(char, &str)> {
-    let unit = |digits| u16::try_from(number(digits, 16)?).ok();
+fn decode_surrogate_pair(text: &str) -> Option<(char, &str)> {
+    let unit = |digits| u16::try_from(parse_digits(digits, 16)?).ok();
     let second = text.strip_prefix('u')?.get(4..)?.strip_prefix("\\u")?;
     let c = char::decode_utf16([unit(text.get(1..5))?, unit(second.get(..4))?]).next()?;
     Some((c.ok()?, &second[4..]))
 }
 
 /// Unlike `from_str_radix`, this accepts no sign.
-fn number(digits: Option<&str>, radix: u32) -> Option<u32> {
+fn parse_digits(digits: Option<&str>, radix: u32) -> Option<u32> {
     let mut digits = digits?.chars();
     digits.try_fold(0, |number, digit| {
         Some(number * radix + digit.to_digit(radix)?)
@@ -178,18 +185,18 @@ fn number(digits: Option<&str>, radix: u32) -> Option<u32> {
 
 /// Names a character that looks like another one, or like nothing, as a likely cause of an error in
 /// this line.
-pub(super) fn note_on(line: &str) -> String {
+pub(super) fn suspicious_char_note(line: &str) -> String {
     let note = line.trim().chars().find_map(|c| {
-        let what = match c {
+        let description = match c {
             '\r' => "a carriage return, which alone does not end a line",
-            c if is_typographic(c) => "a typographic quote, which does not quote",
+            c if is_typographic_quote(c) => "a typographic quote, which does not quote",
             '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "which is invisible",
             c if c.is_whitespace() && !is_space(c) => "which is not an ordinary space",
             c if c.is_control() && !is_space(c) => "a control character",
             _ => return None,
         };
         Some(format!(
-            " (the line contains U+{:04X}, {what})",
+            " (the line contains U+{:04X}, {description})",
             u32::from(c)
         ))
     });
@@ -197,7 +204,7 @@ pub(super) fn note_on(line: &str) -> String {
 }
 
 /// Whether this is one of the characters that word processors replace quotes with.
-pub(super) fn is_typographic(c: char) -> bool {
+pub(super) fn is_typographic_quote(c: char) -> bool {
     matches!(c, '\u{2018}'..='\u{201f}' | '«' | '»')
 }
 
@@ -209,7 +216,7 @@ mod tests {
     use crate::text;
 
     #[test]
-    fn words_are_those_of_etcdctl() {
+    fn lines_are_split_as_by_etcdctl() {
         for (line, expected) in [
             (
                 r#"a {"x":"y"} name="x""#,
@@ -240,19 +247,19 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_dropped_or_split() {
-        let wrong = |text: &str| WordError::WrongEscape(text.to_owned());
+    fn malformed_quotes_and_escapes_are_rejected() {
+        let invalid_escape = |text: &str| WordError::InvalidEscape(text.to_owned());
         for (line, expected) in [
-            (r#"a "b"#, WordError::OpenQuote('"')),
-            (r#"a "b\"#, WordError::OpenEscape),
-            ("'it''s'", WordError::AfterQuote('\'')),
-            (r#"{"x": "y"}"#, WordError::AfterQuote('"')),
+            (r#"a "b"#, WordError::UnclosedQuote('"')),
+            (r#"a "b\"#, WordError::TrailingBackslash),
+            ("'it''s'", WordError::TextAfterQuote('\'')),
+            (r#"{"x": "y"}"#, WordError::TextAfterQuote('"')),
             (r#""\q""#, WordError::UnknownEscape('q')),
-            (r#""\x+f""#, wrong("x+f")),
-            (r#""\400""#, wrong("400")),
-            (r#""\ud83e.""#, wrong("ud83e")),
-            (r#""\U00110000""#, wrong("U00110000")),
-            (&"a ".repeat(WORDS_MAX + 1), WordError::TooMany),
+            (r#""\x+f""#, invalid_escape("x+f")),
+            (r#""\400""#, invalid_escape("400")),
+            (r#""\ud83e.""#, invalid_escape("ud83e")),
+            (r#""\U00110000""#, invalid_escape("U00110000")),
+            (&"a ".repeat(WORDS_MAX + 1), WordError::TooManyWords),
         ] {
             assert_eq!(split(line, is_space).unwrap_err(), expected);
         }
@@ -261,7 +268,7 @@ mod tests {
     proptest! {
         /// Users must be able to paste what `-w fields` and `ETCD_WATCH_VALUE` show.
         #[test]
-        fn what_is_printed_in_quotes_is_read_back(bytes in any::<Vec<u8>>(), text in any::<String>()) {
+        fn quoted_output_round_trips(bytes in any::<Vec<u8>>(), text in any::<String>()) {
             let line = format!("{} {}", text::quoted(&bytes), text::quoted(text.as_bytes()));
             prop_assert_eq!(split(&line, is_space).unwrap().words, [bytes, text.into_bytes()]);
         }

@@ -22,8 +22,8 @@ use crate::{
     commands::CommandResult,
     exit::Exit,
     global::{Global, WriteOut},
-    output::{print, table},
-    text::size,
+    output::{new_table, print},
+    text::format_size,
     values::parse_duration,
 };
 
@@ -211,7 +211,7 @@ fn format_json(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -
 }
 
 fn format_table(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -> String {
-    let mut rows = table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]);
+    let mut rows = new_table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]);
     let mut notes = String::new();
     for (spans, timeline) in listing {
         for Span {
@@ -236,7 +236,7 @@ fn format_table(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) 
         notes += &format!(
             "Timeline {number}: cluster {cluster_id:x}, {}{}{remarks}\n",
             describe_origin(timeline, listing),
-            size(timeline.bytes())
+            format_size(timeline.bytes())
         );
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::{parse_duration, values::Grouped};
+use crate::{parse_duration, values::GroupedDigitsParser};
 
 /// The kinds of load.
 #[derive(Clone, Debug, Subcommand)]
@@ -48,34 +48,34 @@ Errors are counted by kind. The exit code is 0 if at least one request succeeded
 #[derive(Clone, Debug, clap::Args)]
 pub struct BenchArgs {
     /// Requests in flight at once
-    #[arg(long, default_value_t = 128, value_parser = Grouped(clap::value_parser!(u32).range(1..=65_536)))]
+    #[arg(long, default_value_t = 128, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     pub clients: u32,
     /// Connections, spread over the endpoints
-    #[arg(long, default_value_t = 10, value_parser = Grouped(clap::value_parser!(u32).range(1..=4_096)))]
+    #[arg(long, default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=4_096)))]
     pub conns: u32,
     /// Stop after this many requests
-    #[arg(long, default_value_t = 100_000, value_parser = Grouped(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
+    #[arg(long, default_value_t = 100_000, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
     pub total: u64,
     /// Stop after this time instead
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
     /// Number of different keys
     #[arg(long, visible_alias = "key-space-size", default_value_t = 100_000)]
-    #[arg(value_parser = Grouped(clap::value_parser!(u64).range(1..=1_000_000_000)))]
+    #[arg(value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..=1_000_000_000)))]
     pub key_count: u64,
     /// Length of a key in bytes, including prefix and number
-    #[arg(long, default_value_t = 32, value_parser = Grouped(clap::value_parser!(u32).range(1..=65_536)))]
+    #[arg(long, default_value_t = 32, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     pub key_size: u32,
     /// Length of a value in bytes
     #[arg(long, visible_alias = "val-size", default_value_t = 256)]
-    #[arg(value_parser = Grouped(clap::value_parser!(u32).range(0..=16_777_216)))]
+    #[arg(value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(0..=16_777_216)))]
     pub value_size: u32,
     /// Prefix of all keys
     #[arg(long, default_value = "quorate-bench/")]
     pub prefix: String,
     /// Send at most this many requests per second; latency is then measured from when a request was
     /// due
-    #[arg(long, value_parser = Grouped(clap::value_parser!(u64).range(1..=10_000_000)))]
+    #[arg(long, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..=10_000_000)))]
     pub rate: Option<u64>,
     /// Write every key once before the measurement
     #[arg(long)]
@@ -122,32 +122,32 @@ pub struct MixedArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub struct WatchBenchArgs {
     /// Watchers that receive every event
-    #[arg(long, default_value_t = 10, value_parser = Grouped(clap::value_parser!(u32).range(1..=100_000)))]
+    #[arg(long, default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=100_000)))]
     pub watchers: u32,
     /// Watchers that receive no events
-    #[arg(long, default_value_t = 0, value_parser = Grouped(clap::value_parser!(u32).range(0..=100_000)))]
+    #[arg(long, default_value_t = 0, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(0..=100_000)))]
     pub idle: u32,
     /// Writers, each with one put in flight at a time
-    #[arg(long, visible_alias = "clients", default_value_t = 32, value_parser = Grouped(clap::value_parser!(u32).range(1..=65_536)))]
+    #[arg(long, visible_alias = "clients", default_value_t = 32, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     pub writers: u32,
     /// Connections, spread over the endpoints, shared by writers and watchers
-    #[arg(long, default_value_t = 10, value_parser = Grouped(clap::value_parser!(u32).range(1..=4_096)))]
+    #[arg(long, default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=4_096)))]
     pub conns: u32,
     /// Stop after this many puts
-    #[arg(long, default_value_t = 10_000, value_parser = Grouped(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
+    #[arg(long, default_value_t = 10_000, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
     pub total: u64,
     /// Stop after this time instead
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
     /// Send at most this many puts per second
-    #[arg(long, value_parser = Grouped(clap::value_parser!(u64).range(1..=10_000_000)))]
+    #[arg(long, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..=10_000_000)))]
     pub rate: Option<u64>,
     /// Number of different keys
-    #[arg(long, default_value_t = 10_000, value_parser = Grouped(clap::value_parser!(u64).range(1..=1_000_000_000)))]
+    #[arg(long, default_value_t = 10_000, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..=1_000_000_000)))]
     pub key_count: u64,
     /// Length of a value in bytes, including a timestamp
     #[arg(long, visible_alias = "val-size", default_value_t = 256)]
-    #[arg(value_parser = Grouped(clap::value_parser!(u32).range(16..=16_777_216)))]
+    #[arg(value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(16..=16_777_216)))]
     pub value_size: u32,
     /// Prefix of all keys
     #[arg(long, default_value = "quorate-bench-watch/")]
@@ -158,18 +158,18 @@ pub struct WatchBenchArgs {
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct LeaseBenchArgs {
     /// Clients, each with one request in flight at a time
-    #[arg(long, default_value_t = 64, value_parser = Grouped(clap::value_parser!(u32).range(1..=65_536)))]
+    #[arg(long, default_value_t = 64, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     pub clients: u32,
     /// Connections, spread over the endpoints
-    #[arg(long, default_value_t = 10, value_parser = Grouped(clap::value_parser!(u32).range(1..=4_096)))]
+    #[arg(long, default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=4_096)))]
     pub conns: u32,
     /// Leases to grant
-    #[arg(long, default_value_t = 10_000, value_parser = Grouped(clap::value_parser!(u64).range(1..=10_000_000)))]
+    #[arg(long, default_value_t = 10_000, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..=10_000_000)))]
     pub total: u64,
     /// Renewals to send
-    #[arg(long, default_value_t = 50_000, value_parser = Grouped(clap::value_parser!(u64).range(0..)))]
+    #[arg(long, default_value_t = 50_000, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(0..)))]
     pub keepalives: u64,
     /// TTL of the leases in seconds
-    #[arg(long, default_value_t = 300, value_parser = Grouped(clap::value_parser!(i64).range(1..=9_000_000_000)))]
+    #[arg(long, default_value_t = 300, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(1..=9_000_000_000)))]
     pub ttl: i64,
 }

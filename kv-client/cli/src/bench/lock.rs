@@ -18,7 +18,7 @@ use super::report::{BenchReport, summarize_latencies};
 use super::run::{
     connect, exit_status, join_clients, on_interrupt, progress_bar, warn_if_unoptimized,
 };
-use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::Grouped};
+use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::GroupedDigitsParser};
 
 /// A client replaces its lease when half of this time has passed.
 const TTL: Duration = Duration::from_secs(120);
@@ -33,13 +33,13 @@ Ctrl-C ends the load and prints the results so far.";
 #[command(name = "lock", after_help = HELP)]
 pub(crate) struct LockBenchArgs {
     /// Clients that compete for the lock
-    #[arg(long, default_value_t = 8, value_parser = Grouped(clap::value_parser!(u32).range(1..=65_536)))]
+    #[arg(long, default_value_t = 8, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     clients: u32,
     /// Connections, spread over the endpoints
-    #[arg(long, default_value_t = 10, value_parser = Grouped(clap::value_parser!(u32).range(1..=4_096)))]
+    #[arg(long, default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=4_096)))]
     conns: u32,
     /// Stop after the lock has been acquired this many times
-    #[arg(long, default_value_t = 2_000, value_parser = Grouped(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
+    #[arg(long, default_value_t = 2_000, value_parser = GroupedDigitsParser(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
     total: u64,
     /// Stop after this time instead
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]

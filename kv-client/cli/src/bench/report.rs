@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::args::BenchArgs;
 use super::load::{Latencies, LoadResults};
-use crate::{WriteOut, table};
+use crate::{WriteOut, new_table};
 
 /// The settings and results of a load. Times are in milliseconds.
 #[derive(Serialize)]
@@ -211,7 +211,7 @@ fn format_json(report: &impl Serialize) -> String {
 }
 
 fn format_table(rows: &[ReportRow]) -> String {
-    let mut table = table([
+    let mut table = new_table([
         "LOAD", "OPS", "OPS/S", "MEAN MS", "P50 MS", "P90 MS", "P99 MS", "P99.9 MS", "MAX MS",
     ]);
     for row in rows {

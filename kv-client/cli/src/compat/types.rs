@@ -18,7 +18,7 @@ use crate::migrate::{MIGRATE_HELP, MigrateArgs};
 use crate::recover::RecoverArgs;
 use crate::snapshot::SnapshotCommand;
 use crate::top::TopArgs;
-use crate::values::{parse_not_negative, parse_positive};
+use crate::values::{parse_non_negative, parse_positive};
 use crate::watch::{WATCH_HELP, WatchArgs};
 
 /// A parsed command line.
@@ -157,7 +157,7 @@ pub enum EndpointCommand {
     #[command(name = "hashkv")]
     HashKv {
         /// The revision; 0 for the current one
-        #[arg(long, default_value_t = 0, value_parser = parse_not_negative)]
+        #[arg(long, default_value_t = 0, value_parser = parse_non_negative)]
         rev: i64,
         /// The endpoints to ask.
         #[command(flatten)]

@@ -55,7 +55,7 @@ impl Editor {
             "/bin/sh",
             &["-c".into(), script.into(), "sh".into(), file.into()],
         );
-        match shell.run_until_asked([], interrupts, false).await? {
+        match shell.run_forwarding_signals([], interrupts, false).await? {
             0 => Ok(()),
             code if LAUNCH_FAILURE_CODES.contains(&code) => Err(Failure::usage(
                 format!("the editor `{command}` cannot be run"),

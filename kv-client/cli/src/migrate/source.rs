@@ -83,7 +83,7 @@ impl SourceCluster {
                 endpoint,
                 file,
                 path,
-                snapshot::progress("saving"),
+                snapshot::byte_progress_bar("saving"),
             )
             .await
             {
@@ -93,7 +93,7 @@ impl SourceCluster {
             }
 
             let truncated = file.set_len(0).and_then(|()| (&*file).rewind());
-            truncated.map_err(|error| snapshot::unwritable(path, &error))?;
+            truncated.map_err(|error| snapshot::write_failure(path, &error))?;
         }
 
         last_failure.map_or(Ok(()), Err)

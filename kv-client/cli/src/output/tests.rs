@@ -6,7 +6,7 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb::KeyValue;
 
-use super::{RangeView, kv_table, range, status_lines, status_table, txn};
+use super::{RangeView, format_range, format_txn, kv_table, status_lines, status_table};
 use crate::json;
 use crate::text::Notation;
 
@@ -32,7 +32,7 @@ fn header() -> Option<ResponseHeader> {
     })
 }
 
-fn some_keys() -> RangeResponse {
+fn sample_range_response() -> RangeResponse {
     let kvs = vec![
         kv("grüße".as_bytes(), b"two\nlines", 0),
         kv(b"\xff", b"\x00\x01", 0x1234_abcd),
@@ -46,9 +46,10 @@ fn some_keys() -> RangeResponse {
 }
 
 #[test]
-fn a_range() {
-    let answer = some_keys();
-    let show = |view| range(&answer, view, Notation::Usual);
+fn range_is_formatted_as_lines_table_and_json() {
+    let response = sample_range_response();
+    let show = |view| format_range(&response, view, Notation::Text);
+
     assert_eq!(
         show(RangeView::default()),
         "grüße\ntwo\nlines\nbase64:/w==\nbase64:AAE=\n"
@@ -67,7 +68,8 @@ fn a_range() {
         }),
         "9\n"
     );
-    insta::assert_snapshot!(kv_table(&answer.kvs), @r###"
+
+    insta::assert_snapshot!(kv_table(&response.kvs), @r###"
     +-------------+-------------+---------+------------+-------------+----------+
     | KEY         | VALUE       | VERSION | CREATED AT | MODIFIED AT | LEASE    |
     +===========================================================================+
@@ -76,19 +78,19 @@ fn a_range() {
     | base64:/w== | base64:AAE= | 3       | 2          | 7           | 1234abcd |
     +-------------+-------------+---------+------------+-------------+----------+
     "###);
-    insta::assert_snapshot!(json::to_line(&json::range(&answer)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"kvs":[{"key":"Z3LDvMOfZQ==","create_revision":2,"mod_revision":7,"version":3,"value":"dHdvCmxpbmVz"},{"key":"/w==","create_revision":2,"mod_revision":7,"version":3,"value":"AAE=","lease":305441741}],"more":true,"count":9}"###);
+    insta::assert_snapshot!(json::to_line(&json::range(&response)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"kvs":[{"key":"Z3LDvMOfZQ==","create_revision":2,"mod_revision":7,"version":3,"value":"dHdvCmxpbmVz"},{"key":"/w==","create_revision":2,"mod_revision":7,"version":3,"value":"AAE=","lease":305441741}],"more":true,"count":9}"###);
 }
 
 #[test]
-fn a_txn() {
+fn txn_is_formatted_as_lines_and_json() {
     let op = |response| ResponseOp {
         response: Some(response),
     };
     let responses = vec![
         op(Response::ResponsePut(PutResponse::default())),
-        op(Response::ResponseRange(some_keys())),
+        op(Response::ResponseRange(sample_range_response())),
     ];
-    let answer = TxnResponse {
+    let response = TxnResponse {
         header: header(),
         succeeded: true,
         responses,
@@ -100,25 +102,27 @@ fn a_txn() {
             count_only: false,
         },
     ];
+
     assert_eq!(
-        txn(&answer, &views, Notation::Usual),
+        format_txn(&response, &views, Notation::Text),
         "SUCCESS\n\nOK\n\ngrüße\nbase64:/w==\n"
     );
+
     let responses = vec![op(Response::ResponsePut(PutResponse {
         header: Some(ResponseHeader::default()),
         prev_kv: None,
     }))];
-    let answer = TxnResponse {
+    let response = TxnResponse {
         header: header(),
         succeeded: false,
         responses,
     };
-    insta::assert_snapshot!(json::to_line(&json::txn(&answer)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"responses":[{"Response":{"response_put":{"header":{}}}}]}"###);
+    insta::assert_snapshot!(json::to_line(&json::txn(&response)), @r###"{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"responses":[{"Response":{"response_put":{"header":{}}}}]}"###);
 }
 
 #[test]
-fn a_status_with_a_node_down() {
-    let up = StatusResponse {
+fn status_shows_the_error_of_an_unreachable_endpoint() {
+    let healthy = StatusResponse {
         header: header(),
         version: "3.5.13".to_owned(),
         db_size: 20_480,
@@ -128,14 +132,15 @@ fn a_status_with_a_node_down() {
         raft_applied_index: 11,
         ..Default::default()
     };
-    let all = [
-        ("127.0.0.1:1", Ok(&up)),
+    let statuses = [
+        ("127.0.0.1:1", Ok(&healthy)),
         (
             "127.0.0.1:2",
             Err(super::NoResponse("connection refused".to_owned())),
         ),
     ];
-    insta::assert_snapshot!(status_table(&all), @r###"
+
+    insta::assert_snapshot!(status_table(&statuses), @r###"
     +-------------+----+---------+---------+--------+---------+------+-------+---------+--------------------+
     | ENDPOINT    | ID | VERSION | DB SIZE | LEADER | LEARNER | TERM | INDEX | APPLIED | ERRORS             |
     +=======================================================================================================+
@@ -143,14 +148,15 @@ fn a_status_with_a_node_down() {
     | 127.0.0.1:2 |    |         |         |        |         |      |       |         | connection refused |
     +-------------+----+---------+---------+--------+---------+------+-------+---------+--------------------+
     "###);
-    insta::assert_snapshot!(status_lines(&all), @r###"
+    insta::assert_snapshot!(status_lines(&statuses), @r###"
     127.0.0.1:1, 1a, 3.5.13, 20 kB, true, false, 2, 12, 11, 
     127.0.0.1:2, , , , , , , , , connection refused
     "###);
-    let [first, second] = all;
-    let both = [first, second]
+
+    let [first, second] = statuses;
+    let json_statuses = [first, second]
         .iter()
-        .map(|(endpoint, answer)| json::status(endpoint, answer))
+        .map(|(endpoint, response)| json::status(endpoint, response))
         .collect();
-    insta::assert_snapshot!(json::to_line(&both), @r###"[{"Endpoint":"127.0.0.1:1","Status":{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"version":"3.5.13","dbSize":20480,"leader":26,"raftIndex":12,"raftTerm":2,"raftAppliedIndex":11}},{"Endpoint":"127.0.0.1:2","Error":"connection refused"}]"###);
+    insta::assert_snapshot!(json::to_line(&json_statuses), @r###"[{"Endpoint":"127.0.0.1:1","Status":{"header":{"cluster_id":18446744073709551615,"member_id":26,"revision":7,"raft_term":2},"version":"3.5.13","dbSize":20480,"leader":26,"raftIndex":12,"raftTerm":2,"raftAppliedIndex":11}},{"Endpoint":"127.0.0.1:2","Error":"connection refused"}]"###);
 }

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use kv_process::words::list;
 use kv_proto::diagnosis::Finding;
 
-const FIX: &str = "Give clients and balancers the endpoints of only one cluster. If there should be only one, stop the other's nodes, \
+const REMEDY: &str = "Give clients and balancers the endpoints of only one cluster. If there should be only one, stop the other's nodes, \
                    and keep their data: see \"Two clusters\" in the manual.";
 
 /// What an endpoint has said about its cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Identity {
+pub(super) struct EndpointIdentity {
     pub(super) endpoint: String,
     pub(super) cluster_id: u64,
     pub(super) revision: i64,
@@ -31,35 +31,43 @@ pub(super) struct Identity {
     pub(super) serving_term: Option<u64>,
 }
 
-impl Identity {
+impl EndpointIdentity {
     pub(super) fn last_term(&self) -> Option<u64> {
         self.term_ids.keys().next_back().copied()
     }
 
-    fn conflicts_with(&self, other: &Identity) -> bool {
-        let has_two_leaders =
-            |(term, id): (&u64, &u64)| other.term_ids.get(term).is_some_and(|theirs| theirs != id);
+    fn conflicts_with(&self, other: &EndpointIdentity) -> bool {
         self.cluster_id != other.cluster_id
-            || self.term_ids.iter().any(has_two_leaders)
-            || self.ignores_leader_of(other)
-            || other.ignores_leader_of(self)
+            || self.has_different_leader_in_any_term(other)
+            || self.is_serving_earlier_term(other)
+            || other.is_serving_earlier_term(self)
     }
 
-    fn ignores_leader_of(&self, other: &Identity) -> bool {
+    fn has_different_leader_in_any_term(&self, other: &EndpointIdentity) -> bool {
+        self.term_ids.iter().any(|(term, id)| {
+            other
+                .term_ids
+                .get(term)
+                .is_some_and(|other_id| other_id != id)
+        })
+    }
+
+    /// Whether this endpoint has served a linearizable read in a term before the last of `other`.
+    fn is_serving_earlier_term(&self, other: &EndpointIdentity) -> bool {
         self.serving_term.is_some() && self.serving_term < other.last_term()
     }
 }
 
 /// The finding for endpoints that belong to more than one cluster.
-pub(super) fn several_clusters<'a>(
-    identities: impl IntoIterator<Item = &'a Identity>,
+pub(super) fn detect_multiple_clusters<'a>(
+    identities: impl IntoIterator<Item = &'a EndpointIdentity>,
 ) -> Option<Finding> {
-    let mut clusters: Vec<Vec<&Identity>> = Vec::new();
+    let mut clusters: Vec<Vec<&EndpointIdentity>> = Vec::new();
     for identity in identities {
-        let own = clusters
+        let matching_cluster = clusters
             .iter_mut()
             .find(|cluster| !cluster.iter().any(|other| identity.conflicts_with(other)));
-        match own {
+        match matching_cluster {
             Some(cluster) => cluster.push(identity),
             None => clusters.push(vec![identity]),
         }
@@ -75,34 +83,49 @@ pub(super) fn several_clusters<'a>(
         "The endpoints belong to {} different clusters",
         clusters.len()
     );
-    finding.problem.fix = FIX.to_owned();
+    finding.problem.fix = REMEDY.to_owned();
     finding.evidence = clusters
         .iter()
-        .map(|cluster| describe(cluster, &clusters))
+        .map(|cluster| describe_cluster(cluster, &clusters))
         .collect();
     Some(finding)
 }
 
 /// `a:2379 and b:2379: cluster 5f, at revision 12, with a leader`
-fn describe(cluster: &[&Identity], all: &[Vec<&Identity>]) -> String {
-    let endpoints: Vec<String> = cluster.iter().map(|it| it.endpoint.clone()).collect();
-    let revision = cluster.iter().map(|it| it.revision).max().unwrap_or(0);
+fn describe_cluster(
+    cluster: &[&EndpointIdentity],
+    all_clusters: &[Vec<&EndpointIdentity>],
+) -> String {
+    let endpoints: Vec<String> = cluster
+        .iter()
+        .map(|identity| identity.endpoint.clone())
+        .collect();
+    let revision = cluster
+        .iter()
+        .map(|identity| identity.revision)
+        .max()
+        .unwrap_or(0);
 
     let id = cluster[0].cluster_id;
-    let is_id_shared = all.iter().filter(|other| other[0].cluster_id == id).count() > 1;
+    let is_id_shared = all_clusters
+        .iter()
+        .filter(|other| other[0].cluster_id == id)
+        .count()
+        > 1;
     let history = if is_id_shared {
         " (same ID, separate history)"
     } else {
         ""
     };
 
-    let state = if cluster.iter().any(|it| it.is_standby) {
+    let state = if cluster.iter().any(|identity| identity.is_standby) {
         "a standby"
-    } else if cluster.iter().any(|it| it.has_leader) {
+    } else if cluster.iter().any(|identity| identity.has_leader) {
         "with a leader"
     } else {
         "without a leader"
     };
+
     format!(
         "{}: cluster {id:x}{history}, at revision {revision}, {state}",
         list(&endpoints)
@@ -113,18 +136,18 @@ fn describe(cluster: &[&Identity], all: &[Vec<&Identity>]) -> String {
 mod tests {
     use super::*;
 
-    fn member(term_ids: &[(u64, u64)], serving_term: Option<u64>) -> Identity {
-        Identity {
+    fn member(term_ids: &[(u64, u64)], serving_term: Option<u64>) -> EndpointIdentity {
+        EndpointIdentity {
             term_ids: term_ids.iter().copied().collect(),
             serving_term,
-            ..Identity::default()
+            ..EndpointIdentity::default()
         }
     }
 
     #[test]
     fn only_evidence_separates_endpoints_with_the_same_cluster_id() {
         let current = member(&[(2, 7), (4, 8)], None);
-        for (what, other, is_separate) in [
+        for (case, other, is_separate) in [
             ("a new member", member(&[], None), false),
             ("a lagging member", member(&[(1, 6)], None), false),
             ("a deposed leader", member(&[(2, 7), (3, 9)], None), false),
@@ -137,30 +160,32 @@ mod tests {
             ("the original of a copy", member(&[(2, 7)], Some(2)), true),
         ] {
             assert_eq!(
-                several_clusters([&current, &other]).is_some(),
+                detect_multiple_clusters([&current, &other]).is_some(),
                 is_separate,
-                "{what}"
+                "{case}"
             );
             assert_eq!(
-                several_clusters([&other, &current]).is_some(),
+                detect_multiple_clusters([&other, &current]).is_some(),
                 is_separate,
-                "{what}"
+                "{case}"
             );
         }
     }
 
     #[test]
     fn the_finding_lists_the_endpoints_of_each_cluster() {
-        let identities = [("a", 1), ("b", 2), ("c", 1)].map(|(endpoint, cluster_id)| Identity {
-            endpoint: endpoint.to_owned(),
-            cluster_id,
-            revision: 5,
-            has_leader: true,
-            is_standby: cluster_id == 2,
-            ..Identity::default()
-        });
+        let identities =
+            [("a", 1), ("b", 2), ("c", 1)].map(|(endpoint, cluster_id)| EndpointIdentity {
+                endpoint: endpoint.to_owned(),
+                cluster_id,
+                revision: 5,
+                has_leader: true,
+                is_standby: cluster_id == 2,
+                ..EndpointIdentity::default()
+            });
+
         assert_eq!(
-            several_clusters(&identities).unwrap().evidence,
+            detect_multiple_clusters(&identities).unwrap().evidence,
             [
                 "a and c: cluster 1, at revision 5, with a leader",
                 "b: cluster 2, at revision 5, a standby"

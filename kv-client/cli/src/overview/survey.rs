@@ -9,80 +9,88 @@ use kv_proto::diagnosis::Finding;
 use serde_json::Value;
 use tonic::Code;
 
-use super::identity::{Identity, several_clusters};
+use super::identity::{EndpointIdentity, detect_multiple_clusters};
 use crate::{commands::Session, endpoints::error_reason, hints::connection_hint};
 
 /// Keeps a failed endpoint from delaying the diagnosis.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-const UNVERIFIED: &str = "it may belong to another cluster; run status with only this endpoint";
+const UNVERIFIED_HINT: &str =
+    "it may belong to another cluster; run status with only this endpoint";
 
 /// The responses of all endpoints.
-pub(super) struct Survey<'a> {
+pub(super) struct EndpointSurvey<'a> {
     session: &'a Session,
-    answers: Vec<Answer<'a>>,
+    probes: Vec<EndpointProbe<'a>>,
 }
 
-struct Answer<'a> {
+/// The result of querying one endpoint. Its identity can be known even if a later request failed.
+struct EndpointProbe<'a> {
     endpoint: &'a str,
-    identity: Option<Identity>,
+    identity: Option<EndpointIdentity>,
     error: Option<Error>,
 }
 
 /// What is wrong with the endpoints.
-pub(super) struct Faults {
-    pub(super) several_clusters: Option<Finding>,
+pub(super) struct EndpointFaults {
+    pub(super) multiple_clusters: Option<Finding>,
     /// Each endpoint that cannot be used, with its finding.
     pub(super) unusable: Vec<(String, Finding)>,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> EndpointSurvey<'a> {
     /// Asks all endpoints, unless there is only one.
-    pub(super) async fn start(session: &'a Session) -> Survey<'a> {
-        let endpoints = session
-            .endpoints
-            .iter()
-            .filter(|_| session.endpoints.len() > 1);
-        let answers =
-            join_all(endpoints.map(|endpoint| Answer::of(session, endpoint, SHORT_TIMEOUT))).await;
-        Survey { session, answers }
+    pub(super) async fn start(session: &'a Session) -> EndpointSurvey<'a> {
+        if session.endpoints.len() <= 1 {
+            return EndpointSurvey {
+                session,
+                probes: Vec::new(),
+            };
+        }
+
+        let endpoints = session.endpoints.iter();
+        let probes = join_all(
+            endpoints.map(|endpoint| EndpointProbe::run(session, endpoint, SHORT_TIMEOUT)),
+        )
+        .await;
+        EndpointSurvey { session, probes }
     }
 
     /// Compares the endpoints. If the cluster `looks_healthy`, each must show that it belongs to
     /// it, and gets the whole timeout for that. Otherwise the cluster's own findings explain why
     /// some cannot.
-    pub(super) async fn finish(mut self, looks_healthy: bool) -> Faults {
+    pub(super) async fn finish(mut self, looks_healthy: bool) -> EndpointFaults {
         if looks_healthy {
-            self.ask_again().await;
+            self.retry_slow_endpoints().await;
         }
         self.check_terms(looks_healthy).await;
 
-        let several_clusters = several_clusters(self.identities());
-        let fallback_hint = (looks_healthy && several_clusters.is_none()).then_some(UNVERIFIED);
+        let multiple_clusters = detect_multiple_clusters(self.identities());
+        let fallback_hint =
+            (looks_healthy && multiple_clusters.is_none()).then_some(UNVERIFIED_HINT);
         let unusable = self
-            .answers
+            .probes
             .iter()
-            .filter_map(|answer| answer.finding(fallback_hint));
-        Faults {
-            several_clusters,
+            .filter_map(|probe| probe.finding(fallback_hint));
+
+        EndpointFaults {
+            multiple_clusters,
             unusable: unusable.collect(),
         }
     }
 
-    fn identities(&self) -> impl Iterator<Item = &Identity> {
-        self.answers
+    fn identities(&self) -> impl Iterator<Item = &EndpointIdentity> {
+        self.probes
             .iter()
-            .filter_map(|answer| answer.identity.as_ref())
+            .filter_map(|probe| probe.identity.as_ref())
     }
 
-    async fn ask_again(&mut self) {
+    async fn retry_slow_endpoints(&mut self) {
         let session = self.session;
-        let slow = self
-            .answers
-            .iter_mut()
-            .filter(|answer| answer.may_be_slow());
-        join_all(slow.map(|answer| async move {
-            *answer = Answer::of(session, answer.endpoint, Duration::MAX).await;
+        let slow = self.probes.iter_mut().filter(|probe| probe.may_be_slow());
+
+        join_all(slow.map(|probe| async move {
+            *probe = EndpointProbe::run(session, probe.endpoint, Duration::MAX).await;
         }))
         .await;
     }
@@ -91,67 +99,68 @@ impl<'a> Survey<'a> {
     /// linearizable read shows which.
     async fn check_terms(&mut self, looks_healthy: bool) {
         let session = self.session;
-        let limit = if looks_healthy {
+        let timeout = if looks_healthy {
             Duration::MAX
         } else {
             SHORT_TIMEOUT
         };
+
         let terms: Vec<_> = self
             .identities()
-            .map(|it| (it.cluster_id, it.last_term()))
+            .map(|identity| (identity.cluster_id, identity.last_term()))
             .collect();
-        let is_decided = several_clusters(self.identities()).is_some();
-        let is_doubtful = |it: &Identity| {
-            if !it.has_leader {
-                return looks_healthy && !is_decided;
+        let has_multiple_clusters = detect_multiple_clusters(self.identities()).is_some();
+        let needs_check = |identity: &EndpointIdentity| {
+            if !identity.has_leader {
+                return looks_healthy && !has_multiple_clusters;
             }
             terms
                 .iter()
-                .any(|(id, term)| *id == it.cluster_id && *term > it.last_term())
+                .any(|(id, term)| *id == identity.cluster_id && *term > identity.last_term())
         };
 
-        let doubtful = self
-            .answers
+        let unverified = self
+            .probes
             .iter_mut()
-            .filter(|answer| answer.identity.as_ref().is_some_and(is_doubtful));
-        join_all(doubtful.map(|answer| async move {
-            answer.error = answer.read_serving_term(session, limit).await.err();
+            .filter(|probe| probe.identity.as_ref().is_some_and(needs_check));
+        join_all(unverified.map(|probe| async move {
+            probe.error = probe.read_serving_term(session, timeout).await.err();
         }))
         .await;
     }
 }
 
-impl<'a> Answer<'a> {
-    async fn of(session: &Session, endpoint: &'a str, limit: Duration) -> Answer<'a> {
-        let mut answer = Answer {
+impl<'a> EndpointProbe<'a> {
+    async fn run(session: &Session, endpoint: &'a str, timeout: Duration) -> EndpointProbe<'a> {
+        let mut probe = EndpointProbe {
             endpoint,
             identity: None,
             error: None,
         };
-        answer.error = answer.identify(session, limit).await.err();
-        answer
+        probe.error = probe.identify(session, timeout).await.err();
+        probe
     }
 
     /// Each endpoint gets its own client, because a token is valid in only one cluster.
-    fn connect(&self, session: &Session, limit: Duration) -> Result<Client, Error> {
+    fn connect(&self, session: &Session, timeout: Duration) -> Result<Client, Error> {
         session.global.connect_for_diagnosis(Config {
             endpoints: vec![self.endpoint.to_owned()],
-            request_timeout: session.config.request_timeout.min(limit),
+            request_timeout: session.config.request_timeout.min(timeout),
             ..session.config.clone()
         })
     }
 
     /// Keeps the cluster ID even if the later requests fail.
-    async fn identify(&mut self, session: &Session, limit: Duration) -> Result<(), Error> {
-        let client = self.connect(session, limit)?;
+    async fn identify(&mut self, session: &Session, timeout: Duration) -> Result<(), Error> {
+        let client = self.connect(session, timeout)?;
         let status = client.status(self.endpoint).await?;
         let header = status.header.unwrap_or_default();
-        let identity = self.identity.insert(Identity {
+        let identity = self.identity.insert(EndpointIdentity {
             endpoint: self.endpoint.to_owned(),
             cluster_id: header.cluster_id,
             revision: header.revision,
             has_leader: status.leader != 0,
-            ..Identity::default()
+            ..EndpointIdentity::default()
         });
 
         let documents = tokio::try_join!(
@@ -165,6 +174,7 @@ impl<'a> Answer<'a> {
             }) => return Ok(()),
             documents => documents?,
         };
+
         identity.is_standby = matches!(
             report["standby"]["state"].as_str(),
             Some("seeding" | "following")
@@ -173,8 +183,12 @@ impl<'a> Answer<'a> {
         Ok(())
     }
 
-    async fn read_serving_term(&mut self, session: &Session, limit: Duration) -> Result<(), Error> {
-        let members = self.connect(session, limit)?.member_list(true).await?;
+    async fn read_serving_term(
+        &mut self,
+        session: &Session,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let members = self.connect(session, timeout)?.member_list(true).await?;
         if let Some(identity) = &mut self.identity {
             identity.serving_term = members.header.map(|header| header.raft_term);
         }
@@ -188,13 +202,13 @@ impl<'a> Answer<'a> {
     /// Errors other than a failed connection are reported only with a `fallback_hint`.
     fn finding(&self, fallback_hint: Option<&'static str>) -> Option<(String, Finding)> {
         let endpoint = self.endpoint;
-        let why = error_reason(endpoint, self.error.as_ref()?);
-        let hint = connection_hint(&why).or(fallback_hint)?;
+        let cause = error_reason(endpoint, self.error.as_ref()?);
+        let hint = connection_hint(&cause).or(fallback_hint)?;
 
         let mut finding = Finding::default();
         finding.code = "endpoint-fails".to_owned();
         finding.problem.severity = "warning".to_owned();
-        finding.problem.text = format!("This client cannot use {endpoint}: {why}");
+        finding.problem.text = format!("This client cannot use {endpoint}: {cause}");
         finding.problem.fix = format!("Hint: {hint}.");
         Some((endpoint.to_owned(), finding))
     }

@@ -17,38 +17,38 @@ use crate::{
 };
 
 /// Linux drops the rest of a terminal's line, so a line of this length may have been cut.
-const CUT_LINE_BYTES: usize = 4095;
+const TERMINAL_LINE_BYTES: usize = 4095;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where a value comes from.
-pub(super) enum Source<'a> {
+pub(super) enum ValueSource<'a> {
     Argument(Bytes),
     File(&'a Path),
     Stdin,
 }
 
-impl<'a> Source<'a> {
-    pub(super) fn of(args: &PutArgs, extra: &'a PutExtra) -> Source<'a> {
+impl<'a> ValueSource<'a> {
+    pub(super) fn from_args(args: &PutArgs, extra: &'a PutExtra) -> ValueSource<'a> {
         match (&args.value, extra.file.as_deref()) {
-            (Some(value), _) => Source::Argument(value.clone()),
-            _ if args.ignore_value => Source::Argument(Bytes::new()),
-            (_, Some(file)) if file != Path::new("-") => Source::File(file),
-            _ => Source::Stdin,
+            (Some(value), _) => ValueSource::Argument(value.clone()),
+            _ if args.ignore_value => ValueSource::Argument(Bytes::new()),
+            (_, Some(file)) if file != Path::new("-") => ValueSource::File(file),
+            _ => ValueSource::Stdin,
         }
     }
 
     pub(super) async fn read(&self) -> Result<Bytes, Failure> {
         let value = match self {
-            Source::Argument(value) => return Ok(value.clone()),
-            Source::File(file) => kv_input::read(file, INPUT_BYTES_MAX),
-            Source::Stdin if SharedStdin::has_commands() => {
+            ValueSource::Argument(value) => return Ok(value.clone()),
+            ValueSource::File(file) => kv_input::read(file, INPUT_BYTES_MAX),
+            ValueSource::Stdin if SharedStdin::has_commands() => {
                 return Err(Failure::usage(
                     "put needs a value in a repl script; otherwise it would read all remaining lines as the value",
                     "pass the value as an argument, in quotes if it begins with #",
                 ));
             }
-            Source::Stdin if io::stdin().is_terminal() => read_terminal().await,
-            Source::Stdin => kv_input::read_from(io::stdin().lock(), INPUT_BYTES_MAX),
+            ValueSource::Stdin if io::stdin().is_terminal() => read_terminal().await,
+            ValueSource::Stdin => kv_input::read_from(io::stdin().lock(), INPUT_BYTES_MAX),
         };
 
         value.map(Bytes::from).map_err(|error| {
@@ -60,12 +60,12 @@ impl<'a> Source<'a> {
     }
 }
 
-impl fmt::Display for Source<'_> {
+impl fmt::Display for ValueSource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::Argument(_) => f.write_str("the command line"),
-            Source::File(file) => write!(f, "the file {file:?}"),
-            Source::Stdin => f.write_str("standard input"),
+            ValueSource::Argument(_) => f.write_str("the command line"),
+            ValueSource::File(file) => write!(f, "the file {file:?}"),
+            ValueSource::Stdin => f.write_str("standard input"),
         }
     }
 }
@@ -76,12 +76,12 @@ async fn read_terminal() -> io::Result<Vec<u8>> {
     );
 
     let mut value = Vec::new();
-    let mut line = vec![0; CUT_LINE_BYTES];
+    let mut line = vec![0; TERMINAL_LINE_BYTES];
     let mut is_too_long = false;
     // Reads to the end even if the value is too long. Otherwise the shell would run the rest as
     // commands.
-    while let length @ 1.. = read_typed(&mut line).await? {
-        is_too_long |= length == CUT_LINE_BYTES || value.len() + length > INPUT_BYTES_MAX;
+    while let length @ 1.. = read_terminal_line(&mut line).await? {
+        is_too_long |= length == TERMINAL_LINE_BYTES || value.len() + length > INPUT_BYTES_MAX;
         if !is_too_long {
             value.extend_from_slice(&line[..length]);
         }
@@ -96,7 +96,7 @@ async fn read_terminal() -> io::Result<Vec<u8>> {
 }
 
 /// Unlike a blocking read, this can be cancelled, which is how `repl` handles Ctrl-C.
-async fn read_typed(line: &mut [u8]) -> io::Result<usize> {
+async fn read_terminal_line(line: &mut [u8]) -> io::Result<usize> {
     let stdin = io::stdin();
     loop {
         let ready = poll(

@@ -13,26 +13,28 @@ const LINE_BYTES_MAX: usize = 16 << 10;
 /// More than the longest history takes, in which each byte can be escaped.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 /// Lines with one of these may contain a password and are not saved in the history.
-const SECRETS: [&str; 4] = ["passw", "--user", "--from-user", "user add"];
+const SECRET_MARKERS: [&str; 4] = ["passw", "--user", "--from-user", "user add"];
 
 /// Whether a line belongs in the history.
-pub(super) fn keeps(line: &str) -> bool {
-    line.len() <= LINE_BYTES_MAX && !SECRETS.iter().any(|secret| line.contains(secret))
+pub(super) fn should_record(line: &str) -> bool {
+    line.len() <= LINE_BYTES_MAX && !SECRET_MARKERS.iter().any(|secret| line.contains(secret))
 }
 
 /// Loads the history. Returns the file to save it in, unless that would replace something which
 /// could not be read.
 pub(super) fn load(history: &mut FileHistory) -> Option<PathBuf> {
-    let file = file()?;
-    load_from(&file, history)
-        .inspect_err(|why| {
+    let file = history_path()?;
+    match load_from(&file, history) {
+        Ok(true) => Some(file),
+        Ok(false) => None,
+        Err(reason) => {
             errln!(
-                "warning: the history in {} is not used: {why}",
+                "warning: the history in {} is not used: {reason}",
                 file.display()
-            )
-        })
-        .ok()?
-        .then_some(file)
+            );
+            None
+        }
+    }
 }
 
 /// Returns whether this is a file for a history. A link to `/dev/null` is a common way to turn it
@@ -41,8 +43,8 @@ fn load_from(file: &Path, history: &mut FileHistory) -> Result<bool, String> {
     match file.metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error.to_string()),
-        Ok(found) if !found.is_file() => Ok(false),
-        Ok(found) if found.len() > FILE_BYTES_MAX => Err(format!(
+        Ok(metadata) if !metadata.is_file() => Ok(false),
+        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => Err(format!(
             "it is larger than the limit of {} MiB",
             FILE_BYTES_MAX >> 20
         )),
@@ -55,14 +57,15 @@ fn load_from(file: &Path, history: &mut FileHistory) -> Result<bool, String> {
 
 /// The path of the history, whose directory is created if necessary. `None` if that is not
 /// possible.
-fn file() -> Option<PathBuf> {
-    let state = std::env::var_os("XDG_STATE_HOME")
+fn history_path() -> Option<PathBuf> {
+    let state_dir = std::env::var_os("XDG_STATE_HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
-    let directory = state.join("quorate");
-    private::create_dir(&directory).ok()?;
-    Some(directory.join("history"))
+
+    let dir = state_dir.join("quorate");
+    private::create_dir(&dir).ok()?;
+    Some(dir.join("history"))
 }
 
 #[cfg(test)]
@@ -76,18 +79,20 @@ mod tests {
         let mut history = FileHistory::new();
         assert_eq!(load_from(&file, &mut history), Ok(true));
         assert_eq!(load_from(Path::new("/dev/zero"), &mut history), Ok(false));
+
         let large = std::fs::File::create(&file).unwrap();
         large.set_len(FILE_BYTES_MAX + 1).unwrap();
-        let refused = load_from(&file, &mut history).unwrap_err();
-        assert_eq!(refused, "it is larger than the limit of 32 MiB");
+        let error = load_from(&file, &mut history).unwrap_err();
+        assert_eq!(error, "it is larger than the limit of 32 MiB");
+
         std::fs::write(&file, "get a\r\nget b\r\n").unwrap();
         assert_eq!(load_from(&file, &mut history), Ok(true));
         assert_eq!(history.iter().collect::<Vec<_>>(), ["get a", "get b"]);
     }
 
     #[test]
-    fn passwords_and_long_lines_are_forgotten() {
-        assert!(keeps("put a 1"));
-        assert!(!keeps("user add a:b") && !keeps(&"a".repeat(LINE_BYTES_MAX + 1)));
+    fn passwords_and_long_lines_are_not_recorded() {
+        assert!(should_record("put a 1"));
+        assert!(!should_record("user add a:b") && !should_record(&"a".repeat(LINE_BYTES_MAX + 1)));
     }
 }

@@ -46,7 +46,7 @@ pub(crate) enum RewriteCommand {
         #[arg(long)]
         all_parts: bool,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConsentFlags,
     },
     /// Restore a key, or all keys with a prefix, to an earlier revision or time
     #[command(after_help = REVERT_HELP)]
@@ -58,7 +58,7 @@ pub(crate) enum RewriteCommand {
         #[arg(value_parser = bytes_parser())]
         prefix: Bytes,
         /// Read the state at this revision; 0 for the current one; or a time, such as 10m (ago)
-        #[arg(long, visible_alias = "at", default_value = "0", value_parser = when_text::parse_or_zero, allow_negative_numbers = true)]
+        #[arg(long, visible_alias = "at", default_value = "0", value_parser = when_text::parse_allowing_zero, allow_negative_numbers = true)]
         rev: When,
     },
     /// Write the keys of a file, in one revision
@@ -73,7 +73,7 @@ pub(crate) enum RewriteCommand {
         #[arg(long, requires = "prune", value_parser = bytes_parser())]
         prefix: Option<Bytes>,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConsentFlags,
     },
 }
 
@@ -87,7 +87,9 @@ impl RewriteCommand {
             RewriteCommand::Revert(args) => (args.to, args.consent),
             RewriteCommand::Export { .. } | RewriteCommand::Import { .. } => return None,
         };
-        target.filter(|_| consent.dry_run || !consent.yes)
+
+        let shows_preview = consent.dry_run || !consent.yes;
+        if shows_preview { target } else { None }
     }
 }
 
@@ -114,12 +116,12 @@ pub(crate) struct RevertArgs {
     #[command(flatten)]
     pub(super) read: ReadFlags,
     #[command(flatten)]
-    pub(super) consent: Consent,
+    pub(super) consent: ConsentFlags,
 }
 
 // What the user agrees to.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Consent {
+pub(crate) struct ConsentFlags {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,

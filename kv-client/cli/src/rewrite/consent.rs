@@ -9,170 +9,196 @@ use kv_proto::internals::{ErrorCode, messages::TOO_MANY_CHANGES};
 use kv_proto::rewrite::Report;
 
 use super::{
-    args::Consent,
-    job::{Job, Later},
+    args::ConsentFlags,
+    job::{ConflictPolicy, RewriteJob},
     parts,
-    show::{self, Total},
+    report::{self, JobReport},
 };
 use crate::{
     commands::{CommandResult, Session},
     confirm::confirm,
     exit::{Exit, Failure, rejection_code},
     global::WriteOut,
+    hint_command::HintCommandBuilder,
     output::print,
-    pasteable::Pasteable,
-    text::size,
-    undo_hint::undo_all_parts,
+    text::format_size,
+    undo_hint::undo_all_parts_command,
 };
 
 /// How release 0.1.2 rejects an import that restores leases.
-const NO_RESTORE: &str = "unknown query parameter \"restore\"";
+const RESTORE_UNSUPPORTED_MESSAGE: &str = "unknown query parameter \"restore\"";
 
 /// What a job would change, and the request for it, if one revision is enough.
 struct Preview {
-    total: Total,
-    whole: Option<Rewrite>,
+    total: JobReport,
+    single_request: Option<Rewrite>,
 }
 
 impl Session {
-    pub(super) async fn with_consent(&self, mut job: Job, consent: Consent) -> CommandResult {
-        let is_asked = !consent.yes || consent.dry_run;
-        let may_ask = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
+    pub(super) async fn run_with_consent(
+        &self,
+        mut job: RewriteJob,
+        consent: ConsentFlags,
+    ) -> CommandResult {
+        let needs_preview = !consent.yes || consent.dry_run;
+        let can_prompt = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
+
         let preview = loop {
-            match (
-                self.preview_or_write(&job, consent, is_asked).await,
-                &mut job,
-            ) {
+            let result = self.preview_or_write(&job, consent, needs_preview).await;
+            match (result, &mut job) {
                 (
                     Err(failure),
-                    Job::Undo {
-                        later: later @ Later::Refuse,
+                    RewriteJob::Undo {
+                        conflict_policy: conflict_policy @ ConflictPolicy::Reject,
                         ..
                     },
-                ) if may_ask && failure.error_code() == Some(ErrorCode::ChangedSinceUndone) => {
-                    let why = failure.message.trim_start_matches("rejected: ");
+                ) if can_prompt && failure.error_code() == Some(ErrorCode::ChangedSinceUndone) => {
+                    let reason = failure.message.trim_start_matches("rejected: ");
                     errln!(
-                        "note: {why}. This preview keeps such changes, like --keep-later; --force would overwrite them"
+                        "note: {reason}. This preview keeps such changes, like --keep-later; --force would overwrite them"
                     );
-                    *later = Later::Keep;
+                    *conflict_policy = ConflictPolicy::Keep;
                 }
                 // Release 0.1.2 cannot restore leases.
                 (
                     Err(failure),
-                    Job::Import {
+                    RewriteJob::Import {
                         spool,
                         is_restore: is_restore @ true,
                         ..
                     },
-                ) if failure.message.contains(NO_RESTORE) => {
-                    show::warn_of_leased(spool.remove_leased());
+                ) if failure.message.contains(RESTORE_UNSUPPORTED_MESSAGE) => {
+                    report::warn_of_leased_keys(spool.remove_leased());
                     *is_restore = false;
                 }
                 (preview, _) => break preview?,
             }
         };
-        let total = self.complete(&job, preview, consent).await?;
-        verdict(&job, &total, consent, &self.command_formatter())
+
+        let total = self.confirm_and_apply(&job, preview, consent).await?;
+        check_job_result(&job, &total, consent, &self.command_formatter())
     }
 
-    /// Without a question, what fits into one revision needs no preview, and is written at once.
+    /// Unless `needs_preview` is set, a job that fits into one revision is written at once.
     async fn preview_or_write(
         &self,
-        job: &Job,
-        consent: Consent,
-        is_asked: bool,
+        job: &RewriteJob,
+        consent: ConsentFlags,
+        needs_preview: bool,
     ) -> Result<Preview, Failure> {
-        if let Some(whole) = job.whole(consent.in_parts)? {
-            let answer = if is_asked {
-                self.client.preview(&whole).await
+        if let Some(single_request) = job.single_request(consent.in_parts)? {
+            let result = if needs_preview {
+                self.client.preview(&single_request).await
             } else {
-                self.client.rewrite(&whole, None).await
+                self.client.rewrite(&single_request, None).await
             };
-            if let Some(report) = unless_too_large(answer)? {
+            if let Some(report) = none_if_too_large(result)? {
                 return Ok(Preview {
                     total: report.into(),
-                    whole: Some(whole),
+                    single_request: Some(single_request),
                 });
             }
         }
+
         Ok(Preview {
             total: parts::preview(&self.client, job).await?,
-            whole: None,
+            single_request: None,
         })
     }
 
-    async fn complete(
+    async fn confirm_and_apply(
         &self,
-        job: &Job,
-        Preview { total, whole }: Preview,
-        consent: Consent,
-    ) -> Result<Total, Failure> {
-        let is_over = total.report.applied || total.report.changed() == 0;
-        let needs_consent = whole.is_none()
+        job: &RewriteJob,
+        Preview {
+            total,
+            single_request,
+        }: Preview,
+        consent: ConsentFlags,
+    ) -> Result<JobReport, Failure> {
+        let is_finished = total.report.applied || total.report.changed() == 0;
+        let needs_in_parts_flag = single_request.is_none()
             && !consent.in_parts
             && !matches!(
                 job,
-                Job::Undo {
+                RewriteJob::Undo {
                     all_parts: true,
                     ..
                 }
             );
-        if whole.is_none() && !is_over {
+
+        if single_request.is_none() && !is_finished {
             parts::check_space(&self.client, &self.endpoints, total.report.bytes).await?;
         }
-        if is_over || consent.dry_run {
-            self.show_total(&total, true)?;
-            if needs_consent && !is_over {
+
+        if is_finished || consent.dry_run {
+            self.print_job_report(&total, true)?;
+            if needs_in_parts_flag && !is_finished {
                 errln!("note: that is {TOO_MANY_CHANGES}; --in-parts uses several");
             }
             return Ok(total);
         }
+
         if !consent.yes {
-            ask(&total, whole.is_none())?;
-        } else if needs_consent {
-            let what = format!(
+            confirm_preview(&total, single_request.is_none())?;
+        } else if needs_in_parts_flag {
+            let message = format!(
                 "{TOO_MANY_CHANGES}: {} with {}",
                 count(total.report.changed(), "key"),
-                size(total.report.bytes as u64)
+                format_size(total.report.bytes as u64)
             );
             return Err(Failure::new(
                 Exit::Other,
-                what,
+                message,
                 "nothing was changed; --in-parts uses several revisions, so readers may see a partial result",
             ));
         }
-        let written = match whole {
-            Some(whole) => self
+
+        let written = match single_request {
+            Some(single_request) => self
                 .client
-                .rewrite(&whole, Some(total.report.revision))
+                .rewrite(&single_request, Some(total.report.revision))
                 .await?
                 .into(),
             None => parts::write(self, job, &total, !consent.yes).await?,
         };
-        self.show_total(&written, consent.yes)?;
+        self.print_job_report(&written, consent.yes)?;
         Ok(written)
     }
 
-    pub(super) fn show_total(&self, total: &Total, with_changes: bool) -> Result<(), Failure> {
+    pub(super) fn print_job_report(
+        &self,
+        total: &JobReport,
+        with_changes: bool,
+    ) -> Result<(), Failure> {
         print(match self.write_out {
             Some(WriteOut::Json) => format!("{}\n", serde_json::json!(total)),
-            _ if with_changes => show::changes(&total.report) + &show::summary(total),
-            _ => show::summary(total),
+            _ if with_changes => {
+                report::format_changes(&total.report) + &report::format_summary(total)
+            }
+            _ => report::format_summary(total),
         })
     }
 }
 
-fn unless_too_large(answer: Result<Report, Error>) -> Result<Option<Report>, Error> {
-    match answer {
+fn none_if_too_large(result: Result<Report, Error>) -> Result<Option<Report>, Error> {
+    match result {
         Err(error) if rejection_code(&error) == Some(ErrorCode::TooManyChanges) => Ok(None),
-        answer => answer.map(Some),
+        result => result.map(Some),
     }
 }
 
-/// Says what is left of the mistake. Success must mean that it is gone.
-fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) -> CommandResult {
+/// Prints notes about the result, and fails if the job has restored nothing although it should
+/// have.
+fn check_job_result(
+    job: &RewriteJob,
+    total: &JobReport,
+    consent: ConsentFlags,
+    hint_builder: &HintCommandBuilder,
+) -> CommandResult {
     let report = &total.report;
-    if let (Job::Undo { revision, .. }, true) = (job, report.leaves_other_parts) {
+    if let RewriteJob::Undo { revision, .. } = job
+        && report.leaves_other_parts
+    {
         errln!("note: revision {revision} is one of several parts; --all-parts undoes all of them");
     }
     if total.unanswered > 0 {
@@ -182,12 +208,16 @@ fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) ->
         );
     }
     if let Some(written) = total.revisions.as_ref().filter(|written| written.count > 1) {
-        errln!("to undo this: {}", undo_all_parts(pasteable, written.first));
+        errln!(
+            "to undo this: {}",
+            undo_all_parts_command(hint_builder, written.first)
+        );
     }
+
     if report.found_no_keys {
         match job {
-            Job::Revert { keys, .. }
-            | Job::Import {
+            RewriteJob::Revert { keys, .. }
+            | RewriteJob::Import {
                 pruned: Some(keys), ..
             } if keys.is_glob => {
                 return Err(Failure::new(
@@ -196,8 +226,8 @@ fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) ->
                     "check the pattern: only * is special, and --prefix allows any suffix",
                 ));
             }
-            Job::Revert { .. }
-            | Job::Import {
+            RewriteJob::Revert { .. }
+            | RewriteJob::Import {
                 is_restore: true, ..
             } => {
                 errln!("note: no key matches, then or now")
@@ -205,16 +235,17 @@ fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) ->
             _ => {}
         }
     }
+
     // After an interruption, an earlier run may have done the rest.
-    let is_fruitless = report.changed() == 0 && !consent.in_parts;
-    if is_fruitless && report.kept > 0 {
+    let has_no_effect = report.changed() == 0 && !consent.in_parts;
+    if has_no_effect && report.kept > 0 {
         return Err(Failure::new(
             Exit::Other,
             "nothing was undone: the keys have changed since",
             "--force overwrites the later changes",
         ));
     }
-    if is_fruitless && report.left_out > 0 {
+    if has_no_effect && report.left_out > 0 {
         return Err(Failure::new(
             Exit::Other,
             format!(
@@ -224,22 +255,25 @@ fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) ->
             "the program that held the lease must write its keys again; `history KEY --diff` shows their values",
         ));
     }
+
     Ok(Exit::Ok)
 }
 
 /// Shows a preview, and fails unless the user agrees. Standard output is reserved for the result.
-fn ask(preview: &Total, is_in_parts: bool) -> Result<(), Failure> {
+fn confirm_preview(preview: &JobReport, is_in_parts: bool) -> Result<(), Failure> {
     errln!(
         "{}{}",
-        show::changes(&preview.report),
-        show::summary(preview).trim_end()
+        report::format_changes(&preview.report),
+        report::format_summary(preview).trim_end()
     );
+
     if !is_in_parts {
         return confirm(
             "Apply? [y/N] ",
             "nothing was changed; pass --yes, or --dry-run",
         );
     }
+
     errln!("This takes several revisions. Until the last one, readers see a partial result.");
     confirm(
         "Apply in parts? [y/N] ",

@@ -5,50 +5,55 @@ use kv_client::{Client, internals::RangePages};
 use kv_proto::rewrite::Data;
 use serde_json::json;
 
-use super::{parts::progress, show::warn_of_leased};
+use super::{parts::key_progress_bar, report::warn_of_leased_keys};
 use crate::{commands::CommandResult, exit::Exit, output::print};
 
 /// What follows the last key. A file that lacks it is refused, so an export that fails halfway
 /// cannot prune the rest.
-pub(super) const END: &str = "\n  ]\n}\n";
+pub(super) const JSON_FOOTER: &str = "\n  ]\n}\n";
 
 pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> CommandResult {
     let mut pages = RangePages::new(client, prefix, revision);
+
     // Lines of the file would get between those of the bar.
     let template = if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         ""
     } else {
         "{wide_bar} {human_pos} of {human_len} keys"
     };
-    let progress = progress(template, 0);
-    let mut read = 0;
-    let mut written = 0;
+    let progress = key_progress_bar(template, 0);
+
+    let mut keys_read = 0;
+    let mut keys_written = 0;
     while let Some(page) = pages.next().await? {
         let mut text = String::new();
-        if read == 0 {
-            text = beginning(prefix, page.header.map_or(0, |header| header.revision));
+        if keys_read == 0 {
+            text = json_header(prefix, page.header.map_or(0, |header| header.revision));
             progress.set_length(page.count.unsigned_abs());
         }
-        read += page.kvs.len();
+
+        keys_read += page.kvs.len();
         for kv in page.kvs.into_iter().filter(|kv| kv.lease == 0) {
-            text += &line(written == 0, Data(kv.key), Data(kv.value));
-            written += 1;
+            text += &json_entry_line(keys_written == 0, Data(kv.key), Data(kv.value));
+            keys_written += 1;
         }
+
         print(text)?;
-        progress.set_position(read as u64);
+        progress.set_position(keys_read as u64);
     }
     drop(progress);
-    print(END)?;
-    warn_of_leased(read - written);
+
+    print(JSON_FOOTER)?;
+    warn_of_leased_keys(keys_read - keys_written);
     Ok(Exit::Ok)
 }
 
-pub(super) fn beginning(prefix: &[u8], revision: i64) -> String {
+pub(super) fn json_header(prefix: &[u8], revision: i64) -> String {
     let prefix = json!(Data(prefix.to_vec().into()));
     format!("{{\n  \"prefix\": {prefix},\n  \"revision\": {revision},\n  \"keys\": [")
 }
 
-pub(super) fn line(is_first: bool, key: Data, value: Data) -> String {
+pub(super) fn json_entry_line(is_first: bool, key: Data, value: Data) -> String {
     let comma = if is_first { "" } else { "," };
     format!(
         "{comma}\n    {{\"key\": {}, \"value\": {}}}",

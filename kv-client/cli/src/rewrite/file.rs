@@ -18,8 +18,8 @@ use serde::{
 };
 use serde_json::{Value, json};
 
-use super::{job::Job, show::warn_of_leased, spool::Spool};
-use crate::{exit::Failure, lines::SharedStdin, snapshot::progress, text};
+use super::{job::RewriteJob, report::warn_of_leased_keys, spool::Spool};
+use crate::{exit::Failure, lines::SharedStdin, snapshot::byte_progress_bar, text};
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 /// The number of bytes at the start of a file that stay in memory, so that errors in them can be
@@ -28,54 +28,64 @@ const HEAD_BYTES: usize = 8 << 20;
 
 /// The contents of a file.
 #[derive(Debug, Default)]
-struct Contents {
+struct FileContents {
     spool: Spool,
     prefix: Option<Data>,
     /// Number of keys that are left out, because they had a lease.
-    leased: usize,
+    leased_keys: usize,
     /// Whether the file has only the first keys of a range.
     is_partial: bool,
 }
 
 /// The job that imports a file; `-` is standard input.
-pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result<Job, Failure> {
-    let bad = |why: &str, hint: &str| {
+pub(super) fn build_import_job(
+    path: &Path,
+    prune: bool,
+    prefix: Option<&Bytes>,
+) -> Result<RewriteJob, Failure> {
+    let invalid_file = |reason: &str, hint: &str| {
         Failure::usage(
-            format!("{}: {why}", path.display()),
+            format!("{}: {reason}", path.display()),
             format!("nothing was changed; {hint}"),
         )
     };
     let hint = "import reads the JSON of `export`, `etcdctl get -w json` and `consul kv export`";
-    let progress = progress("reading");
+
+    let progress = byte_progress_bar("reading");
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
     let mut input: Box<dyn Read> = if path == Path::new("-") {
         if SharedStdin::has_commands() {
-            return Err(bad(
+            return Err(invalid_file(
                 "standard input is already used for commands",
                 "name a file",
             ));
         }
         Box::new(io::stdin().lock())
     } else {
-        let file = std::fs::File::open(path).map_err(|error| bad(&error.to_string(), hint))?;
+        let file =
+            std::fs::File::open(path).map_err(|error| invalid_file(&error.to_string(), hint))?;
         Box::new(progress.wrap_read(file))
     };
+
     let mut head = Vec::new();
-    let begun = input
+    let head_result = input
         .by_ref()
         .take(HEAD_BYTES as u64)
         .read_to_end(&mut head);
-    begun.map_err(|error| bad(&error.to_string(), hint))?;
+    head_result.map_err(|error| invalid_file(&error.to_string(), hint))?;
     if head.starts_with(GZIP_MAGIC) {
-        return Err(bad("it is compressed", "unpack it with gunzip"));
+        return Err(invalid_file("it is compressed", "unpack it with gunzip"));
     }
-    let (contents, text) = read_all(&head, input).map_err(|why| bad(&why, hint))?;
+
+    let (contents, text) =
+        decode_and_parse(&head, input).map_err(|reason| invalid_file(&reason, hint))?;
     drop(progress);
+
     let prefix = prefix.cloned().or(contents.prefix.map(|prefix| prefix.0));
     let pruned = match prefix.filter(|_| prune) {
-        None if prune => return Err(bad("it names no prefix to prune", "pass --prefix")),
+        None if prune => return Err(invalid_file("it names no prefix to prune", "pass --prefix")),
         Some(_) if contents.is_partial => {
-            return Err(bad(
+            return Err(invalid_file(
                 "it has only the first keys of its range",
                 "read them without --limit, or do not prune",
             ));
@@ -86,14 +96,15 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
             is_glob: false,
         }),
     };
-    if let Some(why) = pruned
+    if let Some(reason) = pruned
         .as_ref()
-        .and_then(|pruned| key_outside(pruned, &contents.spool, &text))
+        .and_then(|pruned| describe_key_outside_prefix(pruned, &contents.spool, &text))
     {
-        return Err(bad(&why, "correct the key, or do not prune"));
+        return Err(invalid_file(&reason, "correct the key, or do not prune"));
     }
-    warn_of_leased(contents.leased);
-    Ok(Job::Import {
+
+    warn_of_leased_keys(contents.leased_keys);
+    Ok(RewriteJob::Import {
         spool: contents.spool,
         pruned,
         is_restore: false,
@@ -101,10 +112,10 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
 }
 
 /// The node refuses such a key as well, but cannot name its line.
-fn key_outside(pruned: &KeySelector, spool: &Spool, text: &str) -> Option<String> {
+fn describe_key_outside_prefix(pruned: &KeySelector, spool: &Spool, text: &str) -> Option<String> {
     let key = spool.keys().find(|key| !pruned.contains(key))?;
-    let line =
-        line_of(text, &Data(Bytes::copy_from_slice(key))).map(|line| format!(" at line {line}"));
+    let line = find_key_line(text, &Data(Bytes::copy_from_slice(key)))
+        .map(|line| format!(" at line {line}"));
     Some(format!(
         "key {}{} does not begin with the prefix that is pruned, {}",
         text::quoted(key),
@@ -114,11 +125,12 @@ fn key_outside(pruned: &KeySelector, spool: &Spool, text: &str) -> Option<String
 }
 
 /// Also returns the text of the head.
-fn read_all(head: &[u8], rest: impl Read) -> Result<(Contents, String), String> {
+fn decode_and_parse(head: &[u8], rest: impl Read) -> Result<(FileContents, String), String> {
     if head.len() < HEAD_BYTES {
         let text = kv_input::decode(head).map_err(|error| error.to_string())?;
-        return Ok((read(text.as_bytes(), &text)?, text));
+        return Ok((parse_json(text.as_bytes(), &text)?, text));
     }
+
     let mut decoder = DecodeReaderBytesBuilder::new();
     decoder.utf8_passthru(true).strip_bom(true);
     let mut text = Vec::new();
@@ -127,39 +139,41 @@ fn read_all(head: &[u8], rest: impl Read) -> Result<(Contents, String), String> 
         .read_to_end(&mut text)
         .map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&text).into_owned();
-    let limited = Limited {
+
+    let limited = EntryLimitReader {
         input: decoder.build(head.chain(rest)),
-        bytes: 0,
+        entry_bytes: 0,
         is_in_string: false,
         is_escaped: false,
     };
-    Ok((read(BufReader::new(limited), &text)?, text))
+    Ok((parse_json(BufReader::new(limited), &text)?, text))
 }
 
 /// Fails if a single key with its value is longer than any request, because the parser keeps all of
 /// it.
-struct Limited<R> {
+struct EntryLimitReader<R> {
     input: R,
     /// Bytes read since the end of the last object.
-    bytes: usize,
+    entry_bytes: usize,
     is_in_string: bool,
     is_escaped: bool,
 }
 
-impl<R: Read> Read for Limited<R> {
+impl<R: Read> Read for EntryLimitReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
         for byte in &buffer[..length] {
-            self.bytes += 1;
+            self.entry_bytes += 1;
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'\\' => self.is_escaped = true,
                 b'"' => self.is_in_string = !self.is_in_string,
-                b'}' if !self.is_in_string => self.bytes = 0,
+                b'}' if !self.is_in_string => self.entry_bytes = 0,
                 _ => {}
             }
         }
-        if self.bytes > DUMP_BYTES_MAX {
+
+        if self.entry_bytes > DUMP_BYTES_MAX {
             Err(io::Error::other(format!(
                 "a key with its value is larger than the limit of {} MiB",
                 DUMP_BYTES_MAX >> 20
@@ -172,41 +186,43 @@ impl<R: Read> Read for Limited<R> {
 
 /// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`. `text` is its
 /// beginning.
-fn read(input: impl Read, text: &str) -> Result<Contents, String> {
-    let why = |error: serde_json::Error| explain(&error, text);
+fn parse_json(input: impl Read, text: &str) -> Result<FileContents, String> {
+    let describe_error = |error: serde_json::Error| explain_json_error(&error, text);
     match text.trim_start().chars().next() {
         None => return Err("it is empty".to_owned()),
         Some('[') => {
             return Ok(serde_json::from_reader::<_, Rows<ConsulRow>>(input)
-                .map_err(why)?
+                .map_err(describe_error)?
                 .0);
         }
         Some(_) => {}
     }
-    let file: File = serde_json::from_reader(input).map_err(why)?;
+
+    let file: File = serde_json::from_reader(input).map_err(describe_error)?;
     let mut contents = match (file.keys, file.kvs) {
         (Some(_), Some(_)) => return Err("it has both `keys` and `kvs`".to_owned()),
-        (Some(own), None) => own.0,
-        (None, Some(Rows(of_etcd, _))) if of_etcd.spool.has_only_empty_values() => {
+        (Some(exported_rows), None) => exported_rows.0,
+        (None, Some(Rows(etcd_contents, _))) if etcd_contents.spool.has_only_empty_values() => {
             return Err(
                 "it has no values, as after --keys-only; if they really are empty, use `export`"
                     .to_owned(),
             );
         }
-        (None, Some(Rows(of_etcd, _))) => of_etcd,
+        (None, Some(Rows(etcd_contents, _))) => etcd_contents,
         // etcdctl leaves out an empty list.
         (None, None) if file.header.is_some() && file.count.unwrap_or(0) == 0 => {
-            Contents::default()
+            FileContents::default()
         }
         (None, None) => return Err("it has no `keys`".to_owned()),
     };
+
     contents.prefix = file.prefix;
     contents.is_partial = file.more;
     Ok(contents)
 }
 
 /// Adds the cause to the parser's message, where the line shows it.
-fn explain(error: &serde_json::Error, text: &str) -> String {
+fn explain_json_error(error: &serde_json::Error, text: &str) -> String {
     let line = text
         .lines()
         .nth(error.line().saturating_sub(1))
@@ -214,6 +230,7 @@ fn explain(error: &serde_json::Error, text: &str) -> String {
     let rest = line
         .get(error.column().saturating_sub(1)..)
         .unwrap_or_default();
+
     let cause = if error.is_syntax() && ["#", "//", "/*"].iter().any(|mark| rest.starts_with(mark))
     {
         ": JSON has no comments"
@@ -224,6 +241,7 @@ fn explain(error: &serde_json::Error, text: &str) -> String {
     } else {
         ""
     };
+
     error
         .to_string()
         .replace("expected i64", "expected a whole number")
@@ -231,10 +249,12 @@ fn explain(error: &serde_json::Error, text: &str) -> String {
 }
 
 /// The first line of a file that has this key, as text or in base64.
-fn line_of(text: &str, key: &Data) -> Option<usize> {
-    let forms = [json!(key), json!(STANDARD.encode(&key.0))].map(|form| form.to_string());
-    let has_key = |line: &str| forms.iter().any(|form| line.contains(form));
-    Some(text.lines().position(has_key)? + 1)
+fn find_key_line(text: &str, key: &Data) -> Option<usize> {
+    let encodings = [json!(key), json!(STANDARD.encode(&key.0))].map(|encoded| encoded.to_string());
+    let index = text
+        .lines()
+        .position(|line| encodings.iter().any(|encoded| line.contains(encoded)))?;
+    Some(index + 1)
 }
 
 /// The fields of `export`, and those of etcdctl. Others are most likely mistyped.
@@ -286,18 +306,18 @@ struct ConsulRow {
 }
 
 /// A key in a file.
-trait Row {
+trait ImportRow {
     /// `None` if it has a lease.
     fn entry(self) -> Option<Entry>;
 }
 
-impl Row for Entry {
+impl ImportRow for Entry {
     fn entry(self) -> Option<Entry> {
         Some(self)
     }
 }
 
-impl Row for EtcdRow {
+impl ImportRow for EtcdRow {
     fn entry(self) -> Option<Entry> {
         let entry = Entry {
             key: Data(self.key.0),
@@ -307,7 +327,7 @@ impl Row for EtcdRow {
     }
 }
 
-impl Row for ConsulRow {
+impl ImportRow for ConsulRow {
     fn entry(self) -> Option<Entry> {
         Some(Entry {
             key: Data(self.key.into()),
@@ -317,15 +337,15 @@ impl Row for ConsulRow {
 }
 
 /// A list of keys. They are checked while it is parsed, so that an error has its line.
-struct Rows<R>(Contents, PhantomData<R>);
+struct Rows<R>(FileContents, PhantomData<R>);
 
-impl<'de, R: Row + Deserialize<'de>> Deserialize<'de> for Rows<R> {
+impl<'de, R: ImportRow + Deserialize<'de>> Deserialize<'de> for Rows<R> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Rows(Contents::default(), PhantomData))
+        deserializer.deserialize_seq(Rows(FileContents::default(), PhantomData))
     }
 }
 
-impl<'de, R: Row + Deserialize<'de>> Visitor<'de> for Rows<R> {
+impl<'de, R: ImportRow + Deserialize<'de>> Visitor<'de> for Rows<R> {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -335,18 +355,16 @@ impl<'de, R: Row + Deserialize<'de>> Visitor<'de> for Rows<R> {
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut rows: A) -> Result<Self, A::Error> {
         while let Some(row) = rows.next_element::<R>()? {
             let Some(entry) = row.entry() else {
-                self.0.leased += 1;
+                self.0.leased_keys += 1;
                 continue;
             };
             if entry.key.0.is_empty() {
                 return Err(de::Error::custom("an empty key"));
             }
-            if !self
-                .0
-                .spool
-                .insert(&entry.key.0, &entry.value.0, 0)
-                .map_err(de::Error::custom)?
-            {
+
+            let inserted = self.0.spool.insert(&entry.key.0, &entry.value.0, 0);
+            let is_new = inserted.map_err(de::Error::custom)?;
+            if !is_new {
                 return Err(de::Error::custom(format!(
                     "key {} occurs twice",
                     text::quoted(&entry.key.0)
@@ -363,11 +381,11 @@ mod tests {
 
     use super::{super::export, *};
 
-    fn read(text: &str) -> Result<Contents, String> {
-        read_all(text.as_bytes(), io::empty()).map(|(contents, _)| contents)
+    fn parse_text(text: &str) -> Result<FileContents, String> {
+        decode_and_parse(text.as_bytes(), io::empty()).map(|(contents, _)| contents)
     }
 
-    fn pairs_of(contents: &Contents) -> Vec<(Bytes, Bytes)> {
+    fn key_value_pairs(contents: &FileContents) -> Vec<(Bytes, Bytes)> {
         let keys = contents
             .spool
             .dump(&[], usize::MAX)
@@ -378,18 +396,18 @@ mod tests {
         keys.map(|entry| (entry.key.0, entry.value.0)).collect()
     }
 
-    fn pairs(text: &str) -> Vec<(Bytes, Bytes)> {
-        pairs_of(&read(text).unwrap())
+    fn parse_pairs(text: &str) -> Vec<(Bytes, Bytes)> {
+        key_value_pairs(&parse_text(text).unwrap())
     }
 
-    fn exported(keys: &[(Bytes, Bytes)]) -> String {
-        let lines = keys.iter().enumerate().map(|(at, (key, value))| {
-            export::line(at == 0, Data(key.clone()), Data(value.clone()))
+    fn export_text(keys: &[(Bytes, Bytes)]) -> String {
+        let lines = keys.iter().enumerate().map(|(index, (key, value))| {
+            export::json_entry_line(index == 0, Data(key.clone()), Data(value.clone()))
         });
-        export::beginning(b"", 7) + &lines.collect::<String>() + export::END
+        export::json_header(b"", 7) + &lines.collect::<String>() + export::JSON_FOOTER
     }
 
-    fn bytes() -> impl Strategy<Value = Vec<u8>> {
+    fn arbitrary_bytes() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             prop::collection::vec(any::<u8>(), 1..20),
             "(?s).{1,20}".prop_map(String::into_bytes)
@@ -400,14 +418,14 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn an_export_reads_back_and_is_safe_for_a_terminal(keys in prop::collection::btree_map(bytes(), bytes(), 0..8)) {
+        fn an_export_reads_back_and_is_safe_for_a_terminal(keys in prop::collection::btree_map(arbitrary_bytes(), arbitrary_bytes(), 0..8)) {
             let keys: Vec<_> = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-            let text = exported(&keys);
+            let text = export_text(&keys);
             prop_assert!(!text.contains(|c: char| c.is_control() && c != '\n'));
             prop_assert_eq!(text.lines().count(), 6 + keys.len());
-            prop_assert_eq!(&pairs(&text), &keys);
-            prop_assert_eq!(&pairs(&text.replace('\n', "\r\n")), &keys);
-            prop_assert!(read(text.strip_suffix(export::END).unwrap()).is_err());
+            prop_assert_eq!(&parse_pairs(&text), &keys);
+            prop_assert_eq!(&parse_pairs(&text.replace('\n', "\r\n")), &keys);
+            prop_assert!(parse_text(text.strip_suffix(export::JSON_FOOTER).unwrap()).is_err());
         }
     }
 
@@ -416,15 +434,17 @@ mod tests {
         let keys: Vec<_> = (0..9)
             .map(|n| (format!("k{n}").into(), "é}".repeat(HEAD_BYTES / 24).into()))
             .collect();
-        let marked = format!("\u{feff}{}", exported(&keys));
-        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [marked.as_bytes(), &utf16] {
+        let with_bom = format!("\u{feff}{}", export_text(&keys));
+        let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+        for bytes in [with_bom.as_bytes(), &utf16] {
             let (head, rest) = bytes.split_at(HEAD_BYTES);
-            assert!(pairs_of(&read_all(head, rest).unwrap().0) == keys);
+            assert!(key_value_pairs(&decode_and_parse(head, rest).unwrap().0) == keys);
         }
-        let mut endless = Limited {
+
+        let mut endless = EntryLimitReader {
             input: b"\"".chain(io::repeat(b'}')),
-            bytes: 0,
+            entry_bytes: 0,
             is_in_string: false,
             is_escaped: false,
         };
@@ -435,21 +455,24 @@ mod tests {
     #[test]
     fn the_files_of_etcdctl_and_consul_are_read() {
         let expected = [("a".into(), "1".into()), ("b/".into(), Bytes::new())];
-        let of_etcdctl = r#"{"header":{"revision":4},"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":2,"version":1,"value":"MQ=="},
+        let etcdctl_json = r#"{"header":{"revision":4},"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":2,"version":1,"value":"MQ=="},
             {"key":"Yi8=","version":1},{"key":"Yw==","value":"MQ==","lease":7587}],"count":3}"#;
-        assert_eq!(pairs(of_etcdctl), expected);
-        assert_eq!(read(of_etcdctl).unwrap().leased, 1);
+
+        assert_eq!(parse_pairs(etcdctl_json), expected);
+        assert_eq!(parse_text(etcdctl_json).unwrap().leased_keys, 1);
         assert_eq!(
-            pairs(r#"[{"key":"a","flags":0,"value":"MQ=="},{"key":"b/","flags":0,"value":""}]"#),
+            parse_pairs(
+                r#"[{"key":"a","flags":0,"value":"MQ=="},{"key":"b/","flags":0,"value":""}]"#
+            ),
             expected
         );
-        assert!(pairs(r#"{"header":{"revision":4}}"#).is_empty());
+        assert!(parse_pairs(r#"{"header":{"revision":4}}"#).is_empty());
     }
 
     #[test]
-    fn other_formats_are_named_as_not_json() {
+    fn other_formats_are_rejected_as_not_json() {
         for text in ["keys:\n  - key: a\n", "true", "a=1\n"] {
-            let error = read(text).unwrap_err();
+            let error = parse_text(text).unwrap_err();
             assert!(error.contains("does not begin like JSON"), "{error}");
         }
     }
@@ -457,13 +480,13 @@ mod tests {
     #[test]
     fn the_line_of_a_key_is_found() {
         let text = "[\n{\"key\": \"ab\"},\n{\"key\": \"a\"},\n{\"key\": \"Yw==\"}]";
-        let lines = ["a", "c", "d"].map(|key| line_of(text, &Data(key.into())));
+        let lines = ["a", "c", "d"].map(|key| find_key_line(text, &Data(key.into())));
         assert_eq!(lines, [Some(3), Some(4), None]);
     }
 
     #[test]
     fn a_bad_file_is_refused_with_its_line() {
-        for (row, why) in [
+        for (row, reason) in [
             (r#"{"key": "b", "value": 10}"#, "expected text in quotes"),
             (r#"{"key": "b", "vlaue": "1"}"#, "unknown field `vlaue`"),
             (r#"{"key": "b"}"#, "missing field `value`"),
@@ -478,9 +501,13 @@ mod tests {
             ("  // the second key", "JSON has no comments"),
         ] {
             let text = format!("{{\"keys\": [\n{{\"key\": \"a\", \"value\": \"1\"}},\n{row}]}}");
-            let error = read(&text).unwrap_err();
-            assert!(error.contains(why) && error.contains("line 3"), "{error}");
+            let error = parse_text(&text).unwrap_err();
+            assert!(
+                error.contains(reason) && error.contains("line 3"),
+                "{error}"
+            );
         }
+
         for text in [
             "",
             "{}",
@@ -489,7 +516,7 @@ mod tests {
             r#"[{"key":"a","flags":0}]"#,
             r#"[{"key":"a","value":"blue"}]"#,
         ] {
-            assert!(read(text).is_err(), "{text}");
+            assert!(parse_text(text).is_err(), "{text}");
         }
     }
 }

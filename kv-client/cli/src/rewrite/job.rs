@@ -8,12 +8,12 @@ use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Dump};
 use super::spool::Spool;
 use crate::exit::Failure;
 
-/// What keys should become.
+/// The change that `undo`, `revert` or `import` makes.
 #[derive(Debug)]
-pub(super) enum Job {
+pub(super) enum RewriteJob {
     Undo {
         revision: i64,
-        later: Later,
+        conflict_policy: ConflictPolicy,
         all_parts: bool,
     },
     Revert {
@@ -31,51 +31,63 @@ pub(super) enum Job {
 
 /// What an undo does with a key that has been written since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Later {
-    Refuse,
+pub(super) enum ConflictPolicy {
+    Reject,
     Keep,
     Overwrite,
 }
 
 /// The request for one part.
-pub(super) struct Part {
+pub(super) struct PartRequest {
     pub(super) request: Rewrite,
     /// The key at which the file continues after this part, if any.
     pub(super) end: Option<Bytes>,
 }
 
-impl Job {
+impl RewriteJob {
     /// The request for one revision; `None` if that is certainly not enough. With `is_resumed`, a
     /// key that an earlier run has restored does not count as changed since.
-    pub(super) fn whole(&self, is_resumed: bool) -> Result<Option<Rewrite>, Failure> {
+    pub(super) fn single_request(&self, is_resumed: bool) -> Result<Option<Rewrite>, Failure> {
         Ok(match self {
-            Job::Undo {
+            RewriteJob::Undo {
                 all_parts: true, ..
             } => None,
-            Job::Undo {
-                later: Later::Refuse,
+            RewriteJob::Undo {
+                conflict_policy: ConflictPolicy::Reject,
                 ..
-            } if is_resumed => Some(self.request(Dump::default()).with_parameter("resume", "")),
-            Job::Import { spool, .. } if spool.bytes() > DUMP_BYTES_MAX => None,
-            Job::Import { spool, .. } => Some(self.request(spool.dump(&[], usize::MAX)?.0))
-                .filter(|request| request.body_bytes() <= DUMP_BYTES_MAX),
-            _ => Some(self.request(Dump::default())),
+            } if is_resumed => Some(
+                self.build_request(Dump::default())
+                    .with_parameter("resume", ""),
+            ),
+            RewriteJob::Import { spool, .. } if spool.size_bytes() > DUMP_BYTES_MAX => None,
+            RewriteJob::Import { spool, .. } => {
+                let (dump, _) = spool.dump(&[], usize::MAX)?;
+                let request = self.build_request(dump);
+                (request.body_bytes() <= DUMP_BYTES_MAX).then_some(request)
+            }
+            _ => Some(self.build_request(Dump::default())),
         })
     }
 
-    /// The part of about `bytes` that begins with `from`.
-    pub(super) fn part(&self, part_of: i64, from: &[u8], bytes: usize) -> Result<Part, Failure> {
+    /// The part of about `part_bytes` that begins with `start_key`.
+    pub(super) fn part_request(
+        &self,
+        base_revision: i64,
+        start_key: &[u8],
+        part_bytes: usize,
+    ) -> Result<PartRequest, Failure> {
         let (dump, end) = match self {
-            Job::Import { spool, .. } => spool.dump(from, bytes)?,
+            RewriteJob::Import { spool, .. } => spool.dump(start_key, part_bytes)?,
             _ => Default::default(),
         };
+
         let request = self
-            .request(dump)
-            .with_parameter("part_of", part_of.to_string())
-            .with_parameter("from", from);
+            .build_request(dump)
+            .with_parameter("part_of", base_revision.to_string())
+            .with_parameter("from", start_key);
         let request = match (self, &end) {
             (
-                Job::Undo {
+                RewriteJob::Undo {
                     all_parts: true, ..
                 },
                 _,
@@ -83,54 +95,58 @@ impl Job {
             // The node also counts the old values. If it ends the part earlier, the rest is sent
             // again.
             (_, Some(end)) => request
-                .with_parameter("part_bytes", (2 * bytes).to_string())
+                .with_parameter("part_bytes", (2 * part_bytes).to_string())
                 .with_parameter("before", end),
-            (_, None) => request.with_parameter("part_bytes", bytes.to_string()),
+            (_, None) => request.with_parameter("part_bytes", part_bytes.to_string()),
         };
-        Ok(Part { request, end })
+
+        Ok(PartRequest { request, end })
     }
 
     /// Parameters are sent only if they are needed, because earlier releases refuse those that they
     /// do not know.
-    fn request(&self, mut dump: Dump) -> Rewrite {
-        let with = |request: Rewrite, name, is_set| {
+    fn build_request(&self, mut dump: Dump) -> Rewrite {
+        let with_flag = |request: Rewrite, name, is_set| {
             if is_set {
                 request.with_parameter(name, "")
             } else {
                 request
             }
         };
+
         match self {
-            Job::Undo {
-                revision, later, ..
-            } => with(
-                Rewrite::undo(*revision, *later == Later::Overwrite),
+            RewriteJob::Undo {
+                revision,
+                conflict_policy,
+                ..
+            } => with_flag(
+                Rewrite::undo(*revision, *conflict_policy == ConflictPolicy::Overwrite),
                 "keep_later",
-                *later == Later::Keep,
+                *conflict_policy == ConflictPolicy::Keep,
             ),
-            Job::Revert { keys, to } if keys.is_prefix => with(
+            RewriteJob::Revert { keys, to } if keys.is_prefix => with_flag(
                 Rewrite::revert_prefix(&keys.text, *to),
                 "glob",
                 keys.is_glob,
             ),
-            Job::Revert { keys, to } => {
-                with(Rewrite::revert(&keys.text, *to), "glob", keys.is_glob)
+            RewriteJob::Revert { keys, to } => {
+                with_flag(Rewrite::revert(&keys.text, *to), "glob", keys.is_glob)
             }
-            Job::Import {
+            RewriteJob::Import {
                 pruned, is_restore, ..
             } => {
                 dump.prefix = pruned.as_ref().map(|keys| Data(keys.text.clone()));
-                let request = with(
+                let request = with_flag(
                     Rewrite::import(&dump, pruned.is_some()),
                     "restore",
                     *is_restore,
                 );
-                let request = with(
+                let request = with_flag(
                     request,
                     "exact",
                     pruned.as_ref().is_some_and(|keys| !keys.is_prefix),
                 );
-                with(
+                with_flag(
                     request,
                     "glob",
                     pruned.as_ref().is_some_and(|keys| keys.is_glob),

@@ -2,12 +2,12 @@
 
 mod args;
 mod consent;
-mod copy;
 mod export;
 mod file;
+mod from_backup;
 mod job;
 mod parts;
-mod show;
+mod report;
 mod spool;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use kv_proto::{
 pub(crate) use self::args::RewriteCommand;
 use self::{
     args::RevertArgs,
-    job::{Job, Later},
+    job::{ConflictPolicy, RewriteJob},
 };
 use crate::{
     all_keys::warn_of_empty_prefix,
@@ -31,18 +31,19 @@ use crate::{
     global::WriteOut,
     key_args::DelArgs,
     text::quoted,
-    when::note_moment,
+    when::print_resolved_time,
 };
 
 /// Keys that `del --dry-run` lists, as many as the preview of a rewrite.
 const LISTED_KEYS: i64 = 100;
 
 impl Session {
-    pub(crate) async fn rewrite_command(&self, command: &RewriteCommand) -> CommandResult {
-        self.check_report_form()?;
+    pub(crate) async fn run_rewrite_command(&self, command: &RewriteCommand) -> CommandResult {
+        self.check_report_format()?;
         if let Some(when) = command.previewed_target() {
-            note_moment(when);
+            print_resolved_time(when);
         }
+
         let (job, consent) = match command {
             RewriteCommand::Export { prefix, rev } => {
                 return export::run(&self.client, prefix, self.revision_at(*rev).await?).await;
@@ -62,31 +63,34 @@ impl Session {
                             .await?
                     }
                 };
-                let later = match (force, keep_later) {
-                    (true, _) => Later::Overwrite,
-                    (_, true) => Later::Keep,
-                    _ => Later::Refuse,
+                let conflict_policy = match (force, keep_later) {
+                    (true, _) => ConflictPolicy::Overwrite,
+                    (_, true) => ConflictPolicy::Keep,
+                    _ => ConflictPolicy::Reject,
                 };
                 (
-                    Job::Undo {
+                    RewriteJob::Undo {
                         revision,
-                        later,
+                        conflict_policy,
                         all_parts,
                     },
                     consent,
                 )
             }
-            RewriteCommand::Revert(args) => (self.revert(args).await?, args.consent),
+            RewriteCommand::Revert(args) => (self.build_revert_job(args).await?, args.consent),
             RewriteCommand::Import {
                 file,
                 prune,
                 prefix,
                 consent,
-            } => (file::import(file, *prune, prefix.as_ref())?, *consent),
+            } => (
+                file::build_import_job(file, *prune, prefix.as_ref())?,
+                *consent,
+            ),
         };
 
-        if let Job::Revert { keys, .. }
-        | Job::Import {
+        if let RewriteJob::Revert { keys, .. }
+        | RewriteJob::Import {
             pruned: Some(keys), ..
         } = &job
             && keys.is_prefix
@@ -94,7 +98,8 @@ impl Session {
         {
             warn_of_empty_prefix("this command");
         }
-        self.with_consent(job, consent).await
+
+        self.run_with_consent(job, consent).await
     }
 
     async fn last_revision_of(&self, key: Bytes) -> Result<i64, Failure> {
@@ -117,12 +122,13 @@ impl Session {
         })
     }
 
-    async fn revert(&self, args: &RevertArgs) -> Result<Job, Failure> {
+    async fn build_revert_job(&self, args: &RevertArgs) -> Result<RewriteJob, Failure> {
         let keys = KeySelector {
             text: args.key.clone(),
             is_prefix: args.prefix,
             is_glob: args.glob,
         };
+
         if !args.glob && args.key.contains(&b'*') {
             errln!("note: without --glob, * is an ordinary character");
         }
@@ -136,9 +142,12 @@ impl Session {
                 }
             );
         }
+
         match (&args.from, args.to) {
-            (Some(place), to) => copy::read(&self.client, place, &args.read, keys, to).await,
-            (None, Some(to)) if args.read.timeline.is_none() => Ok(Job::Revert {
+            (Some(location), to) => {
+                from_backup::build_job(&self.client, location, &args.read, keys, to).await
+            }
+            (None, Some(to)) if args.read.timeline.is_none() => Ok(RewriteJob::Revert {
                 keys,
                 to: self.revision_at(to).await?,
             }),
@@ -151,7 +160,8 @@ impl Session {
 
     /// Shows what `del` would delete.
     pub(crate) async fn preview_del(&self, args: &DelArgs) -> CommandResult {
-        self.check_report_form()?;
+        self.check_report_format()?;
+
         let delete = args.request();
         let range = RangeRequest {
             key: delete.key.clone(),
@@ -160,7 +170,8 @@ impl Session {
             keys_only: true,
             ..RangeRequest::default()
         };
-        let found = self.client.range(range).await?;
+        let response = self.client.range(range).await?;
+
         // Without a comparison, this branch never runs. Its permissions are checked all the same,
         // also by etcd.
         let failure = vec![RequestOp {
@@ -172,20 +183,22 @@ impl Session {
                 ..TxnRequest::default()
             })
             .await?;
+
         let mut report = Report::default();
-        report.revision = found.header.map_or(0, |header| header.revision);
-        report.deleted = usize::try_from(found.count).unwrap_or(0);
-        for kv in found.kvs {
+        report.revision = response.header.map_or(0, |header| header.revision);
+        report.deleted = usize::try_from(response.count).unwrap_or(0);
+        for kv in response.kvs {
             let mut change = Change::default();
             change.action = "delete".to_owned();
             change.key = Data(kv.key);
             report.changes.push(change);
         }
-        self.show_total(&report.into(), true)?;
+
+        self.print_job_report(&report.into(), true)?;
         Ok(Exit::Ok)
     }
 
-    pub(crate) fn check_report_form(&self) -> Result<(), Failure> {
+    pub(crate) fn check_report_format(&self) -> Result<(), Failure> {
         match self.write_out {
             Some(WriteOut::Fields | WriteOut::Protobuf) => Err(Failure::usage(
                 "this output format is not supported",

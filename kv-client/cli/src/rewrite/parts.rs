@@ -13,13 +13,13 @@ use kv_proto::internals::ErrorCode;
 use kv_proto::rewrite::Report;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{job::Job, show::Total};
+use super::{job::RewriteJob, report::JobReport};
 use crate::{
     commands::Session,
     exit::{Exit, Failure, rejection_code},
     interrupts::Interrupts,
-    text::size,
-    undo_hint::undo_all_parts,
+    text::format_size,
+    undo_hint::undo_all_parts_command,
 };
 
 /// The size of a part. Other writes wait behind it.
@@ -31,30 +31,31 @@ const PREVIEW_BYTES: usize = 1 << 20;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a part is repeated while the cluster does not answer, and the pause in between.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What all parts together would change. This finds missing permissions and conflicts before
 /// anything is written.
-pub(super) async fn preview(client: &Client, job: &Job) -> Result<Total, Failure> {
+pub(super) async fn preview(client: &Client, job: &RewriteJob) -> Result<JobReport, Failure> {
     // A link that is fast enough for the parts of an import must do for its preview, too.
-    let bytes = if matches!(job, Job::Import { .. }) {
+    let bytes = if matches!(job, RewriteJob::Import { .. }) {
         PART_BYTES
     } else {
         PREVIEW_BYTES
     };
-    let progress = progress("{spinner} comparing: {human_pos} keys differ", 0);
-    let mut total = Total::default();
-    let mut next = Some(Bytes::new());
-    while let Some(from) = next {
+    let progress = key_progress_bar("{spinner} comparing: {human_pos} keys differ", 0);
+
+    let mut total = JobReport::default();
+    let mut next_key = Some(Bytes::new());
+    while let Some(start_key) = next_key {
         // A preview leaves no mark, so any revision will do.
-        let part = job.part(1, &from, bytes)?;
+        let part = job.part_request(1, &start_key, bytes)?;
         let request = part
             .request
-            .with_parameter("keys", total.unlisted_room().to_string());
-        let (report, _) = patiently(&progress, async || client.preview(&request).await)
-            .await
-            .map_err(|(error, _)| error)?;
-        next = report.next.clone().map(|next| next.0).or(part.end);
+            .with_parameter("keys", total.remaining_list_capacity().to_string());
+        let retried = retry_during_outage(&progress, async || client.preview(&request).await).await;
+        let report = retried.result?;
+
+        next_key = report.next.clone().map(|next_key| next_key.0).or(part.end);
         total.add(report);
         progress.set_position(total.report.changed() as u64);
     }
@@ -67,24 +68,26 @@ pub(super) async fn check_space(
     endpoints: &[String],
     bytes: usize,
 ) -> Result<(), Failure> {
-    let asked = endpoints
+    let requests = endpoints
         .iter()
         .map(|endpoint| Box::pin(client.status(endpoint)));
-    let (status, _) = futures::future::select_ok(asked).await?;
-    let free = status
+    let (status, _) = futures::future::select_ok(requests).await?;
+
+    let free_bytes = status
         .db_size_quota
         .saturating_sub(status.db_size_in_use)
         .max(0)
         .unsigned_abs();
-    if status.db_size_quota == 0 || bytes as u64 <= free {
+    if status.db_size_quota == 0 || bytes as u64 <= free_bytes {
         return Ok(());
     }
+
     Err(Failure::new(
         Exit::Other,
         format!(
             "this would write {}, but only {} of the quota are free",
-            size(bytes as u64),
-            size(free)
+            format_size(bytes as u64),
+            format_size(free_bytes)
         ),
         "nothing was changed. Deleted values count until they are compacted: raise --quota-backend-bytes, or save a backup, compact, and use `revert --from FILE --to REVISION`",
     ))
@@ -94,97 +97,145 @@ pub(super) async fn check_space(
 /// preview.
 pub(super) async fn write(
     session: &Session,
-    job: &Job,
-    preview: &Total,
+    job: &RewriteJob,
+    preview: &JobReport,
     is_previewed: bool,
-) -> Result<Total, Failure> {
-    let began = preview.report.revision;
-    let progress = progress(
+) -> Result<JobReport, Failure> {
+    let base_revision = preview.report.revision;
+    let progress = key_progress_bar(
         "{wide_bar} {human_pos} of {human_len} keys, {eta} left",
         preview.report.changed(),
     );
     let mut interrupts = Interrupts::listen()?;
-    let mut total = Total::default();
-    let mut next = Some(Bytes::new());
-    while let Some(from) = next {
+
+    let mut total = JobReport::default();
+    let mut next_key = Some(Bytes::new());
+    while let Some(start_key) = next_key {
         let part = job
-            .part(began, &from, PART_BYTES)
-            .map_err(|failure| stopped(session, failure, &total, false))?;
+            .part_request(base_revision, &start_key, PART_BYTES)
+            .map_err(|failure| partial_failure(session, failure, &total, false))?;
         let request = part.request.with_parameter("keys", "0");
-        let sent = Instant::now();
-        let report = send(
+        let sent_at = Instant::now();
+        let report = send_part(
             session,
             &request,
-            is_previewed.then_some(began),
-            (&progress, &mut interrupts),
+            is_previewed.then_some(base_revision),
+            &progress,
+            &mut interrupts,
             &mut total,
         )
         .await?;
-        next = report.next.clone().map(|next| next.0).or(part.end);
+
+        next_key = report.next.clone().map(|next_key| next_key.0).or(part.end);
         let pause = if report.applied {
-            sent.elapsed().min(PAUSE_MAX)
+            sent_at.elapsed().min(PAUSE_MAX)
         } else {
             Duration::ZERO
         };
         total.add(report);
         progress.set_position(total.report.changed() as u64);
-        if next.is_some() && timeout(pause, interrupts.next()).await.is_ok() {
-            return Err(stopped(session, interrupted(), &total, false));
+
+        if next_key.is_some() && timeout(pause, interrupts.next()).await.is_ok() {
+            return Err(partial_failure(
+                session,
+                interruption_failure(),
+                &total,
+                false,
+            ));
         }
     }
+
     total.report.changes.clone_from(&preview.report.changes);
     Ok(total)
 }
 
 /// Sends one part until it is answered. After a signal, it waits a moment for the answer, so that
 /// the user learns how far the job has got.
-async fn send(
+async fn send_part(
     session: &Session,
     request: &Rewrite,
-    previewed: Option<i64>,
-    (progress, interrupts): (&ProgressBar, &mut Interrupts),
-    total: &mut Total,
+    previewed_revision: Option<i64>,
+    progress: &ProgressBar,
+    interrupts: &mut Interrupts,
+    total: &mut JobReport,
 ) -> Result<Report, Failure> {
-    let mut sending = Box::pin(patiently(progress, async || {
-        session.client.rewrite(request, previewed).await
+    let mut sending = Box::pin(retry_during_outage(progress, async || {
+        session.client.rewrite(request, previewed_revision).await
     }));
-    let (answer, is_interrupted) = tokio::select! {
-        answer = &mut sending => (Some(answer), false),
+    let (result, is_interrupted) = tokio::select! {
+        result = &mut sending => (Some(result), false),
         () = interrupts.next() => (timeout(PAUSE_MAX, sending).await.ok(), true),
     };
-    match answer {
-        Some(Ok((report, _))) if is_interrupted => {
+
+    let Some(RetryOutcome {
+        result,
+        was_unknown,
+    }) = result
+    else {
+        return Err(partial_failure(
+            session,
+            interruption_failure(),
+            total,
+            true,
+        ));
+    };
+    match result {
+        Ok(report) if is_interrupted => {
             total.add(report);
-            Err(stopped(session, interrupted(), total, false))
+            Err(partial_failure(
+                session,
+                interruption_failure(),
+                total,
+                false,
+            ))
         }
-        Some(Ok((report, was_unknown))) => {
-            total.unanswered += usize::from(was_unknown);
+        Ok(report) => {
+            if was_unknown {
+                total.unanswered += 1;
+            }
             Ok(report)
         }
-        Some(Err((error, was_unknown))) => Err(stopped(session, error.into(), total, was_unknown)),
-        None => Err(stopped(session, interrupted(), total, true)),
+        Err(error) => Err(partial_failure(session, error.into(), total, was_unknown)),
     }
 }
 
-/// Repeats a call during an outage, such as an election. Also returns whether the outcome of an
-/// attempt was unknown.
-async fn patiently(
+struct RetryOutcome {
+    /// The result of the last attempt.
+    result: Result<Report, Error>,
+    /// Whether the outcome of any attempt was unknown.
+    was_unknown: bool,
+}
+
+/// Repeats a call during an outage, such as an election.
+async fn retry_during_outage(
     progress: &ProgressBar,
     call: impl AsyncFn() -> Result<Report, Error>,
-) -> Result<(Report, bool), (Error, bool)> {
+) -> RetryOutcome {
     let deadline = Instant::now() + OUTAGE_MAX;
     let mut was_unknown = false;
     let mut has_warned = false;
+
     loop {
         let error = match call().await {
-            Ok(report) => return Ok((report, was_unknown)),
+            Ok(report) => {
+                return RetryOutcome {
+                    result: Ok(report),
+                    was_unknown,
+                };
+            }
             Err(error) => error,
         };
+
         was_unknown |= matches!(error, Error::OutcomeUnknown { .. });
-        if !will_pass(&error) || Instant::now() >= deadline {
-            return Err((error, was_unknown));
+        if !is_transient(&error) || Instant::now() >= deadline {
+            return RetryOutcome {
+                result: Err(error),
+                was_unknown,
+            };
         }
-        if !std::mem::replace(&mut has_warned, true) {
+
+        if !has_warned {
+            has_warned = true;
             progress.suspend(|| {
                 errln!(
                     "warning: {}; trying again for up to {} s",
@@ -193,11 +244,11 @@ async fn patiently(
                 )
             });
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn will_pass(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     match error {
         Error::NoQuorum { .. } | Error::Timeout { .. } | Error::OutcomeUnknown { .. } => true,
         Error::Rejected {
@@ -209,14 +260,19 @@ fn will_pass(error: &Error) -> bool {
     }
 }
 
-fn interrupted() -> Failure {
+fn interruption_failure() -> Failure {
     Failure::new(Exit::Other, "interrupted", "")
 }
 
 /// The failure of a job that may be half done. The usual exit codes and hints would say that
 /// nothing was changed.
-fn stopped(session: &Session, cause: Failure, total: &Total, is_unknown: bool) -> Failure {
-    let done = match (&total.revisions, is_unknown || total.unanswered > 0) {
+fn partial_failure(
+    session: &Session,
+    cause: Failure,
+    total: &JobReport,
+    is_unknown: bool,
+) -> Failure {
+    let progress_note = match (&total.revisions, is_unknown || total.unanswered > 0) {
         (None, false) if !cause.hint.is_empty() => return cause,
         (None, false) => "nothing was changed".to_owned(),
         (None, true) => "the first part may have been written".to_owned(),
@@ -226,40 +282,39 @@ fn stopped(session: &Session, cause: Failure, total: &Total, is_unknown: bool) -
             written.last
         ),
     };
-    let also = match cause.hint.strip_prefix("nothing was changed; ") {
-        Some(cure) if cause.exit == Exit::Other => format!("{cure}. "),
+
+    let cause_hint = match cause.hint.strip_prefix("nothing was changed; ") {
+        Some(remedy) if cause.exit == Exit::Other => format!("{remedy}. "),
         _ if cause.message.contains("rejected") => format!("{}. ", cause.hint),
         _ => String::new(),
     };
-    let back = total.revisions.as_ref().map(|written| {
+    let undo_hint = total.revisions.as_ref().map(|written| {
         format!(
             ". To undo the parts already written: {}",
-            undo_all_parts(&session.command_formatter(), written.first)
+            undo_all_parts_command(&session.command_formatter(), written.first)
         )
     });
+
     Failure::new(
         if is_unknown {
             Exit::OutcomeUnknown
         } else {
             Exit::Other
         },
-        format!("stopped halfway, {done}: {}", cause.message),
+        format!("stopped halfway, {progress_note}: {}", cause.message),
         format!(
-            "{also}To continue, run the command again with --in-parts, and the same revision or fixed time{}",
-            back.unwrap_or_default()
+            "{cause_hint}To continue, run the command again with --in-parts, and the same revision or fixed time{}",
+            undo_hint.unwrap_or_default()
         ),
     )
 }
 
 /// A bar that is shown if somebody can see it.
-pub(super) fn progress(template: &str, keys: usize) -> ProgressBar {
-    match ProgressStyle::with_template(template)
-        .ok()
-        .filter(|_| std::io::stderr().is_terminal())
-    {
-        Some(style) => ProgressBar::new(keys as u64)
+pub(super) fn key_progress_bar(template: &str, key_count: usize) -> ProgressBar {
+    match ProgressStyle::with_template(template) {
+        Ok(style) if std::io::stderr().is_terminal() => ProgressBar::new(key_count as u64)
             .with_style(style)
             .with_finish(ProgressFinish::AndClear),
-        None => ProgressBar::hidden(),
+        _ => ProgressBar::hidden(),
     }
 }

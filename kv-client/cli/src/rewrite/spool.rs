@@ -21,19 +21,19 @@ const NAMES_BYTES_MAX: usize = 16 << 30;
 const KEY_COST_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct ValueLocation {
     offset: usize,
-    bytes: usize,
+    length_bytes: usize,
     lease: i64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Spool {
-    places: BTreeMap<Box<[u8]>, Place>,
+    locations: BTreeMap<Box<[u8]>, ValueLocation>,
     names_bytes: usize,
-    /// The first `written` bytes of all values. It has no name, so nothing is left of it.
+    /// The first `written_bytes` bytes of all values. It has no name, so nothing is left of it.
     file: Option<File>,
-    written: usize,
+    written_bytes: usize,
     /// The bytes after those.
     buffer: Vec<u8>,
 }
@@ -41,30 +41,32 @@ pub(super) struct Spool {
 impl Spool {
     /// Returns whether the key is new.
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8], lease: i64) -> io::Result<bool> {
-        let place = Place {
-            offset: self.written + self.buffer.len(),
-            bytes: value.len(),
+        let location = ValueLocation {
+            offset: self.written_bytes + self.buffer.len(),
+            length_bytes: value.len(),
             lease,
         };
         self.buffer.extend_from_slice(value);
-        if self.buffer.len()
-            > self
-                .file
-                .as_ref()
-                .map_or(MEMORY_BYTES_MAX, |_| BUFFER_BYTES)
-        {
+
+        let buffer_limit = if self.file.is_some() {
+            BUFFER_BYTES
+        } else {
+            MEMORY_BYTES_MAX
+        };
+        if self.buffer.len() > buffer_limit {
             let dir = std::env::temp_dir();
-            let why = |error: io::Error| {
-                format!(
+            self.flush(&dir).map_err(|error| {
+                io::Error::other(format!(
                     "cannot store the values in the temporary directory {} (TMPDIR): {error}",
                     dir.display()
-                )
-            };
-            self.flush(&dir)
-                .map_err(|error| io::Error::other(why(error)))?;
+                ))
+            })?;
         }
-        let is_new = self.places.insert(key.into(), place).is_none();
-        self.names_bytes += usize::from(is_new) * (key.len() + KEY_COST_BYTES);
+
+        let is_new = self.locations.insert(key.into(), location).is_none();
+        if is_new {
+            self.names_bytes += key.len() + KEY_COST_BYTES;
+        }
         if self.names_bytes > NAMES_BYTES_MAX {
             Err(io::Error::other(format!(
                 "the names of its keys exceed the limit of {} GiB",
@@ -80,87 +82,102 @@ impl Spool {
             Some(file) => file,
             none => none.insert(kv_archive::scratch_file(dir)?),
         };
-        file.write_all_at(&self.buffer, self.written as u64)?;
-        self.written += self.buffer.len();
+        file.write_all_at(&self.buffer, self.written_bytes as u64)?;
+
+        self.written_bytes += self.buffer.len();
         self.buffer.clear();
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         Ok(())
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        self.names_bytes -= self
-            .places
-            .remove(key)
-            .map_or(0, |_| key.len() + KEY_COST_BYTES);
+        if self.locations.remove(key).is_some() {
+            self.names_bytes -= key.len() + KEY_COST_BYTES;
+        }
     }
 
     /// Removes the keys that have a lease, and returns their number.
     pub(super) fn remove_leased(&mut self) -> usize {
-        let before = self.places.len();
-        self.places.retain(|_, place| place.lease == 0);
-        before - self.places.len()
+        let before = self.locations.len();
+        self.locations.retain(|_, location| location.lease == 0);
+        before - self.locations.len()
     }
 
     pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.places.keys().map(|key| &**key)
+        self.locations.keys().map(|key| &**key)
     }
 
     pub(super) fn has_only_empty_values(&self) -> bool {
-        !self.places.is_empty() && self.places.values().all(|place| place.bytes == 0)
+        !self.locations.is_empty()
+            && self
+                .locations
+                .values()
+                .all(|location| location.length_bytes == 0)
     }
 
     /// The size of the keys and values.
-    pub(super) fn bytes(&self) -> usize {
-        self.places
+    pub(super) fn size_bytes(&self) -> usize {
+        self.locations
             .iter()
-            .map(|(key, place)| key.len() + place.bytes)
+            .map(|(key, location)| key.len() + location.length_bytes)
             .sum()
     }
 
-    /// About `bytes_max` of the keys from `from` on, and where the others begin.
+    /// About `bytes_max` of the keys from `start_key` on, and where the others begin.
     pub(super) fn dump(
         &self,
-        from: &[u8],
+        start_key: &[u8],
         bytes_max: usize,
     ) -> Result<(Dump, Option<Bytes>), Failure> {
         let mut dump = Dump::default();
         let mut bytes = 0;
-        for (key, place) in self
-            .places
-            .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
+        for (key, location) in self
+            .locations
+            .range::<[u8], _>((Bound::Included(start_key), Bound::Unbounded))
         {
-            bytes += key.len() + place.bytes + KEY_COST_BYTES;
-            if let Some(last) = dump.keys.last().filter(|_| bytes > bytes_max) {
+            bytes += key.len() + location.length_bytes + KEY_COST_BYTES;
+            if bytes > bytes_max
+                && let Some(last) = dump.keys.last()
+            {
                 let end = shortest_separator(&last.key.0, key);
                 return Ok((dump, Some(end)));
             }
+
             let key = Data(Bytes::copy_from_slice(key));
-            if place.lease != 0 {
+            if location.lease != 0 {
                 let mut leased = Leased::default();
                 leased.key = key.clone();
-                leased.lease = place.lease;
+                leased.lease = location.lease;
                 dump.leases.push(leased);
             }
-            let unreadable = |error| {
+
+            let value = self.read_value(*location).map_err(|error| {
                 Failure::new(
                     Exit::Other,
                     format!("a temporary file cannot be read: {error}"),
                     "choose another TMPDIR",
                 )
-            };
+            })?;
             dump.keys.push(Entry {
                 key,
-                value: Data(self.value(*place).map_err(unreadable)?),
+                value: Data(value),
             });
         }
         Ok((dump, None))
     }
 
-    fn value(&self, Place { offset, bytes, .. }: Place) -> io::Result<Bytes> {
-        let mut value = vec![0; bytes];
-        match (offset.checked_sub(self.written), &self.file) {
+    fn read_value(
+        &self,
+        ValueLocation {
+            offset,
+            length_bytes,
+            ..
+        }: ValueLocation,
+    ) -> io::Result<Bytes> {
+        let mut value = vec![0; length_bytes];
+        match (offset.checked_sub(self.written_bytes), &self.file) {
             (None, Some(file)) => file.read_exact_at(&mut value, offset as u64)?,
-            (start, _) => value.copy_from_slice(&self.buffer[start.unwrap_or(0)..][..bytes]),
+            (start, _) => value.copy_from_slice(&self.buffer[start.unwrap_or(0)..][..length_bytes]),
         }
         Ok(value.into())
     }
@@ -171,24 +188,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_beyond_the_memory_come_back_in_order_and_in_parts() {
+    fn spilled_values_are_read_back_in_order_and_in_parts() {
         let value = |number: u8| vec![number; (1 << 18) + usize::from(number)];
         let mut spool = Spool::default();
         for number in (0..=200).rev() {
             assert!(spool.insert(&[b'k', number], &value(number), 0).unwrap());
         }
         assert!(spool.file.is_some() && spool.buffer.len() <= BUFFER_BYTES);
+
         let mut next = Some(Bytes::new());
-        let mut seen = 0;
-        while let Some(from) = next {
-            let (dump, end) = spool.dump(&from, 1 << 20).unwrap();
+        let mut key_count = 0;
+        while let Some(start_key) = next {
+            let (dump, end) = spool.dump(&start_key, 1 << 20).unwrap();
             assert!((1..=3).contains(&dump.keys.len()));
             for entry in dump.keys {
-                assert!(entry.key.0[..] == [b'k', seen] && entry.value.0 == value(seen));
-                seen += 1;
+                assert!(entry.key.0[..] == [b'k', key_count] && entry.value.0 == value(key_count));
+                key_count += 1;
             }
             next = end;
         }
-        assert_eq!(seen, 201);
+        assert_eq!(key_count, 201);
     }
 }

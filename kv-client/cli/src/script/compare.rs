@@ -12,11 +12,12 @@ use crate::{values::parse_lease, words};
 
 pub(super) fn parse(line: &str) -> Result<Compare, LineError> {
     let (target, rest) = line.split_once('(').ok_or(LineError::NotACompare)?;
-    let (key, rest) = string(rest, |c| c == ')' || c.is_whitespace())?;
+    let (key, rest) = parse_string(rest, |c| c == ')' || c.is_whitespace())?;
     let rest = rest
         .strip_prefix(')')
         .ok_or(LineError::NotACompare)?
         .trim_start();
+
     let operator_end = rest
         .find(|c| !"=!<>".contains(c))
         .ok_or(LineError::NotACompare)?;
@@ -29,11 +30,13 @@ pub(super) fn parse(line: &str) -> Result<Compare, LineError> {
         "" => return Err(LineError::NotACompare),
         other => return Err(LineError::UnknownOperator(other.to_owned())),
     };
-    let (value, rest) = string(rest, char::is_whitespace)?;
+
+    let (value, rest) = parse_string(rest, char::is_whitespace)?;
     if !rest.is_empty() {
         return Err(LineError::AfterCompare(rest.to_owned()));
     }
-    let (target, union) = operand(target.trim(), value)?;
+
+    let (target, union) = parse_operand(target.trim(), value)?;
     Ok(Compare {
         result: result.into(),
         target: target.into(),
@@ -45,12 +48,12 @@ pub(super) fn parse(line: &str) -> Result<Compare, LineError> {
 
 /// Reads a key or value, which ends at `is_end` unless it has quotes. Returns the rest as well.
 /// Skips spaces on both sides.
-fn string(text: &str, is_end: impl Fn(char) -> bool) -> Result<(Vec<u8>, &str), LineError> {
+fn parse_string(text: &str, is_end: impl Fn(char) -> bool) -> Result<(Vec<u8>, &str), LineError> {
     let text = text.trim_start();
     let (string, rest) = match text.chars().next() {
-        Some('"' | '\'' | '`') => words::quoted(text)?,
+        Some('"' | '\'' | '`') => words::parse_quoted(text)?,
         // As a part of the key, such a quote would make the compare false.
-        Some(first) if !words::is_typographic(first) => {
+        Some(first) if !words::is_typographic_quote(first) => {
             let (word, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
             (word.into(), rest)
         }
@@ -60,24 +63,32 @@ fn string(text: &str, is_end: impl Fn(char) -> bool) -> Result<(Vec<u8>, &str), 
 }
 
 /// What to compare, by etcdctl's names, and the value to compare it with.
-fn operand(target: &str, value: Vec<u8>) -> Result<(CompareTarget, TargetUnion), LineError> {
+fn parse_operand(target: &str, value: Vec<u8>) -> Result<(CompareTarget, TargetUnion), LineError> {
     if matches!(target, "val" | "value") {
         return Ok((CompareTarget::Value, TargetUnion::Value(value.into())));
     }
+
     let text = String::from_utf8_lossy(&value).into_owned();
-    let number = || {
+    let parse_number = || {
         text.parse::<i64>().map_err(|_| LineError::NotANumber {
             target: target.to_owned(),
             text: text.clone(),
         })
     };
+
     Ok(match target {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
+        "ver" | "version" => (
+            CompareTarget::Version,
+            TargetUnion::Version(parse_number()?),
+        ),
         "c" | "create" => (
             CompareTarget::Create,
-            TargetUnion::CreateRevision(number()?),
+            TargetUnion::CreateRevision(parse_number()?),
         ),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+        "m" | "mod" => (
+            CompareTarget::Mod,
+            TargetUnion::ModRevision(parse_number()?),
+        ),
         "lease" => (
             CompareTarget::Lease,
             TargetUnion::Lease(parse_lease(&text).map_err(LineError::Argument)?),

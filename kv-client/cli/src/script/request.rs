@@ -14,8 +14,8 @@ use super::LineError;
 use crate::{
     key_args::{DelArgs, PutArgs, RangeArgs, RevisionArgs},
     output::RangeView,
-    values::is_typeset_flag,
-    words::{self, Words},
+    values::is_flag_with_typographic_dash,
+    words::{self, SplitLine},
 };
 
 /// A request in a transaction. Of a repeated flag, the last one counts.
@@ -47,15 +47,15 @@ enum RequestLine {
 }
 
 /// A parser for requests, which takes far longer to build than to use.
-pub(super) struct Requests {
+pub(super) struct RequestParser {
     parser: clap::Command,
     /// The deletions so far that have a range end, but not `--range`.
     pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
 }
 
-impl Requests {
-    pub(super) fn new() -> Requests {
-        Requests {
+impl RequestParser {
+    pub(super) fn new() -> RequestParser {
+        RequestParser {
             parser: RequestLine::command(),
             implicit_ranges: Vec::new(),
         }
@@ -63,23 +63,25 @@ impl Requests {
 
     /// Returns the request, and how to print its response.
     pub(super) fn parse(&mut self, line: &str) -> Result<(RequestOp, RangeView), LineError> {
-        let parsed = self.of_words(words::split(line, words::is_space)?);
+        let parsed = self.parse_words(words::split(line, words::is_space)?);
         // If etcdctl finds no request in a line, spaces such as U+3000 were meant to separate
         // words.
         let (request, view) =
             parsed.or_else(|error| match words::split(line, char::is_whitespace) {
-                Ok(words) => self.of_words(words).or(Err(error)),
+                Ok(words) => self.parse_words(words).or(Err(error)),
                 Err(_) => Err(error),
             })?;
+
         let request = Some(request);
         Ok((RequestOp { request }, view))
     }
 
-    fn of_words(&mut self, line: Words) -> Result<(Request, RangeView), LineError> {
+    fn parse_words(&mut self, line: SplitLine) -> Result<(Request, RangeView), LineError> {
         if line.splits_quotes && matches!(&line.words[0][..], b"get" | b"del") {
             return Err(LineError::SplitQuotes);
         }
-        if let Some(request) = without_flags(&line.words) {
+
+        if let Some(request) = parse_without_flags(&line.words) {
             if let Request::RequestDeleteRange(deletion) = &request
                 && !deletion.range_end.is_empty()
             {
@@ -87,84 +89,98 @@ impl Requests {
             }
             return Ok((request, RangeView::default()));
         }
+
         let words = self
-            .with_plain_switches(line.words)
+            .normalize_bool_flags(line.words)
             .into_iter()
             .map(OsString::from_vec);
         let matches = self.parser.try_get_matches_from_mut(words);
         let parsed =
             matches.and_then(|mut matches| RequestLine::from_arg_matches_mut(&mut matches));
+
         let mut view = RangeView::default();
-        let request = match parsed.map_err(|error| LineError::Argument(message(&error)))? {
-            RequestLine::Get {
-                args, revisions, ..
-            } => {
-                view.keys_only = args.keys_only;
-                view.count_only = args.count_only;
-                Request::RequestRange(
-                    revisions
-                        .filter(args.request())
-                        .map_err(LineError::Argument)?,
-                )
-            }
-            RequestLine::Put(args) => {
-                let value = args.value.clone().or(args.ignore_value.then(Bytes::new));
-                Request::RequestPut(args.request(value.ok_or(LineError::NoValue)?))
-            }
-            RequestLine::Del { args, range } => {
-                if args.has_range_end() && !range {
-                    self.implicit_ranges.push(args.request());
+        let request =
+            match parsed.map_err(|error| LineError::Argument(summarize_clap_error(&error)))? {
+                RequestLine::Get {
+                    args, revisions, ..
+                } => {
+                    view.keys_only = args.keys_only;
+                    view.count_only = args.count_only;
+                    Request::RequestRange(
+                        revisions
+                            .apply_filters(args.request())
+                            .map_err(LineError::Argument)?,
+                    )
                 }
-                Request::RequestDeleteRange(args.request())
-            }
-        };
+                RequestLine::Put(args) => {
+                    let value = args.value.clone().or(args.ignore_value.then(Bytes::new));
+                    Request::RequestPut(args.request(value.ok_or(LineError::NoValue)?))
+                }
+                RequestLine::Del { args, range } => {
+                    if args.has_range_end() && !range {
+                        self.implicit_ranges.push(args.request());
+                    }
+                    Request::RequestDeleteRange(args.request())
+                }
+            };
         Ok((request, view))
     }
 
     /// Replaces Go's `--prefix=true` with `--prefix`, and lets `--prefix=false` remove it.
-    fn with_plain_switches(&self, words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    fn normalize_bool_flags(&self, words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let name = words.first().and_then(|name| str::from_utf8(name).ok());
         let Some(command) = name.and_then(|name| self.parser.find_subcommand(name)) else {
             return words;
         };
-        let switch = |word: &[u8]| {
-            let (name, value) = str::from_utf8(word)
-                .ok()?
-                .strip_prefix("--")?
-                .split_once('=')?;
-            let flag = command
-                .get_arguments()
-                .find(|flag| flag.get_long() == Some(name))?;
-            let is_set = match value {
-                _ if flag.get_action().takes_values() => return None,
-                "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
-                "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
-                _ => return None,
-            };
-            Some((format!("--{name}").into_bytes(), is_set))
-        };
-        let mut plain = Vec::new();
-        let mut has_flags = true;
+
+        let mut normalized = Vec::new();
+        let mut accepts_flags = true;
         for word in words {
-            has_flags &= word != b"--";
-            match switch(&word).filter(|_| has_flags) {
-                Some((flag, true)) => plain.push(flag),
-                Some((flag, false)) => plain.retain(|earlier| *earlier != flag),
-                None => plain.push(word),
+            accepts_flags &= word != b"--";
+            match parse_bool_flag(command, &word) {
+                Some((flag, true)) if accepts_flags => normalized.push(flag),
+                Some((flag, false)) if accepts_flags => {
+                    normalized.retain(|earlier| *earlier != flag)
+                }
+                _ => normalized.push(word),
             }
         }
-        plain
+        normalized
     }
+}
+
+/// Splits a word such as `--prefix=true` into the flag and its value, if that flag is a switch.
+fn parse_bool_flag(command: &clap::Command, word: &[u8]) -> Option<(Vec<u8>, bool)> {
+    let (name, value) = str::from_utf8(word)
+        .ok()?
+        .strip_prefix("--")?
+        .split_once('=')?;
+    let flag = command
+        .get_arguments()
+        .find(|flag| flag.get_long() == Some(name))?;
+    if flag.get_action().takes_values() {
+        return None;
+    }
+
+    let is_set = match value {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
+        _ => return None,
+    };
+    Some((format!("--{name}").into_bytes(), is_set))
 }
 
 /// The request of a line that has only a key or value, as most lines do. That takes a fraction of
 /// the time that clap needs.
-fn without_flags(words: &[Vec<u8>]) -> Option<Request> {
+fn parse_without_flags(words: &[Vec<u8>]) -> Option<Request> {
     let (name, arguments) = words.split_first()?;
-    let is_flag = |word: &Vec<u8>| word.starts_with(b"-") || is_typeset_flag(word);
-    if !matches!(arguments.len(), 1 | 2) || arguments.iter().any(is_flag) {
+    let has_flags = arguments
+        .iter()
+        .any(|word| word.starts_with(b"-") || is_flag_with_typographic_dash(word));
+    if !matches!(arguments.len(), 1 | 2) || has_flags {
         return None;
     }
+
     let key = Bytes::copy_from_slice(&arguments[0]);
     let second = arguments.get(1).map(|word| Bytes::copy_from_slice(word));
     Some(match &name[..] {
@@ -188,10 +204,11 @@ fn without_flags(words: &[Vec<u8>]) -> Option<Request> {
 }
 
 /// The first paragraph of a clap error on one line, without the usage text.
-fn message(error: &clap::Error) -> String {
+fn summarize_clap_error(error: &clap::Error) -> String {
     let text = error.to_string();
     let first = text.split("\n\n").next().unwrap_or_default();
     let first = first.strip_prefix("error: ").unwrap_or(first);
+
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             format!(

@@ -14,22 +14,23 @@ fn transcript(text: &str) -> String {
         Ok(script) => script,
         Err(error) => return format!("error: {error}\n"),
     };
+
     let mut out = String::new();
     for compare in &script.request.compare {
-        writeln!(out, "if   {}", show_compare(compare)).unwrap();
+        writeln!(out, "if   {}", format_compare(compare)).unwrap();
     }
     for (branch, ops) in [
         ("then", &script.request.success),
         ("else", &script.request.failure),
     ] {
         for op in ops {
-            writeln!(out, "{branch} {}", show_op(op)).unwrap();
+            writeln!(out, "{branch} {}", format_op(op)).unwrap();
         }
     }
     out
 }
 
-fn show_compare(compare: &Compare) -> String {
+fn format_compare(compare: &Compare) -> String {
     let target = CompareTarget::try_from(compare.target).unwrap();
     let result = CompareResult::try_from(compare.result).unwrap();
     format!(
@@ -39,7 +40,7 @@ fn show_compare(compare: &Compare) -> String {
     )
 }
 
-fn show_op(op: &RequestOp) -> String {
+fn format_op(op: &RequestOp) -> String {
     match op.request.as_ref().unwrap() {
         Request::RequestRange(get) => {
             format!(
@@ -56,7 +57,7 @@ fn show_op(op: &RequestOp) -> String {
 }
 
 #[test]
-fn the_three_parts() {
+fn compares_and_both_branches_are_parsed() {
     let text = "mod(\"key1\") > \"0\"\nvalue(key2) != \"a b\"\n\nput key1 \"over \\\"it\\\"\"\nget k --prefix --limit 3\n\n\
                 del a b\nput k --lease=ff -- -1\n";
     insta::assert_snapshot!(transcript(text), @r###"
@@ -70,7 +71,7 @@ fn the_three_parts() {
 }
 
 #[test]
-fn all_compares() {
+fn all_compare_targets_are_parsed() {
     let text = "ver(\"k\")=1\nversion(k) < 2\nc(k) > 3\ncreate( \"k\" ) != 4\nm(k) = 5\nval(k) = ''\nlease(k) = ff\n";
     insta::assert_snapshot!(transcript(text), @r###"
     if   Version b"k" Equal Version(1)
@@ -91,7 +92,7 @@ fn parts_may_be_empty_or_missing() {
 }
 
 #[test]
-fn quotes_and_escapes() {
+fn quotes_and_escapes_are_decoded() {
     let text = "\nput its \"\\x00\\xff\\n\\\\\"\nput \"\" 'a \\n b'\n";
     insta::assert_snapshot!(transcript(text), @r###"
     then put b"its" = b"\0\xff\n\\" lease 0
@@ -122,7 +123,7 @@ fn other_spaces_separate_words_only_where_etcdctl_finds_no_request() {
 }
 
 #[test]
-fn flags_can_be_written_as_for_go() {
+fn go_style_flags_are_accepted() {
     let text = "\nget k --prefix=true --limit 1 --limit=\"2\" --print-value-only\ndel k --prefix --prefix=false\n\
                 del a b --range\nput k -- --prev-kv=true\nput k -1\n";
     insta::assert_snapshot!(transcript(text), @r###"
@@ -164,6 +165,7 @@ fn errors_name_the_line() {
     ] {
         write!(out, "{text:?}\n  {}", transcript(text)).unwrap();
     }
+
     insta::assert_snapshot!(out, @r###"
     "mod key > 0\n"
       error: line 1: expected a compare such as mod("key") > "0"

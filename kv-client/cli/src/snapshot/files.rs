@@ -9,17 +9,17 @@ use kv_backup::BackupError;
 use crate::exit::{Exit, Failure};
 
 /// The name of a file with a further ending.
-pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
+pub(super) fn append_extension(file: &Path, extension: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".");
-    name.push(ending);
+    name.push(extension);
     name.into()
 }
 
 /// Renames a complete file, so that a power failure leaves either the old file or the new one.
-pub(super) fn put_in_place(new: &Path, file: &Path) -> Result<(), Failure> {
-    let renamed = fs::rename(new, file).and_then(|()| sync_parent(file));
-    renamed.map_err(|error| unwritable(file, &error))
+pub(super) fn rename_durably(temp_path: &Path, file: &Path) -> Result<(), Failure> {
+    let renamed = fs::rename(temp_path, file).and_then(|()| sync_parent(file));
+    renamed.map_err(|error| write_failure(file, &error))
 }
 
 /// Makes the name of a file durable.
@@ -28,45 +28,45 @@ pub(super) fn sync_parent(file: &Path) -> io::Result<()> {
     File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-pub(crate) fn unreadable(file: &Path, error: BackupError) -> Failure {
-    let what = format!("{}: {error}", file.display());
+pub(crate) fn read_failure(file: &Path, error: BackupError) -> Failure {
+    let message = format!("{}: {error}", file.display());
     let hint = match error {
         BackupError::Io(_) => "check the path and its permissions",
-        BackupError::Damaged(what) if what.contains("hash") => {
+        BackupError::Damaged(reason) if reason.contains("hash") => {
             "use another backup; if there is none, `snapshot restore --skip-hash-check` restores what can be read"
         }
         _ => "create a backup with `snapshot save`, and do not modify it",
     };
-    Failure::new(Exit::Other, what, hint)
+    Failure::new(Exit::Other, message, hint)
 }
 
 const UNWRITABLE_HINT: &str = "choose a path with enough free space that this user can write to";
 
-pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    let what = format!("{} cannot be written: {error}", path.display());
-    Failure::new(Exit::Other, what, UNWRITABLE_HINT)
+pub(crate) fn write_failure(path: &Path, error: &io::Error) -> Failure {
+    let message = format!("{} cannot be written: {error}", path.display());
+    Failure::new(Exit::Other, message, UNWRITABLE_HINT)
 }
 
 /// A new file in this directory, of which nothing is left afterwards.
-pub(crate) fn temporary_file(dir: &Path) -> Result<File, Failure> {
+pub(crate) fn create_temp_file(dir: &Path) -> Result<File, Failure> {
     kv_archive::scratch_file(dir).map_err(|error| {
         // The error begins with the directory.
-        let what = format!("cannot create a temporary file in {error}");
-        Failure::new(Exit::Other, what, UNWRITABLE_HINT)
+        let message = format!("cannot create a temporary file in {error}");
+        Failure::new(Exit::Other, message, UNWRITABLE_HINT)
     })
 }
 
 /// Replaces the hint of a failed write to the system's temporary directory, which no argument
 /// selects.
 pub(crate) fn suggest_tmpdir(mut failure: Failure) -> Failure {
-    if is_unwritable(&failure) {
+    if is_write_failure(&failure) {
         failure.hint =
             "set TMPDIR to a directory with enough free space that this user can write to".into();
     }
     failure
 }
 
-/// Whether a failure was made by [`unwritable`] or [`temporary_file`].
-fn is_unwritable(failure: &Failure) -> bool {
+/// Whether a failure was made by [`write_failure`] or [`create_temp_file`].
+fn is_write_failure(failure: &Failure) -> bool {
     failure.hint == UNWRITABLE_HINT
 }

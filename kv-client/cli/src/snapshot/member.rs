@@ -38,7 +38,7 @@ impl MemberFlags {
 
     /// Whether flags are given that mean nothing without `--initial-cluster`. Release 0.1.1
     /// accepted that, so it is no error.
-    pub(super) fn lack_list(&self) -> bool {
+    pub(super) fn is_missing_initial_cluster(&self) -> bool {
         let others = [
             &self.name,
             &self.initial_advertise_peer_urls,
@@ -47,34 +47,39 @@ impl MemberFlags {
         self.initial_cluster.is_none() && others.into_iter().any(Option::is_some)
     }
 
-    /// The member, unless the flags leave it to those of the node.
-    pub(super) fn founder(&self) -> Result<Option<Founder>, Failure> {
+    /// The member to bootstrap. `None` without `--initial-cluster`: the node's flags then decide.
+    pub(super) fn bootstrap_member(&self) -> Result<Option<Founder>, Failure> {
         let Some(list) = &self.initial_cluster else {
             return Ok(None);
         };
-        let members = members(list)?;
+
+        let members = parse_initial_cluster(list)?;
         let name = self.name();
-        let listed = members.get(name).ok_or_else(|| {
-            invalid(
+        let listed_urls = members.get(name).ok_or_else(|| {
+            invalid_flags_failure(
                 format!("couldn't find local name {name:?} in the initial cluster configuration"),
                 "list this member in --initial-cluster, and specify its name with --name",
             )
         })?;
-        let given = self.initial_advertise_peer_urls.clone();
-        let given = given.unwrap_or_else(|| listed.join(","));
-        let advertised = given
+
+        let advertise_flag = self.initial_advertise_peer_urls.clone();
+        let advertise_flag = advertise_flag.unwrap_or_else(|| listed_urls.join(","));
+        let advertised = advertise_flag
             .split(',')
-            .map(|url| peer_url(url, "--initial-advertise-peer-urls"));
+            .map(|url| normalize_peer_url(url, "--initial-advertise-peer-urls"));
         let advertised = advertised.collect::<Result<Vec<_>, _>>()?;
-        if !covers(listed, &advertised) || !covers(&advertised, listed) {
-            let listed = listed.join(",");
-            return Err(invalid(
+        if !contains_all_urls(listed_urls, &advertised)
+            || !contains_all_urls(&advertised, listed_urls)
+        {
+            let listed_urls = listed_urls.join(",");
+            return Err(invalid_flags_failure(
                 format!(
-                    "--initial-cluster has {name}={listed}, but --initial-advertise-peer-urls is {given}"
+                    "--initial-cluster has {name}={listed_urls}, but --initial-advertise-peer-urls is {advertise_flag}"
                 ),
                 "use the same URLs in both flags",
             ));
         }
+
         Ok(Some(Founder {
             name: name.to_owned(),
             members,
@@ -88,24 +93,29 @@ impl MemberFlags {
 }
 
 /// Parses `--initial-cluster`.
-fn members(list: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+fn parse_initial_cluster(list: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut urls = BTreeSet::new();
     for pair in list.split(',').filter(|pair| !pair.is_empty()) {
         let Some((name, url)) = pair.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-            let what = format!("--initial-cluster: {pair:?} is not NAME=URL");
-            return Err(invalid(
-                what,
+            let message = format!("--initial-cluster: {pair:?} is not NAME=URL");
+            return Err(invalid_flags_failure(
+                message,
                 "list the members as in n1=http://HOST1:2380,n2=http://HOST2:2380",
             ));
         };
-        let url = peer_url(url, "--initial-cluster")?;
+
+        let url = normalize_peer_url(url, "--initial-cluster")?;
         if !urls.insert(url.clone()) {
-            let what = format!("--initial-cluster has duplicate url {url}");
-            return Err(invalid(what, "give each member its own address"));
+            let message = format!("--initial-cluster has duplicate url {url}");
+            return Err(invalid_flags_failure(
+                message,
+                "give each member its own address",
+            ));
         }
         members.entry(name.to_owned()).or_default().push(url);
     }
+
     // The first entry of the log must be the same on all founders, in whatever order they were
     // given the URLs.
     members.values_mut().for_each(|urls| urls.sort());
@@ -113,39 +123,43 @@ fn members(list: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
 }
 
 /// A URL in the form in which nodes compare them.
-fn peer_url(url: &str, flag: &str) -> Result<String, Failure> {
+fn normalize_peer_url(url: &str, flag: &str) -> Result<String, Failure> {
     let address = url
         .parse::<Address>()
         .ok()
         .filter(|address| address.port.is_some());
+
     match address.map(|address| (address.tls, address)) {
         Some((Some(true), address)) => Ok(format!("https://{address}")),
         Some((Some(false), address)) => Ok(format!("http://{address}")),
-        _ => Err(invalid(
+        _ => Err(invalid_flags_failure(
             format!("{flag}: {url:?} is not a peer URL"),
             "specify a scheme, a host and a port, as in http://HOST:2380",
         )),
     }
 }
 
-/// Whether `these` contain all of `those`, where a name also stands for its addresses.
-fn covers(these: &[String], those: &[String]) -> bool {
-    let resolved = |url: &String| -> BTreeSet<String> {
+/// Whether `urls` contain all of `required`, where a name also stands for its addresses.
+fn contains_all_urls(urls: &[String], required: &[String]) -> bool {
+    let resolve = |url: &String| -> BTreeSet<String> {
         let (scheme, address) = url.split_once("://").unwrap_or_default();
         let addresses = address.to_socket_addrs().into_iter().flatten();
         addresses
             .map(|address| format!("{scheme}://{address}"))
             .collect()
     };
-    let is_alias = |one, other| !resolved(one).is_disjoint(&resolved(other));
-    those
-        .iter()
-        .all(|url| these.contains(url) || these.iter().any(|other| is_alias(url, other)))
+
+    required.iter().all(|url| {
+        urls.contains(url)
+            || urls
+                .iter()
+                .any(|other| !resolve(url).is_disjoint(&resolve(other)))
+    })
 }
 
 /// etcdutl exits with 1 here.
-fn invalid(what: String, hint: &str) -> Failure {
-    Failure::new(Exit::Other, what, hint)
+fn invalid_flags_failure(message: String, hint: &str) -> Failure {
+    Failure::new(Exit::Other, message, hint)
 }
 
 #[cfg(test)]
@@ -155,18 +169,18 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         member: MemberFlags,
     }
 
-    fn founder(line: &str) -> Result<Option<Founder>, Failure> {
+    fn parse_member(line: &str) -> Result<Option<Founder>, Failure> {
         let words = std::iter::once("restore").chain(line.split_whitespace());
-        Line::parse_from(words).member.founder()
+        CommandLine::parse_from(words).member.bootstrap_member()
     }
 
     #[test]
-    fn the_list_decides_how_a_member_is_spelled() {
+    fn member_urls_are_taken_from_initial_cluster() {
         let line = "--name b --initial-advertise-peer-urls http://127.0.0.1:2 \
                     --initial-cluster a=https://a:2,b=http://localhost:2/,a=http://a:1";
         let members = [
@@ -184,21 +198,22 @@ mod tests {
             members: members.into(),
             token: "etcd-cluster".to_owned(),
         };
-        assert_eq!(founder(line), Ok(Some(expected)));
-        assert_eq!(founder(""), Ok(None));
-        assert_eq!(founder("--initial-cluster-token t"), Ok(None));
+
+        assert_eq!(parse_member(line), Ok(Some(expected)));
+        assert_eq!(parse_member(""), Ok(None));
+        assert_eq!(parse_member("--initial-cluster-token t"), Ok(None));
     }
 
     #[test]
     fn flags_that_earlier_releases_accepted_still_restore() {
-        assert_eq!(founder("--name m1"), Ok(None));
-        let listed = founder("--name m1 --initial-cluster m1=http://a:1").unwrap();
+        assert_eq!(parse_member("--name m1"), Ok(None));
+        let listed = parse_member("--name m1 --initial-cluster m1=http://a:1").unwrap();
         assert_eq!(listed.unwrap().members["m1"], ["http://a:1"]);
     }
 
     /// etcdutl 3.5.30 rejects each of these with exit code 1.
     #[test]
-    fn flags_that_do_not_fit_are_rejected() {
+    fn inconsistent_flags_are_rejected() {
         for (line, expected) in [
             (
                 "--name m1 --initial-cluster m2=http://a:1",
@@ -218,7 +233,7 @@ mod tests {
                 "is not a peer URL",
             ),
         ] {
-            let failure = founder(line).unwrap_err();
+            let failure = parse_member(line).unwrap_err();
             assert!(
                 failure.exit == Exit::Other && failure.message.contains(expected),
                 "{line}: {failure:?}"

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use kv_backup::{BackupError, etcd::Database, internals::supersedes};
 use kv_process::{errln, plain::Plain};
 
-use super::files::{beside, sync_parent, unreadable, unwritable};
+use super::files::{append_extension, read_failure, sync_parent, write_failure};
 use crate::{
     commands::CommandResult,
     exit::{Exit, Failure},
@@ -22,11 +22,11 @@ A backup is deleted only if a later one is intact and continues its history. Oth
 Files with a marker are neither counted nor deleted. Nor are damaged, compressed or encrypted files.";
 
 /// The ending of a marker's name.
-const MARKER: &str = "keep";
+const MARKER_EXTENSION: &str = "keep";
 
 /// Arguments of `snapshot prune`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Prune {
+pub(crate) struct PruneArgs {
     /// The backups of one cluster, oldest first
     #[arg(required = true)]
     files: Vec<PathBuf>,
@@ -36,15 +36,17 @@ pub(crate) struct Prune {
 }
 
 /// A backup that has been read and found intact.
-struct Verified<'a> {
+struct VerifiedBackup<'a> {
     path: &'a Path,
     database: Database<File>,
     revision: i64,
 }
 
-pub(super) fn run(args: &Prune) -> CommandResult {
-    let files = in_rotation(&args.files)?;
-    let mut intact = files.iter().filter_map(|path| or_skip(path, verify(path)));
+pub(super) fn run(args: &PruneArgs) -> CommandResult {
+    let files = prunable_files(&args.files)?;
+    let mut intact = files
+        .iter()
+        .filter_map(|path| ok_or_warn(path, verify(path)));
     let Some(oldest_kept) = intact.nth_back(args.keep.get() - 1) else {
         return Ok(Exit::Ok);
     };
@@ -57,59 +59,62 @@ pub(super) fn run(args: &Prune) -> CommandResult {
 }
 
 /// The regular files without a marker. Each appears once, or it would supersede itself.
-fn in_rotation(files: &[PathBuf]) -> Result<Vec<&Path>, Failure> {
+fn prunable_files(files: &[PathBuf]) -> Result<Vec<&Path>, Failure> {
     let mut seen = std::collections::BTreeSet::new();
     let mut backups = Vec::new();
     for path in files {
-        let failed = |error| unreadable(path, BackupError::Io(error));
-        let is_file = path.symlink_metadata().map_err(failed)?.is_file();
-        let is_marked = beside(path, MARKER).try_exists().map_err(failed)?;
-        if is_file && !is_marked && seen.insert(path.canonicalize().map_err(failed)?) {
+        let io_failure = |error| read_failure(path, BackupError::Io(error));
+        let is_file = path.symlink_metadata().map_err(io_failure)?.is_file();
+        let is_marked = append_extension(path, MARKER_EXTENSION)
+            .try_exists()
+            .map_err(io_failure)?;
+        if is_file && !is_marked && seen.insert(path.canonicalize().map_err(io_failure)?) {
             backups.push(path.as_path());
         }
     }
     Ok(backups)
 }
 
-fn verify(path: &Path) -> Result<Verified<'_>, BackupError> {
+fn verify(path: &Path) -> Result<VerifiedBackup<'_>, BackupError> {
     let database = Database::open(File::open(path)?)?;
     let summary = database.check()?;
     if !summary.has_hash {
         return Err(BackupError::Damaged("it has no hash"));
     }
-    Ok(Verified {
+
+    Ok(VerifiedBackup {
         path,
         database,
         revision: summary.revision,
     })
 }
 
-fn or_skip<T>(path: &Path, read: Result<T, BackupError>) -> Option<T> {
-    if let Err(error) = &read {
+fn ok_or_warn<T>(path: &Path, result: Result<T, BackupError>) -> Option<T> {
+    if let Err(error) = &result {
         errln!("warning: skipping {}: {error}", Plain(path.display()));
     }
-    read.ok()
+    result.ok()
 }
 
-fn delete_or_mark(older: &Verified<'_>, newer: &Verified<'_>) -> Result<(), Failure> {
-    let shown = Plain(older.path.display());
+fn delete_or_mark(older: &VerifiedBackup<'_>, newer: &VerifiedBackup<'_>) -> Result<(), Failure> {
+    let display_path = Plain(older.path.display());
     let is_superseded = supersedes(
         &newer.database,
         newer.revision,
         &older.database,
         older.revision,
     );
-    if is_superseded.map_err(|error| unreadable(older.path, error))? {
-        fs::remove_file(older.path).map_err(|error| unwritable(older.path, &error))?;
-        errln!("Deleted {shown}");
+    if is_superseded.map_err(|error| read_failure(older.path, error))? {
+        fs::remove_file(older.path).map_err(|error| write_failure(older.path, &error))?;
+        errln!("Deleted {display_path}");
         return Ok(());
     }
 
-    let marker = beside(older.path, MARKER);
+    let marker = append_extension(older.path, MARKER_EXTENSION);
     let marked = File::create_new(&marker).and_then(|_| sync_parent(&marker));
-    marked.map_err(|error| unwritable(&marker, &error))?;
+    marked.map_err(|error| write_failure(&marker, &error))?;
     errln!(
-        "warning: keeping {shown} until you delete it: it may contain writes that later backups lack"
+        "warning: keeping {display_path} until you delete it: it may contain writes that later backups lack"
     );
     Ok(())
 }

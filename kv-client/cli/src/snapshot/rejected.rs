@@ -13,10 +13,10 @@ use clap::{
 };
 
 use super::member::DEFAULT_NAME;
-use super::restore::{default_dir, mark};
+use super::restore::{default_data_dir, mark_unfinished};
 
 /// Makes a parser accept any value or none, except for the flags that select the directory.
-pub(crate) fn lenient(parser: Command) -> Command {
+pub(crate) fn make_lenient(parser: Command) -> Command {
     let relax = |arg: Arg| {
         let arg = arg.env(None::<&str>).requires(Resettable::<Id>::Reset);
         if !arg.get_action().takes_values() || matches!(arg.get_id().as_str(), "data_dir" | "name")
@@ -28,6 +28,7 @@ pub(crate) fn lenient(parser: Command) -> Command {
             .num_args(0..=1)
             .allow_negative_numbers(true)
     };
+
     parser
         .mut_args(relax)
         .mut_subcommand("snapshot", |snapshot| {
@@ -35,14 +36,14 @@ pub(crate) fn lenient(parser: Command) -> Command {
         })
 }
 
-/// Marks the directory, if these matches of a [`lenient`] parser are those of a restore.
-pub(crate) fn mark_target(matches: &ArgMatches) {
-    if let Some(dir) = target(matches) {
-        mark(&dir);
+/// Marks the directory, if these matches of a [`make_lenient`] parser are those of a restore.
+pub(crate) fn mark_restore_target(matches: &ArgMatches) {
+    if let Some(dir) = restore_target_dir(matches) {
+        mark_unfinished(&dir);
     }
 }
 
-fn target(matches: &ArgMatches) -> Option<PathBuf> {
+fn restore_target_dir(matches: &ArgMatches) -> Option<PathBuf> {
     let restore = matches
         .subcommand_matches("snapshot")?
         .subcommand_matches("restore")?;
@@ -58,6 +59,6 @@ fn target(matches: &ArgMatches) -> Option<PathBuf> {
     let name = restore
         .get_one::<String>("name")
         .map_or(DEFAULT_NAME, String::as_str);
-    let given = restore.get_one::<PathBuf>("data_dir").cloned();
-    Some(given.unwrap_or_else(|| default_dir(name)))
+    let data_dir = restore.get_one::<PathBuf>("data_dir").cloned();
+    Some(data_dir.unwrap_or_else(|| default_data_dir(name)))
 }

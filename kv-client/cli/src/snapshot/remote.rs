@@ -16,74 +16,89 @@ use crate::{
 };
 
 /// Bytes that are read from a file at a time.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The URL that was given in place of a file.
-pub(super) fn url_of(file: &Path) -> Option<&str> {
+pub(super) fn as_url(file: &Path) -> Option<&str> {
     file.to_str().filter(|text| is_url(text))
 }
 
 /// What is at a place that a command line names.
-pub(super) enum Place {
+pub(super) enum BackupLocation {
     /// Anything that can be opened as it is.
     Local,
     /// A backup that has been downloaded or decrypted.
-    Copy(File),
+    TempCopy(File),
     Archive(Archive),
 }
 
 /// Finds out what is there. A copy is a file without a name in `dir`.
-pub(super) async fn open(file: &Path, read: &ReadFlags, dir: &Path) -> Result<Place, Failure> {
-    let found = match url_of(file) {
+pub(super) async fn open(
+    file: &Path,
+    read_flags: &ReadFlags,
+    dir: &Path,
+) -> Result<BackupLocation, Failure> {
+    let opened = match as_url(file) {
         Some(url) => {
-            let archive = read.open(url)?;
+            let archive = read_flags.open(url)?;
             let Some(bytes) = archive.size_of("").await? else {
-                return Ok(Place::Archive(archive));
+                return Ok(BackupLocation::Archive(archive));
             };
+
             let copy = scratch_file(dir).map_err(ArchiveError::from)?;
-            let steps = StepProgress::new();
+            let progress = StepProgress::new();
             archive
                 .download("", bytes, &copy, &|done| {
-                    steps.show("downloading", done, bytes)
+                    progress.show("downloading", done, bytes)
                 })
                 .await?;
             Some(copy)
         }
         // Looking into a pipe would take its beginning away.
-        None => file.is_file().then(|| File::open(file).ok()).flatten(),
+        None if file.is_file() => File::open(file).ok(),
+        None => None,
     };
+
     let mut head = [0; 32];
-    match found {
+    match opened {
         Some(encrypted) if encrypted.read_exact_at(&mut head, 0).is_ok() && is_encrypted(&head) => {
             let plain = scratch_file(dir).map_err(ArchiveError::from)?;
-            read.load_identities()?
-                .decrypt(rewound(encrypted)?, BufWriter::new(&plain))?;
-            Ok(Place::Copy(rewound(plain)?))
+            read_flags
+                .load_identities()?
+                .decrypt(rewind(encrypted)?, BufWriter::new(&plain))?;
+            Ok(BackupLocation::TempCopy(rewind(plain)?))
         }
-        Some(copy) if url_of(file).is_some() => Ok(Place::Copy(rewound(copy)?)),
-        _ => Ok(Place::Local),
+        Some(copy) if as_url(file).is_some() => Ok(BackupLocation::TempCopy(rewind(copy)?)),
+        _ => Ok(BackupLocation::Local),
     }
 }
 
-fn rewound(mut file: File) -> Result<File, ArchiveError> {
+fn rewind(mut file: File) -> Result<File, ArchiveError> {
     std::io::Seek::rewind(&mut file)?;
     Ok(file)
 }
 
 /// Uploads a file as the object at a URL.
-pub(super) async fn upload(file: File, to: &Archive) -> Result<(), ArchiveError> {
+pub(super) async fn upload(file: File, destination: &Archive) -> Result<(), ArchiveError> {
     let total = file.metadata()?.len();
-    let steps = StepProgress::new();
-    let mut file = rewound(file)?;
-    let mut done = 0;
-    let pieces = std::iter::from_fn(|| {
-        let mut piece = Vec::new();
-        let read = file.by_ref().take(PIECE_BYTES).read_to_end(&mut piece);
-        done += piece.len() as u64;
-        steps.show("uploading", done, total);
-        read.map(|bytes| (bytes > 0).then(|| Bytes::from(piece)))
-            .map_err(ArchiveError::from)
-            .transpose()
+    let progress = StepProgress::new();
+    let mut file = rewind(file)?;
+
+    let mut uploaded_bytes = 0;
+    let chunks = std::iter::from_fn(|| {
+        let mut chunk = Vec::new();
+        let read = file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk);
+        uploaded_bytes += chunk.len() as u64;
+        progress.show("uploading", uploaded_bytes, total);
+        match read {
+            Ok(0) => None,
+            Ok(_) => Some(Ok(Bytes::from(chunk))),
+            Err(error) => Some(Err(ArchiveError::from(error))),
+        }
     });
-    to.upload("", futures::stream::iter(pieces)).await.map(drop)
+
+    destination
+        .upload("", futures::stream::iter(chunks))
+        .await
+        .map(drop)
 }

@@ -12,17 +12,17 @@ use kv_client::When;
 use kv_process::{errln, private};
 
 use super::member::MemberFlags;
-use super::remote::{self, Place};
-use super::source::Source;
-use super::status::{Checked, check};
-use super::{progress, unreadable, unwritable, warn_of};
+use super::remote::{self, BackupLocation};
+use super::source::BackupSource;
+use super::status::{CheckedBackup, check_backup};
+use super::{byte_progress_bar, print_origin_warning, read_failure, write_failure};
 use crate::{
     archive::{ReadFlags, StepProgress},
     commands::CommandResult,
     exit::{Exit, Failure},
     output::print,
     program::node_command,
-    values::Grouped,
+    values::GroupedDigitsParser,
     when_text,
 };
 
@@ -43,7 +43,7 @@ pub struct Restore {
     data_dir: Option<PathBuf>,
     /// Number of revisions to skip; use more than were written since the backup, so that clients
     /// read everything again
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = Grouped(clap::value_parser!(i64).range(0..=BUMP_MAX)))]
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_MAX)))]
     bump_revision: i64,
     /// Mark the skipped revisions as compacted, which --bump-revision always does
     #[arg(long, hide = true, requires = "bump_revision")]
@@ -93,110 +93,117 @@ const CLIENT_PORT: u16 = 2379;
 const PORT_STEP: usize = 100;
 
 impl Restore {
-    fn target(&self) -> PathBuf {
+    fn target_dir(&self) -> PathBuf {
         self.data_dir
             .clone()
-            .unwrap_or_else(|| default_dir(self.member.name()))
+            .unwrap_or_else(|| default_data_dir(self.member.name()))
     }
 
     /// Marks the directory of a restore that fails before it runs.
-    pub(crate) fn mark_target(&self) {
-        mark(&self.target());
+    pub(crate) fn mark_target_unfinished(&self) {
+        mark_unfinished(&self.target_dir());
     }
 }
 
-pub(super) fn default_dir(name: &str) -> PathBuf {
+pub(super) fn default_data_dir(name: &str) -> PathBuf {
     format!("{name}.quorate").into()
 }
 
 pub(super) async fn run(args: &Restore) -> CommandResult {
-    let data_dir = &args.target();
-    let unfinished = begin(data_dir)?;
+    let data_dir = &args.target_dir();
+    let unfinished = begin_restore(data_dir)?;
 
-    let founder = args.member.founder().map_err(with_mark_hint)?;
-    if args.member.lack_list() {
+    let bootstrap_member = args
+        .member
+        .bootstrap_member()
+        .map_err(with_unfinished_hint)?;
+    if args.member.is_missing_initial_cluster() {
         errln!(
             "Without --initial-cluster, the flags that describe members have no effect here. Pass them to `quorate node`."
         );
     }
-    let checked = match fill(args, data_dir, &unfinished).await {
+
+    let checked = match populate_data_dir(args, data_dir, &unfinished).await {
         Ok(checked) => checked,
-        Err(Stopped::NoBackup(mut failure)) if !args.must_exist => {
+        Err(RestoreError::NoBackup(mut failure)) if !args.must_exist => {
             if unfinished.abort() {
                 failure.hint +=
                     "; a node would now start without data, which --must-exist prevents";
                 return Err(failure);
             }
-            return Err(with_mark_hint(failure));
+            return Err(with_unfinished_hint(failure));
         }
-        Err(Stopped::NoBackup(failure) | Stopped::Failed(failure)) => {
-            return Err(with_mark_hint(failure));
+        Err(RestoreError::NoBackup(failure) | RestoreError::Failed(failure)) => {
+            return Err(with_unfinished_hint(failure));
         }
     };
 
-    if let Some(founder) = &founder {
-        let saved = founder.save(data_dir);
-        saved.map_err(|error| unwritable(&Founder::file(data_dir), &error))?;
+    if let Some(bootstrap_member) = &bootstrap_member {
+        let saved = bootstrap_member.save(data_dir);
+        saved.map_err(|error| write_failure(&Founder::file(data_dir), &error))?;
     }
     let finished = private::hand_over(data_dir).and_then(|()| unfinished.finish());
-    finished.map_err(|error| unwritable(data_dir, &error))?;
-    warn_of(&checked.origin);
+    finished.map_err(|error| write_failure(data_dir, &error))?;
+
+    print_origin_warning(&checked.origin);
     if args.wal_dir.is_some() {
         errln!(
             "--wal-dir has no effect here, because a node creates its log: pass it to `quorate node`"
         );
     }
+
     let revision = checked.revision + args.bump_revision;
-    let next = how_to_start(data_dir, founder.as_ref());
+    let instructions = start_instructions(data_dir, bootstrap_member.as_ref());
     print(format!(
-        "{} contains the data of revision {revision}.\n\n{next}\n",
+        "{} contains the data of revision {revision}.\n\n{instructions}\n",
         data_dir.display()
     ))?;
     Ok(Exit::Ok)
 }
 
 /// Marks the directory as unfinished, so that no node starts on it.
-fn begin(data_dir: &Path) -> Result<PendingRestore, Failure> {
-    let shown = data_dir.display();
+fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
+    let display_path = data_dir.display();
     let unfinished = PendingRestore::begin(data_dir).map_err(|error| match error {
         BeginRestoreError::NotEmpty if data_dir.join(RESTORE_FILE).exists() => Failure::usage(
-            format!("{shown} is not empty: it contains a finished restore"),
+            format!("{display_path} is not empty: it contains a finished restore"),
             "start the node on it, or choose a new or empty directory with --data-dir",
         ),
         BeginRestoreError::NotEmpty => Failure::usage(
-            format!("{shown} is not empty"),
+            format!("{display_path} is not empty"),
             "choose a new or empty directory with --data-dir",
         ),
         BeginRestoreError::InUse => Failure::usage(
-            format!("{shown}: {error}"),
+            format!("{display_path}: {error}"),
             "wait until that has ended, or choose another directory with --data-dir",
         ),
-        BeginRestoreError::Io(error) => unwritable(data_dir, &error),
+        BeginRestoreError::Io(error) => write_failure(data_dir, &error),
     })?;
+
     // The directory may belong to another user, as a mounted volume can. The files in it are
     // private in any case.
     let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
-    private::hand_over(data_dir).map_err(|error| unwritable(data_dir, &error))?;
+    private::hand_over(data_dir).map_err(|error| write_failure(data_dir, &error))?;
     Ok(unfinished)
 }
 
 /// Marks a missing or empty directory for a restore that was rejected. The caller reports that
 /// rejection, so other errors are ignored.
-pub(super) fn mark(data_dir: &Path) {
-    if begin(data_dir).is_ok() {
-        let shown = kv_process::plain::Plain(data_dir.display());
-        errln!("note: no node starts on {shown} until a restore into it succeeds");
+pub(super) fn mark_unfinished(data_dir: &Path) {
+    if begin_restore(data_dir).is_ok() {
+        let display_path = kv_process::plain::Plain(data_dir.display());
+        errln!("note: no node starts on {display_path} until a restore into it succeeds");
     }
 }
 
-fn with_mark_hint(mut failure: Failure) -> Failure {
+fn with_unfinished_hint(mut failure: Failure) -> Failure {
     failure.hint += "; no node starts on the data directory until a restore into it succeeds";
     failure
 }
 
 /// Why a directory was not filled.
-enum Stopped {
+enum RestoreError {
     /// Nothing exists at the path or URL. By default, the directory is left as it was found, so
     /// that a script can restore a backup if there is one, and start a new cluster otherwise.
     NoBackup(Failure),
@@ -205,60 +212,79 @@ enum Stopped {
     Failed(Failure),
 }
 
-impl From<Failure> for Stopped {
-    fn from(failure: Failure) -> Stopped {
-        Stopped::Failed(failure)
+impl From<Failure> for RestoreError {
+    fn from(failure: Failure) -> RestoreError {
+        RestoreError::Failed(failure)
     }
 }
 
 /// Writes the backup and the changes to it, and checks the backup.
-async fn fill(args: &Restore, data_dir: &Path, part: &PendingRestore) -> Result<Checked, Stopped> {
+async fn populate_data_dir(
+    args: &Restore,
+    data_dir: &Path,
+    unfinished: &PendingRestore,
+) -> Result<CheckedBackup, RestoreError> {
     let checked = match remote::open(&args.file, &args.read, data_dir).await? {
-        Place::Archive(archive) => from_archive(args, &archive, data_dir, part).await?,
-        Place::Copy(fetched) => from_backup(args, Some(fetched), part)?,
-        Place::Local => match args.file.symlink_metadata() {
+        BackupLocation::Archive(archive) => {
+            restore_from_archive(args, &archive, data_dir, unfinished).await?
+        }
+        BackupLocation::TempCopy(fetched) => restore_from_backup(args, Some(fetched), unfinished)?,
+        BackupLocation::Local => match args.file.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Stopped::NoBackup(unreadable(&args.file, error.into())));
+                return Err(RestoreError::NoBackup(read_failure(
+                    &args.file,
+                    error.into(),
+                )));
             }
-            _ => from_backup(args, None, part)?,
+            _ => restore_from_backup(args, None, unfinished)?,
         },
     };
-    change(args, data_dir, &checked)?;
+
+    save_revision_bump(args, data_dir, &checked)?;
     Ok(checked)
 }
 
-/// Writes a point of an archive to `part`, and checks it.
-async fn from_archive(
+/// Writes a point of an archive to `unfinished`, and checks it.
+async fn restore_from_archive(
     args: &Restore,
     archive: &Archive,
     data_dir: &Path,
-    part: &PendingRestore,
-) -> Result<Checked, Stopped> {
+    unfinished: &PendingRestore,
+) -> Result<CheckedBackup, RestoreError> {
     let restored = args.read.restore(archive, args.to, data_dir).await;
     // Any URL without an object was taken for an archive.
-    if restored.is_err() && archive.timelines().await.is_ok_and(|all| all.is_empty()) {
-        return Err(Stopped::NoBackup(Failure::new(
+    if restored.is_err()
+        && archive
+            .timelines()
+            .await
+            .is_ok_and(|timelines| timelines.is_empty())
+    {
+        return Err(RestoreError::NoBackup(Failure::new(
             Exit::Other,
             format!("there is neither a backup nor an archive at {archive}"),
             "specify the URL of a saved backup, or the URL from the nodes' --archive flag",
         )));
     }
     let restored = restored?;
-    let steps = StepProgress::new();
-    let written = restored.write(io::BufWriter::new(part.file()), &|step, bytes, total| {
-        steps.show(step, bytes, total)
-    });
+
+    let progress_display = StepProgress::new();
+    let written = restored.write(
+        io::BufWriter::new(unfinished.file()),
+        &|step, bytes, total| progress_display.show(step, bytes, total),
+    );
     written.map_err(Failure::from)?;
-    drop(steps);
+    drop(progress_display);
+
     restored
         .parent()
         .save(data_dir)
-        .map_err(|error| unwritable(&ParentHistory::file_path(data_dir), &error))?;
+        .map_err(|error| write_failure(&ParentHistory::file_path(data_dir), &error))?;
+
     errln!("Read {} from the archive", restored.reached);
     if args.bump_revision > 0 {
         warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await;
     }
-    Ok(check_copy(part, &part.path())?)
+    Ok(check_copy(unfinished, &unfinished.path())?)
 }
 
 /// A watcher reads everything again only if the bump passes all that it has seen, also on an
@@ -273,6 +299,7 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
             );
         }
     };
+
     let ends = timelines
         .iter()
         .filter_map(|timeline| Some((timeline.head.as_ref()?.to.revision, timeline.number)));
@@ -284,12 +311,13 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
     }
 }
 
-/// Copies a single backup to `part`. `fetched` is its plain copy, if it was elsewhere or encrypted.
-fn from_backup(
+/// Copies a single backup to `unfinished`. `fetched` is its plain copy, if it was elsewhere or
+/// encrypted.
+fn restore_from_backup(
     args: &Restore,
     fetched: Option<File>,
-    part: &PendingRestore,
-) -> Result<Checked, Failure> {
+    unfinished: &PendingRestore,
+) -> Result<CheckedBackup, Failure> {
     if args.to.is_some() || args.read.timeline.is_some() {
         return Err(Failure::usage(
             format!(
@@ -299,18 +327,20 @@ fn from_backup(
             "--to and --timeline need the URL of an archive, such as file:///PATH",
         ));
     }
+
     let database = args.file.join(ETCD_DATABASE);
     let is_directory = database.exists();
     let file = if is_directory { &database } else { &args.file };
-    let source = fetched.map_or_else(
-        || Source::open(file),
-        |fetched| Source::of(Ok(fetched), file),
-    )?;
+    let source = match fetched {
+        Some(fetched) => BackupSource::from_file(Ok(fetched), file)?,
+        None => BackupSource::open(file)?,
+    };
     source.lock()?;
     if is_directory && !args.skip_hash_check {
-        complete(&args.file)?;
+        check_log_is_applied(&args.file)?;
     }
-    let checked = copy(source, file, part, args.skip_hash_check)?;
+
+    let checked = copy_and_check(source, file, unfinished, args.skip_hash_check)?;
     if !(checked.has_hash || is_directory || args.skip_hash_check) {
         return Err(Failure::usage(
             format!(
@@ -323,33 +353,33 @@ fn from_backup(
     Ok(checked)
 }
 
-/// Copies the backup from `file` to `part`, and checks the copy.
-fn copy(
-    source: Source<'_>,
+/// Copies the backup from `file` to `unfinished`, and checks the copy.
+fn copy_and_check(
+    source: BackupSource<'_>,
     file: &Path,
-    part: &PendingRestore,
+    unfinished: &PendingRestore,
     skip_hash: bool,
-) -> Result<Checked, Failure> {
-    let path = part.path();
-    source.copy_to(part.file(), &path)?;
+) -> Result<CheckedBackup, Failure> {
+    let path = unfinished.path();
+    source.copy_to(unfinished.file(), &path)?;
     if skip_hash && matches!(Backup::open(&path), Ok(Backup::Etcd(_))) {
         // What is left can then be read like a copy of etcd's database.
-        etcd::remove_hash(part.file()).map_err(|error| unwritable(&path, &error))?;
+        etcd::remove_hash(unfinished.file()).map_err(|error| write_failure(&path, &error))?;
     }
-    check_copy(part, file)
+    check_copy(unfinished, file)
 }
 
 /// Checks the backup in the data directory. An error names `source`.
-fn check_copy(part: &PendingRestore, source: &Path) -> Result<Checked, Failure> {
-    let copy = part.file().try_clone();
-    let copy = copy.map_err(|error| unwritable(&part.path(), &error))?;
-    check(copy, &progress("checking")).map_err(|error| unreadable(source, error))
+fn check_copy(unfinished: &PendingRestore, source: &Path) -> Result<CheckedBackup, Failure> {
+    let copy = unfinished.file().try_clone();
+    let copy = copy.map_err(|error| write_failure(&unfinished.path(), &error))?;
+    check_backup(copy, &byte_progress_bar("checking")).map_err(|error| read_failure(source, error))
 }
 
 /// What to do with a restored data directory. The last paragraph is the command.
-fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
-    let client_port = free_port();
-    let (what, peer_urls) = match founder {
+fn start_instructions(data_dir: &Path, bootstrap_member: Option<&Founder>) -> String {
+    let client_port = find_free_port();
+    let (explanation, peer_urls) = match bootstrap_member {
         Some(Founder { name, members, .. }) => {
             let names = members
                 .keys()
@@ -362,24 +392,25 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
             } else {
                 ""
             };
-            let what = format!(
+            let explanation = format!(
                 "It belongs to {name} in a new cluster of {names}, which serves once a majority has been restored from the \
                  same backup and started. Start this member with its usual flags, or{tls}:"
             );
-            (what, members[name].join(","))
+            (explanation, members[name].join(","))
         }
         None => {
-            let what = "For a cluster of several nodes, restore the same backup on each of them, and start all of them with \
+            let explanation = "For a cluster of several nodes, restore the same backup on each of them, and start all of them with \
                         --initial-cluster and --initial-cluster-state new. If users log in with certificates, add the cluster's TLS \
                         flags, and use an https:// client URL. For a single node:";
             (
-                what.to_owned(),
+                explanation.to_owned(),
                 format!("http://127.0.0.1:{}", client_port + 1),
             )
         }
     };
+
     format!(
-        "{what}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
+        "{explanation}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
          --listen-peer-urls {}",
         node_command(),
         kv_process::shell::word(data_dir),
@@ -388,37 +419,44 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
 }
 
 /// Checks that the database of a stopped etcd contains its whole log.
-fn complete(etcd: &Path) -> Result<(), Failure> {
-    let database = etcd.join(ETCD_DATABASE);
-    let failed = |error| unreadable(&database, error);
-    let log = etcd.join(ETCD_LOG);
-    let last = etcd_log::last_index(&log).map_err(|error| {
+fn check_log_is_applied(etcd_dir: &Path) -> Result<(), Failure> {
+    let database = etcd_dir.join(ETCD_DATABASE);
+    let database_failure = |error| read_failure(&database, error);
+
+    let log = etcd_dir.join(ETCD_LOG);
+    let last_index = etcd_log::last_index(&log).map_err(|error| {
         Failure::new(
             Exit::Other,
             format!("{}: {error}", log.display()),
             "without the log, it is unknown whether the last writes are missing: use a backup, or --skip-hash-check",
         )
     })?;
-    let input = File::open(&database).map_err(|error| failed(error.into()))?;
+
+    let input = File::open(&database).map_err(|error| database_failure(error.into()))?;
     let applied = etcd::Database::open(input)
         .and_then(|database| database.check())
-        .map_err(failed)?
+        .map_err(database_failure)?
         .applied;
-    if last <= applied {
+    if last_index <= applied {
         return Ok(());
     }
+
     Err(Failure::new(
         Exit::Other,
         format!(
             "{} is incomplete: its last writes are only in the log, because etcd was killed",
-            etcd.display()
+            etcd_dir.display()
         ),
         "start etcd again and save a backup with `snapshot save`; --skip-hash-check accepts the loss",
     ))
 }
 
 /// Stores how the restored data are to differ from the backup.
-fn change(args: &Restore, data_dir: &Path, checked: &Checked) -> Result<(), Failure> {
+fn save_revision_bump(
+    args: &Restore,
+    data_dir: &Path,
+    checked: &CheckedBackup,
+) -> Result<(), Failure> {
     if args.bump_revision == 0 {
         return Ok(());
     }
@@ -428,17 +466,18 @@ fn change(args: &Restore, data_dir: &Path, checked: &Checked) -> Result<(), Fail
             "restore it without this flag",
         ));
     }
+
     let changes = Changes {
         revisions_skipped: args.bump_revision,
     };
     changes
         .save(data_dir)
-        .map_err(|error| unwritable(&Changes::file(data_dir), &error))
+        .map_err(|error| write_failure(&Changes::file(data_dir), &error))
 }
 
 /// The first free client port whose next port is free as well, because a restored node is often
 /// tried beside others.
-fn free_port() -> u16 {
+fn find_free_port() -> u16 {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     (CLIENT_PORT..u16::MAX)
         .step_by(PORT_STEP)
@@ -452,7 +491,7 @@ mod tests {
 
     use super::*;
 
-    fn backup(dir: &Path) -> PathBuf {
+    fn write_empty_backup(dir: &Path) -> PathBuf {
         let mut bytes = Vec::new();
         let records = std::iter::empty::<Result<_, Infallible>>;
         etcd::write(&etcd::State::default(), records, &mut |piece, _| {
@@ -460,6 +499,7 @@ mod tests {
             true
         })
         .unwrap();
+
         let file = dir.join("backup");
         fs::write(&file, bytes).unwrap();
         file
@@ -469,7 +509,7 @@ mod tests {
         futures::FutureExt::now_or_never(super::run(args)).expect("a local file is not waited for")
     }
 
-    fn into(file: &Path, data_dir: &Path) -> Restore {
+    fn restore_args(file: &Path, data_dir: &Path) -> Restore {
         Restore {
             file: file.to_owned(),
             to: None,
@@ -486,27 +526,29 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_backup_goes_into_an_empty_directory_alone() {
+    fn restore_requires_an_intact_backup_and_an_empty_dir() {
         let dir = tempfile::tempdir().unwrap();
-        let file = backup(dir.path());
+        let file = write_empty_backup(dir.path());
         let data = dir.path().join("n1");
-        assert_eq!(run(&into(&file, &data)), Ok(Exit::Ok));
+
+        assert_eq!(run(&restore_args(&file, &data)), Ok(Exit::Ok));
         assert_eq!(
             fs::read(data.join(RESTORE_FILE)).unwrap(),
             fs::read(&file).unwrap()
         );
         assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
-        let again = run(&into(&file, &data)).unwrap_err();
+
+        let error = run(&restore_args(&file, &data)).unwrap_err();
         assert!(
-            again.exit == Exit::Usage && again.message.contains("is not empty"),
-            "{again:?}"
+            error.exit == Exit::Usage && error.message.contains("is not empty"),
+            "{error:?}"
         );
 
         let mut bytes = fs::read(&file).unwrap();
         bytes[6000] ^= 1;
         fs::write(&file, bytes).unwrap();
         let data = dir.path().join("n2");
-        let damaged = run(&into(&file, &data)).unwrap_err();
+        let damaged = run(&restore_args(&file, &data)).unwrap_err();
         assert!(damaged.message.contains("it is damaged"), "{damaged:?}");
         assert!(PendingRestore::is_marked(&data).unwrap());
     }
@@ -514,14 +556,14 @@ mod tests {
     #[test]
     fn only_an_abandoned_attempt_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let file = backup(dir.path());
+        let file = write_empty_backup(dir.path());
         let data = dir.path().join("n1");
         let running = PendingRestore::begin(&data).unwrap();
-        let refused = run(&into(&file, &data)).unwrap_err();
-        assert!(refused.message.contains("another process"), "{refused:?}");
+        let error = run(&restore_args(&file, &data)).unwrap_err();
+        assert!(error.message.contains("another process"), "{error:?}");
         drop(running);
 
-        run(&into(&dir.path().join("missing"), &data)).unwrap_err();
+        run(&restore_args(&dir.path().join("missing"), &data)).unwrap_err();
         assert!(
             PendingRestore::is_marked(&data).unwrap(),
             "a rejected backup leaves an earlier mark"
@@ -530,8 +572,8 @@ mod tests {
         // A node of an earlier release has ignored the mark.
         fs::create_dir(data.join("store")).unwrap();
         fs::write(data.join("identity.json"), "{}").unwrap();
-        let refused = run(&into(&file, &data)).unwrap_err();
-        assert!(refused.message.contains("is not empty"), "{refused:?}");
+        let error = run(&restore_args(&file, &data)).unwrap_err();
+        assert!(error.message.contains("is not empty"), "{error:?}");
         assert!(data.join("identity.json").exists() && !PendingRestore::is_marked(&data).unwrap());
     }
 
@@ -539,7 +581,7 @@ mod tests {
     fn a_missing_backup_leaves_nothing_behind_unless_it_must_exist() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("new/n1");
-        let mut restore = into(&dir.path().join("missing"), &data);
+        let mut restore = restore_args(&dir.path().join("missing"), &data);
         assert!(run(&restore).unwrap_err().hint.contains("--must-exist"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
@@ -553,21 +595,26 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("volume");
         fs::create_dir_all(data.join("lost+found")).unwrap();
-        assert_eq!(run(&into(&backup(dir.path()), &data)), Ok(Exit::Ok));
+        assert_eq!(
+            run(&restore_args(&write_empty_backup(dir.path()), &data)),
+            Ok(Exit::Ok)
+        );
     }
 
     #[test]
     fn a_wrong_hash_can_be_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let file = backup(dir.path());
+        let file = write_empty_backup(dir.path());
         let mut bytes = fs::read(&file).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         fs::write(&file, bytes).unwrap();
-        let refused = into(&file, &dir.path().join("n1"));
-        assert!(run(&refused).is_err());
+
+        let restore = restore_args(&file, &dir.path().join("n1"));
+        assert!(run(&restore).is_err());
+
         let forced = Restore {
             skip_hash_check: true,
-            ..refused
+            ..restore
         };
         assert_eq!(run(&forced), Ok(Exit::Ok));
     }

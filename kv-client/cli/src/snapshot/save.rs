@@ -8,20 +8,21 @@ use indicatif::ProgressBar;
 use kv_client::Client;
 use kv_process::{errln, private};
 
-use super::status::{Checked, check, show};
+use super::status::{CheckedBackup, check_backup, print_status};
 use super::{
-    beside, progress, put_in_place, remote, suggest_tmpdir, temporary_file, unreadable, unwritable,
-    warn_of,
+    append_extension, byte_progress_bar, create_temp_file, print_origin_warning, read_failure,
+    remote, rename_durably, suggest_tmpdir, write_failure,
 };
 use crate::{commands::CommandResult, exit::Failure, global::Global};
 
 pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     let client = global.connect(global.config())?;
     let endpoint = global.endpoints.first().map_or("", String::as_str);
-    let checked = match remote::url_of(file) {
-        Some(url) => save_at(&client, endpoint, url).await?,
-        None => save(&client, endpoint, file, progress).await?,
+    let checked = match remote::as_url(file) {
+        Some(url) => save_to_url(&client, endpoint, url).await?,
+        None => save_to_file(&client, endpoint, file, byte_progress_bar).await?,
     };
+
     // Standard output is reserved for what scripts read.
     errln!("Snapshot saved at {}", file.display());
     if client
@@ -38,8 +39,9 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
             "warning: other users may be able to read the backup, because its file system has fixed permissions"
         );
     }
-    warn_of(&checked.origin);
-    show(global, &checked)
+
+    print_origin_warning(&checked.origin);
+    print_status(global, &checked)
 }
 
 /// Saves and checks a backup while something else is on the screen. Returns its size in bytes.
@@ -48,33 +50,37 @@ pub(crate) async fn save_silently(
     endpoint: &str,
     file: &Path,
 ) -> Result<u64, Failure> {
-    let checked = save(client, endpoint, file, |_| ProgressBar::hidden()).await?;
+    let checked = save_to_file(client, endpoint, file, |_| ProgressBar::hidden()).await?;
     Ok(checked.bytes)
 }
 
-async fn save(
+async fn save_to_file(
     client: &Client,
     endpoint: &str,
     file: &Path,
     progress: fn(&'static str) -> ProgressBar,
-) -> Result<Checked, Failure> {
-    let file = &regular_file(file)?;
-    let new = beside(file, "part");
-    let out = private::create(&new).map_err(|error| unwritable(&new, &error))?;
-    let _cleanup = RemoveOnDrop(&new);
-    download(client, endpoint, &out, &new, progress("saving")).await?;
+) -> Result<CheckedBackup, Failure> {
+    let file = &resolve_regular_file(file)?;
+    let temp_path = append_extension(file, "part");
+    let out = private::create(&temp_path).map_err(|error| write_failure(&temp_path, &error))?;
+    let _cleanup = RemoveOnDrop(&temp_path);
+    download(client, endpoint, &out, &temp_path, progress("saving")).await?;
+
     // Checks the file on disk, not the bytes in memory.
-    let part = new.clone();
-    let checked = elsewhere(move || check(File::open(part)?, &progress("checking"))).await;
-    let checked = checked.map_err(|error| unreadable(&new, error))?;
-    put_in_place(&new, file)?;
+    let path_to_check = temp_path.clone();
+    let checked =
+        run_blocking(move || check_backup(File::open(path_to_check)?, &progress("checking"))).await;
+    let checked = checked.map_err(|error| read_failure(&temp_path, error))?;
+
+    rename_durably(&temp_path, file)?;
     Ok(checked)
 }
 
 /// Uploads a backup once it has been checked, in the directory for temporary files.
-async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, Failure> {
+async fn save_to_url(client: &Client, endpoint: &str, url: &str) -> Result<CheckedBackup, Failure> {
     let object = crate::archive::ReadFlags::default().open(url)?;
     let dir = std::env::temp_dir();
+
     // Credentials for backups need not allow a list, so an error does not stop the backup.
     if object
         .timelines()
@@ -86,17 +92,23 @@ async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, 
             "nothing was saved; choose a different URL, such as one that ends in .db",
         ));
     }
+
     if let Some(file) = object.local_path() {
         // `object_store` would make the file world-readable.
-        return save(client, endpoint, file, progress).await;
+        return save_to_file(client, endpoint, file, byte_progress_bar).await;
     }
-    let file = temporary_file(&dir).map_err(suggest_tmpdir)?;
-    download(client, endpoint, &file, &dir, progress("saving"))
+
+    let file = create_temp_file(&dir).map_err(suggest_tmpdir)?;
+    download(client, endpoint, &file, &dir, byte_progress_bar("saving"))
         .await
         .map_err(suggest_tmpdir)?;
-    let copy = file.try_clone().map_err(|error| unwritable(&dir, &error))?;
-    let checked =
-        check(copy, &progress("checking")).map_err(|error| unreadable(Path::new(url), error))?;
+
+    let copy = file
+        .try_clone()
+        .map_err(|error| write_failure(&dir, &error))?;
+    let checked = check_backup(copy, &byte_progress_bar("checking"))
+        .map_err(|error| read_failure(Path::new(url), error))?;
+
     remote::upload(file, &object).await?;
     Ok(checked)
 }
@@ -122,36 +134,40 @@ pub(crate) async fn download(
     progress: ProgressBar,
 ) -> Result<(), Failure> {
     let mut parts = client.snapshot(endpoint).await?;
-    let written = |error| unwritable(path, &error);
+    let io_failure = |error| write_failure(path, &error);
     let mut out = BufWriter::new(out);
+
     while let Some(part) = parts.part().await? {
-        out.write_all(&part.blob).map_err(written)?;
+        out.write_all(&part.blob).map_err(io_failure)?;
         progress.inc(part.blob.len() as u64);
         progress.set_length(progress.position() + part.remaining_bytes);
     }
     progress.finish_and_clear();
+
     let out = out
         .into_inner()
-        .map_err(|error| unwritable(path, error.error()))?
+        .map_err(|error| write_failure(path, error.error()))?
         .try_clone()
-        .map_err(written)?;
-    elsewhere(move || out.sync_all()).await.map_err(written)
+        .map_err(io_failure)?;
+    run_blocking(move || out.sync_all())
+        .await
+        .map_err(io_failure)
 }
 
 /// Runs slow work with files on another thread, so that `top` can draw and read keys in the
 /// meantime.
-async fn elsewhere<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 /// The file to replace, with links resolved. Devices and pipes are rejected, because they would be
 /// lost.
-fn regular_file(file: &Path) -> Result<PathBuf, Failure> {
+fn resolve_regular_file(file: &Path) -> Result<PathBuf, Failure> {
     match fs::canonicalize(file) {
-        Ok(there) if there.is_file() => Ok(there),
-        Ok(there) => Err(Failure::usage(
-            format!("{} is not a regular file", there.display()),
+        Ok(resolved) if resolved.is_file() => Ok(resolved),
+        Ok(resolved) => Err(Failure::usage(
+            format!("{} is not a regular file", resolved.display()),
             "choose a new file name",
         )),
         Err(_) => Ok(file.to_owned()),
@@ -167,11 +183,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("backup");
         let link = dir.path().join("link");
-        assert_eq!(regular_file(&file).ok(), Some(file.clone()));
+        assert_eq!(resolve_regular_file(&file).ok(), Some(file.clone()));
+
         fs::write(&file, "").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
-        assert_eq!(regular_file(&link).unwrap().file_name(), file.file_name());
-        let device = regular_file(Path::new("/dev/null")).unwrap_err();
+        assert_eq!(
+            resolve_regular_file(&link).unwrap().file_name(),
+            file.file_name()
+        );
+
+        let device = resolve_regular_file(Path::new("/dev/null")).unwrap_err();
         assert!(
             device.message.contains("not a regular file"),
             "{}",

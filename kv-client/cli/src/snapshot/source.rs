@@ -13,9 +13,9 @@ use kv_backup::{BackupError, Beginning, legacy};
 use zip::read::{ZipReadOptions, read_zipfile_from_stream_with_options};
 use zip::{ZipArchive, result::ZipResult};
 
-use super::{progress, temporary_file, unreadable, unwritable};
+use super::{byte_progress_bar, create_temp_file, read_failure, write_failure};
 use crate::exit::{Exit, Failure};
-use crate::text::size;
+use crate::text::format_size;
 
 /// etcd allocates its file ahead: up to twice what it uses, or in steps of 16 MiB. A stream may be
 /// this much longer than twice its pages.
@@ -24,46 +24,56 @@ const AHEAD_BYTES_MAX: u64 = 32 << 20;
 /// beside the backup.
 const ZIP_FILES_MAX: usize = 1_000;
 /// Bytes that are copied at a time.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes that are copied between two files before the progress is shown again.
-const STEP_BYTES: u64 = 64 << 20;
+const PROGRESS_STEP_BYTES: u64 = 64 << 20;
 
-/// A format that packs files.
-struct Packer {
+/// A compression or archive format.
+struct PackFormat {
     name: &'static str,
-    /// The bytes by which it is known, and their position.
-    magic: (&'static [u8], usize),
+    /// The bytes that identify the format.
+    magic: &'static [u8],
+    magic_offset: usize,
     /// The command that unpacks it.
-    undo: &'static str,
+    unpack_command: &'static str,
 }
 
-const fn packer(name: &'static str, magic: &'static [u8], at: usize, undo: &'static str) -> Packer {
-    let magic = (magic, at);
-    Packer { name, magic, undo }
+const fn pack_format(
+    name: &'static str,
+    magic: &'static [u8],
+    magic_offset: usize,
+    unpack_command: &'static str,
+) -> PackFormat {
+    PackFormat {
+        name,
+        magic,
+        magic_offset,
+        unpack_command,
+    }
 }
 
-const GZIP: Packer = packer("gzip", b"\x1f\x8b", 0, "gzip -d");
-const ZIP: Packer = packer("zip", b"PK\x03\x04", 0, "unzip");
-const PACKERS: [Packer; 8] = [
+const GZIP: PackFormat = pack_format("gzip", b"\x1f\x8b", 0, "gzip -d");
+const ZIP: PackFormat = pack_format("zip", b"PK\x03\x04", 0, "unzip");
+const PACK_FORMATS: [PackFormat; 8] = [
     GZIP,
     ZIP,
-    packer("zstd", b"\x28\xb5\x2f\xfd", 0, "zstd -d"),
-    packer("xz", b"\xfd7zXZ\0", 0, "xz -d"),
-    packer("bzip2", b"BZh", 0, "bzip2 -d"),
-    packer("lz4", b"\x04\x22\x4d\x18", 0, "lz4 -d"),
-    packer("7-Zip", b"7z\xbc\xaf\x27\x1c", 0, "7z x"),
-    packer("tar", b"ustar", 257, "tar -xf"),
+    pack_format("zstd", b"\x28\xb5\x2f\xfd", 0, "zstd -d"),
+    pack_format("xz", b"\xfd7zXZ\0", 0, "xz -d"),
+    pack_format("bzip2", b"BZh", 0, "bzip2 -d"),
+    pack_format("lz4", b"\x04\x22\x4d\x18", 0, "lz4 -d"),
+    pack_format("7-Zip", b"7z\xbc\xaf\x27\x1c", 0, "7z x"),
+    pack_format("tar", b"ustar", 257, "tar -xf"),
 ];
 
-impl Packer {
-    fn has_made(&self, head: &[u8]) -> bool {
-        let (magic, at) = self.magic;
-        head.get(at..).is_some_and(|head| head.starts_with(magic))
+impl PackFormat {
+    fn matches_magic(&self, head: &[u8]) -> bool {
+        head.get(self.magic_offset..)
+            .is_some_and(|head| head.starts_with(self.magic))
     }
 }
 
 /// A backup, of which only the beginning has been read.
-pub(super) struct Source<'a> {
+pub(super) struct BackupSource<'a> {
     path: &'a Path,
     file: File,
     head: Vec<u8>,
@@ -71,8 +81,8 @@ pub(super) struct Source<'a> {
     length: Option<u64>,
 }
 
-impl Source<'_> {
-    pub(super) fn open(path: &Path) -> Result<Source<'_>, Failure> {
+impl BackupSource<'_> {
+    pub(super) fn open(path: &Path) -> Result<BackupSource<'_>, Failure> {
         if path.is_dir() {
             return Err(Failure::usage(
                 format!(
@@ -82,21 +92,25 @@ impl Source<'_> {
                 "specify a backup made by `snapshot save`",
             ));
         }
-        Source::of(File::open(path), path)
+
+        BackupSource::from_file(File::open(path), path)
     }
 
     /// The backup in a file that is open already. `path` is for messages.
-    pub(super) fn of(file: io::Result<File>, path: &Path) -> Result<Source<'_>, Failure> {
+    pub(super) fn from_file(
+        file: io::Result<File>,
+        path: &Path,
+    ) -> Result<BackupSource<'_>, Failure> {
         let opened = file.and_then(|mut file| {
-            let found = file.metadata()?;
-            Ok(Source {
+            let metadata = file.metadata()?;
+            Ok(BackupSource {
                 path,
-                head: head_of(&mut file)?,
-                length: found.is_file().then_some(found.len()),
+                head: read_head(&mut file)?,
+                length: metadata.is_file().then_some(metadata.len()),
                 file,
             })
         });
-        opened.map_err(|error| unreadable(path, error.into()))
+        opened.map_err(|error| read_failure(path, error.into()))
     }
 
     /// Locks the file against etcd. Fails if etcd is already using it.
@@ -111,6 +125,7 @@ impl Source<'_> {
         }
     }
 
+    /// The length, if this is a regular file that needs no unpacking.
     fn plain_length(&self) -> Option<u64> {
         self.length.filter(|_| Beginning::of(&self.head).is_some())
     }
@@ -121,8 +136,9 @@ impl Source<'_> {
         if self.plain_length().is_some() {
             return Ok(self.file);
         }
+
         let dir = std::env::temp_dir();
-        let copy = temporary_file(&dir)?;
+        let copy = create_temp_file(&dir)?;
         self.copy_to(&copy, &dir)?;
         Ok(copy)
     }
@@ -130,113 +146,127 @@ impl Source<'_> {
     /// Writes the plain backup to a file at `out_path`, without checking it. For a file without a
     /// name, that is its directory.
     pub(super) fn copy_to(self, out: &File, out_path: &Path) -> Result<(), Failure> {
-        let copy = Transfer {
-            from: self.path,
+        let transfer = BackupTransfer {
+            source_path: self.path,
             out,
             out_path,
         };
+
         if let Some(length) = self.plain_length() {
-            copy.check_space(length)?;
+            transfer.check_space(length)?;
             return copy_file(&self.file, length, out)
-                .map_err(|error| unwritable(out_path, &error));
+                .map_err(|error| write_failure(out_path, &error));
         }
-        let whole = self.head.as_slice().chain(&self.file);
-        if GZIP.has_made(&self.head) {
-            copy.of_stream(MultiGzDecoder::new(whole), Some(&GZIP))
-        } else if !ZIP.has_made(&self.head) {
-            copy.of_stream(whole, None)
+
+        let stream = self.head.as_slice().chain(&self.file);
+        if GZIP.matches_magic(&self.head) {
+            transfer.copy_stream(MultiGzDecoder::new(stream), Some(&GZIP))
+        } else if !ZIP.matches_magic(&self.head) {
+            transfer.copy_stream(stream, None)
         } else if self.length.is_some() {
-            copy.of_zip(&self.file)
+            transfer.copy_from_zip(&self.file)
         } else {
-            copy.of_piped_zip(&self.head, whole)
+            transfer.copy_from_piped_zip(&self.head, stream)
         }
     }
 }
 
 /// The transfer of a backup from its source to a file.
 #[derive(Clone, Copy)]
-struct Transfer<'a> {
-    from: &'a Path,
+struct BackupTransfer<'a> {
+    source_path: &'a Path,
     out: &'a File,
     out_path: &'a Path,
 }
 
-impl Transfer<'_> {
-    /// Copies a backup of unknown length, which has come out of `packer`.
-    fn of_stream(self, mut input: impl Read, packer: Option<&Packer>) -> Result<(), Failure> {
-        let failed = |error: BackupError| match (packer, error) {
-            (Some(packer), BackupError::Io(error)) => self.not_unpacked(packer, &error),
-            (_, error) => unreadable(self.from, error),
+impl BackupTransfer<'_> {
+    /// Copies a backup of unknown length, which has come out of `format`.
+    fn copy_stream(self, mut input: impl Read, format: Option<&PackFormat>) -> Result<(), Failure> {
+        let to_failure = |error: BackupError| match (format, error) {
+            (Some(format), BackupError::Io(error)) => self.unpack_failure(format, &error),
+            (_, error) => read_failure(self.source_path, error),
         };
-        let head = head_of(&mut input).map_err(|error| failed(error.into()))?;
-        let beginning = Beginning::of(&head).ok_or_else(|| self.no_backup(&head, packer))?;
-        let mut tee = Tee::new(
+
+        let head = read_head(&mut input).map_err(|error| to_failure(error.into()))?;
+        let header =
+            Beginning::of(&head).ok_or_else(|| self.not_a_backup_failure(&head, format))?;
+
+        let mut tee = TeeReader::new(
             head.as_slice().chain(input),
             self,
-            self.limit(Some(beginning))?,
+            self.stream_limit_bytes(Some(header))?,
         );
-        let copied = match beginning {
+        let copied = match header {
             // A legacy backup has no length in its header; only its frames show where it ends.
             Beginning::Legacy => {
-                legacy::check(BufReader::with_capacity(PIECE_BYTES, &mut tee)).map(drop)
+                legacy::check(BufReader::with_capacity(CHUNK_BYTES, &mut tee)).map(drop)
             }
             _ => tee.drain().map_err(BackupError::Io),
         };
-        copied.map_err(|error| tee.failure.unwrap_or_else(|| failed(error)))
+        copied.map_err(|error| tee.failure.unwrap_or_else(|| to_failure(error)))
     }
 
     /// Copies the only backup in an archive.
-    fn of_zip(self, archive: impl Read + Seek) -> Result<(), Failure> {
-        let failed = |error| self.not_unpacked(&ZIP, &error);
-        let refused = |why: String| {
-            self.refused(
-                &why,
+    fn copy_from_zip(self, archive: impl Read + Seek) -> Result<(), Failure> {
+        let to_failure = |error| self.unpack_failure(&ZIP, &error);
+        let reject = |reason: String| {
+            self.source_failure(
+                &reason,
                 "unpack it with `unzip`, and specify the extracted backup",
             )
         };
-        let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(failed)?;
+
+        let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(to_failure)?;
         if archive.len() > ZIP_FILES_MAX {
-            return Err(refused(format!(
+            return Err(reject(format!(
                 "it is a zip archive with more than the limit of {ZIP_FILES_MAX} files"
             )));
         }
-        let index = match backups_in(&mut archive).map_err(failed)?[..] {
+
+        let index = match find_backups_in_zip(&mut archive).map_err(to_failure)?[..] {
             [index] => index,
             // The only file is not a backup. The code below reports what it is.
             [] if archive.len() == 1 => 0,
-            ref found => {
-                return Err(refused(format!(
+            ref indexes => {
+                return Err(reject(format!(
                     "it is a zip archive with {} backups",
-                    found.len()
+                    indexes.len()
                 )));
             }
         };
-        self.of_stream(archive.by_index(index).map_err(failed)?, Some(&ZIP))
+
+        self.copy_stream(archive.by_index(index).map_err(to_failure)?, Some(&ZIP))
     }
 
     /// An archive lists its files at its end, so it is stored first. Its first file decides how
     /// long it may be.
-    fn of_piped_zip(self, head: &[u8], whole: impl Read) -> Result<(), Failure> {
+    fn copy_from_piped_zip(self, head: &[u8], stream: impl Read) -> Result<(), Failure> {
         let dir = self.out_path.ancestors().find(|path| path.is_dir());
         let dir = dir.unwrap_or(Path::new("."));
-        let archive = &temporary_file(dir)?;
-        let to_archive = Transfer {
+        let archive = &create_temp_file(dir)?;
+        let to_archive = BackupTransfer {
             out: archive,
             out_path: dir,
             ..self
         };
-        let mut tee = Tee::new(whole, to_archive, self.limit(first_in_zip(head))?);
+
+        let mut tee = TeeReader::new(
+            stream,
+            to_archive,
+            self.stream_limit_bytes(first_zip_entry_header(head))?,
+        );
         let stored = tee.drain();
         stored.map_err(|error| {
             tee.failure
-                .unwrap_or_else(|| unreadable(self.from, error.into()))
+                .unwrap_or_else(|| read_failure(self.source_path, error.into()))
         })?;
-        self.of_zip(archive)
+
+        self.copy_from_zip(archive)
     }
 
     /// The most bytes to accept from a stream with this beginning.
-    fn limit(self, beginning: Option<Beginning>) -> Result<u64, Failure> {
-        Ok(match beginning {
+    fn stream_limit_bytes(self, header: Option<Beginning>) -> Result<u64, Failure> {
+        Ok(match header {
             Some(Beginning::Etcd { bytes }) => {
                 self.check_space(bytes)?;
                 bytes
@@ -259,80 +289,87 @@ impl Transfer<'_> {
     }
 
     fn check_space(self, bytes: u64) -> Result<(), Failure> {
-        let free = self.free_bytes();
-        if bytes <= free {
+        let free_bytes = self.free_bytes();
+        if bytes <= free_bytes {
             return Ok(());
         }
-        let why = format!(
+
+        let reason = format!(
             "the backup has {}, but only {} are free",
-            size(bytes),
-            size(free)
+            format_size(bytes),
+            format_size(free_bytes)
         );
-        Err(unwritable(self.out_path, &io::Error::other(why)))
+        Err(write_failure(self.out_path, &io::Error::other(reason)))
     }
 
     /// Says what a file with this beginning is instead, which has come out of `outer`.
-    fn no_backup(self, head: &[u8], outer: Option<&Packer>) -> Failure {
-        let inner = PACKERS.iter().find(|packer| packer.has_made(head));
-        let another = "create a backup with `snapshot save`";
+    fn not_a_backup_failure(self, head: &[u8], outer: Option<&PackFormat>) -> Failure {
+        let inner = PACK_FORMATS
+            .iter()
+            .find(|format| format.matches_magic(head));
+        let hint = "create a backup with `snapshot save`";
         match (inner, outer) {
             (Some(inner), _) => {
-                let then = outer.map(|outer| format!(", and then with {}", outer.name));
-                self.refused(
+                let outer_note = outer.map(|outer| format!(", and then with {}", outer.name));
+                self.source_failure(
                     &format!(
                         "it is packed with {}{}",
                         inner.name,
-                        then.unwrap_or_default()
+                        outer_note.unwrap_or_default()
                     ),
                     &format!(
                         "unpack it with `{}`; only gzip and zip are unpacked here, once",
-                        inner.undo
+                        inner.unpack_command
                     ),
                 )
             }
             (None, Some(outer)) => {
-                let why = format!("it is packed with {}, but contains no backup", outer.name);
-                self.refused(&why, another)
+                let reason = format!("it is packed with {}, but contains no backup", outer.name);
+                self.source_failure(&reason, hint)
             }
-            (None, None) if head.is_empty() => self.refused("it is empty", another),
-            (None, None) => unreadable(self.from, BackupError::Foreign),
+            (None, None) if head.is_empty() => self.source_failure("it is empty", hint),
+            (None, None) => read_failure(self.source_path, BackupError::Foreign),
         }
     }
 
-    fn not_unpacked(self, packer: &Packer, error: &dyn std::error::Error) -> Failure {
-        self.refused(
+    fn unpack_failure(self, format: &PackFormat, error: &dyn std::error::Error) -> Failure {
+        self.source_failure(
             &format!(
                 "it is packed with {}, and cannot be unpacked: {error}",
-                packer.name
+                format.name
             ),
             &format!(
                 "check that the file is complete, or unpack it with `{}`",
-                packer.undo
+                format.unpack_command
             ),
         )
     }
 
-    fn refused(self, why: &str, hint: &str) -> Failure {
-        Failure::new(Exit::Other, format!("{}: {why}", self.from.display()), hint)
+    fn source_failure(self, reason: &str, hint: &str) -> Failure {
+        Failure::new(
+            Exit::Other,
+            format!("{}: {reason}", self.source_path.display()),
+            hint,
+        )
     }
 }
 
 /// A reader that also writes what is read, up to a limit.
-struct Tee<'a, R> {
+struct TeeReader<'a, R> {
     input: R,
-    to: Transfer<'a>,
-    bytes: u64,
+    transfer: BackupTransfer<'a>,
+    bytes_read: u64,
     bytes_max: u64,
     /// The cause of an error that is not one of the input.
     failure: Option<Failure>,
 }
 
-impl<'a, R: Read> Tee<'a, R> {
-    fn new(input: R, to: Transfer<'a>, bytes_max: u64) -> Tee<'a, R> {
-        Tee {
+impl<'a, R: Read> TeeReader<'a, R> {
+    fn new(input: R, transfer: BackupTransfer<'a>, bytes_max: u64) -> TeeReader<'a, R> {
+        TeeReader {
             input,
-            to,
-            bytes: 0,
+            transfer,
+            bytes_read: 0,
             bytes_max,
             failure: None,
         }
@@ -340,30 +377,31 @@ impl<'a, R: Read> Tee<'a, R> {
 
     fn drain(&mut self) -> io::Result<()> {
         io::copy(
-            &mut BufReader::with_capacity(PIECE_BYTES, self),
+            &mut BufReader::with_capacity(CHUNK_BYTES, self),
             &mut io::sink(),
         )
         .map(drop)
     }
 
-    fn store(&mut self, piece: &[u8]) -> Result<(), Failure> {
-        self.bytes += piece.len() as u64;
-        if self.bytes > self.bytes_max {
-            let limit = size(self.bytes_max);
-            return Err(self.to.refused(
+    fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), Failure> {
+        self.bytes_read += chunk.len() as u64;
+        if self.bytes_read > self.bytes_max {
+            let limit = format_size(self.bytes_max);
+            return Err(self.transfer.source_failure(
                 &format!("it is longer than the limit of {limit}, set by its header and the free disk space"),
                 "if it is a backup, pass it as a plain file",
             ));
         }
-        let written = self.to.out.write_all(piece);
-        written.map_err(|error| unwritable(self.to.out_path, &error))
+
+        let written = self.transfer.out.write_all(chunk);
+        written.map_err(|error| write_failure(self.transfer.out_path, &error))
     }
 }
 
-impl<R: Read> Read for Tee<'_, R> {
+impl<R: Read> Read for TeeReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
-        self.failure = self.store(&buffer[..length]).err();
+        self.failure = self.write_chunk(&buffer[..length]).err();
         match self.failure {
             Some(_) => Err(io::ErrorKind::Other.into()),
             None => Ok(length),
@@ -372,40 +410,42 @@ impl<R: Read> Read for Tee<'_, R> {
 }
 
 fn copy_file(mut from: &File, length: u64, mut to: &File) -> io::Result<()> {
-    let progress = progress("copying");
+    let progress = byte_progress_bar("copying");
     progress.set_length(length);
     from.rewind()?;
+
     loop {
         // Between two files, the system may share the blocks.
-        match io::copy(&mut from.take(STEP_BYTES), &mut to)? {
+        match io::copy(&mut from.take(PROGRESS_STEP_BYTES), &mut to)? {
             0 => return Ok(()),
             bytes => progress.inc(bytes),
         }
     }
 }
 
-fn head_of(input: &mut impl Read) -> io::Result<Vec<u8>> {
+fn read_head(input: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     input.take(Beginning::BYTES).read_to_end(&mut head)?;
     Ok(head)
 }
 
 /// The positions of the backups among the files of an archive.
-fn backups_in(archive: &mut ZipArchive<impl Read + Seek>) -> ZipResult<Vec<usize>> {
-    let mut found = Vec::new();
+fn find_backups_in_zip(archive: &mut ZipArchive<impl Read + Seek>) -> ZipResult<Vec<usize>> {
+    let mut indexes = Vec::new();
     for index in 0..archive.len() {
-        if Beginning::of(&head_of(&mut archive.by_index(index)?)?).is_some() {
-            found.push(index);
+        if Beginning::of(&read_head(&mut archive.by_index(index)?)?).is_some() {
+            indexes.push(index);
         }
     }
-    Ok(found)
+    Ok(indexes)
 }
 
-/// The backup that the beginning of a zip archive begins with.
-fn first_in_zip(mut head: &[u8]) -> Option<Beginning> {
+/// The backup header of the first file in a zip archive, read from the archive's first bytes.
+fn first_zip_entry_header(mut head: &[u8]) -> Option<Beginning> {
     // k3s writes the length and the checksum behind the file.
     let options = ZipReadOptions::new().override_compressed_size(u64::MAX);
     let file = read_zipfile_from_stream_with_options(&mut head, options).ok()??;
+
     let mut unpacked = Vec::new();
     // This fails where the beginning ends.
     let _ = file.take(Beginning::BYTES).read_to_end(&mut unpacked);

@@ -10,20 +10,20 @@ use kv_core::Record;
 use kv_process::errln;
 use serde_json::json;
 
-use super::{plain_file, progress, unreadable};
+use super::{byte_progress_bar, open_plain_backup, read_failure};
 use crate::{
     archive::ReadFlags,
     commands::CommandResult,
     exit::{Exit, Failure},
     fields::Fields,
     global::{Global, WriteOut},
-    output::{print, table},
-    text::size,
+    output::{new_table, print},
+    text::format_size,
 };
 
 /// A backup that was checked, with the fields that `etcdutl snapshot status` shows.
 #[derive(Debug)]
-pub(super) struct Checked {
+pub(super) struct CheckedBackup {
     hash: String,
     pub(super) revision: i64,
     keys: u64,
@@ -33,35 +33,43 @@ pub(super) struct Checked {
     pub(super) is_legacy: bool,
     auth_enabled: bool,
     /// Users whose passwords etcd cannot check.
-    not_for_etcd: Vec<String>,
+    etcd_incompatible_users: Vec<String>,
     pub(super) origin: BackupOrigin,
 }
 
 pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
-    let read = ReadFlags {
+    let read_flags = ReadFlags {
         identity: std::env::var_os("QUORATE_IDENTITY")
             .filter(|file| !file.is_empty())
             .map(Into::into),
         timeline: None,
     };
-    let Some(plain) = plain_file(file, &read).await? else {
+    let Some(plain) = open_plain_backup(file, &read_flags).await? else {
         return Err(Failure::new(
             Exit::Other,
             format!("there is no backup at {}", file.display()),
             "for an archive, use `archive list`",
         ));
     };
-    let checked = check(plain, &progress("checking")).map_err(|error| unreadable(file, error))?;
-    if !checked.not_for_etcd.is_empty() {
-        let users = kv_process::plain::Plain(checked.not_for_etcd.join(", "));
+    let checked = check_backup(plain, &byte_progress_bar("checking"))
+        .map_err(|error| read_failure(file, error))?;
+
+    if !checked.etcd_incompatible_users.is_empty() {
+        let users = kv_process::plain::Plain(checked.etcd_incompatible_users.join(", "));
         errln!("In etcd, these users would need a new password: {users}");
     }
-    if checked.auth_enabled && checked.not_for_etcd.iter().any(|user| user == "root") {
+    if checked.auth_enabled
+        && checked
+            .etcd_incompatible_users
+            .iter()
+            .any(|user| user == "root")
+    {
         errln!(
             "etcd would lock out root. To return to etcd, run `quorate auth disable`, and save another backup."
         );
     }
-    show(global, &checked)?;
+
+    print_status(global, &checked)?;
 
     if checked.origin.incomplete.is_some() {
         return Err(Failure::new(
@@ -74,7 +82,10 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
 }
 
 /// Reads all of a backup.
-pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, BackupError> {
+pub(super) fn check_backup(
+    mut file: File,
+    progress: &ProgressBar,
+) -> Result<CheckedBackup, BackupError> {
     match Backup::of_file(file.try_clone()?)? {
         Backup::Etcd(database) => {
             progress.set_length(file.metadata()?.len());
@@ -84,8 +95,9 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 }
             });
             progress.finish_and_clear();
+
             let summary = summary?;
-            Ok(Checked {
+            Ok(CheckedBackup {
                 hash: format!("{:x}", summary.checksum),
                 revision: summary.revision,
                 keys: summary.entries,
@@ -93,14 +105,14 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 has_hash: summary.has_hash,
                 is_legacy: false,
                 auth_enabled: summary.auth_enabled,
-                not_for_etcd: summary.not_for_etcd,
+                etcd_incompatible_users: summary.not_for_etcd,
                 origin: BackupOrigin::from_database(&database)?,
             })
         }
         Backup::Legacy(_) => {
             file.rewind()?;
             let (manifest, hash, bytes) = legacy::check(BufReader::new(file))?;
-            Ok(Checked {
+            Ok(CheckedBackup {
                 hash: hash.to_string(),
                 revision: manifest.revision,
                 keys: manifest.keys,
@@ -109,15 +121,15 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 is_legacy: true,
                 // etcd cannot read the backup at all.
                 auth_enabled: false,
-                not_for_etcd: Vec::new(),
+                etcd_incompatible_users: Vec::new(),
                 origin: BackupOrigin::default(),
             })
         }
     }
 }
 
-pub(super) fn show(global: &Global, checked: &Checked) -> CommandResult {
-    let Checked {
+pub(super) fn print_status(global: &Global, checked: &CheckedBackup) -> CommandResult {
+    let CheckedBackup {
         hash,
         revision,
         keys,
@@ -125,12 +137,14 @@ pub(super) fn show(global: &Global, checked: &Checked) -> CommandResult {
         origin,
         ..
     } = checked;
+
     // A number, where etcdutl prints one.
-    let number = u32::from_str_radix(hash, 16).map_or(json!(hash), |hash| json!(hash));
+    let hash_json = u32::from_str_radix(hash, 16).map_or(json!(hash), |hash| json!(hash));
     let lineage = origin.lineage_id.map(|id| format!("{id:x}"));
+
     match global.write_out.unwrap_or(WriteOut::Table) {
         WriteOut::Json => {
-            let mut line = json!({ "hash": number, "revision": revision, "totalKey": keys, "totalSize": bytes });
+            let mut line = json!({ "hash": hash_json, "revision": revision, "totalKey": keys, "totalSize": bytes });
             if let Some(lineage) = lineage {
                 line["lineage"] = json!(lineage);
             }
@@ -141,22 +155,25 @@ pub(super) fn show(global: &Global, checked: &Checked) -> CommandResult {
         }
         WriteOut::Fields => {
             let fields = Fields::default()
-                .plain("Hash", number)
+                .plain("Hash", hash_json)
                 .plain("Revision", revision)
                 .plain("Keys", keys)
                 .plain("Size", bytes);
-            print(fields.render(crate::text::Notation::Usual))?;
+            print(fields.render(crate::text::Notation::Text))?;
         }
         WriteOut::Simple | WriteOut::Protobuf => {
-            print(format!("{hash}, {revision}, {keys}, {}\n", size(*bytes)))?;
+            print(format!(
+                "{hash}, {revision}, {keys}, {}\n",
+                format_size(*bytes)
+            ))?;
         }
         WriteOut::Table => {
-            let mut table = table(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"]);
+            let mut table = new_table(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"]);
             table.add_row([
                 hash.clone(),
                 revision.to_string(),
                 keys.to_string(),
-                size(*bytes),
+                format_size(*bytes),
             ]);
             print(format!("{table}\n"))?;
             // Standard output stays that of etcdutl.

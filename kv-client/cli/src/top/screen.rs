@@ -7,33 +7,33 @@ use kv_proto::{cluster::Cluster, usage::Usage};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::widgets::TableState;
 
-use crate::overview::name;
+use crate::overview::member_name;
 
 /// What the screen shows.
 #[derive(Default)]
 pub(super) struct Screen {
     pub(super) cluster: Cluster,
-    pub(super) selected: TableState,
+    pub(super) table_state: TableState,
     /// The peer URL of a new member, while it is typed.
-    pub(super) url: Option<String>,
+    pub(super) peer_url_input: Option<String>,
     /// A question that waits for Y or N, and what Y does.
-    pub(super) question: Option<(String, Pressed)>,
+    pub(super) confirmation: Option<(String, KeyOutcome)>,
     /// Whether an action is in progress.
     pub(super) is_working: bool,
     /// The result of the last action.
     pub(super) message: String,
     /// Why there is no new report.
-    pub(super) lost: Option<String>,
+    pub(super) report_error: Option<String>,
     /// Who loads the store, or why that is not known.
     pub(super) usage: Option<Result<Usage, String>>,
     /// Whether that is shown in place of what has happened. A tall terminal shows both.
-    pub(super) is_usage_chosen: bool,
+    pub(super) shows_usage: bool,
 }
 
 /// A change that a key starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    Lead(String),
+    TransferLeader(String),
     Promote(String),
     Remove(String),
     /// Adds a voter with this peer URL.
@@ -43,10 +43,10 @@ pub(super) enum Action {
     ClearAlarms,
 }
 
-pub(super) enum Pressed {
+pub(super) enum KeyOutcome {
     Nothing,
     Quit,
-    Do(Action),
+    Run(Action),
 }
 
 impl Screen {
@@ -54,49 +54,52 @@ impl Screen {
         self.cluster.members.is_empty()
     }
 
-    pub(super) fn press(&mut self, key: KeyEvent) -> Pressed {
+    pub(super) fn handle_key(&mut self, key: KeyEvent) -> KeyOutcome {
         self.message.clear();
         let is_interrupt =
             key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-        if self.url.is_some() && !is_interrupt {
-            self.type_url(key.code);
-            return Pressed::Nothing;
+
+        if self.peer_url_input.is_some() && !is_interrupt {
+            self.edit_peer_url(key.code);
+            return KeyOutcome::Nothing;
         }
-        if let Some((_, confirmed)) = self.question.take() {
+
+        if let Some((_, confirmed)) = self.confirmation.take() {
             return match key.code {
                 KeyCode::Char('y' | 'Y') => confirmed,
-                _ if is_interrupt => Pressed::Quit,
-                _ => Pressed::Nothing,
+                _ if is_interrupt => KeyOutcome::Quit,
+                _ => KeyOutcome::Nothing,
             };
         }
+
         let selected = self
-            .selected
+            .table_state
             .selected()
-            .and_then(|at| self.cluster.members.get(at));
+            .and_then(|index| self.cluster.members.get(index));
         let (question, action) = match (key.code, selected) {
-            _ if is_interrupt => return Pressed::Quit,
-            (KeyCode::Char('q' | 'Q') | KeyCode::Esc, _) => return self.quit(),
-            (KeyCode::Up | KeyCode::Char('k'), _) => return self.select(-1),
-            (KeyCode::Down | KeyCode::Char('j'), _) => return self.select(1),
+            _ if is_interrupt => return KeyOutcome::Quit,
+            (KeyCode::Char('q' | 'Q') | KeyCode::Esc, _) => return self.request_quit(),
+            (KeyCode::Up | KeyCode::Char('k'), _) => return self.move_selection(-1),
+            (KeyCode::Down | KeyCode::Char('j'), _) => return self.move_selection(1),
             (KeyCode::Char('l' | 'L'), Some(member)) if member.role != "leader" => (
-                format!("Make {} the leader?", name(member)),
-                Action::Lead(member.id.clone()),
+                format!("Make {} the leader?", member_name(member)),
+                Action::TransferLeader(member.id.clone()),
             ),
             (KeyCode::Char('p' | 'P'), Some(member)) if member.role == "learner" => (
-                format!("Make {} a voter?", name(member)),
+                format!("Make {} a voter?", member_name(member)),
                 Action::Promote(member.id.clone()),
             ),
             (KeyCode::Char('d' | 'D'), Some(member)) => (
-                format!("Remove {} permanently?", name(member)),
+                format!("Remove {} permanently?", member_name(member)),
                 Action::Remove(member.id.clone()),
             ),
             (KeyCode::Char('u' | 'U'), _) => {
-                self.is_usage_chosen = !self.is_usage_chosen;
-                return Pressed::Nothing;
+                self.shows_usage = !self.shows_usage;
+                return KeyOutcome::Nothing;
             }
             (KeyCode::Char('a' | 'A'), _) => {
-                self.url = Some(String::new());
-                return Pressed::Nothing;
+                self.peer_url_input = Some(String::new());
+                return KeyOutcome::Nothing;
             }
             (KeyCode::Char('f' | 'F'), _) => (
                 "Defragment all members, one after another?".to_owned(),
@@ -113,28 +116,30 @@ impl Screen {
                 )
             }
             (KeyCode::Char('c' | 'C'), _) => ("Disarm all alarms?".to_owned(), Action::ClearAlarms),
-            _ => return Pressed::Nothing,
+            _ => return KeyOutcome::Nothing,
         };
-        self.question = Some((question, Pressed::Do(action)));
-        Pressed::Nothing
+
+        self.confirmation = Some((question, KeyOutcome::Run(action)));
+        KeyOutcome::Nothing
     }
 
-    fn quit(&mut self) -> Pressed {
+    fn request_quit(&mut self) -> KeyOutcome {
         if !self.is_working {
-            return Pressed::Quit;
+            return KeyOutcome::Quit;
         }
+
         let question = "Still working: an unfinished backup would be discarded. Quit?";
-        self.question = Some((question.to_owned(), Pressed::Quit));
-        Pressed::Nothing
+        self.confirmation = Some((question.to_owned(), KeyOutcome::Quit));
+        KeyOutcome::Nothing
     }
 
     /// Handles a key while the peer URL of a new member is typed.
-    fn type_url(&mut self, key: KeyCode) {
-        let mut url = self.url.take().unwrap_or_default();
+    fn edit_peer_url(&mut self, key: KeyCode) {
+        let mut url = self.peer_url_input.take().unwrap_or_default();
         match key {
             KeyCode::Enter if !url.is_empty() => {
                 let question = format!("Add a member at {url}?");
-                self.question = Some((question, Pressed::Do(Action::Add(url))));
+                self.confirmation = Some((question, KeyOutcome::Run(Action::Add(url))));
                 return;
             }
             KeyCode::Esc => return,
@@ -142,50 +147,55 @@ impl Screen {
             KeyCode::Char(char) => url.push(char),
             _ => {}
         }
-        self.url = Some(url);
+        self.peer_url_input = Some(url);
     }
 
-    fn select(&mut self, step: isize) -> Pressed {
+    fn move_selection(&mut self, step: isize) -> KeyOutcome {
         let last = self.cluster.members.len().saturating_sub(1);
         let next = self
-            .selected
+            .table_state
             .selected()
-            .map_or(0, |at| at.saturating_add_signed(step).min(last));
-        self.selected.select(Some(next));
-        Pressed::Nothing
+            .map_or(0, |index| index.saturating_add_signed(step).min(last));
+        self.table_state.select(Some(next));
+        KeyOutcome::Nothing
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::overview::tests::cluster;
+    use crate::overview::tests::sample_cluster;
 
-    pub(in crate::top) fn screen() -> Screen {
+    pub(in crate::top) fn sample_screen() -> Screen {
         Screen {
-            cluster: cluster(),
+            cluster: sample_cluster(),
             ..Screen::default()
         }
     }
 
     #[test]
     fn only_learners_can_be_promoted() {
-        let mut screen = screen();
+        let mut screen = sample_screen();
         screen.cluster.members[0].role = "learner".to_owned();
-        for (member, is_asked) in [(0, true), (1, false)] {
-            screen.selected.select(Some(member));
-            screen.press(KeyCode::Char('p').into());
-            assert_eq!(screen.question.take().is_some(), is_asked, "{member}");
+        for (member, expects_confirmation) in [(0, true), (1, false)] {
+            screen.table_state.select(Some(member));
+            screen.handle_key(KeyCode::Char('p').into());
+            assert_eq!(
+                screen.confirmation.take().is_some(),
+                expects_confirmation,
+                "{member}"
+            );
         }
     }
 
     #[test]
     fn changes_are_confirmed() {
-        let mut screen = screen();
-        let mut press = |key: char| match screen.press(KeyCode::Char(key).into()) {
-            Pressed::Do(action) => Some(action),
-            Pressed::Nothing | Pressed::Quit => None,
+        let mut screen = sample_screen();
+        let mut press = |key: char| match screen.handle_key(KeyCode::Char(key).into()) {
+            KeyOutcome::Run(action) => Some(action),
+            KeyOutcome::Nothing | KeyOutcome::Quit => None,
         };
+
         // Nothing is selected yet.
         assert_eq!([press('d'), press('y')], [None, None]);
         assert_eq!([press('j'), press('d'), press('n')], [None, None, None]);
@@ -193,6 +203,7 @@ pub(super) mod tests {
             [press('j'), press('d'), press('y')],
             [None, None, Some(Action::Remove("2".to_owned()))]
         );
+
         assert_eq!([press('c'), press('y')], [None, Some(Action::ClearAlarms)]);
         assert_eq!([press('f'), press('y')], [None, Some(Action::Defragment)]);
         assert_eq!(press('b'), None);
@@ -201,11 +212,15 @@ pub(super) mod tests {
 
     #[test]
     fn quitting_is_only_confirmed_while_something_is_in_progress() {
-        let mut screen = screen();
+        let mut screen = sample_screen();
         let quits = |screen: &mut Screen, key: char| {
-            matches!(screen.press(KeyCode::Char(key).into()), Pressed::Quit)
+            matches!(
+                screen.handle_key(KeyCode::Char(key).into()),
+                KeyOutcome::Quit
+            )
         };
         assert!(quits(&mut screen, 'q'));
+
         screen.is_working = true;
         assert!(!quits(&mut screen, 'q'));
         assert!(!quits(&mut screen, 'n'));
@@ -215,22 +230,24 @@ pub(super) mod tests {
 
     #[test]
     fn a_new_member_needs_an_address() {
-        let mut screen = screen();
+        let mut screen = sample_screen();
         let mut press = |keys: &[KeyCode]| {
             keys.iter()
-                .fold(None, |_, key| match screen.press((*key).into()) {
-                    Pressed::Do(action) => Some(action),
-                    Pressed::Nothing | Pressed::Quit => None,
+                .fold(None, |_, key| match screen.handle_key((*key).into()) {
+                    KeyOutcome::Run(action) => Some(action),
+                    KeyOutcome::Nothing | KeyOutcome::Quit => None,
                 })
         };
-        let typed = |text: &str| -> Vec<KeyCode> { text.chars().map(KeyCode::Char).collect() };
+        let key_codes = |text: &str| -> Vec<KeyCode> { text.chars().map(KeyCode::Char).collect() };
+
         // While the address is typed, the keys have no other meaning.
-        assert_eq!(press(&typed("ahttp://d:2380q")), None);
+        assert_eq!(press(&key_codes("ahttp://d:2380q")), None);
         assert_eq!(press(&[KeyCode::Backspace, KeyCode::Enter]), None);
         assert_eq!(
-            press(&typed("y")),
+            press(&key_codes("y")),
             Some(Action::Add("http://d:2380".to_owned()))
         );
+
         assert_eq!(
             press(&[KeyCode::Char('a'), KeyCode::Enter, KeyCode::Char('y')]),
             None

@@ -10,7 +10,7 @@ use ratatui::{
     widgets::Paragraph,
 };
 
-use crate::text::binary_size;
+use crate::text::format_binary_size;
 
 /// The height at which each list shows four entries.
 pub(super) const HEIGHT: u16 = 11;
@@ -19,23 +19,27 @@ pub(super) const HEIGHT: u16 = 11;
 pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>, area: Rect) {
     let usage = match usage {
         Some(Ok(usage)) => usage,
-        Some(Err(why)) => return frame.render_widget(format!("Top clients: {why}").dim(), area),
+        Some(Err(error)) => {
+            return frame.render_widget(format!("Top clients: {error}").dim(), area);
+        }
         None => return frame.render_widget("Top clients: counting …".dim(), area),
     };
+
     let sizes = usage.largest.iter().map(|size| {
-        let bytes = binary_size(size.bytes);
+        let bytes = format_binary_size(size.bytes);
         let prefix = plain(&size.prefix);
         Line::from(format!("{bytes:>8} {:>8}  {prefix}", size.keys))
     });
     let lists = [
-        rates("USER", "anonymous", &usage.users),
-        rates("ADDRESS", "unknown", &usage.addresses),
-        rates("PREFIX", "", &usage.prefixes),
+        rate_lines("USER", "anonymous", &usage.users),
+        rate_lines("ADDRESS", "unknown", &usage.addresses),
+        rate_lines("PREFIX", "", &usage.prefixes),
         [Line::from("    SIZE     KEYS  LARGEST").bold()]
             .into_iter()
             .chain(sizes)
             .collect(),
     ];
+
     let halves = [Constraint::Fill(1); 2];
     let rows: [Rect; 2] = Layout::vertical(halves).spacing(1).areas(area);
     let cells = rows
@@ -46,20 +50,20 @@ pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>,
     }
 }
 
-fn rates(title: &str, nameless: &str, rates: &[Rate]) -> Vec<Line<'static>> {
-    let line = |rate: &Rate| {
+fn rate_lines(title: &str, default_name: &str, rates: &[Rate]) -> Vec<Line<'static>> {
+    let mut lines = vec![Line::from(format!("WRITES/S READS/S  {title}")).bold()];
+    for rate in rates {
         let name = if rate.name.is_empty() {
-            nameless
+            default_name
         } else {
             &rate.name
         };
-        Line::from(format!(
+        lines.push(Line::from(format!(
             "{:>8.0} {:>7.0}  {}",
             rate.writes_per_s,
             rate.reads_per_s,
             plain(name)
-        ))
-    };
-    let head = Line::from(format!("WRITES/S READS/S  {title}")).bold();
-    [head].into_iter().chain(rates.iter().map(line)).collect()
+        )));
+    }
+    lines
 }

@@ -23,7 +23,7 @@ use crate::{
 const WATCHES_MAX: usize = 10_000;
 
 /// A line of an interactive watch.
-enum Line {
+enum InputLine {
     Watch(Box<WatchArgs>),
     Progress,
     Empty,
@@ -43,34 +43,37 @@ enum LineError {
 impl Session {
     /// Runs until the input and all watches have ended. The exit code is that of the last watch
     /// that failed.
-    pub(super) async fn watch_what_is_read(&self) -> CommandResult {
+    pub(super) async fn watch_interactively(&self) -> CommandResult {
         let mut lines = pin!(stdin_lines().fuse());
         let mut parser = parser();
         let mut running = FuturesUnordered::new();
         let mut running_bytes = 0;
         let progress = watch::Sender::new(());
         let mut exit = Exit::Ok;
+
         while !lines.is_done() || !running.is_empty() {
             tokio::select! {
                 line = lines.next(), if !lines.is_done() => {
-                    let Some(line) = line.transpose().map_err(unreadable)? else { continue };
+                    let Some(line) = line.transpose().map_err(stdin_failure)? else { continue };
                     match parse(&line, &mut parser) {
-                        Ok(Line::Watch(args)) => {
-                            let asked = progress.subscribe();
+                        Ok(InputLine::Watch(args)) => {
+                            let progress_requests = progress.subscribe();
                             let bytes = line.len();
-                            running.push(async move { (self.watch_one(&args, asked).await, bytes) });
+                            running.push(async move {
+                                (self.run_watch(&args, progress_requests).await, bytes)
+                            });
                             running_bytes += bytes;
                             check_limits(running.len(), running_bytes)?;
                         }
-                        Ok(Line::Progress) => drop(progress.send(())),
-                        Ok(Line::Empty) => {}
-                        Err(error) => errln!("{}{}", error.to_string().trim_end(), words::note_on(&line)),
+                        Ok(InputLine::Progress) => drop(progress.send(())),
+                        Ok(InputLine::Empty) => {}
+                        Err(error) => errln!("{}{}", error.to_string().trim_end(), words::suspicious_char_note(&line)),
                     }
                 }
                 () = closed() => return Ok(Exit::Ok),
-                Some((ended, bytes)) = running.next() => {
+                Some((outcome, bytes)) = running.next() => {
                     running_bytes -= bytes;
-                    if let Err(failure) = ended {
+                    if let Err(failure) = outcome {
                         errln!("error: {}\nhint: {}", failure.message, failure.hint);
                         exit = failure.exit;
                     }
@@ -90,7 +93,7 @@ fn stdin_lines() -> impl Stream<Item = io::Result<String>> {
     })
 }
 
-fn unreadable(error: io::Error) -> Failure {
+fn stdin_failure(error: io::Error) -> Failure {
     Failure::usage(
         format!("standard input: {error}"),
         "enter lines such as: watch app/ --prefix",
@@ -98,7 +101,7 @@ fn unreadable(error: io::Error) -> Failure {
 }
 
 fn check_limits(watches: usize, bytes: usize) -> Result<(), Failure> {
-    let what = if watches > WATCHES_MAX {
+    let message = if watches > WATCHES_MAX {
         format!("there are more than the limit of {WATCHES_MAX} watches")
     } else if bytes > INPUT_BYTES_MAX {
         format!(
@@ -108,8 +111,9 @@ fn check_limits(watches: usize, bytes: usize) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
+
     Err(Failure::usage(
-        what,
+        message,
         "watch many keys at once with --prefix, or as a range",
     ))
 }
@@ -120,35 +124,37 @@ fn parser() -> clap::Command {
 
 /// Reads a line as etcdctl does. One that etcdctl would refuse, or split within a key, is read as a
 /// line of the prompt.
-fn parse(line: &str, parser: &mut clap::Command) -> Result<Line, LineError> {
-    let as_etcdctl = match words::split(line, words::is_space) {
-        Ok(found) if found.splits_quotes || line.contains("\\ ") => None,
-        Ok(found) => Some(of_words(found.words, parser)),
+fn parse(line: &str, parser: &mut clap::Command) -> Result<InputLine, LineError> {
+    let etcdctl_result = match words::split(line, words::is_space) {
+        Ok(split_line) if split_line.splits_quotes || line.contains("\\ ") => None,
+        Ok(split_line) => Some(parse_words(split_line.words, parser)),
         Err(error) => Some(Err(error.into())),
     };
-    let mut as_prompt = || {
+    let mut parse_as_prompt = || {
         let words = shell::split(line)?
             .into_iter()
             .map(|word| word.text.into_bytes());
-        of_words(words.collect(), parser)
+        parse_words(words.collect(), parser)
     };
-    match as_etcdctl {
-        Some(parsed) => parsed.or_else(|error| as_prompt().or(Err(error))),
-        None => as_prompt(),
+
+    match etcdctl_result {
+        Some(parsed) => parsed.or_else(|error| parse_as_prompt().or(Err(error))),
+        None => parse_as_prompt(),
     }
 }
 
-fn of_words(words: Vec<Vec<u8>>, parser: &mut clap::Command) -> Result<Line, LineError> {
+fn parse_words(words: Vec<Vec<u8>>, parser: &mut clap::Command) -> Result<InputLine, LineError> {
     match words.as_slice() {
-        [] => return Ok(Line::Empty),
-        [word] if word == b"progress" => return Ok(Line::Progress),
+        [] => return Ok(InputLine::Empty),
+        [word] if word == b"progress" => return Ok(InputLine::Progress),
         [word, ..] if word == b"watch" => {}
         _ => return Err(LineError::Unknown),
     }
+
     let matches = parser.try_get_matches_from_mut(words.into_iter().map(OsString::from_vec))?;
     match WatchArgs::from_arg_matches(&matches)? {
         args if args.interactive => Err(LineError::Unknown),
-        args => Ok(Line::Watch(Box::new(args))),
+        args => Ok(InputLine::Watch(Box::new(args))),
     }
 }
 
@@ -156,9 +162,9 @@ fn of_words(words: Vec<Vec<u8>>, parser: &mut clap::Command) -> Result<Line, Lin
 mod tests {
     use super::*;
 
-    fn args(line: &str) -> WatchArgs {
+    fn parse_watch_args(line: &str) -> WatchArgs {
         match parse(line, &mut parser()) {
-            Ok(Line::Watch(args)) => *args,
+            Ok(InputLine::Watch(args)) => *args,
             _ => panic!("no watch: {line}"),
         }
     }
@@ -177,13 +183,19 @@ mod tests {
             (r#"{"x": "y"}"#, r#"{"x": "y"}"#),
             ("a # the first key", "a"),
         ] {
-            let args = args(&format!("watch {word}"));
+            let args = parse_watch_args(&format!("watch {word}"));
             assert_eq!((args.key.unwrap(), args.range_end), (key.into(), None));
         }
+
         assert_eq!(
-            args(r#"watch a --exec="echo \$X""#).exec.unwrap(),
+            parse_watch_args(r#"watch a --exec="echo \$X""#)
+                .exec
+                .unwrap(),
             "echo $X"
         );
-        assert!(matches!(parse("# nothing", &mut parser()), Ok(Line::Empty)));
+        assert!(matches!(
+            parse("# nothing", &mut parser()),
+            Ok(InputLine::Empty)
+        ));
     }
 }

@@ -13,7 +13,7 @@ pub(crate) struct Word {
     pub(crate) text: String,
     /// Whether it has lost a backslash, or quotes in its middle, that protected nothing. In
     /// `C:\new` and `rock'n'roll`, they were probably meant as text.
-    pub(crate) is_doubtful: bool,
+    pub(crate) is_ambiguous: bool,
 }
 
 fn is_space(c: char) -> bool {
@@ -25,26 +25,31 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     let mut words = Vec::new();
     let mut json_words = 0;
     let mut rest = line.trim_start_matches(is_space);
+
     while !rest.is_empty() {
         if words.len() == WORDS_MAX {
-            return Err(WordError::TooMany);
+            return Err(WordError::TooManyWords);
         }
+
         let may_be_json = rest.starts_with(['{', '[']) && json_words < JSON_WORDS_MAX;
-        json_words += usize::from(may_be_json);
+        if may_be_json {
+            json_words += 1;
+        }
+
         let length = if rest.starts_with('#') {
             rest.find('\n').unwrap_or(rest.len())
-        } else if let Some(json) = may_be_json.then(|| json(rest)).flatten() {
+        } else if may_be_json && let Some(json) = leading_json(rest) {
             words.push(Word {
                 text: json.to_owned(),
-                is_doubtful: false,
+                is_ambiguous: false,
             });
             json.len()
         } else {
-            let (length, is_doubtful) = measure(rest)?;
+            let (length, is_ambiguous) = scan_word(rest)?;
             let text = shlex::Shlex::new(&rest[..length])
                 .next()
                 .unwrap_or_default();
-            words.push(Word { text, is_doubtful });
+            words.push(Word { text, is_ambiguous });
             length
         };
         rest = rest[length..].trim_start_matches(is_space);
@@ -54,48 +59,50 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
 
 /// The JSON that a text begins with, if a word ends with it. Without a string in it, a shell does
 /// it no harm, and `[ ]` may be two keys.
-fn json(text: &str) -> Option<&str> {
+fn leading_json(text: &str) -> Option<&str> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     values.next()?.ok()?;
     let (json, rest) = text.split_at(values.byte_offset());
     (json.contains('"') && !rest.starts_with(|c| !is_space(c))).then_some(json)
 }
 
-/// The length of the first word, and whether it is doubtful.
-fn measure(text: &str) -> Result<(usize, bool), WordError> {
-    let mut is_doubtful = false;
+/// The length of the first word, and whether it is ambiguous.
+fn scan_word(text: &str) -> Result<(usize, bool), WordError> {
+    let mut is_ambiguous = false;
     let mut previous = ' ';
     let mut chars = text.char_indices();
-    while let Some((at, c)) = chars.next() {
+
+    while let Some((index, c)) = chars.next() {
         match c {
-            c if is_space(c) => return Ok((at, is_doubtful)),
+            c if is_space(c) => return Ok((index, is_ambiguous)),
             '\\' => {
-                is_doubtful |= chars
-                    .next()
-                    .ok_or(WordError::OpenEscape)?
-                    .1
-                    .is_alphanumeric()
+                let (_, escaped) = chars.next().ok_or(WordError::TrailingBackslash)?;
+                is_ambiguous |= escaped.is_alphanumeric();
             }
-            '"' if matches!(previous, '{' | '[') => return Err(WordError::BrokenJson),
+            '"' if matches!(previous, '{' | '[') => return Err(WordError::InvalidJson),
             '"' | '\'' => {
-                let inside = &text[at + 1..closing(c, &mut chars)?];
-                let protects = inside.contains(|c| is_space(c) || matches!(c, '"' | '\'' | '\\'));
+                let inside = &text[index + 1..skip_to_closing_quote(c, &mut chars)?];
+                let are_quotes_needed =
+                    inside.contains(|c| is_space(c) || matches!(c, '"' | '\'' | '\\'));
                 // As in 'it'\''s'.
-                let continues = text.starts_with(['"', '\'']);
-                is_doubtful |= !protects && !continues;
+                let continues_quoted_word = text.starts_with(['"', '\'']);
+                is_ambiguous |= !are_quotes_needed && !continues_quoted_word;
             }
             _ => {}
         }
         previous = c;
     }
-    Ok((text.len(), is_doubtful))
+    Ok((text.len(), is_ambiguous))
 }
 
 /// Consumes everything up to the closing quote, and returns its position.
-fn closing(quote: char, chars: &mut std::str::CharIndices<'_>) -> Result<usize, WordError> {
+fn skip_to_closing_quote(
+    quote: char,
+    chars: &mut std::str::CharIndices<'_>,
+) -> Result<usize, WordError> {
     loop {
-        match chars.next().ok_or(WordError::OpenQuote(quote))? {
-            (at, c) if c == quote => return Ok(at),
+        match chars.next().ok_or(WordError::UnclosedQuote(quote))? {
+            (index, c) if c == quote => return Ok(index),
             (_, '\\') if quote == '"' => drop(chars.next()),
             _ => {}
         }
@@ -108,14 +115,14 @@ mod tests {
 
     use super::*;
 
-    fn texts(line: &str) -> Result<Vec<String>, WordError> {
+    fn split_to_strings(line: &str) -> Result<Vec<String>, WordError> {
         Ok(split(line)?.into_iter().map(|word| word.text).collect())
     }
 
     proptest! {
         #[test]
         fn all_other_words_are_those_of_a_shell(line in "[a\u{e9}\u{3000} \t\n\"'\\\\#=$]{0,12}") {
-            prop_assert_eq!(texts(&line).ok(), shlex::split(&line));
+            prop_assert_eq!(split_to_strings(&line).ok(), shlex::split(&line));
         }
     }
 
@@ -127,25 +134,32 @@ mod tests {
             r##"["#"]"##,
         ] {
             assert_eq!(
-                texts(&format!("put [k] {json} -w")).unwrap(),
+                split_to_strings(&format!("put [k] {json} -w")).unwrap(),
                 ["put", "[k]", json, "-w"]
             );
         }
+
         assert_eq!(
-            texts(r#"{\"x\":1} '{"x"' [ ]"#).unwrap(),
+            split_to_strings(r#"{\"x\":1} '{"x"' [ ]"#).unwrap(),
             [r#"{"x":1}"#, r#"{"x""#, "[", "]"]
         );
-        for broken in [r#"{"x":y}"#, r#"{"x":1}}"#, r#"a={"x":1}"#] {
-            assert_eq!(texts(broken), Err(WordError::BrokenJson), "{broken}");
+
+        for invalid in [r#"{"x":y}"#, r#"{"x":1}}"#, r#"a={"x":1}"#] {
+            assert_eq!(
+                split_to_strings(invalid),
+                Err(WordError::InvalidJson),
+                "{invalid}"
+            );
         }
     }
 
     #[test]
-    fn marks_that_protect_nothing_are_doubtful() {
-        let is_doubtful = |word| split(word).unwrap()[0].is_doubtful;
+    fn needless_quotes_and_backslashes_are_ambiguous() {
+        let is_ambiguous = |word| split(word).unwrap()[0].is_ambiguous;
         for word in [r#"name="x""#, "rock'n'roll", r"C:\new", "{'x':1}"] {
-            assert!(is_doubtful(word), "{word}");
+            assert!(is_ambiguous(word), "{word}");
         }
+
         for word in [
             "a",
             "'a'",
@@ -155,7 +169,7 @@ mod tests {
             r"'it'\''s'",
             r#""C:\new""#,
         ] {
-            assert!(!is_doubtful(word), "{word}");
+            assert!(!is_ambiguous(word), "{word}");
         }
     }
 }

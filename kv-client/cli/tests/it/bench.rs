@@ -3,46 +3,50 @@
 use quorate_oracle::Etcd;
 use serde_json::{Value, json};
 
-use crate::commands::{ok, ours};
+use crate::commands::{client_command, run_ok};
 
-async fn json_of(etcd: &Etcd, arguments: &str) -> Value {
+async fn run_json(etcd: &Etcd, arguments: &str) -> Value {
     let line = format!("-w json --command-timeout 60s {arguments}");
-    serde_json::from_str(&ok(etcd, &line.split(' ').collect::<Vec<_>>()).await).unwrap()
+    serde_json::from_str(&run_ok(etcd, &line.split(' ').collect::<Vec<_>>()).await).unwrap()
 }
 
-async fn leases(etcd: &Etcd) -> usize {
-    let listed = json_of(etcd, "lease list").await;
+async fn count_leases(etcd: &Etcd) -> usize {
+    let listed = run_json(etcd, "lease list").await;
     listed["leases"].as_array().map_or(0, Vec::len)
 }
 
 #[tokio::test]
-async fn each_update_writes_once_although_all_want_the_same_key() {
+async fn contended_updates_each_write_once() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    let report = json_of(&etcd, "bench update --clients 4 --key-count 1 --total 30").await;
+
+    let report = run_json(&etcd, "bench update --clients 4 --key-count 1 --total 30").await;
     assert_eq!(
         json!([report["rows"][0]["ops"], report["errors"]]),
         json!([30, {}])
     );
-    let found = json_of(&etcd, "get quorate-bench/ --prefix").await;
-    assert_eq!(found["kvs"][0]["version"], 30);
+
+    let range = run_json(&etcd, "get quorate-bench/ --prefix").await;
+    assert_eq!(range["kvs"][0]["version"], 30);
 }
 
 #[tokio::test]
-async fn each_turn_with_the_lock_is_two_writes_and_nothing_stays() {
+async fn lock_bench_writes_twice_per_lock_and_cleans_up() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    let report = json_of(&etcd, "bench lock --clients 4 --total 30").await;
+
+    let report = run_json(&etcd, "bench lock --clients 4 --total 30").await;
     assert_eq!(
         json!([report["rows"][0]["ops"], report["errors"]]),
         json!([30, {}])
     );
-    let found = json_of(&etcd, "get quorate-bench --prefix").await;
-    assert_eq!(found["header"]["revision"], 1 + 2 * 30);
-    assert!(found["kvs"].as_array().is_none_or(Vec::is_empty), "{found}");
-    assert_eq!(leases(&etcd).await, 0);
+
+    let range = run_json(&etcd, "get quorate-bench --prefix").await;
+    assert_eq!(range["header"]["revision"], 1 + 2 * 30);
+    assert!(range["kvs"].as_array().is_none_or(Vec::is_empty), "{range}");
+    assert_eq!(count_leases(&etcd).await, 0);
 }
 
 #[tokio::test]
@@ -50,22 +54,25 @@ async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     let line = "-w json --command-timeout 60s bench lease --clients 2 --total 4 --keepalives 1000000000000";
-    let mut command = ours(&etcd, &line.split(' ').collect::<Vec<_>>());
+    let mut command = client_command(&etcd, &line.split(' ').collect::<Vec<_>>());
     let child = command
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    let granted = async { while leases(&etcd).await < 4 {} };
+    let granted = async { while count_leases(&etcd).await < 4 {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), granted)
         .await
         .unwrap();
+
     let pid = child.id().unwrap().to_string();
     let signalled = tokio::process::Command::new("kill")
         .args(["-INT", &pid])
         .status()
         .await;
     assert!(signalled.unwrap().success());
+
     let output = child.wait_with_output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -73,5 +80,5 @@ async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
         json!([report["rows"][0]["ops"], report["errors"]]),
         json!([4, {}])
     );
-    assert_eq!(leases(&etcd).await, 0);
+    assert_eq!(count_leases(&etcd).await, 0);
 }

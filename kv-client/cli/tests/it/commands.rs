@@ -7,21 +7,21 @@ use quorate_oracle::Etcd;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::process::{kv_client, output};
+use crate::process::{kv_client, run_to_completion};
 
 /// Our command, with etcd as its only endpoint.
-pub(crate) fn ours(etcd: &Etcd, args: &[&str]) -> Command {
+pub(crate) fn client_command(etcd: &Etcd, args: &[&str]) -> Command {
     kv_client(&etcd.address, args)
 }
 
 /// Runs our command to the end, with this standard input.
-async fn run_with(etcd: &Etcd, args: &[&str], input: &str) -> Output {
-    output(&mut ours(etcd, args), input).await
+async fn run_with_input(etcd: &Etcd, args: &[&str], input: &str) -> Output {
+    run_to_completion(&mut client_command(etcd, args), input).await
 }
 
 /// Runs our command. Returns its exit code and standard output.
 async fn run(etcd: &Etcd, args: &[&str]) -> (i32, String) {
-    let output = run_with(etcd, args, "").await;
+    let output = run_with_input(etcd, args, "").await;
     (
         output.status.code().unwrap(),
         String::from_utf8(output.stdout).unwrap(),
@@ -29,14 +29,14 @@ async fn run(etcd: &Etcd, args: &[&str]) -> (i32, String) {
 }
 
 /// Runs our command, which must succeed. Returns its standard output.
-pub(crate) async fn ok(etcd: &Etcd, args: &[&str]) -> String {
-    let output = run_with(etcd, args, "").await;
+pub(crate) async fn run_ok(etcd: &Etcd, args: &[&str]) -> String {
+    let output = run_with_input(etcd, args, "").await;
     assert!(output.status.success(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Runs etcdctl. Returns its standard output.
-async fn theirs(etcd: &Etcd, args: &[&str]) -> String {
+async fn run_etcdctl(etcd: &Etcd, args: &[&str]) -> String {
     let output = Command::new(quorate_oracle::dir().join("etcdctl"))
         .args(args)
         .env_clear()
@@ -48,27 +48,27 @@ async fn theirs(etcd: &Etcd, args: &[&str]) -> String {
 }
 
 /// A command that keeps running, and the lines that it prints.
-struct Running {
+struct RunningCommand {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Running {
-    fn start(etcd: &Etcd, args: &[&str]) -> Running {
-        Running::start_with(etcd, args, Stdio::null())
+impl RunningCommand {
+    fn start(etcd: &Etcd, args: &[&str]) -> RunningCommand {
+        RunningCommand::start_with_stdin(etcd, args, Stdio::null())
     }
 
-    fn start_with(etcd: &Etcd, args: &[&str], input: Stdio) -> Running {
-        let mut child = ours(etcd, args)
+    fn start_with_stdin(etcd: &Etcd, args: &[&str], input: Stdio) -> RunningCommand {
+        let mut child = client_command(etcd, args)
             .stdin(input)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Running { child, lines }
+        RunningCommand { child, lines }
     }
 
-    async fn line(&mut self) -> String {
+    async fn next_line(&mut self) -> String {
         self.lines
             .next_line()
             .await
@@ -76,42 +76,44 @@ impl Running {
             .expect("one more line")
     }
 
-    async fn signal(&self, signal: &str) {
+    async fn send_signal(&self, signal: &str) {
         let pid = self.child.id().unwrap().to_string();
         let sent = Command::new("kill").args([signal, &pid]).status().await;
         assert!(sent.unwrap().success());
     }
 
     async fn interrupt(mut self) -> i32 {
-        self.signal("-INT").await;
+        self.send_signal("-INT").await;
         self.child.wait().await.unwrap().code().unwrap()
     }
 }
 
 #[tokio::test]
-async fn answers_look_like_etcdctls() {
+async fn output_matches_etcdctl() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    ok(&etcd, &["put", "a/1", "one"]).await;
-    ok(&etcd, &["put", "a/2", "two"]).await;
-    ok(&etcd, &["lease", "grant", "600", "--id", "1a2b"]).await;
-    ok(&etcd, &["put", "a/2", "zwei", "--lease", "1a2b"]).await;
-    ok(&etcd, &["user", "add", "u:pw"]).await;
-    ok(&etcd, &["role", "add", "r"]).await;
-    ok(&etcd, &["user", "grant-role", "u", "r"]).await;
+
+    run_ok(&etcd, &["put", "a/1", "one"]).await;
+    run_ok(&etcd, &["put", "a/2", "two"]).await;
+    run_ok(&etcd, &["lease", "grant", "600", "--id", "1a2b"]).await;
+    run_ok(&etcd, &["put", "a/2", "zwei", "--lease", "1a2b"]).await;
+    run_ok(&etcd, &["user", "add", "u:pw"]).await;
+    run_ok(&etcd, &["role", "add", "r"]).await;
+    run_ok(&etcd, &["user", "grant-role", "u", "r"]).await;
     for permission in [
         &["readwrite", "a/", "--prefix"][..],
         &["read", "k"],
         &["write", "m", "n"],
         &["read", "z", "--from-key"],
     ] {
-        ok(
+        run_ok(
             &etcd,
             &[&["role", "grant-permission", "r"], permission].concat(),
         )
         .await;
     }
+
     for args in [
         &["get", "a/", "--prefix"][..],
         &["get", "missing", "--prefix"],
@@ -130,12 +132,13 @@ async fn answers_look_like_etcdctls() {
         for format in ["json", "simple"] {
             let args = [args, &["-w", format]].concat();
             assert_eq!(
-                ok(&etcd, &args).await,
-                theirs(&etcd, &args).await,
+                run_ok(&etcd, &args).await,
+                run_etcdctl(&etcd, &args).await,
                 "{args:?}"
             );
         }
     }
+
     for args in [
         &["put", "a/1", "one", "--prev-kv", "-w", "json"][..],
         &["del", "a/1", "--prev-kv", "-w", "json"],
@@ -149,8 +152,8 @@ async fn answers_look_like_etcdctls() {
         &["defrag"],
     ] {
         // The later output of etcdctl contains other revisions, so only the format is compared.
-        let form = |text: String| text.replace(|c: char| c.is_ascii_digit(), "");
-        let ours = form(ok(&etcd, args).await);
+        let strip_digits = |text: String| text.replace(|c: char| c.is_ascii_digit(), "");
+        let actual = strip_digits(run_ok(&etcd, args).await);
         for undo in [
             &["put", "a/1", "one"][..],
             &["role", "add", "r"],
@@ -162,7 +165,11 @@ async fn answers_look_like_etcdctls() {
         ] {
             run(&etcd, undo).await;
         }
-        assert_eq!(ours, form(theirs(&etcd, args).await), "{args:?}");
+        assert_eq!(
+            actual,
+            strip_digits(run_etcdctl(&etcd, args).await),
+            "{args:?}"
+        );
     }
 }
 
@@ -171,68 +178,74 @@ async fn watches_print_and_run_commands() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    let mut printed = Running::start(
+
+    let mut text_watch = RunningCommand::start(
         &etcd,
         &["watch", "w/", "--prefix", "--rev", "1", "--prev-kv"],
     );
-    let mut json = Running::start(
+    let mut json_watch = RunningCommand::start(
         &etcd,
         &["watch", "w/", "--prefix", "--rev", "1", "-w", "json"],
     );
     let script = "echo $ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE; exit 3";
-    let mut ran = Running::start(
+    let mut exec_watch = RunningCommand::start(
         &etcd,
         &[
             "watch", "w/", "--prefix", "--rev", "1", "--", "sh", "-c", script,
         ],
     );
+
     for args in [
         &["put", "w/k", "one"][..],
         &["put", "x", "-"],
         &["put", "w/k", "two"],
         &["del", "w/k"],
     ] {
-        ok(&etcd, args).await;
+        run_ok(&etcd, args).await;
     }
+
     for line in [
         "PUT", "w/k", "one", "PUT", "w/k", "one", "w/k", "two", "DELETE", "w/k", "two", "w/k", "",
     ] {
-        assert_eq!(printed.line().await, line);
+        assert_eq!(text_watch.next_line().await, line);
     }
     for line in [
         r#"2 "PUT" "w/k" "one""#,
         r#"4 "PUT" "w/k" "two""#,
         r#"5 "DELETE" "w/k" """#,
     ] {
-        assert_eq!(ran.line().await, line);
+        assert_eq!(exec_watch.next_line().await, line);
     }
-    let first = json.line().await;
+    let first = json_watch.next_line().await;
     assert!(
         first.starts_with(r#"{"Header":{"cluster_id":"#)
             && first.contains(r#""Events":[{"kv":{"key":"dy9r","create_revision":2,"#)
             && first.ends_with(r#""CompactRevision":0,"Canceled":false,"Created":false}"#),
         "{first}"
     );
-    let mut several = Running::start_with(&etcd, &["watch", "-i"], Stdio::piped());
-    let mut stdin = several.child.stdin.take().unwrap();
+
+    let mut interactive_watch =
+        RunningCommand::start_with_stdin(&etcd, &["watch", "-i"], Stdio::piped());
+    let mut stdin = interactive_watch.child.stdin.take().unwrap();
     stdin
         .write_all(b"watch x --rev 1\nnonsense\n\n")
         .await
         .unwrap();
     for line in ["PUT", "x", "-"] {
-        assert_eq!(several.line().await, line);
+        assert_eq!(interactive_watch.next_line().await, line);
     }
+
     stdin.write_all(b"watch w/k --rev 5\n").await.unwrap();
-    assert_eq!(several.line().await, "DELETE");
+    assert_eq!(interactive_watch.next_line().await, "DELETE");
     // One line for each of the two watches.
     stdin.write_all(b"progress\n").await.unwrap();
     for _ in 0..2 {
-        while several.line().await != "progress notify: 5" {}
+        while interactive_watch.next_line().await != "progress notify: 5" {}
     }
     drop(stdin);
 
-    ok(&etcd, &["compact", "4"]).await;
-    let output = run_with(&etcd, &["watch", "w/k", "--rev", "2"], "").await;
+    run_ok(&etcd, &["compact", "4"]).await;
+    let output = run_with_input(&etcd, &["watch", "w/k", "--rev", "2"], "").await;
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(
@@ -246,13 +259,15 @@ async fn locks_and_elections_end_with_their_holder() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    let mut holder = Running::start(&etcd, &["lock", "l"]);
-    assert!(holder.line().await.starts_with("l/"));
+
+    let mut holder = RunningCommand::start(&etcd, &["lock", "l"]);
+    assert!(holder.next_line().await.starts_with("l/"));
     let script = "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV; exit 5";
-    let mut next = Running::start(&etcd, &["lock", "l", "--ttl", "20", "sh", "-c", script]);
+    let mut waiter =
+        RunningCommand::start(&etcd, &["lock", "l", "--ttl", "20", "sh", "-c", script]);
     assert_eq!(holder.interrupt().await, 0);
-    assert!(next.line().await.starts_with("l/"));
-    assert_eq!(next.child.wait().await.unwrap().code(), Some(5));
+    assert!(waiter.next_line().await.starts_with("l/"));
+    assert_eq!(waiter.child.wait().await.unwrap().code(), Some(5));
     assert_eq!(
         run(&etcd, &["get", "l/", "--prefix", "--keys-only"]).await,
         (0, String::new())
@@ -260,30 +275,32 @@ async fn locks_and_elections_end_with_their_holder() {
 
     // A command that is asked to stop can clean up first.
     let script = "trap 'exit 6' TERM; echo running; sleep 5 & wait";
-    let mut asked = Running::start(&etcd, &["lock", "l", "sh", "-c", script]);
-    assert_eq!(asked.line().await, "running");
-    asked.signal("-TERM").await;
-    assert_eq!(asked.child.wait().await.unwrap().code(), Some(6));
+    let mut terminated = RunningCommand::start(&etcd, &["lock", "l", "sh", "-c", script]);
+    assert_eq!(terminated.next_line().await, "running");
+    terminated.send_signal("-TERM").await;
+    assert_eq!(terminated.child.wait().await.unwrap().code(), Some(6));
 
-    let mut leader = Running::start(&etcd, &["elect", "e", "one"]);
-    assert!(leader.line().await.starts_with("e/"));
-    assert_eq!(leader.line().await, "one");
-    let mut observer = Running::start(&etcd, &["elect", "-l", "e"]);
-    observer.line().await;
-    assert_eq!(observer.line().await, "one");
-    let mut second = Running::start(&etcd, &["elect", "e", "two"]);
+    let mut leader = RunningCommand::start(&etcd, &["elect", "e", "one"]);
+    assert!(leader.next_line().await.starts_with("e/"));
+    assert_eq!(leader.next_line().await, "one");
+    let mut observer = RunningCommand::start(&etcd, &["elect", "-l", "e"]);
+    observer.next_line().await;
+    assert_eq!(observer.next_line().await, "one");
+
+    let mut second = RunningCommand::start(&etcd, &["elect", "e", "two"]);
     assert_eq!(leader.interrupt().await, 0);
-    second.line().await;
-    assert_eq!(second.line().await, "two");
-    observer.line().await;
-    assert_eq!(observer.line().await, "two");
+    second.next_line().await;
+    assert_eq!(second.next_line().await, "two");
+    observer.next_line().await;
+    assert_eq!(observer.next_line().await, "two");
 }
 
 #[tokio::test]
-async fn exit_codes_of_leases_and_users() {
+async fn lease_and_user_commands_return_the_expected_exit_codes() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     for args in [
         &["lease", "timetolive", "77"][..],
         &["lease", "keep-alive", "77"],
@@ -297,17 +314,18 @@ async fn exit_codes_of_leases_and_users() {
     assert_eq!(run(&etcd, &["watch"]).await.0, 2);
     assert_eq!(run(&etcd, &[]).await.0, 2);
 
-    ok(&etcd, &["user", "add", "root:secret"]).await;
-    ok(&etcd, &["role", "add", "root"]).await;
-    ok(&etcd, &["user", "grant-role", "root", "root"]).await;
-    let changed = run_with(
+    run_ok(&etcd, &["user", "add", "root:secret"]).await;
+    run_ok(&etcd, &["role", "add", "root"]).await;
+    run_ok(&etcd, &["user", "grant-role", "root", "root"]).await;
+    let changed = run_with_input(
         &etcd,
         &["user", "passwd", "root", "--interactive=false"],
         "new\n",
     )
     .await;
     assert!(changed.status.success(), "{changed:?}");
-    ok(&etcd, &["auth", "enable"]).await;
+    run_ok(&etcd, &["auth", "enable"]).await;
+
     assert_eq!(run(&etcd, &["get", "k"]).await.0, 1);
     assert_eq!(
         run(&etcd, &["get", "k", "--user", "root:secret"]).await.0,
@@ -322,18 +340,20 @@ async fn exit_codes_of_leases_and_users() {
     );
     // There is no terminal to prompt for the password.
     assert_eq!(run(&etcd, &["get", "k", "--user", "root"]).await.0, 2);
+
     let bench = [
         "bench", "put", "--total", "10", "--conns", "1", "--user", "root:new",
     ];
-    ok(&etcd, &bench).await;
-    ok(&etcd, &["auth", "disable", "--user", "root:new"]).await;
+    run_ok(&etcd, &bench).await;
+    run_ok(&etcd, &["auth", "disable", "--user", "root:new"]).await;
 }
 
 #[tokio::test]
-async fn a_load_that_is_interrupted_shows_what_was_measured() {
+async fn interrupted_bench_prints_partial_results() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     let load = [
         "bench",
         "put",
@@ -346,19 +366,20 @@ async fn a_load_that_is_interrupted_shows_what_was_measured() {
         "-w",
         "simple",
     ];
-    let mut load = Running::start(&etcd, &load);
-    let mut watch = Running::start(
+    let mut load = RunningCommand::start(&etcd, &load);
+    let mut watch = RunningCommand::start(
         &etcd,
         &["watch", "quorate-bench/", "--prefix", "--rev", "1"],
     );
-    watch.line().await;
-    load.signal("-INT").await;
-    let heading = load.line().await;
+    watch.next_line().await;
+
+    load.send_signal("-INT").await;
+    let heading = load.next_line().await;
     assert!(
         heading.starts_with("put: 2 clients, 1 connections"),
         "{heading}"
     );
-    let row = load.line().await;
+    let row = load.next_line().await;
     assert!(
         row.starts_with("put: ") && !row.starts_with("put: 0 ops"),
         "{row}"
@@ -367,17 +388,20 @@ async fn a_load_that_is_interrupted_shows_what_was_measured() {
 }
 
 #[tokio::test]
-async fn a_prompt_reads_one_command_after_the_other() {
+async fn repl_runs_script_lines_in_order() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     let script = "put 'two words' \"and\\\"more\"\n\nget 'two words'\nget missing\nput k v -w json\nfrobnicate\nget k --print-value-only\nexit\nput never x\n";
-    let output = run_with(&etcd, &["repl"], script).await;
+    let output = run_with_input(&etcd, &["repl"], script).await;
+
     let stdout = String::from_utf8(output.stdout).unwrap();
     let lines: Vec<&str> = stdout.lines().collect();
     assert_eq!(&lines[..3], ["OK", "two words", "and\"more"], "{stdout}");
     assert!(lines[3].starts_with(r#"{"header":"#), "{stdout}");
     assert_eq!(&lines[4..], ["v"]);
+
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(
         stderr.contains("\"missing\" not found") && stderr.contains("frobnicate"),
@@ -392,10 +416,11 @@ async fn a_prompt_reads_one_command_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_check_judges_and_cleans_up() {
+async fn check_perf_prints_its_result_and_deletes_its_keys() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     let (code, out) = run(
         &etcd,
         &["check", "perf", "--duration", "1s", "--auto-compact"],
@@ -407,8 +432,10 @@ async fn a_check_judges_and_cleans_up() {
             && out.ends_with(if code == 0 { "\nPASS\n" } else { "\nFAIL\n" }),
         "{out}"
     );
+
     let prefix = ["get", "/etcdctl-check-perf/", "--prefix", "--count-only"];
     assert_eq!(run(&etcd, &prefix).await, (0, "0\n".to_owned()));
-    ok(&etcd, &["put", "/etcdctl-check-perf/x", "mine"]).await;
+
+    run_ok(&etcd, &["put", "/etcdctl-check-perf/x", "mine"]).await;
     assert_eq!(run(&etcd, &["check", "perf"]).await.0, 2);
 }

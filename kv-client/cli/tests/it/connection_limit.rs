@@ -12,10 +12,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::support::Scripted;
+use crate::support::ScriptedServer;
 
 /// Returns the endpoint of a server, and the connection that keeps it full.
-async fn full_server() -> (String, TcpStream) {
+async fn start_full_server() -> (String, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let port = Port {
@@ -45,7 +45,7 @@ async fn full_server() -> (String, TcpStream) {
 
 #[tokio::test]
 async fn a_write_is_not_executed_and_its_error_names_the_limit() {
-    let (full, _busy) = full_server().await;
+    let (full, _busy) = start_full_server().await;
     let client = Client::new(Config::new([full])).unwrap();
 
     let error = client.put(PutRequest::default()).await.unwrap_err();
@@ -58,10 +58,10 @@ async fn a_write_is_not_executed_and_its_error_names_the_limit() {
 
 #[tokio::test]
 async fn a_write_goes_to_the_next_endpoint() {
-    let (full, _busy) = full_server().await;
-    let healthy = Scripted::start([]).await;
+    let (full, _busy) = start_full_server().await;
+    let healthy = ScriptedServer::start([]).await;
     let client = Client::new(Config::new([full, healthy.endpoint()])).unwrap();
 
     client.put(PutRequest::default()).await.unwrap();
-    assert_eq!(healthy.calls(), 1);
+    assert_eq!(healthy.request_count(), 1);
 }

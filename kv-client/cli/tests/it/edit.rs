@@ -2,24 +2,24 @@
 
 use std::fs;
 
-use crate::process::{kv_client, output};
-use crate::support::{Scripted, Step};
+use crate::process::{kv_client, run_to_completion};
+use crate::support::{ScriptStep, ScriptedServer};
 
 #[tokio::test]
 async fn an_unknown_outcome_keeps_the_file() {
-    let server = Scripted::start([Step::Answer, Step::Cut]).await;
+    let server = ScriptedServer::start([ScriptStep::Respond, ScriptStep::Disconnect]).await;
     let dir = tempfile::tempdir().unwrap();
     let args = ["edit", "k", "--dial-timeout=60s", "--command-timeout=60s"];
     let mut edit = kv_client(&server.endpoint(), &args);
     edit.env("EDITOR", "echo mine >").env("TMPDIR", dir.path());
 
-    let ended = output(&mut edit, "").await;
-    let said = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!(ended.status.code(), Some(7), "{said}");
-    assert_eq!(server.calls(), 2, "the write is not repeated");
+    let result = run_to_completion(&mut edit, "").await;
+    let stderr = String::from_utf8(result.stderr).unwrap();
+    assert_eq!(result.status.code(), Some(7), "{stderr}");
+    assert_eq!(server.request_count(), 2, "the write is not repeated");
 
-    let file = said
+    let file = stderr
         .lines()
         .find_map(|line| line.strip_prefix("your version is saved in "));
-    assert_eq!(fs::read(file.expect(&said)).unwrap(), b"mine");
+    assert_eq!(fs::read(file.expect(&stderr)).unwrap(), b"mine");
 }

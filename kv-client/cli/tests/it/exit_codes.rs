@@ -5,8 +5,10 @@ use std::process::Output;
 use futures::future::join_all;
 use tonic::Code;
 
-use crate::process::{kv_client, output};
-use crate::support::{Scripted, Step, http_server, refusing, web_server};
+use crate::process::{kv_client, run_to_completion};
+use crate::support::{
+    ScriptStep, ScriptedServer, refusing_endpoint, start_http_server, start_web_server,
+};
 
 /// Runs the command against an endpoint, with this standard input. The timeouts only end a test
 /// that hangs.
@@ -15,7 +17,7 @@ async fn run(endpoint: &str, args: &[&str], input: &str) -> Output {
     command
         .env("ETCDCTL_DIAL_TIMEOUT", "30s")
         .env("ETCDCTL_COMMAND_TIMEOUT", "60s");
-    output(&mut command, input).await
+    run_to_completion(&mut command, input).await
 }
 
 /// Runs the command and returns its exit code. Also checks standard error.
@@ -26,6 +28,7 @@ async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     if let (["bench", ..], Some(warning)) = (args, kv_cli::internals::BUILD_WARNING) {
         stderr = stderr.replacen(&format!("warning: {warning}\n"), "", 1);
     }
+
     match code {
         0 | 4 => assert_eq!(stderr, "", "{args:?}"),
         // Errors in the arguments themselves are printed by clap, without a hint.
@@ -45,9 +48,10 @@ async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
 }
 
 #[tokio::test]
-async fn done_refused_not_found_compare_failed() {
-    let server = Scripted::start([]).await;
+async fn success_rejection_missing_key_and_failed_compare_have_distinct_codes() {
+    let server = ScriptedServer::start([]).await;
     let endpoint = server.endpoint();
+
     assert_eq!(exit_code(&endpoint, &["put", "k", "v"], "").await, 0);
     assert_eq!(
         exit_code(&endpoint, &["put", "k"], "from standard input").await,
@@ -55,6 +59,7 @@ async fn done_refused_not_found_compare_failed() {
     );
     assert_eq!(exit_code(&endpoint, &["del", "k"], "").await, 0);
     assert_eq!(exit_code(&endpoint, &["compact", "2"], "").await, 0);
+
     // The scripted server sends empty responses: no key, and a transaction that did not succeed.
     assert_eq!(exit_code(&endpoint, &["get", "k"], "").await, 3);
     assert_eq!(exit_code(&endpoint, &["get", "k", "--prefix"], "").await, 0);
@@ -62,10 +67,12 @@ async fn done_refused_not_found_compare_failed() {
         exit_code(&endpoint, &["txn"], "mod(k) = 1\n\nput k v\n").await,
         4
     );
-    assert_eq!(server.calls(), 7);
+    assert_eq!(server.request_count(), 7);
+
     // The scripted server has no Cluster service.
     assert_eq!(exit_code(&endpoint, &["member", "list"], "").await, 1);
-    let server = Scripted::start([Step::Fail(
+
+    let server = ScriptedServer::start([ScriptStep::Fail(
         Code::OutOfRange,
         "etcdserver: mvcc: required revision has been compacted",
     )])
@@ -80,7 +87,8 @@ async fn done_refused_not_found_compare_failed() {
 #[tokio::test]
 async fn a_hint_is_for_the_command_that_failed() {
     let compacted = "etcdserver: mvcc: required revision has been compacted";
-    let server = Scripted::start([Step::Fail(Code::OutOfRange, compacted); 2]).await;
+    let server = ScriptedServer::start([ScriptStep::Fail(Code::OutOfRange, compacted); 2]).await;
+
     for (args, names_flag) in [
         (&["get", "k", "--rev", "2"][..], true),
         (&["compact", "2"], false),
@@ -99,9 +107,10 @@ hint: the history up to that revision"
 }
 
 #[tokio::test]
-async fn usage() {
-    let server = Scripted::start([]).await;
+async fn usage_errors_exit_with_2_and_send_nothing() {
+    let server = ScriptedServer::start([]).await;
     let endpoint = server.endpoint();
+
     for args in [
         &["get"][..],
         &["frobnicate"],
@@ -123,15 +132,16 @@ async fn usage() {
     ] {
         assert_eq!(exit_code(&endpoint, args, "").await, 2, "{args:?}");
     }
+
     assert_eq!(exit_code(&endpoint, &["txn"], "nonsense\n").await, 2);
-    assert_eq!(server.calls(), 0, "nothing was sent");
+    assert_eq!(server.request_count(), 0, "nothing was sent");
 }
 
 /// Empty variables are ignored, as in etcdctl. Scripts and Compose files pass on variables that may
 /// not be set.
 #[tokio::test]
-async fn an_empty_variable_is_like_none() {
-    let server = Scripted::start([]).await;
+async fn empty_variables_are_ignored() {
+    let server = ScriptedServer::start([]).await;
     let mut command = kv_client("", &["put", "k", "v", "--endpoints", &server.endpoint()]);
     for name in [
         "DIAL_TIMEOUT",
@@ -146,15 +156,16 @@ async fn an_empty_variable_is_like_none() {
     ] {
         command.env(format!("ETCDCTL_{name}"), "");
     }
-    let output = output(&mut command, "").await;
+
+    let output = run_to_completion(&mut command, "").await;
     assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
     assert_eq!(output.status.code(), Some(0));
-    assert_eq!(server.calls(), 1);
+    assert_eq!(server.request_count(), 1);
 }
 
 #[tokio::test]
 async fn an_unreachable_store_has_no_quorum() {
-    let (_socket, down) = refusing();
+    let (_socket, down) = refusing_endpoint();
     let commands = [
         &["get", "k"][..],
         &["put", "k", "v"],
@@ -162,6 +173,7 @@ async fn an_unreachable_store_has_no_quorum() {
         &["member", "list"],
         &["bench", "put"],
     ];
+
     let checks = commands.map(async |args| {
         let args = [args, &["--dial-timeout=500ms"]].concat();
         assert_eq!(exit_code(&down, &args, "").await, 5, "{args:?}");
@@ -170,24 +182,25 @@ async fn an_unreachable_store_has_no_quorum() {
 }
 
 #[tokio::test]
-async fn no_quorum_timeout_and_unknown_outcome() {
+async fn no_quorum_timeout_and_unknown_outcome_have_distinct_codes() {
     const NO_NODE: &str = "no storage node could take the request: it was not executed";
     const GET: &[&str] = &["get", "k"];
     const PUT: &[&str] = &["put", "k", "v"];
-    let no_leader = Step::Fail(Code::Unavailable, "etcdserver: no leader");
-    let no_node = Step::Fail(Code::Unavailable, NO_NODE);
+    let no_leader = ScriptStep::Fail(Code::Unavailable, "etcdserver: no leader");
+    let no_node = ScriptStep::Fail(Code::Unavailable, NO_NODE);
     let cases = [
         (no_leader, GET, "", 5),
         (no_leader, PUT, "", 5),
         (no_node, GET, "", 5),
         (no_node, PUT, "", 5),
-        (Step::Hang, GET, "", 6),
-        (Step::Hang, PUT, "", 7),
-        (Step::Hang, &["txn"], "\nput k v\n", 7),
+        (ScriptStep::Hang, GET, "", 6),
+        (ScriptStep::Hang, PUT, "", 7),
+        (ScriptStep::Hang, &["txn"], "\nput k v\n", 7),
     ];
+
     // Each command waits for its whole timeout, so they run at the same time.
     let checks = cases.map(async |(step, args, input, expected)| {
-        let server = Scripted::start([step; 100]).await;
+        let server = ScriptedServer::start([step; 100]).await;
         let args = [args, &["--command-timeout=3s"]].concat();
         let code = exit_code(&server.endpoint(), &args, input).await;
         assert_eq!(code, expected, "{step:?} {args:?}");
@@ -196,18 +209,20 @@ async fn no_quorum_timeout_and_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_cut_off_does_not_speak_for_the_cluster() {
-    let cut_off = http_server(200, "application/json", r#"{"term":5}"#).await;
-    assert_eq!(exit_code(&cut_off, &["status"], "").await, 5);
-    let other = http_server(200, "application/json", r#"{"term":6,"leader":"2"}"#).await;
+async fn status_prefers_an_endpoint_with_a_leader() {
+    let isolated = start_http_server(200, "application/json", r#"{"term":5}"#).await;
+    assert_eq!(exit_code(&isolated, &["status"], "").await, 5);
+
+    let with_leader =
+        start_http_server(200, "application/json", r#"{"term":6,"leader":"2"}"#).await;
     assert_eq!(
-        exit_code(&format!("{cut_off},{other}"), &["status"], "").await,
+        exit_code(&format!("{isolated},{with_leader}"), &["status"], "").await,
         0
     );
 }
 
 #[tokio::test]
-async fn a_negative_number_is_named() {
+async fn negative_numbers_are_rejected_with_a_clear_error() {
     for args in [
         &["get", "k", "--rev", "-1"][..],
         &["get", "k", "--limit", "-1"],
@@ -223,9 +238,9 @@ async fn a_negative_number_is_named() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_no_stores_is_named() {
+async fn web_server_endpoint_is_reported_as_the_wrong_port() {
     for (http, put_code) in [(404, 1), (200, 7)] {
-        let address = web_server(http).await;
+        let address = start_web_server(http).await;
         for (args, code) in [
             (&["get", "k"][..], 1),
             (&["put", "k", "v"], put_code),
@@ -233,26 +248,32 @@ async fn a_port_that_is_no_stores_is_named() {
         ] {
             let output = run(&address, args, "").await;
             assert_eq!(output.status.code(), Some(code), "{args:?} {http}");
-            let said = [output.stdout, output.stderr].concat();
-            let said = String::from_utf8(said).unwrap();
+            let printed = [output.stdout, output.stderr].concat();
+            let printed = String::from_utf8(printed).unwrap();
             let expected = format!("not a store's client port (HTTP status {http})");
-            let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-            assert!(words(&said).contains(&expected), "{args:?}: {said}");
+            let collapse_spaces =
+                |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(
+                collapse_spaces(&printed).contains(&expected),
+                "{args:?}: {printed}"
+            );
         }
     }
+
     // If another endpoint is a store, it is used.
-    let store = Scripted::start([]).await;
-    let page = web_server(404).await;
-    let both = format!("{page},{}", store.endpoint());
+    let store = ScriptedServer::start([]).await;
+    let web_endpoint = start_web_server(404).await;
+    let both = format!("{web_endpoint},{}", store.endpoint());
     assert_eq!(exit_code(&both, &["put", "k", "v"], "").await, 0);
-    assert_eq!(store.calls(), 1);
+    assert_eq!(store.request_count(), 1);
 }
 
 #[tokio::test]
-async fn global_flags_stand_before_or_after_the_command() {
-    let server = Scripted::start([]).await;
+async fn global_flags_work_before_or_after_the_command() {
+    let server = ScriptedServer::start([]).await;
     let endpoint = server.endpoint();
     let endpoints = ["--endpoints", endpoint.as_str()];
+
     for args in [
         [&endpoints[..], &["-w", "json", "put", "k", "v"]].concat(),
         [&["put"], &endpoints[..], &["k", "v", "--write-out=json"]].concat(),
@@ -267,10 +288,11 @@ async fn global_flags_stand_before_or_after_the_command() {
 }
 
 #[tokio::test]
-async fn a_bench_counts_what_fails() {
-    let server =
-        Scripted::start([Step::Fail(Code::ResourceExhausted, "etcdserver: too many requests"); 3])
-            .await;
+async fn bench_counts_failed_requests() {
+    let server = ScriptedServer::start(
+        [ScriptStep::Fail(Code::ResourceExhausted, "etcdserver: too many requests"); 3],
+    )
+    .await;
     let args = [
         "bench",
         "put",
@@ -283,9 +305,10 @@ async fn a_bench_counts_what_fails() {
         "-w",
         "json",
     ];
+
     let output = run(&server.endpoint(), &args, "").await;
     assert!(output.status.success());
-    assert_eq!(server.calls(), 50);
+    assert_eq!(server.request_count(), 50);
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["rows"][0]["ops"], 47);
     assert_eq!(report["errors"]["etcdserver: too many requests"], 3);
@@ -294,8 +317,10 @@ async fn a_bench_counts_what_fails() {
 #[tokio::test]
 async fn a_bench_stops_filling_a_store_that_is_full() {
     const FULL: &str = "etcdserver: mvcc: database space exceeded";
-    let server = Scripted::start([Step::Fail(Code::ResourceExhausted, FULL); 300]).await;
+    let server =
+        ScriptedServer::start([ScriptStep::Fail(Code::ResourceExhausted, FULL); 300]).await;
     let args = ["bench", "put", "--fill", "--key-count", "100000"];
+
     let output = run(&server.endpoint(), &args, "").await;
     assert_eq!(output.status.code(), Some(1));
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -303,7 +328,11 @@ async fn a_bench_stops_filling_a_store_that_is_full() {
         stderr.contains(&format!("cannot write all 100000 keys: {FULL}")),
         "{stderr}"
     );
-    assert!(server.calls() < 300, "{} calls", server.calls());
+    assert!(
+        server.request_count() < 300,
+        "{} calls",
+        server.request_count()
+    );
 }
 
 #[tokio::test]
@@ -317,20 +346,21 @@ async fn the_help_names_every_exit_code() {
 
 #[tokio::test]
 async fn a_refused_time_lists_the_accepted_forms() {
-    let server = Scripted::start([]).await;
+    let server = ScriptedServer::start([]).await;
     for time in ["14:30:00 h", "14:30 01/02/2025", "Sat 01/02/2025 14:30:00"] {
-        let refused = run(&server.endpoint(), &["get", "k", "--rev", time], "").await;
-        assert_eq!(refused.status.code(), Some(2), "{time}");
-        let error = String::from_utf8(refused.stderr).unwrap();
+        let rejected = run(&server.endpoint(), &["get", "k", "--rev", time], "").await;
+        assert_eq!(rejected.status.code(), Some(2), "{time}");
+        let error = String::from_utf8(rejected.stderr).unwrap();
         assert!(error.contains("Accepted forms of a time:"), "{error}");
     }
-    assert_eq!(server.calls(), 0);
+    assert_eq!(server.request_count(), 0);
 }
 
 #[tokio::test]
 async fn a_range_is_deleted_although_it_cannot_be_counted() {
-    let denied = Step::Fail(Code::PermissionDenied, "etcdserver: permission denied");
-    let server = Scripted::start([denied]).await;
+    let denied = ScriptStep::Fail(Code::PermissionDenied, "etcdserver: permission denied");
+    let server = ScriptedServer::start([denied]).await;
+
     let deleted = run(&server.endpoint(), &["del", "a", "z"], "").await;
     assert!(deleted.status.success(), "{deleted:?}");
     let warning = String::from_utf8(deleted.stderr).unwrap();
@@ -338,19 +368,20 @@ async fn a_range_is_deleted_although_it_cannot_be_counted() {
         warning.contains(r#"a range: all keys from "a" up to "z""#),
         "{warning}"
     );
-    assert_eq!(server.calls(), 2);
+    assert_eq!(server.request_count(), 2);
 }
 
 #[tokio::test]
 async fn a_transaction_warns_of_ranges_without_the_flag() {
-    let server = Scripted::start([]).await;
+    let server = ScriptedServer::start([]).await;
     let script = "\ndel a b\ndel c d --range\ndel e\ndel f --prefix\n\ndel g h --prev-kv\n";
     let warnings =
         String::from_utf8(run(&server.endpoint(), &["txn"], script).await.stderr).unwrap();
+
     let keys: Vec<&str> = warnings
         .lines()
         .filter_map(|line| line.split('"').nth(1))
         .collect();
     assert_eq!(keys, ["a", "g"], "{warnings}");
-    assert_eq!(server.calls(), 1);
+    assert_eq!(server.request_count(), 1);
 }

@@ -11,12 +11,12 @@ use quorate_oracle::Etcd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStdout, Command};
 
-use crate::commands::{ok, ours};
-use crate::process::output;
+use crate::commands::{client_command, run_ok};
+use crate::process::run_to_completion;
 
 const FORMATS: [&str; 2] = ["fields", "protobuf"];
 
-fn theirs(etcd: &Etcd, args: &[&str]) -> Command {
+fn etcdctl_command(etcd: &Etcd, args: &[&str]) -> Command {
     let mut command = Command::new(quorate_oracle::dir().join("etcdctl"));
     command
         .args(args)
@@ -27,79 +27,84 @@ fn theirs(etcd: &Etcd, args: &[&str]) -> Command {
 }
 
 /// Two commands, the second of which undoes the first.
-type Pair<'a> = (&'a [&'a str], &'a [&'a str]);
+type CommandPair<'a> = (&'a [&'a str], &'a [&'a str]);
 
 /// Runs our command, undoes it, runs etcdctl's, and asserts that both print the same, apart from
-/// what `form` hides.
-async fn same_with<T: PartialEq + std::fmt::Debug>(
+/// what `normalize` hides.
+async fn assert_same_normalized<T: PartialEq + std::fmt::Debug>(
     etcd: &Etcd,
-    (args, undo): Pair<'_>,
+    args: &[&str],
+    undo: &[&str],
     input: &str,
-    form: impl Fn(&[u8]) -> T,
+    normalize: impl Fn(&[u8]) -> T,
 ) {
-    let first = output(&mut ours(etcd, args), input).await;
+    let actual = run_to_completion(&mut client_command(etcd, args), input).await;
     if !undo.is_empty() {
-        ok(etcd, undo).await;
+        run_ok(etcd, undo).await;
     }
-    let second = output(&mut theirs(etcd, args), input).await;
-    assert!(!second.stdout.is_empty(), "{args:?}: {second:?}");
+    let expected = run_to_completion(&mut etcdctl_command(etcd, args), input).await;
+
+    assert!(!expected.stdout.is_empty(), "{args:?}: {expected:?}");
     assert_eq!(
-        form(&first.stdout),
-        form(&second.stdout),
+        normalize(&actual.stdout),
+        normalize(&expected.stdout),
         "{args:?}: {}",
-        text(&first.stderr)
+        lossy_text(&actual.stderr)
     );
 }
 
 /// Asserts that both commands print the same.
-async fn same(etcd: &Etcd, args: &[&str]) {
-    same_with(etcd, (args, &[]), "", whole).await;
+async fn assert_same_output(etcd: &Etcd, args: &[&str]) {
+    assert_same_normalized(etcd, args, &[], "", escape_bytes).await;
 }
 
-fn whole(printed: &[u8]) -> String {
+fn escape_bytes(printed: &[u8]) -> String {
     printed.escape_ascii().to_string()
 }
 
-fn text(printed: &[u8]) -> String {
+fn lossy_text(printed: &[u8]) -> String {
     String::from_utf8_lossy(printed).into_owned()
 }
 
 /// For output with numbers that differ between runs.
 fn without_digits(printed: &[u8]) -> String {
-    text(printed).replace(|c: char| c.is_ascii_digit(), "")
+    lossy_text(printed).replace(|c: char| c.is_ascii_digit(), "")
 }
 
 /// The fields of a status that etcdctl 3.5 has, without digits. `todays_etcd` in the system tests
 /// checks the later ones.
-fn status_of_3_5(printed: &[u8]) -> String {
-    let later = [
+fn status_fields_in_3_5(printed: &[u8]) -> String {
+    let newer_fields = [
         "\"StorageVersion\"",
         "\"DBSizeInUse\"",
         "\"DBSizeQuota\"",
         "\"DowngradeTargetVersion\"",
         "\"DowngradeEnabled\"",
     ];
+
     without_digits(printed)
         .split_inclusive('\n')
-        .filter(|line| !later.into_iter().any(|name| line.starts_with(name)))
+        .filter(|line| !newer_fields.into_iter().any(|name| line.starts_with(name)))
         .collect()
 }
 
 /// The names of the fields, if their values differ between runs.
-fn names(printed: &[u8]) -> Vec<String> {
-    let name = |line: &str| line.split(" : ").next().map(str::to_owned);
-    text(printed).lines().filter_map(name).collect()
+fn field_names(printed: &[u8]) -> Vec<String> {
+    lossy_text(printed)
+        .lines()
+        .filter_map(|line| line.split(" : ").next().map(str::to_owned))
+        .collect()
 }
 
 /// The message without digits. Also checks that it has no unknown fields.
-fn message<M: Message + Default + std::fmt::Debug>(printed: &[u8]) -> String {
+fn normalize_message<M: Message + Default + std::fmt::Debug>(printed: &[u8]) -> String {
     let message = M::decode(printed).unwrap();
     assert_eq!(message.encode_to_vec(), printed);
     without_digits(format!("{message:?}").as_bytes())
 }
 
 /// An etcd with unprintable keys and values, a lease, and a user with two roles.
-async fn filled() -> Option<Etcd> {
+async fn start_populated_etcd() -> Option<Etcd> {
     let etcd = Etcd::start().await?;
     for args in [
         &["put", "a/1", "one \"quoted\"\n\u{e9}\u{a0}\u{200b}\u{7}"][..],
@@ -121,14 +126,17 @@ async fn filled() -> Option<Etcd> {
         ],
         &["role", "grant-permission", "r", "read", "k"],
     ] {
-        ok(&etcd, args).await;
+        run_ok(&etcd, args).await;
     }
     Some(etcd)
 }
 
 #[tokio::test]
-async fn questions_are_answered_as_by_etcdctl() {
-    let Some(etcd) = filled().await else { return };
+async fn reads_are_shown_as_by_etcdctl() {
+    let Some(etcd) = start_populated_etcd().await else {
+        return;
+    };
+
     for args in [
         &["get", "a/", "--prefix"][..],
         &["get", "missing"],
@@ -146,9 +154,10 @@ async fn questions_are_answered_as_by_etcdctl() {
         &["defrag"],
     ] {
         for format in FORMATS {
-            same(&etcd, &[args, &["-w", format]].concat()).await;
+            assert_same_output(&etcd, &[args, &["-w", format]].concat()).await;
         }
     }
+
     for args in [
         &["get", "a/", "--prefix", "--count-only", "-w", "fields"][..],
         &["endpoint", "hashkv", "-w", "fields"],
@@ -157,27 +166,32 @@ async fn questions_are_answered_as_by_etcdctl() {
         &["auth", "status", "-w", "protobuf"],
         &["lease", "timetolive", "1a2b", "--keys", "-w", "protobuf"],
     ] {
-        same(&etcd, args).await;
+        assert_same_output(&etcd, args).await;
     }
-    for (args, form) in [
+
+    for (args, normalize) in [
         // By then, the lease has a second less left, and the log is longer.
         (
             &["lease", "timetolive", "1a2b", "--keys"][..],
             without_digits as fn(&[u8]) -> String,
         ),
-        (&["endpoint", "status"], status_of_3_5),
-        (&["endpoint", "health"], |printed| names(printed).join("\n")),
+        (&["endpoint", "status"], status_fields_in_3_5),
+        (&["endpoint", "health"], |printed| {
+            field_names(printed).join("\n")
+        }),
     ] {
         let args = [args, &["-w", "fields"]].concat();
-        same_with(&etcd, (&args, &[]), "", form).await;
+        assert_same_normalized(&etcd, &args, &[], "", normalize).await;
     }
 }
 
 /// Account changes do not change the revision, so the output is identical.
 #[tokio::test]
 async fn changes_of_accounts_are_shown_as_by_etcdctl() {
-    let Some(etcd) = filled().await else { return };
-    let pairs: [Pair<'_>; 4] = [
+    let Some(etcd) = start_populated_etcd().await else {
+        return;
+    };
+    let pairs: [CommandPair<'_>; 4] = [
         (&["user", "add", "v:pw"], &["user", "delete", "v"]),
         (&["role", "add", "t"], &["role", "delete", "t"]),
         (
@@ -189,93 +203,109 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
             &["role", "revoke-permission", "t", "m", "n"],
         ),
     ];
+
     for format in FORMATS {
-        for (make, undo) in pairs {
-            let make = [make, &["-w", format]].concat();
-            same_with(&etcd, (&make, undo), "", whole).await;
+        for (apply, undo) in pairs {
+            let apply = [apply, &["-w", format]].concat();
+            assert_same_normalized(&etcd, &apply, undo, "", escape_bytes).await;
         }
         let passwd = ["user", "passwd", "v", "--interactive=false", "-w", format];
-        same_with(&etcd, (&passwd, &[]), "new\n", whole).await;
-        for (make, undo) in pairs.into_iter().rev() {
+        assert_same_normalized(&etcd, &passwd, &[], "new\n", escape_bytes).await;
+        for (apply, undo) in pairs.into_iter().rev() {
             let undo = [undo, &["-w", format]].concat();
-            same_with(&etcd, (&undo, make), "", whole).await;
+            assert_same_normalized(&etcd, &undo, apply, "", escape_bytes).await;
         }
     }
+
     for args in [
         &["user", "add", "root:r"][..],
         &["role", "add", "root"],
         &["user", "grant-role", "root", "root"],
     ] {
-        ok(&etcd, args).await;
+        run_ok(&etcd, args).await;
     }
+
     for format in FORMATS {
         let as_root = ["--user", "root:r", "-w", format];
         let [enable, disable] =
             ["enable", "disable"].map(|word| [&["auth", word][..], &as_root].concat());
-        same_with(&etcd, (&enable, &disable), "", whole).await;
-        same_with(&etcd, (&disable, &enable), "", whole).await;
+        assert_same_normalized(&etcd, &enable, &disable, "", escape_bytes).await;
+        assert_same_normalized(&etcd, &disable, &enable, "", escape_bytes).await;
     }
 }
 
 #[tokio::test]
 async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
-    let Some(etcd) = filled().await else { return };
+    let Some(etcd) = start_populated_etcd().await else {
+        return;
+    };
     let failing = "mod(\"a/1\") = \"0\"\n\nget a/1\n\nget a/2\n\n";
-    let holding = "mod(\"a/1\") > \"0\"\n\nput a/3 x --prev-kv\nget a/1\ndel nothing --prev-kv\n\nget a/1\n\n";
+    let succeeding = "mod(\"a/1\") > \"0\"\n\nput a/3 x --prev-kv\nget a/1\ndel nothing --prev-kv\n\nget a/1\n\n";
     let put = ["put", "a/1", "x", "--prev-kv", "-w"];
     let del = ["del", "a/1", "--prev-kv", "-w"];
-    let with = |args: &[&'static str], format| [args, &[format]].concat();
-    for (format, forms) in [
+    let with_format = |args: &[&'static str], format| [args, &[format]].concat();
+
+    for (format, normalizers) in [
         ("fields", [without_digits as fn(&[u8]) -> String; 3]),
         (
             "protobuf",
             [
-                message::<PutResponse>,
-                message::<DeleteRangeResponse>,
-                message::<TxnResponse>,
+                normalize_message::<PutResponse>,
+                normalize_message::<DeleteRangeResponse>,
+                normalize_message::<TxnResponse>,
             ],
         ),
     ] {
-        let [of_put, of_del, of_txn] = forms;
-        ok(&etcd, &["put", "a/1", "x"]).await;
-        same_with(&etcd, (&with(&put, format), &[]), "", of_put).await;
-        same_with(
+        let [normalize_put, normalize_del, normalize_txn] = normalizers;
+        run_ok(&etcd, &["put", "a/1", "x"]).await;
+        assert_same_normalized(&etcd, &with_format(&put, format), &[], "", normalize_put).await;
+        assert_same_normalized(
             &etcd,
-            (&with(&del, format), &["put", "a/1", "x"]),
+            &with_format(&del, format),
+            &["put", "a/1", "x"],
             "",
-            of_del,
+            normalize_del,
         )
         .await;
-        ok(&etcd, &["put", "a/1", "x"]).await;
+
+        run_ok(&etcd, &["put", "a/1", "x"]).await;
         let txn = ["txn", "-w", format];
-        same_with(&etcd, (&txn, &[]), failing, whole).await;
-        same_with(&etcd, (&txn, &["del", "a/3"]), holding, of_txn).await;
-        ok(&etcd, &["del", "a/3"]).await;
+        assert_same_normalized(&etcd, &txn, &[], failing, escape_bytes).await;
+        assert_same_normalized(&etcd, &txn, &["del", "a/3"], succeeding, normalize_txn).await;
+        run_ok(&etcd, &["del", "a/3"]).await;
     }
 
     let grant = ["lease", "grant", "60", "-w"];
-    same_with(&etcd, (&with(&grant, "fields"), &[]), "", without_digits).await;
-    same(&etcd, &with(&grant, "protobuf")).await;
+    assert_same_normalized(
+        &etcd,
+        &with_format(&grant, "fields"),
+        &[],
+        "",
+        without_digits,
+    )
+    .await;
+    assert_same_output(&etcd, &with_format(&grant, "protobuf")).await;
+
     let revoke = ["lease", "revoke", "77", "-w", "fields"];
-    let again = ["lease", "grant", "600", "--id", "77"];
-    ok(&etcd, &again).await;
-    same_with(&etcd, (&revoke, &again), "", whole).await;
+    let grant_again = ["lease", "grant", "600", "--id", "77"];
+    run_ok(&etcd, &grant_again).await;
+    assert_same_normalized(&etcd, &revoke, &grant_again, "", escape_bytes).await;
 
     // etcdctl prints text in every format.
     for (revision, format) in [(2, "fields"), (4, "protobuf")] {
         let [first, second] = [revision, revision + 1].map(|revision| revision.to_string());
         let first = ["compaction", &first, "-w", format];
         assert_eq!(
-            ok(&etcd, &first).await,
+            run_ok(&etcd, &first).await,
             format!("compacted revision {revision}\n")
         );
-        let second = output(
-            &mut theirs(&etcd, &["compaction", &second, "-w", format]),
+        let second = run_to_completion(
+            &mut etcdctl_command(&etcd, &["compaction", &second, "-w", format]),
             "",
         )
         .await;
         assert_eq!(
-            text(&second.stdout),
+            lossy_text(&second.stdout),
             format!("compacted revision {}\n", revision + 1)
         );
     }
@@ -283,37 +313,47 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
 
 #[tokio::test]
 async fn changes_of_members_are_shown_as_by_etcdctl() {
-    let Some(etcd) = filled().await else { return };
+    let Some(etcd) = start_populated_etcd().await else {
+        return;
+    };
     let add = |url: &'static str| {
         let add = ["member", "add", "n", "--peer-urls", url];
         [&add[..], &["--learner", "-w", "protobuf"]].concat()
     };
     // Members are sorted by their IDs, which are random.
-    let sorted = |printed: &[u8]| {
-        let mut answer = MemberAddResponse::decode(printed).unwrap();
-        assert_eq!(answer.encode_to_vec(), printed);
-        answer
+    let decode_sorted = |printed: &[u8]| {
+        let mut response = MemberAddResponse::decode(printed).unwrap();
+        assert_eq!(response.encode_to_vec(), printed);
+        response
             .members
-            .sort_by(|one, other| one.name.cmp(&other.name));
+            .sort_by(|left, right| left.name.cmp(&right.name));
         (
-            answer.member.as_ref().unwrap().id,
-            without_digits(format!("{answer:?}").as_bytes()),
+            response.member.as_ref().unwrap().id,
+            without_digits(format!("{response:?}").as_bytes()),
         )
     };
-    let first = output(&mut ours(&etcd, &add("http://127.0.0.1:8")), "").await;
-    let (id, first) = sorted(&first.stdout);
+
+    let actual =
+        run_to_completion(&mut client_command(&etcd, &add("http://127.0.0.1:8")), "").await;
+    let (id, actual) = decode_sorted(&actual.stdout);
+
     // etcd derives IDs from addresses and the time in seconds, and remembers removed ones.
     let remove = ["member", "remove", &format!("{id:x}"), "-w", "protobuf"];
-    let removed = output(&mut ours(&etcd, &remove), "").await.stdout;
-    let list = output(
-        &mut theirs(&etcd, &["member", "list", "-w", "protobuf"]),
+    let removed = run_to_completion(&mut client_command(&etcd, &remove), "")
+        .await
+        .stdout;
+    let list = run_to_completion(
+        &mut etcdctl_command(&etcd, &["member", "list", "-w", "protobuf"]),
         "",
     )
     .await;
-    assert_eq!(whole(&removed), whole(&list.stdout));
-    let second = output(&mut theirs(&etcd, &add("http://127.0.0.1:9")), "").await;
-    let (id, second) = sorted(&second.stdout);
-    assert_eq!(first, second);
+    assert_eq!(escape_bytes(&removed), escape_bytes(&list.stdout));
+
+    let expected =
+        run_to_completion(&mut etcdctl_command(&etcd, &add("http://127.0.0.1:9")), "").await;
+    let (id, expected) = decode_sorted(&expected.stdout);
+    assert_eq!(actual, expected);
+
     let id = format!("{id:x}");
     let update = [
         "member",
@@ -324,14 +364,17 @@ async fn changes_of_members_are_shown_as_by_etcdctl() {
         "-w",
         "protobuf",
     ];
-    same(&etcd, &update).await;
+    assert_same_output(&etcd, &update).await;
 }
 
 /// etcdctl runs these commands and then fails to print the response. Ours must not run them at all.
 #[tokio::test]
-async fn what_etcdctl_cannot_show_is_refused_before_it_is_done() {
-    let Some(etcd) = filled().await else { return };
-    let members = ok(&etcd, &["member", "list", "-w", "simple"]).await;
+async fn unsupported_formats_are_rejected_before_the_request_is_sent() {
+    let Some(etcd) = start_populated_etcd().await else {
+        return;
+    };
+    let members = run_ok(&etcd, &["member", "list", "-w", "simple"]).await;
+
     for (args, format) in [
         (&["user", "list"][..], "fields"),
         (&["user", "get", "u"], "fields"),
@@ -353,54 +396,56 @@ async fn what_etcdctl_cannot_show_is_refused_before_it_is_done() {
         ),
     ] {
         let args = [args, &["-w", format]].concat();
-        let refused = output(&mut ours(&etcd, &args), "").await;
-        assert_eq!(refused.status.code(), Some(2), "{args:?}");
-        assert_eq!(text(&refused.stdout), "");
-        let words = format!("{format} not supported as output format\n");
+        let rejected = run_to_completion(&mut client_command(&etcd, &args), "").await;
+        assert_eq!(rejected.status.code(), Some(2), "{args:?}");
+        assert_eq!(lossy_text(&rejected.stdout), "");
+        let error_text = format!("{format} not supported as output format\n");
         assert!(
-            text(&refused.stderr).starts_with(&format!("error: {words}")),
-            "{refused:?}"
+            lossy_text(&rejected.stderr).starts_with(&format!("error: {error_text}")),
+            "{rejected:?}"
         );
+
         assert_eq!(
-            ok(&etcd, &["member", "list", "-w", "simple"]).await,
+            run_ok(&etcd, &["member", "list", "-w", "simple"]).await,
             members
         );
-        assert_eq!(ok(&etcd, &["get", "a/2"]).await, "a/2\nzwei\n");
+        assert_eq!(run_ok(&etcd, &["get", "a/2"]).await, "a/2\nzwei\n");
 
-        let theirs = output(&mut theirs(&etcd, &args), "").await;
-        let said = text(&theirs.stderr);
-        assert_eq!(theirs.status.code(), Some(4), "{args:?}: {said}");
+        let etcdctl_output = run_to_completion(&mut etcdctl_command(&etcd, &args), "").await;
+        let stderr = lossy_text(&etcdctl_output.stderr);
+        assert_eq!(etcdctl_output.status.code(), Some(4), "{args:?}: {stderr}");
         // etcdctl has a different message for the revoked lease.
         assert!(
-            said.contains(&words) || said.contains("marshal unsupported"),
-            "{args:?}: {said}"
+            stderr.contains(&error_text) || stderr.contains("marshal unsupported"),
+            "{args:?}: {stderr}"
         );
+
         if args[1] == "revoke" {
-            ok(&etcd, &["lease", "grant", "600", "--id", "1a2b"]).await;
-            ok(&etcd, &["put", "a/2", "zwei", "--lease", "1a2b"]).await;
+            run_ok(&etcd, &["lease", "grant", "600", "--id", "1a2b"]).await;
+            run_ok(&etcd, &["put", "a/2", "zwei", "--lease", "1a2b"]).await;
         }
     }
 }
 
-/// Reads until `is_enough` is true.
-async fn until(stdout: &mut ChildStdout, is_enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+/// Reads until `is_complete` is true.
+async fn read_until(stdout: &mut ChildStdout, is_complete: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut printed = Vec::new();
-    while !is_enough(&printed) {
+    while !is_complete(&printed) {
         assert!(
             stdout.read_buf(&mut printed).await.unwrap() > 0,
             "only {:?}",
-            text(&printed)
+            lossy_text(&printed)
         );
     }
     printed
 }
 
-/// Starts a command that keeps running. Returns its output until `is_enough`, and then that for the
-/// second line, if there is one. Kills the command.
-async fn beginning(
+/// Starts a command that keeps running. Returns its output until `is_complete`, and then that for
+/// the second line, if there is one. Kills the command.
+async fn read_initial_output(
     mut command: Command,
     lines: [&str; 2],
-    is_enough: fn(&[u8]) -> bool,
+    is_complete: fn(&[u8]) -> bool,
 ) -> Vec<u8> {
     let mut child = command
         .stdin(Stdio::piped())
@@ -410,39 +455,44 @@ async fn beginning(
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let mut stdout = child.stdout.take().unwrap();
+
     stdin.write_all(lines[0].as_bytes()).await.unwrap();
-    let mut printed = until(&mut stdout, is_enough).await;
+    let mut printed = read_until(&mut stdout, is_complete).await;
     if !lines[1].is_empty() {
         stdin.write_all(lines[1].as_bytes()).await.unwrap();
         printed.extend(
-            until(&mut stdout, |printed| {
-                text(printed).contains("RaftTerm\" : ")
+            read_until(&mut stdout, |printed| {
+                lossy_text(printed).contains("RaftTerm\" : ")
             })
             .await,
         );
     }
+
     child.kill().await.unwrap();
     printed
 }
 
 fn has_deletion(printed: &[u8]) -> bool {
-    let text = text(printed);
+    let text = lossy_text(printed);
     let fields = text.contains("\"Type\" : DELETE\n") && text.ends_with("\"Lease\" : 0\n");
     let last = WatchResponse::decode(printed)
         .ok()
-        .and_then(|answer| answer.events.last().map(|event| event.r#type()));
+        .and_then(|response| response.events.last().map(|event| event.r#type()));
     fields || last == Some(EventType::Delete)
 }
 
-fn has_whole_key(printed: &[u8]) -> bool {
-    text(printed).contains("\"Count\" : ") && printed.ends_with(b"\n")
+fn has_complete_range(printed: &[u8]) -> bool {
+    lossy_text(printed).contains("\"Count\" : ") && printed.ends_with(b"\n")
 }
 
 #[tokio::test]
 async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
-    let Some(etcd) = filled().await else { return };
-    ok(&etcd, &["put", "a/1", "y"]).await;
-    ok(&etcd, &["del", "a/1"]).await;
+    let Some(etcd) = start_populated_etcd().await else {
+        return;
+    };
+    run_ok(&etcd, &["put", "a/1", "y"]).await;
+    run_ok(&etcd, &["del", "a/1"]).await;
+
     for format in FORMATS {
         let args = [
             "watch",
@@ -454,62 +504,66 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
             "-w",
             format,
         ];
-        let ours = ours(&etcd, &args);
-        let theirs = theirs(&etcd, &args);
-        let ours = beginning(ours, ["", ""], has_deletion).await;
+        let client = client_command(&etcd, &args);
+        let etcdctl = etcdctl_command(&etcd, &args);
+        let actual = read_initial_output(client, ["", ""], has_deletion).await;
         assert_eq!(
-            whole(&ours),
-            whole(&beginning(theirs, ["", ""], has_deletion).await)
+            escape_bytes(&actual),
+            escape_bytes(&read_initial_output(etcdctl, ["", ""], has_deletion).await)
         );
     }
+
     let args = ["watch", "-i", "-w", "fields"];
     let lines = ["watch a/1 --rev 2\n", "progress\n"];
-    let first = ours(&etcd, &args);
-    let second = theirs(&etcd, &args);
-    let first = beginning(first, lines, has_deletion).await;
+    let client = client_command(&etcd, &args);
+    let etcdctl = etcdctl_command(&etcd, &args);
+    let actual = read_initial_output(client, lines, has_deletion).await;
     assert!(
-        text(&first).contains("progress notify: "),
+        lossy_text(&actual).contains("progress notify: "),
         "{}",
-        text(&first)
+        lossy_text(&actual)
     );
     assert_eq!(
-        whole(&first),
-        whole(&beginning(second, lines, has_deletion).await)
+        escape_bytes(&actual),
+        escape_bytes(&read_initial_output(etcdctl, lines, has_deletion).await)
     );
 
     for args in [
         &["lock", "l", "-w", "fields"][..],
         &["elect", "e", "me", "-w", "fields"],
     ] {
-        let first = ours(&etcd, args);
-        let second = theirs(&etcd, args);
-        let first = beginning(first, ["", ""], has_whole_key).await;
+        let client = client_command(&etcd, args);
+        let etcdctl = etcdctl_command(&etcd, args);
+        let actual = read_initial_output(client, ["", ""], has_complete_range).await;
+
         // The entry of the killed command would block the next one until its lease expires.
-        let places = ok(&etcd, &["lease", "list"]).await;
-        for lease in places
+        let leases = run_ok(&etcd, &["lease", "list"]).await;
+        for lease in leases
             .lines()
             .skip(1)
             .filter(|lease| !lease.ends_with("1a2b"))
         {
-            ok(&etcd, &["lease", "revoke", lease]).await;
+            run_ok(&etcd, &["lease", "revoke", lease]).await;
         }
+
         assert_eq!(
-            names(&first),
-            names(&beginning(second, ["", ""], has_whole_key).await)
+            field_names(&actual),
+            field_names(&read_initial_output(etcdctl, ["", ""], has_complete_range).await)
         );
     }
-    ok(&etcd, &["put", "e/1", "leader"]).await;
+
+    run_ok(&etcd, &["put", "e/1", "leader"]).await;
     let args = ["elect", "-l", "e", "-w", "fields"];
-    let first = ours(&etcd, &args);
-    let second = theirs(&etcd, &args);
-    let first = beginning(first, ["", ""], has_whole_key).await;
+    let client = client_command(&etcd, &args);
+    let etcdctl = etcdctl_command(&etcd, &args);
+    let actual = read_initial_output(client, ["", ""], has_complete_range).await;
     assert_eq!(
-        names(&first),
-        names(&beginning(second, ["", ""], has_whole_key).await)
+        field_names(&actual),
+        field_names(&read_initial_output(etcdctl, ["", ""], has_complete_range).await)
     );
 
-    ok(&etcd, &["compact", "4"]).await;
+    run_ok(&etcd, &["compact", "4"]).await;
     for format in FORMATS {
-        same(&etcd, &["watch", "a/1", "--rev", "2", "-w", format]).await;
+        assert_same_output(&etcd, &["watch", "a/1", "--rev", "2", "-w", format]).await;
     }
 }

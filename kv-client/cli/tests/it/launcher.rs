@@ -6,14 +6,15 @@ use std::os::unix::fs::symlink;
 
 use tokio::process::Command;
 
-use crate::process::output;
+use crate::process::run_to_completion;
 
 #[tokio::test]
-async fn it_works_through_a_link_with_another_name() {
+async fn launcher_works_through_a_link_with_another_name() {
     let dir = tempfile::tempdir().unwrap();
     let link = dir.path().join("kv");
     symlink(env!("CARGO_BIN_EXE_kv-client"), &link).unwrap();
-    let output = output(Command::new(link).arg("--help"), "").await;
+
+    let output = run_to_completion(Command::new(link).arg("--help"), "").await;
     let help = String::from_utf8(output.stdout).unwrap();
     assert!(help.contains("kv-client put greeting hello"), "{help}");
 }
@@ -28,24 +29,25 @@ async fn a_link_named_etcdctl_has_the_guards_of_etcdctl() {
         kv_process::ports::reserve(1).unwrap()
     );
 
-    let output = output(Command::new(link).args(["put", "key", &endpoint]), "").await;
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("standard input is empty"), "{said}");
+    let output = run_to_completion(Command::new(link).args(["put", "key", &endpoint]), "").await;
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("standard input is empty"), "{stderr}");
 }
 
 #[tokio::test]
-async fn without_quorate_it_says_what_is_missing() {
+async fn launcher_reports_a_missing_quorate_binary() {
     for (name, cause) in [
         ("kv-client", "quorate: No such file"),
         ("quorate", "quorate is kv-client under another name"),
     ] {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let alone = dir.path().join(name);
-        fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &alone).unwrap();
-        let output = output(Command::new(alone).arg("--help"), "").await;
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        assert!(said.contains(cause), "{said}");
+        let launcher = dir.path().join(name);
+        fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &launcher).unwrap();
+
+        let output = run_to_completion(Command::new(launcher).arg("--help"), "").await;
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(stderr.contains(cause), "{stderr}");
     }
 }

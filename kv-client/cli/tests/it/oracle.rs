@@ -15,14 +15,14 @@ fn client(etcd: &Etcd) -> Client {
     Client::new(Config::new([&etcd.address])).unwrap()
 }
 
-fn get(key: &'static str) -> RangeRequest {
+fn get_request(key: &'static str) -> RangeRequest {
     RangeRequest {
         key: key.into(),
         ..Default::default()
     }
 }
 
-fn put(key: &'static str, value: &'static str) -> PutRequest {
+fn put_request(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest {
         key: key.into(),
         value: value.into(),
@@ -31,10 +31,11 @@ fn put(key: &'static str, value: &'static str) -> PutRequest {
 }
 
 #[tokio::test]
-async fn watches() {
+async fn watch_reports_events_progress_and_compaction() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     let client = client(&etcd);
     let prefix = WatchCreateRequest {
         key: "a/".into(),
@@ -44,10 +45,12 @@ async fn watches() {
     };
     let mut watch = client.watch(prefix.clone()).await.unwrap();
     assert_eq!(watch.created_revision(), 1);
+
     for value in ["1", "2"] {
-        client.put(put("a/k", value)).await.unwrap();
+        client.put(put_request("a/k", value)).await.unwrap();
     }
-    client.put(put("b", "elsewhere")).await.unwrap();
+    client.put(put_request("b", "elsewhere")).await.unwrap();
+
     let mut values = Vec::new();
     while values.len() < 2 {
         let Some(Ok(WatchItem::Events { events, .. })) = watch.next().await else {
@@ -61,6 +64,7 @@ async fn watches() {
     }
     assert_eq!(values, [(None, "1".into()), (Some("1".into()), "2".into())]);
     assert_eq!(watch.next_revision(), 4);
+
     watch.request_progress();
     let progress = watch.next().await.unwrap().unwrap();
     assert_eq!(progress, WatchItem::Progress { revision: 4 });
@@ -70,11 +74,12 @@ async fn watches() {
         physical: false,
     };
     client.compact(request).await.unwrap();
-    let past = WatchCreateRequest {
+
+    let compacted_request = WatchCreateRequest {
         start_revision: 2,
         ..prefix
     };
-    let mut watch = client.watch(past).await.unwrap();
+    let mut watch = client.watch(compacted_request).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
     assert!(
         matches!(error, Error::Compacted { revision: 3 }),
@@ -83,84 +88,96 @@ async fn watches() {
 }
 
 #[tokio::test]
-async fn leases_locks_and_elections() {
+async fn locks_and_elections_pass_between_lease_holders() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
+
     let client = client(&etcd);
-    let mut first = client.lease(3).await.unwrap();
-    let second = client.lease(60).await.unwrap();
+    let mut short_lease = client.lease(3).await.unwrap();
+    let long_lease = client.lease(60).await.unwrap();
     assert_eq!(client.lease_leases().await.unwrap().leases.len(), 2);
 
-    let held = client.lock(&first, b"l").await.unwrap();
-    assert_eq!(held.key(), &format!("l/{:x}", first.id()));
-    let mut waiting = Box::pin(client.lock(&second, b"l"));
+    let lock = client.lock(&short_lease, b"l").await.unwrap();
+    assert_eq!(lock.key(), &format!("l/{:x}", short_lease.id()));
+    let mut waiting = Box::pin(client.lock(&long_lease, b"l"));
     tokio::select! {
         biased;
         _ = &mut waiting => panic!("held twice"),
-        renewed = first.renewed() => assert_eq!(renewed.unwrap(), 3),
+        renewed = short_lease.renewed() => assert_eq!(renewed.unwrap(), 3),
     }
-    let before = held.revision();
-    held.unlock().await.unwrap();
-    let held = waiting.await.unwrap();
-    assert!(held.revision() > before);
 
-    let leading = client.campaign(&first, b"e", "one".into()).await.unwrap();
-    let mut observed = client.observe(b"e");
-    assert_eq!(observed.next().await.unwrap().value, "one");
-    leading.proclaim("uno".into()).await.unwrap();
-    assert_eq!(observed.next().await.unwrap().value, "uno");
-    let candidate = client.campaign(&second, b"e", "two".into());
-    let (candidate, resigned) = tokio::join!(candidate, leading.resign());
+    let before = lock.revision();
+    lock.unlock().await.unwrap();
+    let lock = waiting.await.unwrap();
+    assert!(lock.revision() > before);
+
+    let leadership = client
+        .campaign(&short_lease, b"e", "one".into())
+        .await
+        .unwrap();
+    let mut observer = client.observe(b"e");
+    assert_eq!(observer.next().await.unwrap().value, "one");
+    leadership.proclaim("uno".into()).await.unwrap();
+    assert_eq!(observer.next().await.unwrap().value, "uno");
+
+    let candidate = client.campaign(&long_lease, b"e", "two".into());
+    let (candidate, resigned) = tokio::join!(candidate, leadership.resign());
     resigned.unwrap();
-    assert_eq!(observed.next().await.unwrap().value, "two");
+    assert_eq!(observer.next().await.unwrap().value, "two");
     candidate.unwrap().resign().await.unwrap();
 
-    let id = first.id();
+    let id = short_lease.id();
     client.lease_revoke(id).await.unwrap();
-    assert_eq!(first.lost().await, LeaseLoss::Ended);
-    let error = client.lock(&first, b"l").await.unwrap_err();
+    assert_eq!(short_lease.lost().await, LeaseLoss::Ended);
+    let error = client.lock(&short_lease, b"l").await.unwrap_err();
     assert!(
         matches!(error, Error::LeaseLost(LeaseLoss::Ended)),
         "{error:?}"
     );
     assert!(client.keep_alive(id).await.is_err());
     assert_eq!(client.lease_time_to_live(id, true).await.unwrap().ttl, -1);
-    second.revoke().await.unwrap();
-    assert_eq!(client.range(get("l")).await.unwrap().count, 0);
+
+    long_lease.revoke().await.unwrap();
+    assert_eq!(client.range(get_request("l")).await.unwrap().count, 0);
 }
 
 #[tokio::test]
-async fn a_token_is_fetched_and_fetched_again() {
+async fn token_is_fetched_and_refreshed_when_invalidated() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    let open = client(&etcd);
+
+    let anonymous = client(&etcd);
     for (name, password) in [("root", "r"), ("reader", "s")] {
         let request = AuthUserAddRequest {
             name: name.to_owned(),
             password: password.to_owned(),
             ..Default::default()
         };
-        open.user_add(request).await.unwrap();
+        anonymous.user_add(request).await.unwrap();
         let name = name.to_owned();
-        open.role_add(AuthRoleAddRequest { name: name.clone() })
+        anonymous
+            .role_add(AuthRoleAddRequest { name: name.clone() })
             .await
             .unwrap();
         let grant = AuthUserGrantRoleRequest {
             user: name.clone(),
             role: name,
         };
-        open.user_grant_role(grant).await.unwrap();
+        anonymous.user_grant_role(grant).await.unwrap();
     }
+
     let permission = Permission {
         key: "k".into(),
         ..Default::default()
     };
-    open.role_grant_permission("reader", permission)
+    anonymous
+        .role_grant_permission("reader", permission)
         .await
         .unwrap();
-    let with = |name: &str, password: &str| {
+
+    let client_as = |name: &str, password: &str| {
         let credentials = Credentials {
             name: name.to_owned(),
             password: password.to_owned(),
@@ -171,35 +188,41 @@ async fn a_token_is_fetched_and_fetched_again() {
         };
         Client::new(config).unwrap()
     };
-    let root = with("root", "r");
-    let reader = with("reader", "s");
+    let root = client_as("root", "r");
+    let reader = client_as("reader", "s");
+
     // Both connect before authentication is enabled, and need a token afterwards.
-    root.put(put("k", "v")).await.unwrap();
-    open.auth_enable().await.unwrap();
-    root.put(put("k", "w")).await.unwrap();
+    root.put(put_request("k", "v")).await.unwrap();
+    anonymous.auth_enable().await.unwrap();
+    root.put(put_request("k", "w")).await.unwrap();
     assert!(root.auth_status().await.unwrap().enabled);
 
-    let refused = |result: Result<_, Error>| match result {
+    let expect_rejection = |result: Result<_, Error>| match result {
         Err(Error::Rejected { code, message }) => (code, message),
         other => panic!("{other:?}"),
     };
-    assert_eq!(reader.range(get("k")).await.unwrap().count, 1);
+    assert_eq!(reader.range(get_request("k")).await.unwrap().count, 1);
     assert_eq!(
-        refused(reader.range(get("l")).await),
+        expect_rejection(reader.range(get_request("l")).await),
         (
             Code::PermissionDenied,
             "etcdserver: permission denied".to_owned()
         )
     );
     assert_eq!(
-        refused(open.range(get("k")).await),
+        expect_rejection(anonymous.range(get_request("k")).await),
         (
             Code::InvalidArgument,
             "etcdserver: user name is empty".to_owned()
         )
     );
-    let wrong = "etcdserver: authentication failed, invalid user ID or password";
-    assert_eq!(refused(with("root", "x").range(get("k")).await).1, wrong);
+
+    let auth_failed_message = "etcdserver: authentication failed, invalid user ID or password";
+    assert_eq!(
+        expect_rejection(client_as("root", "x").range(get_request("k")).await).1,
+        auth_failed_message
+    );
+
     let denied = WatchCreateRequest {
         key: "l".into(),
         ..Default::default()
@@ -217,7 +240,8 @@ async fn a_token_is_fetched_and_fetched_again() {
         name: "another".to_owned(),
     };
     root.role_add(request).await.unwrap();
-    assert_eq!(reader.range(get("k")).await.unwrap().count, 1);
+    assert_eq!(reader.range(get_request("k")).await.unwrap().count, 1);
+
     // A new password ends the tokens of its user. To the client, they look as if they had expired.
     let request = AuthUserChangePasswordRequest {
         name: "reader".to_owned(),
@@ -230,11 +254,12 @@ async fn a_token_is_fetched_and_fetched_again() {
         ..Default::default()
     };
     let mut watch = reader.watch(watch).await.unwrap();
-    root.put(put("k", "x")).await.unwrap();
+    root.put(put_request("k", "x")).await.unwrap();
     assert!(matches!(
         watch.next().await,
         Some(Ok(WatchItem::Events { .. }))
     ));
+
     root.auth_disable().await.unwrap();
-    assert_eq!(open.range(get("k")).await.unwrap().count, 1);
+    assert_eq!(anonymous.range(get_request("k")).await.unwrap().count, 1);
 }

@@ -3,11 +3,11 @@
 use kv_client::Documents;
 use tonic::Code;
 
-use crate::support::{Scripted, Step, client};
+use crate::support::{ScriptStep, ScriptedServer, client};
 
 #[tokio::test]
 async fn documents_with_an_empty_prefix_request_all_keys() {
-    let server = Scripted::start([]).await;
+    let server = ScriptedServer::start([]).await;
     let documents: Documents<String> = Documents::new(&client([server.endpoint()]), "");
 
     documents.list(None, 1).await.unwrap();
@@ -20,8 +20,8 @@ async fn documents_with_an_empty_prefix_request_all_keys() {
 #[tokio::test]
 async fn following_an_empty_prefix_requests_all_keys() {
     // This server has no watch service, so it ends the call at the range request.
-    let rejection = Step::Fail(Code::InvalidArgument, "etcdserver: request is too large");
-    let server = Scripted::start([rejection]).await;
+    let rejection = ScriptStep::Fail(Code::InvalidArgument, "etcdserver: request is too large");
+    let server = ScriptedServer::start([rejection]).await;
     let mut follow = client([server.endpoint()]).follow("");
 
     follow.next().await.unwrap_err();
@@ -29,7 +29,7 @@ async fn following_an_empty_prefix_requests_all_keys() {
 }
 
 #[track_caller]
-fn assert_last_range_covers_all_keys(server: &Scripted) {
+fn assert_last_range_covers_all_keys(server: &ScriptedServer) {
     let range = server.ranges().pop().unwrap();
     assert_eq!(&range.key[..], b"\0");
     assert_eq!(&range.range_end[..], b"\0");

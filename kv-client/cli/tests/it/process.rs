@@ -18,13 +18,14 @@ pub(crate) fn kv_client(endpoint: &str, args: &[&str]) -> Command {
 }
 
 /// Runs a command to the end, with this standard input.
-pub(crate) async fn output(command: &mut Command, input: &str) -> Output {
+pub(crate) async fn run_to_completion(command: &mut Command, input: &str) -> Output {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(input.as_bytes()).await.unwrap();
     drop(stdin);

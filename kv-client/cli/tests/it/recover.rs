@@ -2,17 +2,19 @@
 
 use std::fs;
 
-use crate::process::output;
+use crate::process::run_to_completion;
 
 #[tokio::test]
 async fn the_error_names_the_missing_program() {
     // A copy could fail to start (ETXTBSY) if another test forks while it is open for writing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let alone = dir.path().join("kv-client");
-    fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &alone).unwrap();
-    let mut command = tokio::process::Command::new(alone);
+    let client_binary = dir.path().join("kv-client");
+    fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &client_binary).unwrap();
+
+    let mut command = tokio::process::Command::new(client_binary);
     command.args(["recover", "data/n1"]).env("PATH", dir.path());
-    let output = output(&mut command, "").await;
+    let output = run_to_completion(&mut command, "").await;
+
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(
         String::from_utf8(output.stderr).unwrap(),

@@ -4,7 +4,10 @@
 
 use std::time::Duration;
 
-use crate::support::{DIAL, REQUEST, Scripted, Step, client, client_in_memory, refusing};
+use crate::support::{
+    DIAL_TIMEOUT, REQUEST_TIMEOUT, ScriptStep, ScriptedServer, client, client_in_memory,
+    refusing_endpoint,
+};
 use kv_client::{Client, Config, Error};
 use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{
@@ -14,28 +17,33 @@ use tokio::time::Instant;
 use tonic::Code;
 
 const TIMED_OUT: &str = "etcdserver: request timed out, possibly due to previous leader failure";
-const NO_LEADER: Step = Step::Fail(Code::Unavailable, "etcdserver: no leader");
+const NO_LEADER: ScriptStep = ScriptStep::Fail(Code::Unavailable, "etcdserver: no leader");
 
 /// Every kind of write.
 #[derive(Clone, Copy, Debug)]
-enum Write {
+enum WriteKind {
     Put,
     Delete,
     Txn,
     Compact,
 }
 
-impl Write {
-    const ALL: [Write; 4] = [Write::Put, Write::Delete, Write::Txn, Write::Compact];
+impl WriteKind {
+    const ALL: [WriteKind; 4] = [
+        WriteKind::Put,
+        WriteKind::Delete,
+        WriteKind::Txn,
+        WriteKind::Compact,
+    ];
 
     async fn run(self, client: &Client) -> Result<(), Error> {
         match self {
-            Write::Put => client.put(PutRequest::default()).await.map(drop),
-            Write::Delete => client
+            WriteKind::Put => client.put(PutRequest::default()).await.map(drop),
+            WriteKind::Delete => client
                 .delete_range(DeleteRangeRequest::default())
                 .await
                 .map(drop),
-            Write::Txn => {
+            WriteKind::Txn => {
                 let put = RequestOp {
                     request: Some(Request::RequestPut(PutRequest::default())),
                 };
@@ -47,7 +55,7 @@ impl Write {
                     .await
                     .map(drop)
             }
-            Write::Compact => client.compact(CompactionRequest::default()).await.map(drop),
+            WriteKind::Compact => client.compact(CompactionRequest::default()).await.map(drop),
         }
     }
 }
@@ -61,26 +69,27 @@ async fn get(client: &Client) -> Result<(), Error> {
 }
 
 /// Creates a client of two servers.
-type Connect = fn([&Scripted; 2]) -> Client;
+type ConnectFn = fn([&ScriptedServer; 2]) -> Client;
 
-fn over_sockets(servers: [&Scripted; 2]) -> Client {
-    client(servers.map(Scripted::endpoint))
+fn client_over_sockets(servers: [&ScriptedServer; 2]) -> Client {
+    client(servers.map(ScriptedServer::endpoint))
 }
 
-async fn check_that_no_write_is_sent_again(step: Step, connect: Connect) {
-    let first = Scripted::start([step; 4]).await;
-    let second = Scripted::start([]).await;
-    for write in Write::ALL {
+async fn assert_writes_are_not_retried(step: ScriptStep, connect: ConnectFn) {
+    let first = ScriptedServer::start([step; 4]).await;
+    let second = ScriptedServer::start([]).await;
+
+    for write in WriteKind::ALL {
         // A new client each time, because it prefers the second server after the first failure.
         let client = connect([&first, &second]);
-        let before = first.calls();
+        let calls_before = first.request_count();
         let result = write.run(&client).await;
         assert!(
             matches!(result, Err(Error::OutcomeUnknown { .. })),
             "{write:?} {step:?}: {result:?}"
         );
         assert_eq!(
-            (first.calls() - before, second.calls()),
+            (first.request_count() - calls_before, second.request_count()),
             (1, 0),
             "{write:?} {step:?}"
         );
@@ -90,61 +99,68 @@ async fn check_that_no_write_is_sent_again(step: Step, connect: Connect) {
 #[tokio::test]
 async fn a_write_that_may_have_been_executed_is_not_sent_again() {
     for step in [
-        Step::Cut,
-        Step::Fail(Code::Unavailable, TIMED_OUT),
-        Step::Fail(Code::Internal, "oops"),
+        ScriptStep::Disconnect,
+        ScriptStep::Fail(Code::Unavailable, TIMED_OUT),
+        ScriptStep::Fail(Code::Internal, "oops"),
     ] {
-        check_that_no_write_is_sent_again(step, over_sockets).await;
+        assert_writes_are_not_retried(step, client_over_sockets).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_times_out_is_not_sent_again() {
-    check_that_no_write_is_sent_again(Step::Hang, client_in_memory).await;
+    assert_writes_are_not_retried(ScriptStep::Hang, client_in_memory).await;
 }
 
 #[tokio::test]
 async fn a_write_is_retried_where_a_connection_is_refused() {
-    let (_socket, refusing) = refusing();
-    let good = Scripted::start([]).await;
-    let client = client([refusing, good.endpoint()]);
-    for write in Write::ALL {
+    let (_socket, refusing_address) = refusing_endpoint();
+    let healthy = ScriptedServer::start([]).await;
+    let client = client([refusing_address, healthy.endpoint()]);
+
+    for write in WriteKind::ALL {
         write.run(&client).await.unwrap();
     }
-    assert_eq!(good.calls(), 4);
+    assert_eq!(healthy.request_count(), 4);
 }
 
 #[tokio::test]
-async fn a_write_is_retried_where_the_answer_excludes_its_execution() {
-    for answer in [
+async fn write_is_retried_after_an_error_that_rules_out_execution() {
+    for rejection in [
         NO_LEADER,
-        Step::Fail(Code::FailedPrecondition, "etcdserver: not leader"),
-        Step::Fail(Code::ResourceExhausted, "etcdserver: too many requests"),
-        Step::Fail(
+        ScriptStep::Fail(Code::FailedPrecondition, "etcdserver: not leader"),
+        ScriptStep::Fail(Code::ResourceExhausted, "etcdserver: too many requests"),
+        ScriptStep::Fail(
             Code::Unavailable,
             "etcdserver: rpc not supported for learner",
         ),
     ] {
-        let first = Scripted::start([answer]).await;
-        let second = Scripted::start([]).await;
+        let first = ScriptedServer::start([rejection]).await;
+        let second = ScriptedServer::start([]).await;
+
         put(&client([first.endpoint(), second.endpoint()]))
             .await
             .unwrap();
-        assert_eq!((first.calls(), second.calls()), (1, 1), "{answer:?}");
+        assert_eq!(
+            (first.request_count(), second.request_count()),
+            (1, 1),
+            "{rejection:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn an_election_is_waited_for() {
-    let only = Scripted::start([NO_LEADER; 3]).await;
-    put(&client([only.endpoint()])).await.unwrap();
-    assert_eq!(only.calls(), 4);
+async fn write_is_retried_until_a_leader_is_elected() {
+    let server = ScriptedServer::start([NO_LEADER; 3]).await;
+    put(&client([server.endpoint()])).await.unwrap();
+    assert_eq!(server.request_count(), 4);
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_leader_the_error_is_no_quorum() {
-    let only = Scripted::start(std::iter::repeat_n(NO_LEADER, 2000)).await;
-    let client = client_in_memory([&only]);
+    let server = ScriptedServer::start(std::iter::repeat_n(NO_LEADER, 2000)).await;
+    let client = client_in_memory([&server]);
+
     for result in [put(&client).await, get(&client).await] {
         let Err(Error::NoQuorum { message }) = result else {
             panic!("{result:?}")
@@ -157,40 +173,42 @@ async fn without_a_leader_the_error_is_no_quorum() {
 }
 
 /// Takes half of the request timeout, as with the defaults of nodes and clients.
-const SLOW_REFUSAL: Step = Step::Unled(Duration::from_secs(REQUEST.as_secs() / 2));
+const SLOW_REJECTION: ScriptStep =
+    ScriptStep::NoLeaderAfter(Duration::from_secs(REQUEST_TIMEOUT.as_secs() / 2));
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_retried_after_a_slow_refusal() {
-    let cut_off = Scripted::start([SLOW_REFUSAL]).await;
-    let good = Scripted::start([]).await;
-    put(&client_in_memory([&cut_off, &good])).await.unwrap();
-    assert_eq!((cut_off.calls(), good.calls()), (1, 1));
+async fn write_is_retried_after_a_slow_rejection() {
+    let isolated = ScriptedServer::start([SLOW_REJECTION]).await;
+    let healthy = ScriptedServer::start([]).await;
+    put(&client_in_memory([&isolated, &healthy])).await.unwrap();
+    assert_eq!((isolated.request_count(), healthy.request_count()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_has_no_time_for_another_refusal_reports_the_first() {
-    let only = Scripted::start([SLOW_REFUSAL; 2]).await;
-    let result = get(&client_in_memory([&only])).await;
+async fn read_that_times_out_during_a_retry_reports_no_quorum() {
+    let server = ScriptedServer::start([SLOW_REJECTION; 2]).await;
+    let result = get(&client_in_memory([&server])).await;
     assert!(matches!(result, Err(Error::NoQuorum { .. })), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_earlier_refusal_does_not_hide_an_unknown_outcome() {
-    let only = Scripted::start([NO_LEADER, Step::Hang]).await;
-    let result = put(&client_in_memory([&only])).await;
+    let server = ScriptedServer::start([NO_LEADER, ScriptStep::Hang]).await;
+    let result = put(&client_in_memory([&server])).await;
     assert!(
         matches!(result, Err(Error::OutcomeUnknown { .. })),
         "{result:?}"
     );
-    assert_eq!(only.calls(), 2);
+    assert_eq!(server.request_count(), 2);
 }
 
 /// The clock is simulated, because a connection is refused immediately.
 #[tokio::test(start_paused = true)]
-async fn where_nothing_listens_the_error_comes_after_the_dial_timeout() {
-    let (_one, first) = refusing();
-    let (_two, second) = refusing();
+async fn unreachable_endpoints_fail_after_the_dial_timeout() {
+    let (_first_socket, first) = refusing_endpoint();
+    let (_second_socket, second) = refusing_endpoint();
     let client = client([first.clone(), second.clone()]);
+
     for is_write in [true, false] {
         let started = Instant::now();
         let result = if is_write {
@@ -198,6 +216,7 @@ async fn where_nothing_listens_the_error_comes_after_the_dial_timeout() {
         } else {
             get(&client).await
         };
+
         let Err(Error::NoQuorum { message }) = result else {
             panic!("{result:?}")
         };
@@ -205,25 +224,27 @@ async fn where_nothing_listens_the_error_comes_after_the_dial_timeout() {
             message.contains(&first) && message.contains(&second),
             "{message}"
         );
-        assert!(started.elapsed() >= DIAL);
+        assert!(started.elapsed() >= DIAL_TIMEOUT);
     }
 }
 
 #[tokio::test]
-async fn a_refusal_is_final() {
+async fn invalid_request_is_not_retried() {
     for is_write in [true, false] {
-        let first = Scripted::start([Step::Fail(
+        let first = ScriptedServer::start([ScriptStep::Fail(
             Code::InvalidArgument,
             "etcdserver: key is not provided",
         )])
         .await;
-        let second = Scripted::start([]).await;
+        let second = ScriptedServer::start([]).await;
         let client = client([first.endpoint(), second.endpoint()]);
+
         let result = if is_write {
             put(&client).await
         } else {
             get(&client).await
         };
+
         let Err(Error::Rejected { code, message }) = result else {
             panic!("{result:?}")
         };
@@ -231,50 +252,56 @@ async fn a_refusal_is_final() {
             (code, message.as_str()),
             (Code::InvalidArgument, "etcdserver: key is not provided")
         );
-        assert_eq!((first.calls(), second.calls()), (1, 0));
+        assert_eq!((first.request_count(), second.request_count()), (1, 0));
     }
 }
 
-async fn check_that_reads_are_tried_elsewhere(step: Step, connect: Connect) {
+async fn assert_reads_fail_over(step: ScriptStep, connect: ConnectFn) {
     for is_txn in [false, true] {
-        let first = Scripted::start([step]).await;
-        let second = Scripted::start([]).await;
+        let first = ScriptedServer::start([step]).await;
+        let second = ScriptedServer::start([]).await;
         let client = connect([&first, &second]);
+
         if is_txn {
             client.txn(TxnRequest::default()).await.map(drop)
         } else {
             get(&client).await
         }
         .unwrap();
-        assert_eq!((first.calls(), second.calls()), (1, 1), "{step:?}");
+        assert_eq!(
+            (first.request_count(), second.request_count()),
+            (1, 1),
+            "{step:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_read_is_tried_elsewhere_after_any_failure() {
     for step in [
-        Step::Cut,
+        ScriptStep::Disconnect,
         NO_LEADER,
-        Step::Fail(Code::Unavailable, TIMED_OUT),
-        Step::Fail(Code::Internal, ""),
+        ScriptStep::Fail(Code::Unavailable, TIMED_OUT),
+        ScriptStep::Fail(Code::Internal, ""),
     ] {
-        check_that_reads_are_tried_elsewhere(step, over_sockets).await;
+        assert_reads_fail_over(step, client_over_sockets).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_read_is_tried_elsewhere_while_a_server_hangs() {
-    check_that_reads_are_tried_elsewhere(Step::Hang, client_in_memory).await;
+    assert_reads_fail_over(ScriptStep::Hang, client_in_memory).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unanswered_read_times_out() {
-    let first = Scripted::start([Step::Hang]).await;
-    let second = Scripted::start([Step::Hang]).await;
+    let first = ScriptedServer::start([ScriptStep::Hang]).await;
+    let second = ScriptedServer::start([ScriptStep::Hang]).await;
+
     let result = get(&client_in_memory([&first, &second])).await;
     assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
     assert_eq!(
-        (first.calls(), second.calls()),
+        (first.request_count(), second.request_count()),
         (1, 1),
         "asked once each, not again and again"
     );
@@ -284,32 +311,33 @@ async fn an_unanswered_read_times_out() {
 async fn a_slow_read_is_not_cut_short_by_a_second_attempt() {
     // The first server never responds, and the second has no leader at first. The read must keep
     // trying instead of failing early.
-    let first = Scripted::start([Step::Hang]).await;
-    let second = Scripted::start([NO_LEADER, NO_LEADER]).await;
+    let first = ScriptedServer::start([ScriptStep::Hang]).await;
+    let second = ScriptedServer::start([NO_LEADER, NO_LEADER]).await;
     get(&client_in_memory([&first, &second])).await.unwrap();
-    assert_eq!((first.calls(), second.calls()), (1, 3));
+    assert_eq!((first.request_count(), second.request_count()), (1, 3));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_endpoint_that_failed_is_not_tried_first_again() {
-    let first = Scripted::start([Step::Hang]).await;
-    let second = Scripted::start([]).await;
+    let first = ScriptedServer::start([ScriptStep::Hang]).await;
+    let second = ScriptedServer::start([]).await;
     let client = client_in_memory([&first, &second]);
+
     get(&client).await.unwrap();
     for _ in 0..5 {
         put(&client).await.unwrap();
     }
-    assert_eq!((first.calls(), second.calls()), (1, 6));
+    assert_eq!((first.request_count(), second.request_count()), (1, 6));
 }
 
 #[tokio::test]
 async fn an_idle_connection_that_was_closed_is_replaced() {
-    let only = Scripted::start([]).await;
-    let client = client([only.endpoint()]);
+    let server = ScriptedServer::start([]).await;
+    let client = client([server.endpoint()]);
     for calls in 1..=3 {
         put(&client).await.unwrap();
-        assert_eq!(only.calls(), calls);
-        only.cut().await;
+        assert_eq!(server.request_count(), calls);
+        server.disconnect_all().await;
     }
 }
 
@@ -325,15 +353,17 @@ async fn no_endpoint_or_a_malformed_one_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn status_of_an_endpoint_that_is_down_says_so() {
-    let (_socket, down) = refusing();
-    let up = Scripted::start([]).await;
+async fn status_of_an_unreachable_endpoint_reports_the_connection_error() {
+    let (_socket, down) = refusing_endpoint();
+    let up = ScriptedServer::start([]).await;
     let client = client([up.endpoint()]);
+
     let result = client.status(&down).await;
     let Err(Error::NoQuorum { message }) = result else {
         panic!("{result:?}")
     };
     assert_eq!(message, format!("{down}: connection refused"));
+
     // The scripted server has no Maintenance service.
     let result = client.status(&up.endpoint()).await;
     assert!(

@@ -25,62 +25,64 @@ use tonic::{Code, Request, Response, Status};
 
 /// What the server does with a request, after counting it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step {
+pub(crate) enum ScriptStep {
     /// Responds.
-    Answer,
+    Respond,
     /// Responds with an error.
     Fail(Code, &'static str),
     /// Waits for a leader for this long, and then says that there is none.
-    Unled(Duration),
+    NoLeaderAfter(Duration),
     /// Never responds.
     Hang,
     /// Cuts every connection.
-    Cut,
+    Disconnect,
 }
 
 /// A server with a script. After the end of the script, it responds to every request.
-pub(crate) struct Scripted {
+pub(crate) struct ScriptedServer {
     pub(crate) address: SocketAddr,
     ranges: Arc<Mutex<Vec<RangeRequest>>>,
     calls: Arc<AtomicUsize>,
-    relay: Arc<Relay>,
+    relay: Arc<TcpRelay>,
     /// Takes the server's ends of connections in memory, which bypass the relay.
     in_memory: mpsc::UnboundedSender<DuplexStream>,
 }
 
 #[derive(Clone)]
-struct Service {
+struct ScriptedService {
     ranges: Arc<Mutex<Vec<RangeRequest>>>,
     calls: Arc<AtomicUsize>,
-    script: Arc<Mutex<VecDeque<Step>>>,
-    relay: Arc<Relay>,
+    script: Arc<Mutex<VecDeque<ScriptStep>>>,
+    relay: Arc<TcpRelay>,
 }
 
 /// Forwards bytes until its connections are cut.
 #[derive(Default)]
-pub(crate) struct Relay {
+pub(crate) struct TcpRelay {
     /// Incremented for each cut.
-    cuts: watch::Sender<usize>,
+    disconnects: watch::Sender<usize>,
     /// The connections that clients have open.
-    open: watch::Sender<usize>,
+    open_connections: watch::Sender<usize>,
 }
 
-impl Scripted {
-    pub(crate) async fn start(script: impl IntoIterator<Item = Step>) -> Scripted {
-        let relay = Arc::new(Relay::default());
+impl ScriptedServer {
+    pub(crate) async fn start(script: impl IntoIterator<Item = ScriptStep>) -> ScriptedServer {
+        let relay = Arc::new(TcpRelay::default());
         let calls = Arc::new(AtomicUsize::new(0));
         let script = Arc::new(Mutex::new(script.into_iter().collect()));
-        let service = Service {
+        let service = ScriptedService {
             ranges: Arc::default(),
             calls: calls.clone(),
             script,
             relay: relay.clone(),
         };
+
         let router = || Server::builder().add_service(KvServer::new(service.clone()));
         let address = relay.serve(router()).await;
         let (in_memory, incoming) = mpsc::unbounded();
         tokio::spawn(router().serve_with_incoming(incoming.map(Ok::<_, std::io::Error>)));
-        Scripted {
+
+        ScriptedServer {
             address,
             ranges: service.ranges,
             calls,
@@ -90,7 +92,7 @@ impl Scripted {
     }
 
     /// The number of requests received.
-    pub(crate) fn calls(&self) -> usize {
+    pub(crate) fn request_count(&self) -> usize {
         self.calls.load(Ordering::SeqCst)
     }
 
@@ -104,10 +106,10 @@ impl Scripted {
     }
 
     /// Cuts every connection, and returns when the clients have closed their ends.
-    pub(crate) async fn cut(&self) {
-        self.relay.cut();
+    pub(crate) async fn disconnect_all(&self) {
+        self.relay.disconnect_all();
         self.relay
-            .open
+            .open_connections
             .subscribe()
             .wait_for(|open| *open == 0)
             .await
@@ -115,65 +117,74 @@ impl Scripted {
     }
 }
 
-impl Relay {
+impl TcpRelay {
     /// Serves these services behind the relay, and returns its address.
     pub(crate) async fn serve(self: &Arc<Self>, services: Router) -> SocketAddr {
-        let behind = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = front.local_addr().unwrap();
-        let inner = behind.local_addr().unwrap();
-        tokio::spawn(services.serve_with_incoming(TcpIncoming::from(behind)));
-        tokio::spawn(self.clone().run(front, inner));
+        let backend_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let relay_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = relay_listener.local_addr().unwrap();
+        let backend_address = backend_listener.local_addr().unwrap();
+
+        tokio::spawn(services.serve_with_incoming(TcpIncoming::from(backend_listener)));
+        tokio::spawn(self.clone().run(relay_listener, backend_address));
         address
     }
 
     /// Cuts every connection.
-    pub(crate) fn cut(&self) {
-        self.cuts.send_modify(|cuts| *cuts += 1);
+    pub(crate) fn disconnect_all(&self) {
+        self.disconnects
+            .send_modify(|disconnects| *disconnects += 1);
     }
 
-    async fn run(self: Arc<Self>, front: TcpListener, inner: SocketAddr) {
+    async fn run(self: Arc<Self>, relay_listener: TcpListener, backend_address: SocketAddr) {
         loop {
-            let (outside, _) = front.accept().await.unwrap();
-            self.open.send_modify(|open| *open += 1);
-            tokio::spawn(self.clone().pass(outside, inner));
+            let (downstream, _) = relay_listener.accept().await.unwrap();
+            self.open_connections.send_modify(|open| *open += 1);
+            tokio::spawn(self.clone().forward_connection(downstream, backend_address));
         }
     }
 
-    async fn pass(self: Arc<Self>, mut outside: TcpStream, inner: SocketAddr) {
-        let mut cuts = self.cuts.subscribe();
-        let mut inside = TcpStream::connect(inner).await.unwrap();
+    async fn forward_connection(
+        self: Arc<Self>,
+        mut downstream: TcpStream,
+        backend_address: SocketAddr,
+    ) {
+        let mut disconnects = self.disconnects.subscribe();
+        let mut upstream = TcpStream::connect(backend_address).await.unwrap();
+
         tokio::select! {
-            _ = tokio::io::copy_bidirectional(&mut outside, &mut inside) => {}
-            _ = cuts.changed() => {
+            _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
+            _ = disconnects.changed() => {
                 // Closes the connection, then waits until the client has noticed.
-                let _ = outside.shutdown().await;
-                let _ = tokio::io::copy(&mut outside, &mut tokio::io::sink()).await;
+                let _ = downstream.shutdown().await;
+                let _ = tokio::io::copy(&mut downstream, &mut tokio::io::sink()).await;
             }
         }
-        self.open.send_modify(|open| *open -= 1);
+
+        self.open_connections.send_modify(|open| *open -= 1);
     }
 }
 
-impl Service {
-    async fn step<T: Default>(&self) -> Result<Response<T>, Status> {
+impl ScriptedService {
+    async fn run_next_step<T: Default>(&self) -> Result<Response<T>, Status> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         let step = self
             .script
             .lock()
             .unwrap()
             .pop_front()
-            .unwrap_or(Step::Answer);
+            .unwrap_or(ScriptStep::Respond);
+
         match step {
-            Step::Answer => Ok(Response::new(T::default())),
-            Step::Fail(code, message) => Err(Status::new(code, message)),
-            Step::Unled(wait) => {
+            ScriptStep::Respond => Ok(Response::new(T::default())),
+            ScriptStep::Fail(code, message) => Err(Status::new(code, message)),
+            ScriptStep::NoLeaderAfter(wait) => {
                 tokio::time::sleep(wait).await;
                 Err(Status::unavailable("etcdserver: no leader"))
             }
-            Step::Hang => std::future::pending().await,
-            Step::Cut => {
-                self.relay.cut();
+            ScriptStep::Hang => std::future::pending().await,
+            ScriptStep::Disconnect => {
+                self.relay.disconnect_all();
                 std::future::pending().await
             }
         }
@@ -181,7 +192,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Kv for Service {
+impl Kv for ScriptedService {
     type RangeStreamStream = tonic::codegen::BoxStream<RangeStreamResponse>;
 
     async fn range_stream(
@@ -190,58 +201,64 @@ impl Kv for Service {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         Err(Status::unimplemented("the client reads in pages"))
     }
+
     async fn range(
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         self.ranges.lock().unwrap().push(request.into_inner());
-        self.step().await
+        self.run_next_step().await
     }
+
     async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.step().await
+        self.run_next_step().await
     }
+
     async fn delete_range(
         &self,
         _: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.step().await
+        self.run_next_step().await
     }
+
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.step().await
+        self.run_next_step().await
     }
+
     async fn compact(
         &self,
         _: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        self.step().await
+        self.run_next_step().await
     }
 }
 
 /// The address of a server that responds to every request with a web page.
-pub(crate) async fn web_server(status: u16) -> String {
-    http_server(status, "text/html", "<!doctype html>").await
+pub(crate) async fn start_web_server(status: u16) -> String {
+    start_http_server(status, "text/html", "<!doctype html>").await
 }
 
 /// The address of a server that responds to every request with this document.
-pub(crate) async fn http_server(
+pub(crate) async fn start_http_server(
     status: u16,
     content_type: &'static str,
     document: &'static str,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let answer = move |_| async move {
+    let respond = move |_| async move {
         http::Response::builder()
             .status(status)
             .header("content-type", content_type)
             .body(document.to_owned())
     };
+
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             tokio::spawn(
                 hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                    .serve_connection(TokioIo::new(stream), hyper::service::service_fn(answer)),
+                    .serve_connection(TokioIo::new(stream), hyper::service::service_fn(respond)),
             );
         }
     });
@@ -250,7 +267,7 @@ pub(crate) async fn http_server(
 
 /// An address that refuses connections while the socket exists, because it is bound but not
 /// listening.
-pub(crate) fn refusing() -> (TcpSocket, String) {
+pub(crate) fn refusing_endpoint() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap().to_string();
@@ -258,32 +275,34 @@ pub(crate) fn refusing() -> (TcpSocket, String) {
 }
 
 /// Dial timeout of the clients.
-pub(crate) const DIAL: Duration = Duration::from_secs(10);
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Request timeout of the clients.
-pub(crate) const REQUEST: Duration = Duration::from_secs(60);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client that uses sockets. Its timeouts only end a test that hangs.
 pub(crate) fn client<const N: usize>(endpoints: [String; N]) -> Client {
     let config = Config {
-        request_timeout: REQUEST,
-        dial_timeout: DIAL,
+        request_timeout: REQUEST_TIMEOUT,
+        dial_timeout: DIAL_TIMEOUT,
         ..Config::new(endpoints)
     };
     Client::new(config).unwrap()
 }
 
 /// A client for tests of timeouts, which run on a paused clock. That clock would not wait for data
-/// in a socket, so the connections are in memory, and [`Step::Cut`] does not affect them.
-pub(crate) fn client_in_memory<const N: usize>(servers: [&Scripted; N]) -> Client {
-    let hosts: [String; N] = std::array::from_fn(|at| format!("server-{at}.test"));
+/// in a socket, so the connections are in memory, and [`ScriptStep::Disconnect`] does not affect
+/// them.
+pub(crate) fn client_in_memory<const N: usize>(servers: [&ScriptedServer; N]) -> Client {
+    let hosts: [String; N] = std::array::from_fn(|index| format!("server-{index}.test"));
     let client = client(hosts.each_ref().map(|host| format!("{host}:2379")));
     let listeners = servers.map(|server| server.in_memory.clone());
+
     set_connector(&client, move |host| {
-        let at = hosts.iter().position(|known| known == host).unwrap();
-        let (near, far) = duplex(64 << 10);
-        listeners[at].unbounded_send(far).unwrap();
-        Box::new(near)
+        let index = hosts.iter().position(|name| name == host).unwrap();
+        let (client_end, server_end) = duplex(64 << 10);
+        listeners[index].unbounded_send(server_end).unwrap();
+        Box::new(client_end)
     });
     client
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
-use crate::support::Scripted;
+use crate::support::ScriptedServer;
 
 const FLAGS: Flags = Flags {
     cert: "--cert-file",
@@ -22,19 +22,19 @@ const FLAGS: Flags = Flags {
     client_auth: "",
 };
 
-struct World {
+struct TlsFixture {
     dir: TempDir,
     ca: Authority,
-    server: Scripted,
+    server: ScriptedServer,
     /// The address of the server behind TLS, which requires client certificates.
     address: String,
 }
 
-impl World {
-    async fn new(wanted: Wanted<'_>) -> World {
+impl TlsFixture {
+    async fn new(cert_options: Wanted<'_>) -> TlsFixture {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(dir.path(), "ca");
-        let Pair { cert, key } = ca.issue("server", wanted);
+        let Pair { cert, key } = ca.issue("server", cert_options);
         let files = ServerFiles {
             cert,
             key,
@@ -43,15 +43,17 @@ impl World {
             protocols: Protocols::default(),
             flags: FLAGS,
         };
-        let server = Scripted::start([]).await;
+
+        let server = ScriptedServer::start([]).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(relay(
+        tokio::spawn(run_tls_proxy(
             listener,
             ServerTls::load(files).unwrap(),
             server.endpoint(),
         ));
-        World {
+
+        TlsFixture {
             dir,
             ca,
             server,
@@ -59,7 +61,7 @@ impl World {
         }
     }
 
-    fn trusting(&self, pair: Option<Pair>) -> Tls {
+    fn client_tls(&self, pair: Option<Pair>) -> Tls {
         Tls {
             ca: Some(self.ca.cert()),
             cert: pair.as_ref().map(|pair| pair.cert.clone()),
@@ -81,45 +83,50 @@ impl World {
     }
 }
 
-async fn relay(listener: TcpListener, tls: ServerTls, inside: String) {
+async fn run_tls_proxy(listener: TcpListener, tls: ServerTls, upstream: String) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let tls = tls.clone();
-        let inside = inside.clone();
+        let upstream = upstream.clone();
         tokio::spawn(async move {
-            let Ok((mut outside, _)) = tls.accept(stream).await else {
+            let Ok((mut downstream, _)) = tls.accept(stream).await else {
                 return;
             };
-            let mut inside = TcpStream::connect(inside).await.unwrap();
-            let _ = tokio::io::copy_bidirectional(&mut outside, &mut inside).await;
+            let mut upstream = TcpStream::connect(upstream).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await;
         });
     }
 }
 
 #[tokio::test]
-async fn a_certificate_lets_the_client_in() {
-    let world = World::new(Wanted::default()).await;
-    let pair = world.ca.issue("alice", Wanted::default());
-    let tls = world.trusting(Some(pair));
-    world
-        .put(format!("https://{}", world.address), tls.clone())
+async fn client_with_a_trusted_certificate_is_accepted() {
+    let fixture = TlsFixture::new(Wanted::default()).await;
+    let pair = fixture.ca.issue("alice", Wanted::default());
+    let tls = fixture.client_tls(Some(pair));
+
+    fixture
+        .put(format!("https://{}", fixture.address), tls.clone())
         .await
         .unwrap();
+
     // Without a scheme, certificate files select TLS. With http://, they do not.
-    world.put(world.address.clone(), tls.clone()).await.unwrap();
-    world
-        .put(format!("http://{}", world.server.endpoint()), tls)
+    fixture
+        .put(fixture.address.clone(), tls.clone())
         .await
         .unwrap();
-    assert_eq!(world.server.calls(), 3);
+    fixture
+        .put(format!("http://{}", fixture.server.endpoint()), tls)
+        .await
+        .unwrap();
+    assert_eq!(fixture.server.request_count(), 3);
 }
 
 #[tokio::test]
-async fn what_is_refused_was_not_executed() {
-    let world = World::new(Wanted::default()).await;
-    let stranger = Authority::new(world.dir.path(), "stranger");
-    let foreign = stranger.issue("foreign", Wanted::default());
-    let expired = world.ca.issue(
+async fn write_rejected_by_tls_is_not_executed() {
+    let fixture = TlsFixture::new(Wanted::default()).await;
+    let other_ca = Authority::new(fixture.dir.path(), "stranger");
+    let foreign = other_ca.issue("foreign", Wanted::default());
+    let expired = fixture.ca.issue(
         "expired",
         Wanted {
             expired: true,
@@ -127,49 +134,60 @@ async fn what_is_refused_was_not_executed() {
         },
     );
     let distrusting = Tls {
-        ca: Some(stranger.cert()),
+        ca: Some(other_ca.cert()),
         ..Tls::default()
     };
+
     let cases = [
-        (world.trusting(None), "requires a client certificate"),
+        (fixture.client_tls(None), "requires a client certificate"),
         (
-            world.trusting(Some(foreign)),
+            fixture.client_tls(Some(foreign)),
             "does not trust the CA of our certificate",
         ),
-        (world.trusting(Some(expired)), "our certificate has expired"),
+        (
+            fixture.client_tls(Some(expired)),
+            "our certificate has expired",
+        ),
         (distrusting, "not from a trusted CA"),
     ];
+
     let checks = cases.map(async |(tls, expected)| {
-        let error = world.put(world.address.clone(), tls).await.unwrap_err();
+        let error = fixture.put(fixture.address.clone(), tls).await.unwrap_err();
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
         assert!(error.to_string().contains(expected), "{error}");
     });
     // Plain HTTP: the server closes the connection, possibly after the request was sent.
-    let plain = world.put(format!("http://{}", world.address), Tls::default());
+    let plain = fixture.put(format!("http://{}", fixture.address), Tls::default());
     // Each client retries until its dial timeout, so they run at the same time.
     tokio::join!(join_all(checks), plain).1.unwrap_err();
-    assert_eq!(world.server.calls(), 0);
+
+    assert_eq!(fixture.server.request_count(), 0);
 }
 
 #[tokio::test]
 async fn certificate_verification_can_be_skipped() {
-    let world = World::new(Wanted {
+    let fixture = TlsFixture::new(Wanted {
         host: Some("elsewhere.example"),
         ..Wanted::default()
     })
     .await;
-    let tls = world.trusting(Some(world.ca.issue("alice", Wanted::default())));
-    let error = world
-        .put(world.address.clone(), tls.clone())
+    let tls = fixture.client_tls(Some(fixture.ca.issue("alice", Wanted::default())));
+
+    let error = fixture
+        .put(fixture.address.clone(), tls.clone())
         .await
         .unwrap_err();
     assert!(error.to_string().contains("for another host"), "{error}");
+
     let insecure = Tls {
         ca: None,
         insecure_skip_verify: true,
         ..tls
     };
-    world.put(world.address.clone(), insecure).await.unwrap();
+    fixture
+        .put(fixture.address.clone(), insecure)
+        .await
+        .unwrap();
 }
 
 /// Runs the command with etcdctl's flags or variables.
@@ -180,24 +198,26 @@ async fn run(args: &[&str], env: &[(&str, &Path)]) -> Output {
 }
 
 #[tokio::test]
-async fn flags_and_variables_of_etcdctl() {
-    let world = World::new(Wanted::default()).await;
-    let Pair { cert, key } = world.ca.issue("alice", Wanted::default());
-    let ca = world.ca.cert();
+async fn etcdctl_tls_flags_and_variables_are_accepted() {
+    let fixture = TlsFixture::new(Wanted::default()).await;
+    let Pair { cert, key } = fixture.ca.issue("alice", Wanted::default());
+    let ca = fixture.ca.cert();
     let [cert_arg, key_arg, ca_arg] = [&cert, &key, &ca].map(|path| path.to_str().unwrap());
-    let at = ["--endpoints", &world.address, "put", "k", "v"];
+    let put_args = ["--endpoints", &fixture.address, "put", "k", "v"];
+
     let flags = ["--cacert", ca_arg, "--cert", cert_arg, "--key", key_arg];
-    let output = run(&[&at[..], &flags[..]].concat(), &[]).await;
+    let output = run(&[&put_args[..], &flags[..]].concat(), &[]).await;
     assert!(output.status.success(), "{output:?}");
+
     let env = [
         ("ETCDCTL_CACERT", &*ca),
         ("ETCDCTL_CERT", &*cert),
         ("ETCDCTL_KEY", &*key),
     ];
-    let output = run(&at, &env).await;
+    let output = run(&put_args, &env).await;
     assert!(output.status.success(), "{output:?}");
 
-    let output = run(&[&at[..], &["--cert", cert_arg]].concat(), &[]).await;
+    let output = run(&[&put_args[..], &["--cert", cert_arg]].concat(), &[]).await;
     assert_eq!(output.status.code(), Some(2));
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(

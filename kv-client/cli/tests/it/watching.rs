@@ -20,88 +20,89 @@ use tonic::codegen::BoxStream;
 use tonic::transport::Server;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::support::Relay;
+use crate::support::TcpRelay;
 
 /// How a server ends a stream.
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum StreamEnd {
     /// A normal end of the stream.
-    Cleanly,
+    Clean,
     /// The error of a member that is shutting down.
     Stopped,
     /// The error of a member that lost its leader.
     NoLeader,
     /// By cutting the connection.
-    Cut,
+    Disconnect,
 }
 
 /// What a server does with one stream.
 #[derive(Clone, Debug)]
-struct Life {
+struct StreamPlan {
     /// Revisions per batch.
-    revisions: usize,
+    revisions_per_batch: usize,
     /// Events per fragment.
-    events: usize,
+    events_per_fragment: usize,
     /// The number of responses before the end, and how it ends; `None`: sends all responses and
     /// keeps the stream open.
-    end: Option<(usize, End)>,
+    end: Option<(usize, StreamEnd)>,
 }
 
-const WHOLE: Life = Life {
-    revisions: 10,
-    events: 100,
+const UNINTERRUPTED: StreamPlan = StreamPlan {
+    revisions_per_batch: 10,
+    events_per_fragment: 100,
     end: None,
 };
 
 /// A node with a history and a script for its streams. After the end of the script, it sends
 /// everything and keeps the stream open.
-struct Node {
+struct ScriptedNode {
     endpoint: String,
     /// The start revision of each watch request.
-    asked: Arc<Mutex<Vec<i64>>>,
+    start_revisions: Arc<Mutex<Vec<i64>>>,
 }
 
 #[derive(Clone)]
-struct Service {
+struct WatchService {
     history: Arc<Vec<Event>>,
-    script: Arc<Mutex<VecDeque<Life>>>,
-    asked: Arc<Mutex<Vec<i64>>>,
-    relay: Arc<Relay>,
+    script: Arc<Mutex<VecDeque<StreamPlan>>>,
+    start_revisions: Arc<Mutex<Vec<i64>>>,
+    relay: Arc<TcpRelay>,
     /// Responses that are sent instead of the history.
-    fixed: Option<WatchResponse>,
+    fixed_response: Option<WatchResponse>,
 }
 
-impl Node {
-    async fn start(history: &Arc<Vec<Event>>, script: Vec<Life>) -> Node {
-        Node::start_with(history, script, None).await
+impl ScriptedNode {
+    async fn start(history: &Arc<Vec<Event>>, script: Vec<StreamPlan>) -> ScriptedNode {
+        ScriptedNode::start_with_response(history, script, None).await
     }
 
-    async fn start_with(
+    async fn start_with_response(
         history: &Arc<Vec<Event>>,
-        script: Vec<Life>,
-        fixed: Option<WatchResponse>,
-    ) -> Node {
-        let service = Service {
+        script: Vec<StreamPlan>,
+        fixed_response: Option<WatchResponse>,
+    ) -> ScriptedNode {
+        let service = WatchService {
             history: history.clone(),
             script: Arc::new(Mutex::new(script.into())),
-            asked: Arc::default(),
+            start_revisions: Arc::default(),
             relay: Arc::default(),
-            fixed,
+            fixed_response,
         };
-        let asked = service.asked.clone();
+        let start_revisions = service.start_revisions.clone();
+
         let address = service
             .relay
             .clone()
             .serve(Server::builder().add_service(WatchServer::new(service)))
             .await;
-        Node {
+        ScriptedNode {
             endpoint: address.to_string(),
-            asked,
+            start_revisions,
         }
     }
 
-    fn asked(&self) -> Vec<i64> {
-        self.asked.lock().unwrap().clone()
+    fn start_revisions(&self) -> Vec<i64> {
+        self.start_revisions.lock().unwrap().clone()
     }
 }
 
@@ -117,55 +118,58 @@ fn revision(event: &Event) -> i64 {
 }
 
 /// A history that starts at revision 2, with these numbers of events per revision.
-fn history(sizes: &[i64]) -> Arc<Vec<Event>> {
-    let event = |revision, version| Event {
-        kv: Some(KeyValue {
-            mod_revision: revision,
-            version,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    let all = (2..).zip(sizes);
-    Arc::new(
-        all.flat_map(|(revision, &size)| (0..size).map(move |place| event(revision, place)))
-            .collect(),
-    )
+fn build_history(sizes: &[i64]) -> Arc<Vec<Event>> {
+    let mut events = Vec::new();
+    for (mod_revision, &size) in (2..).zip(sizes) {
+        for version in 0..size {
+            events.push(Event {
+                kv: Some(KeyValue {
+                    mod_revision,
+                    version,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            });
+        }
+    }
+    Arc::new(events)
 }
 
-impl Service {
+impl WatchService {
     /// The responses for a watch from a revision on.
-    fn answers(&self, from: i64, life: &Life) -> Vec<WatchResponse> {
-        if let Some(fixed) = &self.fixed {
-            return vec![fixed.clone()];
+    fn responses(&self, start_revision: i64, plan: &StreamPlan) -> Vec<WatchResponse> {
+        if let Some(fixed_response) = &self.fixed_response {
+            return vec![fixed_response.clone()];
         }
-        let last = self.history.last().map_or(1, revision);
+
+        let last_revision = self.history.last().map_or(1, revision);
         let rest: Vec<Event> = self
             .history
             .iter()
-            .filter(|event| revision(event) >= from)
+            .filter(|event| revision(event) >= start_revision)
             .cloned()
             .collect();
         let by_revision: Vec<&[Event]> = rest.chunk_by(|a, b| revision(a) == revision(b)).collect();
-        let mut answers = Vec::new();
-        for batch in by_revision.chunks(life.revisions) {
+
+        let mut responses = Vec::new();
+        for batch in by_revision.chunks(plan.revisions_per_batch) {
             let batch = batch.concat();
-            let count = batch.chunks(life.events).count();
-            for (index, events) in batch.chunks(life.events).enumerate() {
-                answers.push(WatchResponse {
-                    header: header(last),
+            let count = batch.chunks(plan.events_per_fragment).count();
+            for (index, events) in batch.chunks(plan.events_per_fragment).enumerate() {
+                responses.push(WatchResponse {
+                    header: header(last_revision),
                     events: events.to_vec(),
                     fragment: index + 1 < count,
                     ..Default::default()
                 });
             }
         }
-        answers
+        responses
     }
 }
 
 #[tonic::async_trait]
-impl Watch for Service {
+impl Watch for WatchService {
     type WatchStream = BoxStream<WatchResponse>;
 
     async fn watch(
@@ -178,10 +182,20 @@ impl Watch for Service {
         let Some(RequestUnion::CreateRequest(create)) = first.request_union else {
             return Err(Status::invalid_argument("a create request comes first"));
         };
-        self.asked.lock().unwrap().push(create.start_revision);
-        let life = self.script.lock().unwrap().pop_front().unwrap_or(WHOLE);
-        let answers = self.answers(create.start_revision, &life);
-        let (mut send, receive) = mpsc::channel(0);
+
+        self.start_revisions
+            .lock()
+            .unwrap()
+            .push(create.start_revision);
+        let plan = self
+            .script
+            .lock()
+            .unwrap()
+            .pop_front()
+            .unwrap_or(UNINTERRUPTED);
+        let responses = self.responses(create.start_revision, &plan);
+
+        let (mut sender, receiver) = mpsc::channel(0);
         let relay = self.relay.clone();
         tokio::spawn(async move {
             let created = WatchResponse {
@@ -189,36 +203,38 @@ impl Watch for Service {
                 created: true,
                 ..Default::default()
             };
-            let count = life.end.map_or(usize::MAX, |(count, _)| count);
-            for answer in [created].into_iter().chain(answers).take(count) {
-                if send.send(Ok(answer)).await.is_err() {
+            let count = plan.end.map_or(usize::MAX, |(count, _)| count);
+            for response in [created].into_iter().chain(responses).take(count) {
+                if sender.send(Ok(response)).await.is_err() {
                     return;
                 }
             }
-            match life.end {
+
+            match plan.end {
                 None => while let Ok(Some(_)) = requests.message().await {},
-                Some((_, End::Cleanly)) => {}
-                Some((_, End::Stopped)) => {
-                    let _ = send
+                Some((_, StreamEnd::Clean)) => {}
+                Some((_, StreamEnd::Stopped)) => {
+                    let _ = sender
                         .send(Err(Status::unavailable("etcdserver: server stopped")))
                         .await;
                 }
-                Some((_, End::NoLeader)) => {
-                    let _ = send
+                Some((_, StreamEnd::NoLeader)) => {
+                    let _ = sender
                         .send(Err(Status::unavailable("etcdserver: no leader")))
                         .await;
                 }
-                Some((_, End::Cut)) => {
-                    relay.cut();
+                Some((_, StreamEnd::Disconnect)) => {
+                    relay.disconnect_all();
                     std::future::pending::<()>().await;
                 }
             }
         });
-        Ok(Response::new(receive.boxed()))
+
+        Ok(Response::new(receiver.boxed()))
     }
 }
 
-fn client(nodes: &[Node]) -> Client {
+fn client(nodes: &[ScriptedNode]) -> Client {
     let endpoints = nodes.iter().map(|node| node.endpoint.clone());
     let config = Config {
         request_timeout: Duration::from_secs(20),
@@ -227,51 +243,57 @@ fn client(nodes: &[Node]) -> Client {
     Client::new(config).unwrap()
 }
 
-fn from(start_revision: i64) -> WatchCreateRequest {
+fn watch_request(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
         start_revision,
         ..Default::default()
     }
 }
 
-/// Watches until `count` events have arrived.
-async fn collect(client: &Client, count: usize) -> (Vec<Event>, usize) {
-    let mut watch = client.watch(from(2)).await.unwrap();
-    let mut got = Vec::new();
-    let mut resumed = 0;
-    while got.len() < count {
+/// Watches until `count` events have arrived. Also returns how often the watch has resumed.
+async fn collect_events(client: &Client, count: usize) -> (Vec<Event>, usize) {
+    let mut watch = client.watch(watch_request(2)).await.unwrap();
+    let mut received = Vec::new();
+    let mut resume_count = 0;
+
+    while received.len() < count {
         match watch.next().await.unwrap().unwrap() {
             WatchItem::Events { events, .. } => {
                 assert!(watch.next_revision() > revision(events.last().unwrap()));
-                got.extend(events);
+                received.extend(events);
             }
-            WatchItem::Resumed { revision: at, .. } => {
-                let last = got.last().map_or(1, revision);
-                assert_eq!(at, last + 1);
-                resumed += 1;
+            WatchItem::Resumed {
+                revision: resume_revision,
+                ..
+            } => {
+                let last_revision = received.last().map_or(1, revision);
+                assert_eq!(resume_revision, last_revision + 1);
+                resume_count += 1;
             }
             WatchItem::Interrupted { reason } => assert!(reason.contains("127.0.0.1:"), "{reason}"),
             other => panic!("{other:?}"),
         }
     }
-    (got, resumed)
+    (received, resume_count)
 }
 
-fn life() -> impl Strategy<Value = Life> {
+fn arbitrary_stream_plan() -> impl Strategy<Value = StreamPlan> {
     let end = prop_oneof![
-        Just(End::Cleanly),
-        Just(End::Stopped),
-        Just(End::NoLeader),
-        Just(End::Cut)
+        Just(StreamEnd::Clean),
+        Just(StreamEnd::Stopped),
+        Just(StreamEnd::NoLeader),
+        Just(StreamEnd::Disconnect)
     ];
-    (1..4_usize, 1..4_usize, 0..6_usize, end).prop_map(|(revisions, events, count, end)| Life {
-        revisions,
-        events,
-        end: Some((count, end)),
-    })
+    (1..4_usize, 1..4_usize, 0..6_usize, end).prop_map(
+        |(revisions_per_batch, events_per_fragment, count, end)| StreamPlan {
+            revisions_per_batch,
+            events_per_fragment,
+            end: Some((count, end)),
+        },
+    )
 }
 
-fn config() -> ProptestConfig {
+fn proptest_config() -> ProptestConfig {
     let long = std::env::var("QUORATE_LONG_TESTS").is_ok();
     ProptestConfig {
         cases: if long { 500 } else { 8 },
@@ -280,40 +302,44 @@ fn config() -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(proptest_config())]
     #[test]
     fn each_event_once_and_in_order(
         sizes in vec(1..5_i64, 1..12),
-        scripts in vec(vec(life(), 0..3), 1..4),
+        scripts in vec(vec(arbitrary_stream_plan(), 0..3), 1..4),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let history = history(&sizes);
+            let history = build_history(&sizes);
             let mut nodes = Vec::new();
             for script in scripts {
-                nodes.push(Node::start(&history, script).await);
+                nodes.push(ScriptedNode::start(&history, script).await);
             }
-            let (got, _) = collect(&client(&nodes), history.len()).await;
-            assert_eq!(got, *history);
+            let (received, _) = collect_events(&client(&nodes), history.len()).await;
+            assert_eq!(received, *history);
         });
     }
 }
 
 #[tokio::test]
-async fn resumes_at_another_endpoint() {
-    let history = history(&[1, 2, 1]);
-    let life = Life {
-        revisions: 1,
-        events: 100,
-        end: Some((2, End::Stopped)),
+async fn watch_resumes_at_another_endpoint() {
+    let history = build_history(&[1, 2, 1]);
+    let plan = StreamPlan {
+        revisions_per_batch: 1,
+        events_per_fragment: 100,
+        end: Some((2, StreamEnd::Stopped)),
     };
     let nodes = [
-        Node::start(&history, vec![life]).await,
-        Node::start(&history, vec![]).await,
+        ScriptedNode::start(&history, vec![plan]).await,
+        ScriptedNode::start(&history, vec![]).await,
     ];
-    let (got, resumed) = collect(&client(&nodes), history.len()).await;
-    assert_eq!((got, resumed), (history.to_vec(), 1));
-    assert_eq!((nodes[0].asked(), nodes[1].asked()), (vec![2], vec![3]));
+
+    let (received, resume_count) = collect_events(&client(&nodes), history.len()).await;
+    assert_eq!((received, resume_count), (history.to_vec(), 1));
+    assert_eq!(
+        (nodes[0].start_revisions(), nodes[1].start_revisions()),
+        (vec![2], vec![3])
+    );
 }
 
 #[tokio::test]
@@ -322,22 +348,26 @@ async fn progress_moves_the_resume_revision() {
         header: header(40),
         ..Default::default()
     };
-    let life = Life {
-        end: Some((2, End::Stopped)),
-        ..WHOLE
+    let plan = StreamPlan {
+        end: Some((2, StreamEnd::Stopped)),
+        ..UNINTERRUPTED
     };
-    let node = Node::start_with(&history(&[]), vec![life], Some(progress)).await;
+    let node =
+        ScriptedNode::start_with_response(&build_history(&[]), vec![plan], Some(progress)).await;
     let client = client(std::slice::from_ref(&node));
+
     let request = WatchCreateRequest {
         progress_notify: true,
-        ..from(0)
+        ..watch_request(0)
     };
     let mut watch = client.watch(request).await.unwrap();
     assert_eq!((watch.created_revision(), watch.next_revision()), (1, 2));
+
     let mut items = Vec::new();
     for _ in 0..3 {
         items.push(watch.next().await.unwrap().unwrap());
     }
+
     assert_eq!(items[0], WatchItem::Progress { revision: 40 });
     assert!(
         matches!(items[1], WatchItem::Interrupted { .. }),
@@ -347,18 +377,19 @@ async fn progress_moves_the_resume_revision() {
         matches!(items[2], WatchItem::Resumed { revision: 41, .. }),
         "{items:?}"
     );
-    assert_eq!(node.asked(), [0, 41]);
+    assert_eq!(node.start_revisions(), [0, 41]);
 }
 
 #[tokio::test]
-async fn what_ends_a_watch() {
+async fn compaction_and_denied_permission_end_a_watch() {
     let compacted = WatchResponse {
         canceled: true,
         compact_revision: 9,
         ..Default::default()
     };
-    let node = Node::start_with(&history(&[]), vec![], Some(compacted)).await;
-    let mut watch = client(&[node]).watch(from(2)).await.unwrap();
+    let node =
+        ScriptedNode::start_with_response(&build_history(&[]), vec![], Some(compacted)).await;
+    let mut watch = client(&[node]).watch(watch_request(2)).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
     assert!(
         matches!(error, Error::Compacted { revision: 9 }),
@@ -372,8 +403,8 @@ async fn what_ends_a_watch() {
             .to_owned(),
         ..Default::default()
     };
-    let node = Node::start_with(&history(&[]), vec![], Some(denied)).await;
-    let mut watch = client(&[node]).watch(from(2)).await.unwrap();
+    let node = ScriptedNode::start_with_response(&build_history(&[]), vec![], Some(denied)).await;
+    let mut watch = client(&[node]).watch(watch_request(2)).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
     match error {
         Error::Rejected { code, message } => {

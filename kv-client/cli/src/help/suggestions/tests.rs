@@ -1,7 +1,7 @@
 use std::ffi::OsString;
 
 use crate::args::Cli;
-use crate::repl::{Commands, Line};
+use crate::repl::{CommandInterpreter, ParsedLine};
 
 /// The error for a line on the command line, and at the prompt.
 fn parse_errors(line: &str) -> [String; 2] {
@@ -10,7 +10,8 @@ fn parse_errors(line: &str) -> [String; 2] {
         .chain(line.split(' '))
         .map(OsString::from)
         .collect();
-    let Line::Usage(prompt_error) = Commands::new(vec!["--user".into(), "role".into()]).read(line)
+    let ParsedLine::Usage(prompt_error) =
+        CommandInterpreter::new(vec!["--user".into(), "role".into()]).parse_line(line)
     else {
         panic!("the prompt accepts {line}");
     };

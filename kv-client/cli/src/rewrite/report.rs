@@ -17,13 +17,13 @@ const LISTED_KEYS_MAX: usize = 100;
 
 /// The reports of all parts together.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Total {
+pub(super) struct JobReport {
     /// The report's revision is the last one that was written, or else the first one that was read.
     #[serde(flatten)]
     pub(super) report: Report,
     /// Only for a job in parts.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) revisions: Option<Revisions>,
+    pub(super) revisions: Option<WrittenRevisions>,
     /// Parts that were sent again, although they may have been written.
     #[serde(skip)]
     pub(super) unanswered: usize,
@@ -31,27 +31,27 @@ pub(super) struct Total {
 
 /// The revisions that the parts have written. Those of other clients lie between them.
 #[derive(Debug, Serialize)]
-pub(super) struct Revisions {
+pub(super) struct WrittenRevisions {
     pub(super) first: i64,
     pub(super) last: i64,
     pub(super) count: usize,
 }
 
-impl From<Report> for Total {
-    fn from(report: Report) -> Total {
-        Total {
+impl From<Report> for JobReport {
+    fn from(report: Report) -> JobReport {
+        JobReport {
             report,
-            ..Total::default()
+            ..JobReport::default()
         }
     }
 }
 
-impl Total {
+impl JobReport {
     pub(super) fn add(&mut self, mut part: Report) {
-        let all = &mut self.report;
+        let combined = &mut self.report;
         let revision = part.revision;
         if part.applied {
-            let written = self.revisions.get_or_insert(Revisions {
+            let written = self.revisions.get_or_insert(WrittenRevisions {
                 first: revision,
                 last: revision,
                 count: 0,
@@ -59,38 +59,43 @@ impl Total {
             written.last = revision;
             written.count += 1;
         }
-        if part.applied || all.revision == 0 {
-            all.revision = revision;
-            all.applied = part.applied;
+
+        if part.applied || combined.revision == 0 {
+            combined.revision = revision;
+            combined.applied = part.applied;
         }
-        all.created += part.created;
-        all.updated += part.updated;
-        all.deleted += part.deleted;
-        all.left_out += part.left_out;
-        all.kept += part.kept;
-        all.overwritten += part.overwritten;
-        all.bytes += part.bytes;
-        all.leaves_other_parts |= part.leaves_other_parts;
-        all.changes.append(&mut part.changes);
-        all.changes.sort_by_key(|change| change.later.is_none());
-        all.changes.truncate(LISTED_KEYS_MAX);
+
+        combined.created += part.created;
+        combined.updated += part.updated;
+        combined.deleted += part.deleted;
+        combined.left_out += part.left_out;
+        combined.kept += part.kept;
+        combined.overwritten += part.overwritten;
+        combined.bytes += part.bytes;
+        combined.leaves_other_parts |= part.leaves_other_parts;
+
+        combined.changes.append(&mut part.changes);
+        combined
+            .changes
+            .sort_by_key(|change| change.later.is_none());
+        combined.changes.truncate(LISTED_KEYS_MAX);
     }
 
     /// How many more keys it would list.
-    pub(super) fn unlisted_room(&self) -> usize {
+    pub(super) fn remaining_list_capacity(&self) -> usize {
         LISTED_KEYS_MAX - self.report.changes.len()
     }
 }
 
-pub(super) fn warn_of_leased(keys: usize) {
-    if keys > 0 {
-        errln!("note: {} with a lease left out", count(keys, "key"));
+pub(super) fn warn_of_leased_keys(key_count: usize) {
+    if key_count > 0 {
+        errln!("note: {} with a lease left out", count(key_count, "key"));
     }
 }
 
 /// A line for each listed key, and below it the difference of long values.
-pub(super) fn changes(report: &Report) -> String {
-    let mut lines: String = report.changes.iter().map(line).collect();
+pub(super) fn format_changes(report: &Report) -> String {
+    let mut lines: String = report.changes.iter().map(format_change).collect();
     let unlisted =
         (report.changed() + report.left_out + report.kept).saturating_sub(report.changes.len());
     if unlisted > 0 {
@@ -99,86 +104,89 @@ pub(super) fn changes(report: &Report) -> String {
     lines
 }
 
-fn line(change: &Change) -> String {
-    let key = plain(text::key(&change.key.0));
-    let lost = change.later.map_or(String::new(), |later| {
+fn format_change(change: &Change) -> String {
+    let key = plain(text::format_key(&change.key.0));
+    let overwrite_note = change.later.map_or(String::new(), |later| {
         format!(" (overwrites the change of revision {later})")
     });
     let object = change.object.as_ref().map(plain);
-    let named = object
+    let object_note = object
         .as_ref()
         .map_or(String::new(), |object| format!(": {object}"));
     let is_short =
         |value: &[u8]| value.len() <= SHOWN_BYTES_MAX && !value.trim_ascii_end().contains(&b'\n');
+
     match (change.action.as_str(), &change.before, &change.after) {
         ("leave_out", ..) => format!("! {key}: left out, because its lease has ended\n"),
         ("keep", ..) => format!(
             "= {key}: keeps the change of revision {}\n",
             change.later.unwrap_or(0)
         ),
-        (_, _, None) => format!("- {key}{named}{lost}\n"),
+        (_, _, None) => format!("- {key}{object_note}{overwrite_note}\n"),
         (_, None, Some(after)) => format!(
-            "+ {key} = {}{lost}\n",
-            object.unwrap_or_else(|| beginning(&after.0))
+            "+ {key} = {}{overwrite_note}\n",
+            object.unwrap_or_else(|| quote_truncated(&after.0))
         ),
         (_, before, after) if before == after && !change.cut => {
-            format!("~ {key}: only its lease changes{lost}\n")
+            format!("~ {key}: only its lease changes{overwrite_note}\n")
         }
         (_, Some(before), Some(after)) if is_short(&before.0) && is_short(&after.0) => {
             format!(
-                "~ {key}: {} -> {}{lost}\n",
+                "~ {key}: {} -> {}{overwrite_note}\n",
                 text::quoted(&before.0),
                 text::quoted(&after.0)
             )
         }
         _ => format!(
-            "~ {key}{named}{lost}\n{}",
+            "~ {key}{object_note}{overwrite_note}\n{}",
             value_diff::format_indented(change, "    ")
         ),
     }
 }
 
 /// The beginning of a value, in quotes, that does not end within a character.
-fn beginning(value: &[u8]) -> String {
-    let is_boundary = |at: &usize| value.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
+fn quote_truncated(value: &[u8]) -> String {
     let longest = value.len().min(SHOWN_BYTES_MAX);
+    // A character of UTF-8 has at most three continuation bytes, of the form 0b10xxxxxx.
     let end = (longest.saturating_sub(3)..=longest)
-        .rfind(is_boundary)
+        .rfind(|index| value.get(*index).is_none_or(|byte| byte & 0xc0 != 0x80))
         .unwrap_or(longest);
     text::quoted(&value[..end]) + if end < value.len() { "…" } else { "" }
 }
 
 /// One line with the numbers.
-pub(super) fn summary(
-    Total {
+pub(super) fn format_summary(
+    JobReport {
         report, revisions, ..
-    }: &Total,
+    }: &JobReport,
 ) -> String {
     let kinds = [
         (report.created, "created"),
         (report.updated, "updated"),
         (report.deleted, "deleted"),
     ];
-    let would = if report.applied { "" } else { "would be " };
-    let parts = kinds.iter().filter(|(keys, _)| *keys > 0);
+    let verb_prefix = if report.applied { "" } else { "would be " };
+    let parts = kinds.iter().filter(|(key_count, _)| *key_count > 0);
     let parts: Vec<String> = parts
-        .map(|(keys, verb)| format!("{} {would}{verb}", count(*keys, "key")))
+        .map(|(key_count, verb)| format!("{} {verb_prefix}{verb}", count(*key_count, "key")))
         .collect();
+
     let remarks = [
         (
             report.overwritten,
             "later change",
-            format!("{would}overwritten"),
+            format!("{verb_prefix}overwritten"),
         ),
         (report.kept, "later change", "kept".to_owned()),
         (report.left_out, "key", "left out".to_owned()),
     ];
-    let remarks = remarks.iter().filter(|(keys, ..)| *keys > 0);
+    let remarks = remarks.iter().filter(|(key_count, ..)| *key_count > 0);
     let remarks: String = remarks
-        .map(|(keys, noun, what)| format!("; {} {what}", count(*keys, noun)))
+        .map(|(key_count, noun, action)| format!("; {} {action}", count(*key_count, noun)))
         .collect();
-    let when = match revisions {
-        Some(Revisions {
+
+    let revision_note = match revisions {
+        Some(WrittenRevisions {
             first,
             last,
             count: count @ 2..,
@@ -186,9 +194,10 @@ pub(super) fn summary(
         _ if report.applied => format!(" in revision {}", report.revision),
         _ => String::new(),
     };
+
     match report.changed() {
         0 => format!("nothing to change{remarks}\n"),
-        _ => format!("{}{when}{remarks}\n", list(&parts)),
+        _ => format!("{}{revision_note}{remarks}\n", list(&parts)),
     }
 }
 
@@ -198,7 +207,7 @@ mod tests {
 
     use super::*;
 
-    fn report(fields: serde_json::Value) -> Report {
+    fn report_with(fields: serde_json::Value) -> Report {
         let mut report = json!(Report::default());
         report
             .as_object_mut()
@@ -209,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_line_shows_where_values_differ_and_no_control_characters() {
-        let report = report(json!({
+        let report = report_with(json!({
             "created": 2, "updated": 1, "deleted": 1, "left_out": 1,
             "changes": [
                 {"action": "create", "key": "a\u{202e}", "after": "\u{1b}[2J"},
@@ -218,30 +227,33 @@ mod tests {
                 {"action": "leave_out", "key": "d"},
             ],
         }));
+
         let expected = "+ a\\u202e = \"\\x1b[2J\"\n~ b\n      1\n    - old\n    + new\n- base64:Ywo=\n\
              ! d: left out, because its lease has ended\n… and 1 more\n";
-        assert_eq!(changes(&report), expected);
+        assert_eq!(format_changes(&report), expected);
+
         let expected = "2 keys would be created, 1 key would be updated and 1 key would be deleted; 1 key left out\n";
-        assert_eq!(summary(&report.into()), expected);
+        assert_eq!(format_summary(&report.into()), expected);
     }
 
     #[test]
-    fn what_a_later_part_overwrites_is_listed_first() {
-        let mut total = Total::default();
+    fn overwritten_changes_of_a_later_part_are_listed_first() {
+        let mut total = JobReport::default();
         let created = vec![json!({"action": "create", "key": "a", "after": "1"}); LISTED_KEYS_MAX];
-        total.add(report(
+        total.add(report_with(
             json!({"revision": 7, "applied": true, "created": 100, "changes": created}),
         ));
         let overwritten =
             json!({"action": "update", "key": "z", "before": "2", "after": "1", "later": 5});
-        total.add(report(
+        total.add(report_with(
             json!({"revision": 9, "applied": true, "updated": 1, "overwritten": 1, "changes": [overwritten]}),
         ));
+
         assert!(
-            changes(&total.report)
+            format_changes(&total.report)
                 .starts_with("~ z: \"2\" -> \"1\" (overwrites the change of revision 5)\n+ a")
         );
         let expected = "100 keys created and 1 key updated in 2 revisions from 7 to 9; 1 later change overwritten\n";
-        assert_eq!(summary(&total), expected);
+        assert_eq!(format_summary(&total), expected);
     }
 }

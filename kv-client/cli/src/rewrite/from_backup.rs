@@ -7,7 +7,7 @@ use kv_client::{Client, When};
 use kv_core::{Record, internals::KeySelector};
 use kv_process::{errln, plain::Plain, words::count};
 
-use super::{job::Job, spool::Spool};
+use super::{job::RewriteJob, spool::Spool};
 use crate::{
     archive::{self, ReadFlags},
     exit::{Exit, Failure},
@@ -15,53 +15,56 @@ use crate::{
 };
 
 /// The job that makes some keys what they are in an archive at a point, or in a backup.
-pub(super) async fn read(
+pub(super) async fn build_job(
     client: &Client,
-    place: &str,
-    read: &ReadFlags,
+    location: &str,
+    read_flags: &ReadFlags,
     keys: KeySelector,
     to: Option<When>,
-) -> Result<Job, Failure> {
-    let path = Path::new(place);
+) -> Result<RewriteJob, Failure> {
+    let path = Path::new(location);
     let mut spool = Spool::default();
     if path.is_dir() {
         let hint =
             "specify a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
-        return Err(Failure::usage(format!("{place} is a directory"), hint));
+        return Err(Failure::usage(format!("{location} is a directory"), hint));
     }
-    let origin = match (snapshot::plain_file(path, read).await?, to) {
+
+    let origin = match (snapshot::open_plain_backup(path, read_flags).await?, to) {
         (Some(file), _) => {
-            let revision = from_backup(&database(file, path)?, path, &keys, to, &mut spool)?;
+            let revision = spool_backup(&open_database(file, path)?, path, &keys, to, &mut spool)?;
             format!("at revision {revision} of the backup")
         }
         (None, Some(to)) => {
-            let restored = archive::restore_from_cluster_lineage(client, place, read, to).await?;
+            let restored =
+                archive::restore_from_cluster_lineage(client, location, read_flags, to).await?;
             for record in restored.records() {
-                follow(&mut spool, &keys, &record?.1)?;
+                apply_record(&mut spool, &keys, &record?.1)?;
             }
             format!("at {} of the archive", restored.reached)
         }
         (None, None) => {
             return Err(Failure::usage(
-                format!("there is no backup at {place}"),
+                format!("there is no backup at {location}"),
                 "for an archive, specify a revision or time with --to",
             ));
         }
     };
+
     errln!(
         "Read {} {}",
         count(spool.keys().len(), "key"),
         Plain(origin)
     );
-    Ok(Job::Import {
+    Ok(RewriteJob::Import {
         spool,
         pruned: Some(keys),
         is_restore: true,
     })
 }
 
-fn database(file: std::fs::File, path: &Path) -> Result<Database<std::fs::File>, Failure> {
-    match Backup::of_file(file).map_err(|error| snapshot::unreadable(path, error))? {
+fn open_database(file: std::fs::File, path: &Path) -> Result<Database<std::fs::File>, Failure> {
+    match Backup::of_file(file).map_err(|error| snapshot::read_failure(path, error))? {
         Backup::Etcd(database) => Ok(database),
         Backup::Legacy(_) => Err(Failure::new(
             Exit::Other,
@@ -75,14 +78,14 @@ fn database(file: std::fs::File, path: &Path) -> Result<Database<std::fs::File>,
 }
 
 /// Returns the revision that was read. Nothing is trusted before the whole file has been checked.
-fn from_backup(
+fn spool_backup(
     database: &Database<std::fs::File>,
     path: &Path,
     keys: &KeySelector,
     to: Option<When>,
     spool: &mut Spool,
 ) -> Result<i64, Failure> {
-    let wanted = match to {
+    let target_revision = match to {
         Some(When::Revision(revision)) => Some(revision),
         Some(_) => {
             return Err(Failure::usage(
@@ -92,30 +95,34 @@ fn from_backup(
         }
         None => None,
     };
-    let progress = snapshot::progress("reading");
-    let mut followed = Ok(());
+
+    let progress = snapshot::byte_progress_bar("reading");
+    let mut apply_result = Ok(());
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
-    let summary = database.check_each(|at, record| {
+    let summary = database.check_each(|record_revision, record| {
         if let Record::Put(kv) = record {
             progress.inc((kv.key.len() + kv.value.len()) as u64);
         }
-        if followed.is_ok() && wanted.is_none_or(|wanted| at.main <= wanted) {
-            followed = follow(spool, keys, record);
+        if apply_result.is_ok()
+            && target_revision.is_none_or(|target_revision| record_revision.main <= target_revision)
+        {
+            apply_result = apply_record(spool, keys, record);
         }
     });
-    let summary = summary.map_err(|error| snapshot::unreadable(path, error))?;
-    followed?;
-    let revision = wanted.unwrap_or(summary.revision);
+    let summary = summary.map_err(|error| snapshot::read_failure(path, error))?;
+    apply_result?;
+
+    let revision = target_revision.unwrap_or(summary.revision);
     let oldest = summary.compacted.max(1);
     if !(oldest..=summary.revision).contains(&revision) {
-        let what = format!(
+        let message = format!(
             "{} has the revisions from {oldest} to {}",
             path.display(),
             summary.revision
         );
         return Err(Failure::new(
             Exit::Other,
-            what,
+            message,
             "nothing was changed; choose one of them, or omit --to for the last",
         ));
     }
@@ -123,13 +130,13 @@ fn from_backup(
 }
 
 /// Applies a record, if its key is wanted.
-fn follow(spool: &mut Spool, keys: &KeySelector, record: &Record) -> Result<(), Failure> {
+fn apply_record(spool: &mut Spool, keys: &KeySelector, record: &Record) -> Result<(), Failure> {
     match record {
         _ if !keys.contains(record.key()) => {}
         Record::Delete { key } => spool.remove(key),
         Record::Put(kv) => {
-            let kept = spool.insert(&kv.key, &kv.value, kv.lease);
-            kept.map_err(|error| {
+            let inserted = spool.insert(&kv.key, &kv.value, kv.lease);
+            inserted.map_err(|error| {
                 Failure::new(
                     Exit::Other,
                     error.to_string(),

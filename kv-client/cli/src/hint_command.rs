@@ -17,19 +17,19 @@ use crate::{caller::Caller, global::Global, program::NODE_PROGRAM};
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// The commands in a node's remedies that connect to its cluster, and name no endpoints.
-const CLIENT_REMEDIES: [&str; 5] = ["alarm", "compact", "defrag", "member", "top"];
+const CLIENT_SUBCOMMANDS: [&str; 5] = ["alarm", "compact", "defrag", "member", "top"];
 
 /// The program and the flags with which this command reached its cluster.
-pub(crate) struct Pasteable {
+pub(crate) struct HintCommandBuilder {
     program: Option<String>,
     flags: Vec<String>,
 }
 
-impl Pasteable {
-    pub(crate) fn new(global: &Global, caller: Caller) -> Pasteable {
+impl HintCommandBuilder {
+    pub(crate) fn new(global: &Global, caller: Caller) -> HintCommandBuilder {
         let program = env::args_os().next().unwrap_or_else(|| NODE_PROGRAM.into());
         let flags = endpoints_flag(global).into_iter().chain(tls_flags(global));
-        Pasteable {
+        HintCommandBuilder {
             program: (caller != Caller::Prompt).then(|| shell::word(program)),
             flags: flags
                 .chain(login_flag(global))
@@ -46,23 +46,27 @@ impl Pasteable {
         line.join(" ")
     }
 
-    /// Like [`Pasteable::command`], with a key as the last argument.
+    /// Like [`HintCommandBuilder::command`], with a key as the last argument.
     pub(crate) fn key_command(&self, words: &str, key: &[u8]) -> String {
         format!("{} {}", self.command(words), key_arguments(key, b""))
     }
 
     /// Completes the command of a finding. Nodes do not know how a client reaches them.
-    pub(crate) fn remedy(&self, line: &str) -> String {
-        let complete = |step: &str| match step.split(' ').collect::<Vec<_>>()[..] {
-            [NODE_PROGRAM, name, ..] if CLIENT_REMEDIES.contains(&name) => {
+    pub(crate) fn complete_remedy(&self, line: &str) -> String {
+        let steps: Vec<_> = line
+            .split(" && ")
+            .map(|step| self.complete_step(step))
+            .collect();
+        steps.join(" && ")
+    }
+
+    fn complete_step(&self, step: &str) -> String {
+        match step.split(' ').collect::<Vec<_>>()[..] {
+            [NODE_PROGRAM, name, ..] if CLIENT_SUBCOMMANDS.contains(&name) => {
                 self.command(&step[NODE_PROGRAM.len() + 1..])
             }
             _ => step.to_owned(),
-        };
-        line.split(" && ")
-            .map(complete)
-            .collect::<Vec<_>>()
-            .join(" && ")
+        }
     }
 }
 
@@ -81,7 +85,7 @@ fn tls_flags(global: &Global) -> Vec<String> {
         ("key", &tls.key),
     ] {
         if let Some(file) = file {
-            flags.push(format!("--{name}={}", path_word(file)));
+            flags.push(format!("--{name}={}", shell_quote_path(file)));
         }
     }
 
@@ -111,11 +115,11 @@ fn password_file_flag(global: &Global) -> Option<String> {
     let file = global.transport.password_file.as_ref()?;
     global
         .is_password_from_file
-        .then(|| format!("--password-file={}", path_word(file)))
+        .then(|| format!("--password-file={}", shell_quote_path(file)))
 }
 
 /// A path as a shell word that is valid in any directory.
-pub(crate) fn path_word(path: &Path) -> String {
+pub(crate) fn shell_quote_path(path: &Path) -> String {
     shell::word(std::path::absolute(path).as_deref().unwrap_or(path))
 }
 
@@ -129,7 +133,7 @@ pub(crate) fn key_arguments(key: &[u8], range_end: &[u8]) -> String {
         end => (vec![key, end], None),
     };
 
-    let mut words: Vec<String> = keys.iter().map(|key| key_word(key)).collect();
+    let mut words: Vec<String> = keys.iter().map(|key| shell_quote_key(key)).collect();
     if keys.iter().any(|key| key.starts_with(b"-")) {
         words.splice(..0, flag.into_iter().chain(["--"]).map(str::to_owned));
     } else {
@@ -139,7 +143,7 @@ pub(crate) fn key_arguments(key: &[u8], range_end: &[u8]) -> String {
 }
 
 /// No argument can contain the byte 0, so such a key gets a placeholder.
-fn key_word(key: &[u8]) -> String {
+fn shell_quote_key(key: &[u8]) -> String {
     if key.contains(&0) {
         return "KEY".to_owned();
     }
@@ -152,16 +156,17 @@ mod tests {
 
     #[test]
     fn every_client_command_of_a_remedy_gets_the_flags() {
-        let pasteable = Pasteable {
+        let builder = HintCommandBuilder {
             program: Some("./kv-client".to_owned()),
             flags: vec!["--endpoints=a:1".to_owned()],
         };
+
         assert_eq!(
-            pasteable.remedy("quorate compact 7 && quorate defrag --cluster"),
+            builder.complete_remedy("quorate compact 7 && quorate defrag --cluster"),
             "./kv-client compact 7 --endpoints=a:1 && ./kv-client defrag --cluster --endpoints=a:1"
         );
         for other in ["quorate recover --help", "systemctl restart quorate-node"] {
-            assert_eq!(pasteable.remedy(other), other);
+            assert_eq!(builder.complete_remedy(other), other);
         }
     }
 }

@@ -11,14 +11,14 @@ use kv_proto::{
     },
 };
 
-use super::{pasteable::key_arguments, text};
+use super::{hint_command::key_arguments, text};
 
 /// Number of permissions that a hint names.
 const NAMED_MAX: usize = 3;
 
 /// Access to a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Right {
+pub(super) struct KeyAccess {
     key: Bytes,
     range_end: Bytes,
     access: Type,
@@ -26,33 +26,33 @@ pub(super) struct Right {
 
 /// Everything that a request needs.
 #[derive(Debug, Default)]
-pub(super) struct Needs {
-    rights: Vec<Right>,
+pub(super) struct RequiredPermissions {
+    accesses: Vec<KeyAccess>,
     /// Whether it uses a lease, whose other keys count as well.
     has_lease: bool,
 }
 
-impl Needs {
-    pub(super) fn of_keys(access: Type, (key, range_end): (Bytes, Bytes)) -> Needs {
-        let mut needs = Needs::default();
-        needs.add(access, &key, &range_end);
-        needs
+impl RequiredPermissions {
+    pub(super) fn for_keys(access: Type, key: Bytes, range_end: Bytes) -> RequiredPermissions {
+        let mut required = RequiredPermissions::default();
+        required.add(access, &key, &range_end);
+        required
     }
 
     /// For the queue of a lock or an election.
-    pub(super) fn of_queue(name: &[u8], access: Type) -> Needs {
+    pub(super) fn for_queue(name: &[u8], access: Type) -> RequiredPermissions {
         let prefix = Bytes::from([name, b"/"].concat());
-        Needs::of_keys(access, (prefix.clone(), prefix_end(&prefix)))
+        RequiredPermissions::for_keys(access, prefix.clone(), prefix_end(&prefix))
     }
 
-    pub(super) fn of(request: &Request) -> Needs {
-        let mut needs = Needs::default();
-        needs.add_request(request);
-        needs
+    pub(super) fn for_request(request: &Request) -> RequiredPermissions {
+        let mut required = RequiredPermissions::default();
+        required.add_request(request);
+        required
     }
 
     fn add(&mut self, access: Type, key: &Bytes, range_end: &Bytes) {
-        self.rights.push(Right {
+        self.accesses.push(KeyAccess {
             key: key.clone(),
             range_end: range_end.clone(),
             access,
@@ -60,13 +60,14 @@ impl Needs {
     }
 
     fn add_request(&mut self, request: &Request) {
-        let writing = |prev_kv| {
+        let write_access = |prev_kv| {
             if prev_kv {
                 Type::Readwrite
             } else {
                 Type::Write
             }
         };
+
         match request {
             Request::RequestRange(range) => self.add(Type::Read, &range.key, &range.range_end),
             Request::RequestPut(PutRequest {
@@ -76,64 +77,67 @@ impl Needs {
                 ..
             }) => {
                 self.has_lease |= *lease != 0;
-                self.add(writing(*prev_kv), key, &Bytes::new());
+                self.add(write_access(*prev_kv), key, &Bytes::new());
             }
             Request::RequestDeleteRange(delete) => {
-                self.add(writing(delete.prev_kv), &delete.key, &delete.range_end)
+                self.add(write_access(delete.prev_kv), &delete.key, &delete.range_end)
             }
             Request::RequestTxn(TxnRequest {
                 compare,
                 success,
                 failure,
             }) => {
-                compare
-                    .iter()
-                    .for_each(|one| self.add(Type::Read, &one.key, &one.range_end));
-                let requests = success
-                    .iter()
-                    .chain(failure)
-                    .filter_map(|op| op.request.as_ref());
-                requests.for_each(|request| self.add_request(request));
+                for comparison in compare {
+                    self.add(Type::Read, &comparison.key, &comparison.range_end);
+                }
+                for op in success.iter().chain(failure) {
+                    if let Some(request) = &op.request {
+                        self.add_request(request);
+                    }
+                }
             }
         }
     }
 
     /// Leaves out what the user has, as far as that can be found out.
-    pub(super) async fn hint(mut self, config: Config) -> String {
-        if self.rights.len() > 1 || self.has_lease {
-            let held = held(config).await.unwrap_or_default();
-            self.rights
-                .retain(|right| !held.iter().any(|permission| right.is_in(permission)));
+    pub(super) async fn into_hint(mut self, config: Config) -> String {
+        if self.accesses.len() > 1 || self.has_lease {
+            let granted = fetch_user_permissions(config).await.unwrap_or_default();
+            self.accesses.retain(|access| {
+                !granted
+                    .iter()
+                    .any(|permission| access.is_covered_by(permission))
+            });
         }
-        self.rights.sort();
-        self.rights.dedup();
-        self.in_words()
+
+        self.accesses.sort();
+        self.accesses.dedup();
+        self.describe()
     }
 
-    fn in_words(&self) -> String {
-        let mut named: Vec<String> = self
-            .rights
+    fn describe(&self) -> String {
+        let mut descriptions: Vec<String> = self
+            .accesses
             .iter()
             .take(NAMED_MAX)
-            .map(Right::in_words)
+            .map(KeyAccess::describe)
             .collect();
-        named.extend(
-            (self.rights.len() > NAMED_MAX)
-                .then(|| format!("{} more", self.rights.len() - NAMED_MAX)),
-        );
-        named.extend(
-            self.has_lease
-                .then(|| "write permission for all keys of the lease".to_owned()),
-        );
-        match self.rights.first() {
+        if self.accesses.len() > NAMED_MAX {
+            descriptions.push(format!("{} more", self.accesses.len() - NAMED_MAX));
+        }
+        if self.has_lease {
+            descriptions.push("write permission for all keys of the lease".to_owned());
+        }
+
+        match self.accesses.first() {
             Some(first) => format!(
                 "this needs {}; as root: role grant-permission ROLE {}",
-                list(&named),
-                first.arguments()
+                list(&descriptions),
+                first.grant_arguments()
             ),
             None if self.has_lease => format!(
                 "this needs {}; `lease timetolive ID --keys` lists them",
-                list(&named)
+                list(&descriptions)
             ),
             None => "the user's permissions have just changed; try again".to_owned(),
         }
@@ -142,42 +146,35 @@ impl Needs {
 
 /// The permissions of the user, who may read them. The name of a user with a certificate is not
 /// known here.
-async fn held(config: Config) -> Option<Vec<Permission>> {
+async fn fetch_user_permissions(config: Config) -> Option<Vec<Permission>> {
     let name = config.credentials.as_ref()?.name.clone();
     let client = Client::new(config).ok()?;
-    let mut held = Vec::new();
-    for role in client
-        .user_get(AuthUserGetRequest { name })
-        .await
-        .ok()?
-        .roles
-    {
-        held.extend(
-            client
-                .role_get(AuthRoleGetRequest { role })
-                .await
-                .ok()?
-                .perm,
-        );
+    let user = client.user_get(AuthUserGetRequest { name }).await.ok()?;
+
+    let mut granted = Vec::new();
+    for role in user.roles {
+        let response = client.role_get(AuthRoleGetRequest { role }).await.ok()?;
+        granted.extend(response.perm);
     }
-    Some(held)
+    Some(granted)
 }
 
-impl Right {
-    fn is_in(&self, permission: &Permission) -> bool {
+impl KeyAccess {
+    fn is_covered_by(&self, permission: &Permission) -> bool {
         let first = &permission.key[..];
         let end = &permission.range_end[..];
-        let has_keys = match &self.range_end[..] {
+        let covers_keys = match &self.range_end[..] {
             _ if self.key < first => false,
             _ if end == ZERO_KEY => true,
             [] => self.key == first || self.key < end,
             ZERO_KEY => false,
-            own_end => own_end <= end,
+            required_end => required_end <= end,
         };
-        has_keys && [self.access, Type::Readwrite].contains(&permission.perm_type())
+
+        covers_keys && [self.access, Type::Readwrite].contains(&permission.perm_type())
     }
 
-    fn access(&self) -> &'static str {
+    fn access_name(&self) -> &'static str {
         match self.access {
             Type::Read => "read",
             Type::Write => "write",
@@ -185,7 +182,7 @@ impl Right {
         }
     }
 
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         let key = text::quoted(&self.key);
         let keys = match &self.range_end[..] {
             [] => format!("the key {key}"),
@@ -194,17 +191,17 @@ impl Right {
             end if end == prefix_end(&self.key) => format!("the prefix {key}"),
             end => format!("the keys from {key} up to {}", text::quoted(end)),
         };
-        format!("{} permission for {keys}", self.access())
+        format!("{} permission for {keys}", self.access_name())
     }
 
     /// The arguments for `role grant-permission`.
-    fn arguments(&self) -> String {
+    fn grant_arguments(&self) -> String {
         let mut keys = key_arguments(&self.key, &self.range_end);
         // A hint is one line, and no shell word on one line ends with a newline.
         if keys.contains('\n') {
             keys = "KEYS".to_owned();
         }
-        format!("{} {keys}", self.access())
+        format!("{} {keys}", self.access_name())
     }
 }
 
@@ -212,12 +209,12 @@ impl Right {
 mod tests {
     use super::*;
 
-    fn needs(key: &'static str, end: &'static str) -> Needs {
-        Needs::of_keys(Type::Read, (key.into(), end.into()))
+    fn require_read(key: &'static str, end: &'static str) -> RequiredPermissions {
+        RequiredPermissions::for_keys(Type::Read, key.into(), end.into())
     }
 
     #[test]
-    fn keys_are_named_as_people_give_them() {
+    fn hint_describes_the_range_and_its_grant_arguments() {
         for (key, end, keys, arguments) in [
             ("a/b", "", r#"the key "a/b""#, "a/b"),
             ("a/", "a0", r#"the prefix "a/""#, "a/ --prefix"),
@@ -229,7 +226,7 @@ mod tests {
             let expected = format!(
                 "this needs read permission for {keys}; as root: role grant-permission ROLE read {arguments}"
             );
-            assert_eq!(needs(key, end).in_words(), expected);
+            assert_eq!(require_read(key, end).describe(), expected);
         }
     }
 
@@ -249,8 +246,9 @@ mod tests {
                 ("c", "e"),
                 ("c", "\0"),
             ]
-            .map(|(key, end)| needs(key, end).rights[0].is_in(&permission(access)))
+            .map(|(key, end)| require_read(key, end).accesses[0].is_covered_by(&permission(access)))
         };
+
         assert_eq!(
             covered(Type::Readwrite),
             [true, true, false, false, false, false]
