@@ -10,7 +10,7 @@ use super::{
     errors::ApiError,
     etcd::{auth, convert},
 };
-use crate::format::{fuzz::propose, samples};
+use crate::format::{fuzz::check_proposal, samples};
 
 pub use super::{
     gateway::fuzz::{json, json_seeds},
@@ -31,17 +31,17 @@ macro_rules! requests {
 /// The requests of all services, and the messages between nodes.
 const REQUESTS: &[MessageCheck] = requests! {
     "etcdserverpb.RangeRequest" pb::RangeRequest, check_range;
-    "etcdserverpb.PutRequest" pb::PutRequest, |put| propose(&Command::Put(convert::put_from_proto(put)));
+    "etcdserverpb.PutRequest" pb::PutRequest, |put| check_proposal(&Command::Put(convert::put_from_proto(put)));
     "etcdserverpb.DeleteRangeRequest" pb::DeleteRangeRequest,
-        |delete| propose(&Command::DeleteRange(convert::delete_range_from_proto(delete)));
+        |delete| check_proposal(&Command::DeleteRange(convert::delete_range_from_proto(delete)));
     "etcdserverpb.TxnRequest" pb::TxnRequest, check_txn;
-    "etcdserverpb.CompactionRequest" pb::CompactionRequest, |request| propose(&convert::compact_from_proto(request));
+    "etcdserverpb.CompactionRequest" pb::CompactionRequest, |request| check_proposal(&convert::compact_from_proto(request));
     "etcdserverpb.WatchRequest" pb::WatchRequest, check_watch;
     "etcdserverpb.LeaseGrantRequest" pb::LeaseGrantRequest, |request| {
-        propose(&Command::LeaseGrant(LeaseGrant { id: request.id, ttl_s: request.ttl, now_ms: 9 }));
+        check_proposal(&Command::LeaseGrant(LeaseGrant { id: request.id, ttl_s: request.ttl, now_ms: 9 }));
     };
     "etcdserverpb.LeaseRevokeRequest" pb::LeaseRevokeRequest,
-        |request| propose(&Command::LeaseRevoke(LeaseRevoke { id: request.id }));
+        |request| check_proposal(&Command::LeaseRevoke(LeaseRevoke { id: request.id }));
     "etcdserverpb.LeaseKeepAliveRequest" pb::LeaseKeepAliveRequest, drop;
     "etcdserverpb.LeaseTimeToLiveRequest" pb::LeaseTimeToLiveRequest, drop;
     "etcdserverpb.LeaseLeasesRequest" pb::LeaseLeasesRequest, drop;
@@ -270,7 +270,7 @@ pub(super) fn plan_read(range: &kv_core::Range) {
 fn check_txn(request: pb::TxnRequest) {
     convert::is_serializable(&request);
     match convert::txn_from_proto(request) {
-        Ok(txn) => propose(&Command::Txn(txn)),
+        Ok(txn) => check_proposal(&Command::Txn(txn)),
         Err(error) => assert_has_message(error),
     }
 }
@@ -283,7 +283,7 @@ fn check_watch(request: pb::WatchRequest) {
 
 fn check_grant(request: pb::AuthRoleGrantPermissionRequest) {
     match request.perm.map(auth::permission_from_proto).transpose() {
-        Ok(permission) => propose(&Command::Auth(kv_core::AuthCommand::RoleGrant {
+        Ok(permission) => check_proposal(&Command::Auth(kv_core::AuthCommand::RoleGrant {
             role: request.name,
             permission,
         })),

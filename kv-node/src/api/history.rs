@@ -111,7 +111,11 @@ pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History
 /// if a clock was set back.
 pub(super) fn monotonic_time_fn(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
-    let clock = node.inner.times.lock().clock_steps(node.store(), now_ms)?;
+    let clock = node
+        .inner
+        .revision_times
+        .lock()
+        .clock_steps(node.store(), now_ms)?;
     Ok(move |authorship: &Authorship| {
         clock.monotonic_time_ms((authorship.revision, authorship.unix_ms), now_ms)
     })
@@ -271,7 +275,7 @@ async fn revisions_around(session: &Session, when: When) -> Result<Around, Probl
     let neighbors = session
         .run_scan(|| {
             node.inner
-                .times
+                .revision_times
                 .lock()
                 .resolve(node.store(), unix_ms, now_ms)
         })

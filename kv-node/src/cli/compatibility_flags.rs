@@ -37,8 +37,8 @@ impl CompatibilityFlags {
             return Ok(Formats::NEWEST);
         };
         let formats =
-            Formats::of_release(release).map_err(|why| ConfigError::Invalid(FLAG, why))?;
-        if copies.upstream.is_some() && formats.protocol < Feature::Standby.since() {
+            Formats::for_release(release).map_err(|why| ConfigError::Invalid(FLAG, why))?;
+        if copies.upstream.is_some() && formats.protocol < Feature::Standby.min_protocol() {
             let why =
                 format!("release {release} cannot read the log of a cluster with --standby-of");
             return Err(ConfigError::Invalid(FLAG, why));

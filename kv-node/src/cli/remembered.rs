@@ -160,7 +160,7 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
             is_unnamed: flags.is_unnamed,
             zone: member.zone.clone(),
             client: flags.client.clone(),
-            peer: Advertised::guessed(member.advertised().to_vec(), &flags.peer, situation),
+            peer: Advertised::guessed(member.advertised_urls().to_vec(), &flags.peer, situation),
         });
     let Some(last) = identity.last_start.clone().or(guessed) else {
         return flags;

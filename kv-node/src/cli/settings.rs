@@ -118,10 +118,10 @@ pub struct Settings {
 impl Settings {
     /// The real disk, network and clocks, for a node with these settings.
     pub fn env(&self) -> Env {
-        let env = Env::with(self.memory_budget, self.formats.store);
+        let env = Env::with_storage_options(self.memory_budget, self.formats.store);
         #[cfg(feature = "faults")]
         if self.injects_faults {
-            return crate::node::faults::Faults::default().on(env);
+            return crate::node::faults::Faults::default().inject_into(env);
         }
         env
     }

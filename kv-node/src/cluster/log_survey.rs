@@ -256,7 +256,7 @@ impl LogSurvey {
         let is_ahead = report
             .log
             .as_ref()
-            .is_some_and(|log| log.end() >= own_log.end());
+            .is_some_and(|log| log.last_term_and_index() >= own_log.last_term_and_index());
         if is_ahead && !report.conflicts_with(&own_log) {
             return Ok(false);
         }

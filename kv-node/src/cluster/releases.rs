@@ -66,7 +66,7 @@ impl Releases {
 
     /// Whether all voters and learners are known to have a feature.
     pub(crate) fn all_have(&self, feature: Feature) -> bool {
-        self.lowest() >= feature.since()
+        self.lowest() >= feature.min_protocol()
     }
 
     /// Like [`Releases::all_have`], without the members that do not respond.
@@ -75,13 +75,13 @@ impl Releases {
         self.versions
             .lock()
             .responding(others(&metrics).map(|(id, _)| id))
-            >= feature.since()
+            >= feature.min_protocol()
     }
 
     /// Whether a member is known to have lacked a feature, and not all have confirmed it since.
     pub(crate) fn one_lacked(&self, feature: Feature) -> bool {
         let lowest = self.lowest();
-        lowest != UNKNOWN && lowest < feature.since()
+        lowest != UNKNOWN && lowest < feature.min_protocol()
     }
 
     /// Asks the members now, unless all of them have been asked. A node that has just started knows

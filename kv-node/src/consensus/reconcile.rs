@@ -63,7 +63,9 @@ pub(crate) async fn reconcile(
     network: &Network,
     progress: &watch::Sender<String>,
 ) -> Result<(), StorageError> {
-    let applied = RaftPoint::of(store)?.last_applied.map(|id| id.index);
+    let applied = RaftPoint::from_store(store)?
+        .last_applied
+        .map(|id| id.index);
     if applied.is_some()
         && wal.last().is_none()
         && wal.vote().is_none()
@@ -121,7 +123,7 @@ pub(crate) async fn fetch_from_any(
 /// Drops log entries that were never committed: the fetched state contains a different entry at the
 /// same index.
 async fn truncate_conflicting_entries(wal: &Wal, store: &Store) -> Result<(), StorageError> {
-    let Some(last) = RaftPoint::of(store)?.last_applied else {
+    let Some(last) = RaftPoint::from_store(store)?.last_applied else {
         return Ok(());
     };
 

@@ -8,7 +8,8 @@ use kv_store::SnapshotHeader;
 use super::{FormatError, Record, frame};
 use crate::format::types::Attempt;
 
-macro_rules! own_form {
+/// Implements [`Record`] for types that are serialized directly, as version 1.
+macro_rules! impl_plain_record {
     ($($record:ty),+) => {$(
         impl Record for $record {
             fn to_frame(&self) -> Result<Bytes, FormatError> {
@@ -25,4 +26,4 @@ macro_rules! own_form {
     )+};
 }
 
-own_form!(Command, Attempt, SnapshotHeader);
+impl_plain_record!(Command, Attempt, SnapshotHeader);

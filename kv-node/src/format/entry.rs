@@ -7,7 +7,7 @@ use kv_wal::Position;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use super::{Form, FormatError, decode, encode, member::MembersForm, vote::LogIdV1};
+use super::{FormatError, WireForm, decode, encode, member::MembersForm, vote::LogIdV1};
 use crate::format::types::{Entry, LogId, Member, Payload, Proposal};
 
 /// The first byte of a payload on disk.
@@ -37,8 +37,10 @@ pub(crate) fn log_id(position: Position) -> LogId {
 pub(crate) fn to_wal(entry: &Entry) -> io::Result<kv_wal::Entry> {
     let payload = match &entry.payload {
         EntryPayload::Blank => Bytes::from_static(&[kind::BLANK]),
-        EntryPayload::Normal(proposal) => tagged(kind::COMMAND, &proposal.encoded),
-        EntryPayload::Membership(membership) => tagged(kind::MEMBERSHIP, &encode(membership)?),
+        EntryPayload::Normal(proposal) => prefix_with_kind(kind::COMMAND, &proposal.encoded),
+        EntryPayload::Membership(membership) => {
+            prefix_with_kind(kind::MEMBERSHIP, &encode(membership)?)
+        }
     };
     Ok(kv_wal::Entry {
         position: position(&entry.log_id),
@@ -64,7 +66,7 @@ pub(crate) struct TermStart {
 /// Adds the IDs of its term to an entry of the log on disk, if it is blank.
 pub(crate) fn set_term_start(entry: &mut kv_wal::Entry, start: TermStart) {
     if entry.payload[..] == [kind::BLANK] {
-        entry.payload = tagged(kind::BLANK, &pair_to_bytes(start.id, start.lineage));
+        entry.payload = prefix_with_kind(kind::BLANK, &pair_to_bytes(start.id, start.lineage));
     }
 }
 
@@ -93,7 +95,7 @@ fn pair_from_bytes(mut bytes: &[u8]) -> Option<(u64, u64)> {
     Some((bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?))
 }
 
-fn tagged(kind: u8, body: &[u8]) -> Bytes {
+fn prefix_with_kind(kind: u8, body: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + body.len());
     bytes.put_u8(kind);
     bytes.put_slice(body);
@@ -117,10 +119,11 @@ pub(crate) fn from_wal(mut entry: kv_wal::Entry) -> io::Result<Entry> {
         Some(&kind::MEMBERSHIP) => EntryPayload::Membership(decode(&entry.payload[1..])?),
         other => {
             let index = entry.position.index;
-            let unknown = format!("entry {index} has unknown kind {other:?}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, unknown));
+            let message = format!("entry {index} has unknown kind {other:?}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
     };
+
     Ok(Entry {
         log_id: log_id(entry.position),
         payload,
@@ -144,7 +147,7 @@ enum PayloadForm<M, C> {
 
 impl<M> EntryForm<M, &[u8]> {
     /// Converts the entry so that its command shares the memory of the frame that it was read from.
-    pub(super) fn sharing(self, frame: &Bytes) -> EntryForm<M> {
+    pub(super) fn into_shared(self, frame: &Bytes) -> EntryForm<M> {
         EntryForm {
             log_id: self.log_id,
             payload: match self.payload {
@@ -156,28 +159,28 @@ impl<M> EntryForm<M, &[u8]> {
     }
 }
 
-impl<M: Form<Member>> Form<Entry> for EntryForm<M> {
-    fn of(entry: &Entry) -> Option<EntryForm<M>> {
+impl<M: WireForm<Member>> WireForm<Entry> for EntryForm<M> {
+    fn from_value(entry: &Entry) -> Option<EntryForm<M>> {
         Some(EntryForm {
-            log_id: Form::of(&entry.log_id)?,
+            log_id: WireForm::from_value(&entry.log_id)?,
             payload: match &entry.payload {
                 EntryPayload::Blank => PayloadForm::Blank,
                 EntryPayload::Normal(proposal) => PayloadForm::Command(proposal.encoded.clone()),
                 EntryPayload::Membership(membership) => {
-                    PayloadForm::Membership(Form::of(membership)?)
+                    PayloadForm::Membership(WireForm::from_value(membership)?)
                 }
             },
         })
     }
 
-    fn value(self) -> Result<Entry, FormatError> {
+    fn into_value(self) -> Result<Entry, FormatError> {
         Ok(Entry {
-            log_id: self.log_id.value()?,
+            log_id: self.log_id.into_value()?,
             payload: match self.payload {
                 PayloadForm::Blank => EntryPayload::Blank,
                 PayloadForm::Command(encoded) => EntryPayload::Normal(Proposal { encoded }),
                 PayloadForm::Membership(membership) => {
-                    EntryPayload::Membership(membership.value()?)
+                    EntryPayload::Membership(membership.into_value()?)
                 }
             },
         })

@@ -72,11 +72,11 @@ fn checksum(version: u8, body: &[u8]) -> u32 {
 /// # Errors
 /// If it is larger than [`MAX_FRAME_BYTES`].
 pub(super) fn seal<T: Serialize + ?Sized>(version: u8, body: &T) -> Result<Bytes, FormatError> {
-    seal_with(version, body, &[])
+    seal_with_suffix(version, body, &[])
 }
 
 /// Like [`seal`], for a body whose `last_fields` are already encoded.
-pub(super) fn seal_with<T: Serialize + ?Sized>(
+pub(super) fn seal_with_suffix<T: Serialize + ?Sized>(
     version: u8,
     first_fields: &T,
     last_fields: &[u8],
@@ -87,6 +87,7 @@ pub(super) fn seal_with<T: Serialize + ?Sized>(
     if size > MAX_FRAME_BYTES {
         return Err(FormatError::TooLarge);
     }
+
     let mut frame = Vec::with_capacity(HEADER_BYTES + size);
     frame.extend([version, 0, 0, 0, 0]);
     // With a limit, bincode would measure the value once more.
@@ -95,6 +96,7 @@ pub(super) fn seal_with<T: Serialize + ?Sized>(
         .serialize_into(&mut frame, first_fields)
         .map_err(too_large)?;
     frame.extend_from_slice(last_fields);
+
     let checksum = checksum(version, &frame[HEADER_BYTES..]);
     frame[1..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     Ok(frame.into())
@@ -108,6 +110,7 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), FormatError> {
     let Some((&[version, c0, c1, c2, c3], body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
         return Err(FormatError::TooShort(frame.len()));
     };
+
     let found = checksum(version, body);
     let expected = u32::from_le_bytes([c0, c1, c2, c3]);
     if found != expected {
@@ -131,7 +134,7 @@ pub(super) fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, FormatEr
 
 /// The frame with a corrected checksum.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn repaired(frame: &[u8]) -> Vec<u8> {
+pub(crate) fn with_fixed_checksum(frame: &[u8]) -> Vec<u8> {
     let Some((&[version, ..], body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
         return frame.to_owned();
     };
@@ -147,19 +150,19 @@ mod tests {
     type Value = (u64, String, Vec<u8>, Option<i64>);
 
     #[test]
-    fn refuses_a_body_beyond_the_limit() {
+    fn oversized_body_is_rejected() {
         let body = vec![0; MAX_FRAME_BYTES + 1];
         assert!(matches!(read::<u64>(&body), Err(FormatError::TooLarge)));
     }
 
     proptest! {
         #[test]
-        fn opens_what_it_sealed(version: u8, value: Value) {
+        fn frame_round_trips(version: u8, value: Value) {
             let frame = seal(version, &value).unwrap();
-            let (opened, body) = open(&frame).unwrap();
-            prop_assert_eq!(opened, version);
+            let (decoded_version, body) = open(&frame).unwrap();
+            prop_assert_eq!(decoded_version, version);
             prop_assert_eq!(read::<Value>(body).unwrap(), value);
-            prop_assert_eq!(repaired(&frame), &frame[..]);
+            prop_assert_eq!(with_fixed_checksum(&frame), &frame[..]);
         }
 
         #[test]
@@ -177,8 +180,8 @@ mod tests {
         }
 
         #[test]
-        fn refuses_bytes_left_over(value: u64, more in 1usize..9) {
-            let body: Vec<u8> = [options().serialize(&value).unwrap(), vec![0; more]].concat();
+        fn trailing_bytes_are_rejected(value: u64, extra_bytes in 1usize..9) {
+            let body: Vec<u8> = [options().serialize(&value).unwrap(), vec![0; extra_bytes]].concat();
             prop_assert!(matches!(read::<u64>(&body), Err(FormatError::Body(_))));
         }
     }

@@ -11,24 +11,24 @@ use crate::format::{self, Record, types::Attempt};
 
 /// Records by revision.
 #[derive(Default)]
-struct Memory(BTreeMap<Revision, kv_core::Record>);
+struct MemoryValues(BTreeMap<Revision, kv_core::Record>);
 
-impl Values for Memory {
+impl Values for MemoryValues {
     type Error = Revision;
 
-    fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
-        match self.0.get(&at) {
+    fn get(&self, revision: Revision) -> Result<KeyValue, Revision> {
+        match self.0.get(&revision) {
             Some(kv_core::Record::Put(kv)) => Ok(kv.clone()),
-            _ => Err(at),
+            _ => Err(revision),
         }
     }
 }
 
 /// Applies a command twice to a state with two keys, one of which has a lease, and then expires all
 /// leases.
-pub(crate) fn apply(command: &Command) {
+pub(crate) fn check_apply(command: &Command) {
     let mut state = State::new();
-    let mut memory = Memory::default();
+    let mut values = MemoryValues::default();
     let put = |key: &'static str, lease| {
         Command::Put(Put {
             key: key.into(),
@@ -42,6 +42,7 @@ pub(crate) fn apply(command: &Command) {
         ttl_s: 60,
         now_ms: 1,
     };
+
     for command in [
         &Command::LeaseGrant(grant),
         &put("a", 0),
@@ -49,37 +50,38 @@ pub(crate) fn apply(command: &Command) {
         command,
         command,
     ] {
-        step(&mut state, &mut memory, command);
+        apply_and_check_outcome(&mut state, &mut values, command);
     }
+
     let expire = LeaseExpire {
         ids: state.leases().collect(),
         now_ms: u64::MAX,
     };
-    step(&mut state, &mut memory, &Command::LeaseExpire(expire));
+    apply_and_check_outcome(&mut state, &mut values, &Command::LeaseExpire(expire));
     assert_eq!(state.leases().len(), 0);
 }
 
-fn step(state: &mut State, memory: &mut Memory, command: &Command) {
+fn apply_and_check_outcome(state: &mut State, values: &mut MemoryValues, command: &Command) {
     let mut effects = Effects::default();
-    let outcome = state.apply(memory, command, &mut effects);
-    memory.0.extend(effects.records);
+    let outcome = state.apply(values, command, &mut effects);
+    values.0.extend(effects.records);
     let outcome = outcome.expect("every record was kept");
-    again(&Attempt::Done(outcome));
+    assert_round_trip(&Attempt::Done(outcome));
 }
 
 /// A valid command must survive encoding and applying; an invalid one must have an error message.
-pub(crate) fn propose(command: &Command) {
+pub(crate) fn check_proposal(command: &Command) {
     match command.validate(&Limits::default()) {
         Ok(()) => {
-            again(command);
-            apply(command);
+            assert_round_trip(command);
+            check_apply(command);
         }
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
 /// Checks that a value is the same after it has been encoded and decoded again.
-pub(crate) fn again<T: Record>(value: &T) {
+pub(crate) fn assert_round_trip<T: Record>(value: &T) {
     let frame = format::encode(value).expect("it is small");
     let decoded: T = format::decode(&frame).expect("it was encoded here");
     assert_eq!(format::encode(&decoded).expect("it is small"), frame);

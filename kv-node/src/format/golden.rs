@@ -19,7 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Record, decode, decode_command, encode, encode_command,
     entry::{from_wal, to_wal},
-    samples::{self, Named, every},
+    samples::{self, NamedSamples, every},
 };
 use crate::{
     cluster::{
@@ -36,28 +36,29 @@ use crate::{
 };
 
 /// A file with lines `NAME = ENCODED`, which are compared with samples.
-struct Golden {
+struct GoldenFile {
     file: &'static str,
-    kept: BTreeMap<String, String>,
-    missing: String,
+    unchecked_lines: BTreeMap<String, String>,
+    missing_lines: String,
 }
 
-impl Golden {
-    fn new(file: &'static str, text: &str) -> Golden {
-        let mut kept = BTreeMap::new();
+impl GoldenFile {
+    fn new(file: &'static str, text: &str) -> GoldenFile {
+        let mut unchecked_lines = BTreeMap::new();
         for line in text
             .lines()
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
         {
-            let (name, written) = line.split_once(" = ").expect("NAME = ENCODED");
-            let before = kept.insert(name.to_owned(), written.to_owned());
-            assert_eq!(before, None, "{file}: duplicate {name}");
+            let (name, encoded) = line.split_once(" = ").expect("NAME = ENCODED");
+            let previous = unchecked_lines.insert(name.to_owned(), encoded.to_owned());
+            assert_eq!(previous, None, "{file}: duplicate {name}");
         }
-        let missing = String::new();
-        Golden {
+
+        let missing_lines = String::new();
+        GoldenFile {
             file,
-            kept,
-            missing,
+            unchecked_lines,
+            missing_lines,
         }
     }
 
@@ -70,56 +71,57 @@ impl Golden {
         read: impl Fn(&str) -> Result<T, String>,
     ) {
         let file = self.file;
-        let written = write(value);
-        let Some(kept) = self.kept.remove(name) else {
-            let _ = writeln!(self.missing, "{name} = {written}");
+        let encoded = write(value);
+        let Some(expected) = self.unchecked_lines.remove(name) else {
+            let _ = writeln!(self.missing_lines, "{name} = {encoded}");
             return;
         };
-        let rule = format!(
+
+        let advice = format!(
             "{name}: differs from golden/{file}. Logs, stores and nodes of other releases use that encoding: do not \
              change the line, but add a new version for the new encoding (ARCHITECTURE.md, \"Formats and \
              compatibility\")"
         );
-        let again = read(&kept).unwrap_or_else(|error| panic!("{rule}\n{error}"));
-        assert_eq!(format!("{again:?}"), format!("{value:?}"), "{rule}");
-        assert_eq!(write(&again), kept, "{rule}");
-        assert_eq!(written, kept, "{rule}");
+        let decoded = read(&expected).unwrap_or_else(|error| panic!("{advice}\n{error}"));
+        assert_eq!(format!("{decoded:?}"), format!("{value:?}"), "{advice}");
+        assert_eq!(write(&decoded), expected, "{advice}");
+        assert_eq!(encoded, expected, "{advice}");
     }
 
-    fn frame<T: Debug + Record>(&mut self, name: &str, value: &T) {
+    fn check_frame<T: Debug + Record>(&mut self, name: &str, value: &T) {
         let write = |value: &T| hex(&encode(value).unwrap());
-        self.check(name, value, write, |kept| {
-            decode(&unhex(kept)).map_err(|error| error.to_string())
+        self.check(name, value, write, |expected| {
+            decode(&unhex(expected)).map_err(|error| error.to_string())
         });
     }
 
-    fn frames<T: Debug + Record>(&mut self, name: &str, values: impl IntoIterator<Item = T>) {
+    fn check_frames<T: Debug + Record>(&mut self, name: &str, values: impl IntoIterator<Item = T>) {
         for (number, value) in (1..).zip(values) {
-            self.frame(&format!("{name} {number}"), &value);
+            self.check_frame(&format!("{name} {number}"), &value);
         }
     }
 
-    fn json<T: Debug + Serialize + DeserializeOwned>(&mut self, name: &str, value: &T) {
+    fn check_json<T: Debug + Serialize + DeserializeOwned>(&mut self, name: &str, value: &T) {
         let write = |value: &T| serde_json::to_string(value).unwrap();
-        self.check(name, value, write, |kept| {
-            serde_json::from_str(kept).map_err(|error| error.to_string())
+        self.check(name, value, write, |expected| {
+            serde_json::from_str(expected).map_err(|error| error.to_string())
         });
     }
 
     fn finish(self) {
-        let Golden {
+        let GoldenFile {
             file,
-            kept,
-            missing,
+            unchecked_lines,
+            missing_lines,
         } = self;
         assert!(
-            missing.is_empty(),
-            "golden/{file} lacks these lines; add them only if the samples are new:\n{missing}"
+            missing_lines.is_empty(),
+            "golden/{file} lacks these lines; add them only if the samples are new:\n{missing_lines}"
         );
         assert!(
-            kept.is_empty(),
+            unchecked_lines.is_empty(),
             "golden/{file} has lines without a sample, but they must remain readable: {:?}",
-            kept.keys()
+            unchecked_lines.keys()
         );
     }
 }
@@ -140,25 +142,25 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn commands() {
-    let mut golden = Golden::new("command.txt", include_str!("golden/command.txt"));
+fn commands_match_golden_file() {
+    let mut golden = GoldenFile::new("command.txt", include_str!("golden/command.txt"));
     for (name, command) in samples::commands() {
-        golden.frame(&name, &command);
+        golden.check_frame(&name, &command);
     }
     golden.finish();
 }
 
 #[test]
-fn results_of_commands() {
-    let mut golden = Golden::new("attempt.txt", include_str!("golden/attempt.txt"));
+fn command_results_match_golden_file() {
+    let mut golden = GoldenFile::new("attempt.txt", include_str!("golden/attempt.txt"));
     for (name, attempt) in samples::attempts() {
-        golden.frame(&name, &attempt);
+        golden.check_frame(&name, &attempt);
     }
     golden.finish();
 }
 
 /// Metadata, in the encoding of the store.
-fn metadata_samples() -> Named<MetadataEntry> {
+fn metadata_samples() -> NamedSamples<MetadataEntry> {
     let name = || "alice".to_owned();
     let auth = every!(AuthMetadata { Settings, User, Role } [
         AuthMetadata::Settings(Settings { revision: 5, secret: Some(Secret([7; 32])), valid_from: 3 }),
@@ -173,6 +175,7 @@ fn metadata_samples() -> Named<MetadataEntry> {
         },
         AuthMetadata::Role { name: name(), permissions: samples::permissions() },
     ]);
+
     let term = LeaseTerm {
         ttl_s: 60,
         expires_at_ms: 61_000,
@@ -188,46 +191,50 @@ fn metadata_samples() -> Named<MetadataEntry> {
         MetadataEntry::Alarm(alarm),
         MetadataEntry::Source(samples::SOURCE),
     ];
-    every!(MetadataEntry { Clock, Lease, Auth, Alarm, Source } metadata.into_iter().chain(samples::values(auth).into_iter().map(MetadataEntry::Auth)))
+    every!(MetadataEntry { Clock, Lease, Auth, Alarm, Source } metadata.into_iter().chain(samples::without_names(auth).into_iter().map(MetadataEntry::Auth)))
 }
 
 #[test]
-fn metadata() {
-    let mut golden = Golden::new("metadata.txt", include_str!("golden/metadata.txt"));
+fn metadata_matches_golden_file() {
+    let mut golden = GoldenFile::new("metadata.txt", include_str!("golden/metadata.txt"));
     for (name, entry) in metadata_samples() {
         let key = entry.key().to_bytes();
-        let read = |kept: &str| {
-            MetadataEntry::from_bytes(&key, &unhex(kept)).map_err(|error| error.to_string())
+        let read = |expected: &str| {
+            MetadataEntry::from_bytes(&key, &unhex(expected)).map_err(|error| error.to_string())
         };
         golden.check(&name, &entry, |entry| hex(&entry.to_bytes()), read);
         golden.check(
             &format!("{name} key"),
             &key,
             |key| hex(key),
-            |kept| Ok(unhex(kept).into()),
+            |expected| Ok(unhex(expected).into()),
         );
     }
     golden.finish();
 }
 
 #[test]
-fn log_and_store() {
-    let mut golden = Golden::new("disk.txt", include_str!("golden/disk.txt"));
-    golden.frames("Vote", samples::votes());
-    golden.frame("RaftPoint", &samples::point(samples::membership()));
-    golden.frame(
+fn log_and_store_records_match_golden_file() {
+    let mut golden = GoldenFile::new("disk.txt", include_str!("golden/disk.txt"));
+    golden.check_frames("Vote", samples::votes());
+    golden.check_frame("RaftPoint", &samples::point(samples::membership()));
+    golden.check_frame(
         "RaftPoint later",
-        &samples::point(samples::later_membership()),
+        &samples::point(samples::membership_with_unknown_field()),
     );
-    golden.frame("Membership later", &samples::later_membership());
-    golden.frame("SnapshotHeader", &samples::header());
+    golden.check_frame(
+        "Membership later",
+        &samples::membership_with_unknown_field(),
+    );
+    golden.check_frame("SnapshotHeader", &samples::header());
+
     for entry in samples::entries(samples::membership()) {
         let index = entry.log_id.index;
         let write = |entry: &_| hex(&to_wal(entry).unwrap().payload);
-        let read = |kept: &str| {
+        let read = |expected: &str| {
             from_wal(kv_wal::Entry {
                 position: Position::new(3, index),
-                payload: Bytes::from(unhex(kept)),
+                payload: Bytes::from(unhex(expected)),
             })
             .map_err(|error| error.to_string())
         };
@@ -237,27 +244,30 @@ fn log_and_store() {
 }
 
 #[test]
-fn raft_messages() {
-    let mut golden = Golden::new("peer.txt", include_str!("golden/peer.txt"));
-    golden.frames("AppendEntriesRequest", samples::appends());
-    golden.frames("StreamAppendResult", samples::append_answers());
-    golden.frames("VoteRequest", samples::vote_requests());
-    golden.frames("VoteResponse", samples::vote_answers());
-    golden.frame("TransferLeaderRequest", &samples::transfer());
-    golden.frames("TransferLeaderResponse", samples::transfer_answers());
-    golden.frame("Snapshot", &samples::snapshot_begin(samples::membership()));
-    golden.frame(
-        "Snapshot later",
-        &samples::snapshot_begin(samples::later_membership()),
+fn raft_messages_match_golden_file() {
+    let mut golden = GoldenFile::new("peer.txt", include_str!("golden/peer.txt"));
+    golden.check_frames("AppendEntriesRequest", samples::append_requests());
+    golden.check_frames("StreamAppendResult", samples::append_responses());
+    golden.check_frames("VoteRequest", samples::vote_requests());
+    golden.check_frames("VoteResponse", samples::vote_responses());
+    golden.check_frame("TransferLeaderRequest", &samples::transfer_request());
+    golden.check_frames("TransferLeaderResponse", samples::transfer_responses());
+    golden.check_frame(
+        "Snapshot",
+        &samples::snapshot_preamble(samples::membership()),
     );
-    golden.frame("SnapshotResponse", &samples::snapshot_answer());
+    golden.check_frame(
+        "Snapshot later",
+        &samples::snapshot_preamble(samples::membership_with_unknown_field()),
+    );
+    golden.check_frame("SnapshotResponse", &samples::snapshot_response());
     golden.finish();
 }
 
 /// The identity of a node, and the control calls between nodes.
 #[test]
-fn json() {
-    let mut golden = Golden::new("json.txt", include_str!("golden/json.txt"));
+fn identity_and_control_json_matches_golden_file() {
+    let mut golden = GoldenFile::new("json.txt", include_str!("golden/json.txt"));
     let member = samples::membership().get_node(&2).unwrap().clone();
     let members = BTreeMap::from([(1, samples::member()), (2, member.clone())]);
     let ballot = Ballot {
@@ -265,17 +275,19 @@ fn json() {
         cluster_id: 7,
         founders: members.clone(),
     };
+
     let mut identity = Identity::new(2);
-    golden.json("Identity new", &identity);
+    golden.check_json("Identity new", &identity);
     identity.hold(ballot.clone());
     identity.cluster_id = Some(7);
     identity.members = members.clone();
     identity.log_created = true;
     identity.claim = 9;
     identity.restored = Some("hash".to_owned());
-    golden.json("Identity", &identity);
+    golden.check_json("Identity", &identity);
     identity.leaving = true;
-    golden.json("Identity leaving", &identity);
+    golden.check_json("Identity leaving", &identity);
+
     let advertised = |port: u16| Advertised {
         urls: vec![format!("http://a:{port}")],
         listen: vec![format!("http://0.0.0.0:{port}")],
@@ -289,58 +301,64 @@ fn json() {
         client: advertised(2379),
         peer: advertised(2380),
     });
-    golden.json("Identity with its last start", &identity);
-    golden.json(
+    golden.check_json("Identity with its last start", &identity);
+
+    golden.check_json(
         "Member updated",
-        &member.clone().updated(vec!["http://b:2380".to_owned()]),
+        &member
+            .clone()
+            .with_updated_peer_urls(vec!["http://b:2380".to_owned()]),
     );
-    golden.json("Ballot", &ballot);
-    let seen = BootstrapStatus {
+    golden.check_json("Ballot", &ballot);
+
+    let bootstrap_status = BootstrapStatus {
         node_id: 2,
         member: member.clone(),
         cluster_id: Some(7),
         ballot: Some(ballot),
         floor: Some(1),
     };
-    let speaks = Speaks {
+    let protocols = Speaks {
         protocol: 1,
         protocol_min: 1,
     };
     let hello = Hello {
         predecessors: Vec::new(),
-        speaks,
+        speaks: protocols,
         instance: 5,
-        seen,
+        seen: bootstrap_status,
         restored: None,
         members,
     };
-    golden.json("Hello", &hello);
+    golden.check_json("Hello", &hello);
+
     let request = MemberRequest {
-        speaks,
+        speaks: protocols,
         cluster_id: 7,
         node_id: 2,
         member: member.clone(),
         join: true,
         receives_heartbeats: false,
     };
-    golden.json("MemberRequest", &request);
-    let answers = every!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [
+    golden.check_json("MemberRequest", &request);
+
+    let responses = every!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [
         MemberAnswer::Done,
         MemberAnswer::Leader(Some(member)),
         MemberAnswer::OtherCluster(8),
         MemberAnswer::Refused("why".to_owned()),
         MemberAnswer::Removed,
     ]);
-    for (name, answer) in answers {
-        golden.json(&name, &answer);
+    for (name, response) in responses {
+        golden.check_json(&name, &response);
     }
     golden.finish();
 }
 
 /// Membership changes requested by clients, and the leader's responses.
 #[test]
-fn json_of_changes() {
-    let mut golden = Golden::new("change.txt", include_str!("golden/change.txt"));
+fn membership_change_json_matches_golden_file() {
+    let mut golden = GoldenFile::new("change.txt", include_str!("golden/change.txt"));
     let peer_urls = || vec!["http://a:2380".to_owned()];
     let changes = every!(Change { Add, Remove, Update, Promote, Leave } [
         Change::Add { peer_urls: peer_urls(), is_learner: true },
@@ -354,8 +372,9 @@ fn json_of_changes() {
             cluster_id: 7,
             change,
         };
-        golden.json(&name, &request);
+        golden.check_json(&name, &request);
     }
+
     let refusals = every!(Refusal {
         PeerUrlsExist, BadUrls, IdExists, NotFound, NotLearner, LearnerNotReady, TooManyLearners, NotEnoughStarted,
         Unhealthy, TooFewVoters,
@@ -371,6 +390,7 @@ fn json_of_changes() {
         Refusal::Unhealthy,
         Refusal::TooFewVoters,
     ]);
+
     let changed = Changed {
         id: 3,
         members: vec![MemberInfo {
@@ -381,7 +401,7 @@ fn json_of_changes() {
             is_learner: true,
         }],
     };
-    let answers = [
+    let responses = [
         ChangeAnswer::Done(changed),
         ChangeAnswer::NotLeader,
         ChangeAnswer::Unknown,
@@ -389,16 +409,16 @@ fn json_of_changes() {
     let refused = refusals
         .into_iter()
         .map(|(_, refusal)| ChangeAnswer::Refused(refusal));
-    for (name, answer) in every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } answers.into_iter().chain(refused))
+    for (name, response) in every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
     {
-        golden.json(&name, &answer);
+        golden.check_json(&name, &response);
     }
     golden.finish();
 }
 
 #[test]
-fn cluster_configs_and_large_copies() {
-    let mut golden = Golden::new("charter.txt", include_str!("golden/charter.txt"));
+fn cluster_configs_and_large_copies_match_golden_file() {
+    let mut golden = GoldenFile::new("charter.txt", include_str!("golden/charter.txt"));
     let parent = Lineage::new(3, 1);
     let cluster_config = ClusterConfig {
         serial: 4,
@@ -412,13 +432,14 @@ fn cluster_configs_and_large_copies() {
         is_forcing: true,
         ..ClusterConfig::default()
     };
-    golden.json("Charter", &cluster_config);
+    golden.check_json("Charter", &cluster_config);
+
     let cluster_config = Bytes::from_static(br#"{"serial":1}"#);
     for (name, membership) in [
         ("RaftPoint", samples::membership()),
-        ("RaftPoint later", samples::later_membership()),
+        ("RaftPoint later", samples::membership_with_unknown_field()),
     ] {
-        golden.frame(
+        golden.check_frame(
             name,
             &RaftPoint {
                 cluster_config: cluster_config.clone(),
@@ -426,26 +447,66 @@ fn cluster_configs_and_large_copies() {
             },
         );
     }
-    let mut state = State::new();
-    let at = |main, sub| Revision { main, sub };
-    let put = |key: &'static str| KeyValue {
-        key: key.into(),
-        value: "v".into(),
-        create_revision: 2,
-        mod_revision: 2,
-        version: 1,
-        lease: 0,
-    };
+
+    let command = Some(Command::Standby(StandbyChange::Promote {
+        id: 1,
+        revision: 2,
+    }));
+    for (name, log_command) in [
+        (
+            "Amend",
+            LogCommand::Amend(Amendment {
+                expected: Bytes::new(),
+                cluster_config,
+                command,
+            }),
+        ),
+        (
+            "CopyLarge",
+            LogCommand::CopyLarge {
+                revision: large_revision_sample(),
+                authors: Vec::new(),
+            },
+        ),
+    ] {
+        let read = |expected: &str| {
+            decode_command(Box::leak(Box::new(unhex(expected).into())))
+                .map_err(|error| error.to_string())
+        };
+        golden.check(
+            name,
+            &log_command,
+            |log_command| hex(&encode_command(log_command).unwrap()),
+            read,
+        );
+    }
+    golden.finish();
+}
+
+/// A revision that deletes two existing keys of a standby, and one unknown key.
+fn large_revision_sample() -> LargeRevision {
     let records = ["a", "b", "c"]
         .into_iter()
         .zip(0..)
-        .map(|(key, sub)| (at(2, sub), kv_core::Record::Put(put(key))))
+        .map(|(key, sub)| {
+            let kv = KeyValue {
+                key: key.into(),
+                value: "v".into(),
+                create_revision: 2,
+                mod_revision: 2,
+                version: 1,
+                lease: 0,
+            };
+            (Revision { main: 2, sub }, kv_core::Record::Put(kv))
+        })
         .collect();
     let source = Source {
         cluster_id: 1,
         backup_revision: 0,
         cutover: 0,
     };
+
+    let mut state = State::new();
     for change in [
         StandbyChange::Begin(source),
         StandbyChange::Copy(Copied {
@@ -461,44 +522,18 @@ fn cluster_configs_and_large_copies() {
             )
             .unwrap();
     }
+
     let deletions: Vec<_> = ["a", "c", "d"]
         .into_iter()
         .zip(0..)
-        .map(|(key, sub)| (at(3, sub), kv_core::Record::Delete { key: key.into() }))
+        .map(|(key, sub)| {
+            (
+                Revision { main: 3, sub },
+                kv_core::Record::Delete { key: key.into() },
+            )
+        })
         .collect();
-    let command = Some(Command::Standby(StandbyChange::Promote {
-        id: 1,
-        revision: 2,
-    }));
-    for (name, logged) in [
-        (
-            "Amend",
-            LogCommand::Amend(Amendment {
-                expected: Bytes::new(),
-                cluster_config,
-                command,
-            }),
-        ),
-        (
-            "CopyLarge",
-            LogCommand::CopyLarge {
-                revision: LargeRevision::pack(&state, &deletions),
-                authors: Vec::new(),
-            },
-        ),
-    ] {
-        let read = |kept: &str| {
-            decode_command(Box::leak(Box::new(unhex(kept).into())))
-                .map_err(|error| error.to_string())
-        };
-        golden.check(
-            name,
-            &logged,
-            |logged| hex(&encode_command(logged).unwrap()),
-            read,
-        );
-    }
-    golden.finish();
+    LargeRevision::pack(&state, &deletions)
 }
 
 struct NoValues;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Form, FormatError, versions, vote::LogIdV1};
+use super::{FormatError, WireForm, versions, vote::LogIdV1};
 use crate::format::types::{Member, MemberRole, StoredMembership};
 
 /// The voters (two sets during a change) and all members by ID.
@@ -24,8 +24,8 @@ pub(super) struct MemberV1 {
     claim: u64,
 }
 
-impl Form<Member> for MemberV1 {
-    fn of(member: &Member) -> Option<MemberV1> {
+impl WireForm<Member> for MemberV1 {
+    fn from_value(member: &Member) -> Option<MemberV1> {
         // All fields are listed, so that none is forgotten: if a field that this version cannot
         // represent is not empty, the result is `None`.
         let Member {
@@ -38,17 +38,19 @@ impl Form<Member> for MemberV1 {
             advertised_peer_urls,
             former_peer_urls,
             is_forked,
-            later,
+            later: unknown_fields,
         } = member;
+
         let mut peer_urls = peer_urls.clone();
         if !zone.is_empty() {
             peer_urls.push(format!("{ZONE_SCHEME}{zone}"));
         }
-        let fits = later.is_empty()
+
+        let is_representable = unknown_fields.is_empty()
             && advertised_peer_urls.is_empty()
             && former_peer_urls.is_empty()
             && !is_forked;
-        fits.then(|| MemberV1 {
+        is_representable.then(|| MemberV1 {
             name: name.clone(),
             peer_urls,
             client_urls: client_urls.clone(),
@@ -57,7 +59,7 @@ impl Form<Member> for MemberV1 {
         })
     }
 
-    fn value(mut self) -> Result<Member, FormatError> {
+    fn into_value(mut self) -> Result<Member, FormatError> {
         let zone = self.peer_urls.pop_if(|url| url.starts_with(ZONE_SCHEME));
         Ok(Member {
             name: self.name,
@@ -75,13 +77,13 @@ impl Form<Member> for MemberV1 {
 #[derive(Serialize, Deserialize)]
 pub(super) struct MemberV2(String);
 
-impl Form<Member> for MemberV2 {
-    fn of(member: &Member) -> Option<MemberV2> {
+impl WireForm<Member> for MemberV2 {
+    fn from_value(member: &Member) -> Option<MemberV2> {
         let json = serde_json::to_string(member);
         Some(MemberV2(json.expect("all fields can be written as JSON")))
     }
 
-    fn value(self) -> Result<Member, FormatError> {
+    fn into_value(self) -> Result<Member, FormatError> {
         serde_json::from_str(&self.0)
             .map_err(|error| FormatError::Value(format!("member {}: {error}", self.0)))
     }
@@ -94,18 +96,22 @@ pub(super) struct MembersForm<M> {
     members: BTreeMap<u64, M>,
 }
 
-impl<M: Form<Member>> Form<Members> for MembersForm<M> {
-    fn of(members: &Members) -> Option<MembersForm<M>> {
-        let form = |(id, member): (&u64, &Member)| Some((*id, M::of(member)?));
+impl<M: WireForm<Member>> WireForm<Members> for MembersForm<M> {
+    fn from_value(members: &Members) -> Option<MembersForm<M>> {
         Some(MembersForm {
             voters: members.get_joint_config().clone(),
-            members: members.nodes().map(form).collect::<Option<_>>()?,
+            members: members
+                .nodes()
+                .map(|(id, member)| Some((*id, M::from_value(member)?)))
+                .collect::<Option<_>>()?,
         })
     }
 
-    fn value(self) -> Result<Members, FormatError> {
-        let member = |(id, form): (u64, M)| Ok((id, form.value()?));
-        let members = self.members.into_iter().map(member);
+    fn into_value(self) -> Result<Members, FormatError> {
+        let members = self
+            .members
+            .into_iter()
+            .map(|(id, form)| Ok((id, form.into_value()?)));
         let members = members.collect::<Result<BTreeMap<u64, Member>, FormatError>>()?;
         Members::new(self.voters, members).map_err(|error| FormatError::Value(error.to_string()))
     }
@@ -115,23 +121,23 @@ versions!(Members { 1 => MembersForm<MemberV1>, 2 => MembersForm<MemberV2> });
 
 /// A membership and the entry that set it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct StoredForm<M> {
+pub(super) struct StoredMembershipForm<M> {
     log_id: Option<LogIdV1>,
     membership: MembersForm<M>,
 }
 
-impl<M: Form<Member>> Form<StoredMembership> for StoredForm<M> {
-    fn of(stored: &StoredMembership) -> Option<StoredForm<M>> {
-        Some(StoredForm {
-            log_id: Form::of(stored.log_id())?,
-            membership: Form::of(stored.membership())?,
+impl<M: WireForm<Member>> WireForm<StoredMembership> for StoredMembershipForm<M> {
+    fn from_value(stored: &StoredMembership) -> Option<StoredMembershipForm<M>> {
+        Some(StoredMembershipForm {
+            log_id: WireForm::from_value(stored.log_id())?,
+            membership: WireForm::from_value(stored.membership())?,
         })
     }
 
-    fn value(self) -> Result<StoredMembership, FormatError> {
+    fn into_value(self) -> Result<StoredMembership, FormatError> {
         Ok(StoredMembership::new(
-            self.log_id.value()?,
-            self.membership.value()?,
+            self.log_id.into_value()?,
+            self.membership.into_value()?,
         ))
     }
 }
@@ -145,12 +151,13 @@ mod tests {
     /// written in version 1 again.
     #[test]
     fn the_oldest_version_that_can_represent_a_value_is_written() {
-        let later = samples::later_membership();
+        let later = samples::membership_with_unknown_field();
         let frame = encode(&later).unwrap();
         assert_eq!(frame[0], 2);
-        let read: Members = decode(&frame).unwrap();
-        assert_eq!(read, later);
-        let members = read.nodes().map(|(id, member)| {
+        let decoded: Members = decode(&frame).unwrap();
+        assert_eq!(decoded, later);
+
+        let members = decoded.nodes().map(|(id, member)| {
             let later = BTreeMap::new();
             (
                 *id,
@@ -161,13 +168,13 @@ mod tests {
             )
         });
         let members: BTreeMap<u64, Member> = members.collect();
-        let without = Members::new(read.get_joint_config().clone(), members).unwrap();
-        assert_eq!(without, samples::membership());
-        assert_eq!(encode(&without).unwrap()[0], 1);
+        let stripped = Members::new(decoded.get_joint_config().clone(), members).unwrap();
+        assert_eq!(stripped, samples::membership());
+        assert_eq!(encode(&stripped).unwrap()[0], 1);
     }
 
     #[test]
-    fn a_newer_version_is_refused_by_name() {
+    fn unknown_version_is_rejected_with_its_number() {
         let newer = frame::seal(3, "whatever").unwrap();
         let error = decode::<Members>(&newer).unwrap_err().to_string();
         assert!(

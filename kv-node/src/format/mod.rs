@@ -26,11 +26,11 @@ mod frame;
 pub(crate) mod fuzz;
 #[cfg(test)]
 mod golden;
+mod log_command;
 mod member;
 pub(crate) mod peer;
 pub(crate) mod point;
 pub(crate) mod protocol;
-mod put;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod samples;
 pub(crate) mod types;
@@ -40,9 +40,9 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use frame::repaired;
+pub(crate) use frame::with_fixed_checksum;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
-pub(crate) use put::{decode_command, decode_whole_command, encode_command};
+pub(crate) use log_command::{decode_command, decode_whole_command, encode_command};
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.
 pub(crate) const MAX_ENTRY_BYTES: usize = MAX_FRAME_BYTES / 2;
@@ -80,43 +80,43 @@ pub fn decode<T: Record>(frame: &[u8]) -> Result<T, FormatError> {
 }
 
 /// One version of the encoding of a value.
-trait Form<T>: Serialize + DeserializeOwned {
+trait WireForm<T>: Serialize + DeserializeOwned {
     /// Converts a value. Returns `None` if this version cannot represent it.
-    fn of(value: &T) -> Option<Self>;
+    fn from_value(value: &T) -> Option<Self>;
 
     /// Converts the form back to the value.
     ///
     /// # Errors
     /// If the fields contradict each other.
-    fn value(self) -> Result<T, FormatError>;
+    fn into_value(self) -> Result<T, FormatError>;
 }
 
-impl<T, F: Form<T>> Form<Option<T>> for Option<F> {
-    fn of(value: &Option<T>) -> Option<Option<F>> {
+impl<T, F: WireForm<T>> WireForm<Option<T>> for Option<F> {
+    fn from_value(value: &Option<T>) -> Option<Option<F>> {
         match value {
-            Some(value) => F::of(value).map(Some),
+            Some(value) => F::from_value(value).map(Some),
             None => Some(None),
         }
     }
 
-    fn value(self) -> Result<Option<T>, FormatError> {
-        self.map(F::value).transpose()
+    fn into_value(self) -> Result<Option<T>, FormatError> {
+        self.map(F::into_value).transpose()
     }
 }
 
-impl<T, F: Form<T>> Form<Vec<T>> for Vec<F> {
-    fn of(values: &Vec<T>) -> Option<Vec<F>> {
+impl<T, F: WireForm<T>> WireForm<Vec<T>> for Vec<F> {
+    fn from_value(values: &Vec<T>) -> Option<Vec<F>> {
         let mut forms = Vec::with_capacity(values.len());
         for value in values {
-            forms.push(F::of(value)?);
+            forms.push(F::from_value(value)?);
         }
         Some(forms)
     }
 
-    fn value(self) -> Result<Vec<T>, FormatError> {
+    fn into_value(self) -> Result<Vec<T>, FormatError> {
         let mut values = Vec::with_capacity(self.len());
         for form in self {
-            values.push(form.value()?);
+            values.push(form.into_value()?);
         }
         Ok(values)
     }
@@ -127,7 +127,7 @@ macro_rules! versions {
     ($record:ty { $($version:literal => $form:ty),+ $(,)? }) => {
         impl $crate::format::Record for $record {
             fn to_frame(&self) -> Result<bytes::Bytes, $crate::format::FormatError> {
-                $(if let Some(form) = <$form as $crate::format::Form<$record>>::of(self) {
+                $(if let Some(form) = <$form as $crate::format::WireForm<$record>>::from_value(self) {
                     return $crate::format::frame::seal($version, &form);
                 })+
                 unreachable!("the newest version can represent every value")
@@ -135,7 +135,7 @@ macro_rules! versions {
 
             fn from_body(version: u8, body: &[u8]) -> Result<Self, $crate::format::FormatError> {
                 match version {
-                    $($version => $crate::format::frame::read::<$form>(body)?.value(),)+
+                    $($version => $crate::format::frame::read::<$form>(body)?.into_value(),)+
                     _ => Err($crate::format::FormatError::Version(version)),
                 }
             }

@@ -8,7 +8,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Form, FormatError, Record,
+    FormatError, Record, WireForm,
     entry::EntryForm,
     frame,
     member::{MemberV1, MemberV2},
@@ -18,34 +18,34 @@ use super::{
 use crate::format::types::{Member, TypeConfig, Vote};
 
 #[derive(Serialize, Deserialize)]
-struct AppendForm<M, C = Bytes> {
+struct AppendRequestForm<M, C = Bytes> {
     vote: VoteV1,
     prev_log_id: Option<LogIdV1>,
     entries: Vec<EntryForm<M, C>>,
     leader_commit: Option<LogIdV1>,
 }
 
-impl<M: Form<Member>> Form<AppendEntriesRequest<TypeConfig>> for AppendForm<M> {
-    fn of(request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendForm<M>> {
-        Some(AppendForm {
-            vote: Form::of(&request.vote)?,
-            prev_log_id: Form::of(&request.prev_log_id)?,
-            entries: Form::of(&request.entries)?,
-            leader_commit: Form::of(&request.leader_commit)?,
+impl<M: WireForm<Member>> WireForm<AppendEntriesRequest<TypeConfig>> for AppendRequestForm<M> {
+    fn from_value(request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendRequestForm<M>> {
+        Some(AppendRequestForm {
+            vote: WireForm::from_value(&request.vote)?,
+            prev_log_id: WireForm::from_value(&request.prev_log_id)?,
+            entries: WireForm::from_value(&request.entries)?,
+            leader_commit: WireForm::from_value(&request.leader_commit)?,
         })
     }
 
-    fn value(self) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
+    fn into_value(self) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
         Ok(AppendEntriesRequest {
-            vote: self.vote.value()?,
-            prev_log_id: self.prev_log_id.value()?,
-            entries: self.entries.value()?,
-            leader_commit: self.leader_commit.value()?,
+            vote: self.vote.into_value()?,
+            prev_log_id: self.prev_log_id.into_value()?,
+            entries: self.entries.into_value()?,
+            leader_commit: self.leader_commit.into_value()?,
         })
     }
 }
 
-versions!(AppendEntriesRequest<TypeConfig> { 1 => AppendForm<MemberV1>, 2 => AppendForm<MemberV2> });
+versions!(AppendEntriesRequest<TypeConfig> { 1 => AppendRequestForm<MemberV1>, 2 => AppendRequestForm<MemberV2> });
 
 /// Reads an AppendEntries request without copying its commands: the log copies them when it appends
 /// them.
@@ -59,62 +59,65 @@ pub(crate) fn decode_append(
     if version != 1 {
         return AppendEntriesRequest::from_body(version, body);
     }
-    let view: AppendForm<MemberV1, &[u8]> = frame::read(body)?;
-    let form = AppendForm {
+
+    let view: AppendRequestForm<MemberV1, &[u8]> = frame::read(body)?;
+    let form = AppendRequestForm {
         vote: view.vote,
         prev_log_id: view.prev_log_id,
         entries: view
             .entries
             .into_iter()
-            .map(|entry| entry.sharing(frame))
+            .map(|entry| entry.into_shared(frame))
             .collect(),
         leader_commit: view.leader_commit,
     };
-    form.value()
+    form.into_value()
 }
 
 #[derive(Serialize, Deserialize)]
-enum AppendAnswerV1 {
+enum AppendResponseV1 {
     /// The last entry up to which the follower's log matches the leader's.
     Matches(Option<LogIdV1>),
-    Refused(AppendRefusedV1),
+    Refused(AppendRejectionV1),
 }
 
 #[derive(Serialize, Deserialize)]
-enum AppendRefusedV1 {
+enum AppendRejectionV1 {
     Conflict(LogIdV1),
     HigherVote(VoteV1),
 }
 
-impl Form<AppendResult<TypeConfig>> for AppendAnswerV1 {
-    fn of(answer: &AppendResult<TypeConfig>) -> Option<AppendAnswerV1> {
-        Some(match answer {
-            Ok(matches) => AppendAnswerV1::Matches(Form::of(matches)?),
+impl WireForm<AppendResult<TypeConfig>> for AppendResponseV1 {
+    fn from_value(response: &AppendResult<TypeConfig>) -> Option<AppendResponseV1> {
+        Some(match response {
+            Ok(matches) => AppendResponseV1::Matches(WireForm::from_value(matches)?),
             // Without the hint, the leader finds the last common entry by bisection.
-            Err(AppendError::Conflict { log_id, .. }) => {
-                AppendAnswerV1::Refused(AppendRefusedV1::Conflict(Form::of(log_id)?))
-            }
-            Err(AppendError::HigherVote(vote)) => {
-                AppendAnswerV1::Refused(AppendRefusedV1::HigherVote(Form::of(vote)?))
-            }
+            Err(AppendError::Conflict { log_id, .. }) => AppendResponseV1::Refused(
+                AppendRejectionV1::Conflict(WireForm::from_value(log_id)?),
+            ),
+            Err(AppendError::HigherVote(vote)) => AppendResponseV1::Refused(
+                AppendRejectionV1::HigherVote(WireForm::from_value(vote)?),
+            ),
         })
     }
 
-    fn value(self) -> Result<AppendResult<TypeConfig>, FormatError> {
+    fn into_value(self) -> Result<AppendResult<TypeConfig>, FormatError> {
         Ok(match self {
-            AppendAnswerV1::Matches(matches) => Ok(matches.value()?),
-            AppendAnswerV1::Refused(AppendRefusedV1::Conflict(id)) => Err(AppendError::Conflict {
-                log_id: id.value()?,
-                hint: None,
-            }),
-            AppendAnswerV1::Refused(AppendRefusedV1::HigherVote(vote)) => {
-                Err(AppendError::HigherVote(vote.value()?))
+            AppendResponseV1::Matches(matches) => Ok(matches.into_value()?),
+            AppendResponseV1::Refused(AppendRejectionV1::Conflict(id)) => {
+                Err(AppendError::Conflict {
+                    log_id: id.into_value()?,
+                    hint: None,
+                })
+            }
+            AppendResponseV1::Refused(AppendRejectionV1::HigherVote(vote)) => {
+                Err(AppendError::HigherVote(vote.into_value()?))
             }
         })
     }
 }
 
-versions!(AppendResult<TypeConfig> { 1 => AppendAnswerV1 });
+versions!(AppendResult<TypeConfig> { 1 => AppendResponseV1 });
 
 #[derive(Serialize, Deserialize)]
 struct VoteRequestV1 {
@@ -123,96 +126,98 @@ struct VoteRequestV1 {
     leadership_transfer: bool,
 }
 
-impl Form<VoteRequest<TypeConfig>> for VoteRequestV1 {
-    fn of(request: &VoteRequest<TypeConfig>) -> Option<VoteRequestV1> {
+impl WireForm<VoteRequest<TypeConfig>> for VoteRequestV1 {
+    fn from_value(request: &VoteRequest<TypeConfig>) -> Option<VoteRequestV1> {
         Some(VoteRequestV1 {
-            vote: Form::of(&request.vote)?,
-            last_log_id: Form::of(&request.last_log_id)?,
+            vote: WireForm::from_value(&request.vote)?,
+            last_log_id: WireForm::from_value(&request.last_log_id)?,
             leadership_transfer: request.leadership_transfer_from.is_some(),
         })
     }
 
-    fn value(self) -> Result<VoteRequest<TypeConfig>, FormatError> {
-        let vote: Vote = self.vote.value()?;
+    fn into_value(self) -> Result<VoteRequest<TypeConfig>, FormatError> {
+        let vote: Vote = self.vote.into_value()?;
         Ok(VoteRequest {
             vote,
-            last_log_id: self.last_log_id.value()?,
-            leadership_transfer_from: self.leadership_transfer.then(|| predecessor(&vote)),
+            last_log_id: self.last_log_id.into_value()?,
+            leadership_transfer_from: self
+                .leadership_transfer
+                .then(|| previous_leader_vote(&vote)),
         })
     }
 }
 
 /// The leader that has handed over to a candidate. A request does not name it, but it can only be
 /// that of the previous term.
-pub(crate) fn predecessor(candidate: &Vote) -> Vote {
+pub(crate) fn previous_leader_vote(candidate: &Vote) -> Vote {
     Vote::new_committed(candidate.leader_id.term.saturating_sub(1), 0)
 }
 
 versions!(VoteRequest<TypeConfig> { 1 => VoteRequestV1 });
 
 #[derive(Serialize, Deserialize)]
-struct VoteAnswerV1 {
+struct VoteResponseV1 {
     vote: VoteV1,
     granted: bool,
     last_log_id: Option<LogIdV1>,
 }
 
-impl Form<VoteResponse<TypeConfig>> for VoteAnswerV1 {
-    fn of(answer: &VoteResponse<TypeConfig>) -> Option<VoteAnswerV1> {
-        Some(VoteAnswerV1 {
-            vote: Form::of(&answer.vote)?,
-            granted: answer.vote_granted,
-            last_log_id: Form::of(&answer.last_log_id)?,
+impl WireForm<VoteResponse<TypeConfig>> for VoteResponseV1 {
+    fn from_value(response: &VoteResponse<TypeConfig>) -> Option<VoteResponseV1> {
+        Some(VoteResponseV1 {
+            vote: WireForm::from_value(&response.vote)?,
+            granted: response.vote_granted,
+            last_log_id: WireForm::from_value(&response.last_log_id)?,
         })
     }
 
-    fn value(self) -> Result<VoteResponse<TypeConfig>, FormatError> {
+    fn into_value(self) -> Result<VoteResponse<TypeConfig>, FormatError> {
         Ok(VoteResponse {
-            vote: self.vote.value()?,
+            vote: self.vote.into_value()?,
             vote_granted: self.granted,
-            last_log_id: self.last_log_id.value()?,
+            last_log_id: self.last_log_id.into_value()?,
         })
     }
 }
 
-versions!(VoteResponse<TypeConfig> { 1 => VoteAnswerV1 });
+versions!(VoteResponse<TypeConfig> { 1 => VoteResponseV1 });
 
 #[derive(Serialize, Deserialize)]
-struct TransferV1 {
+struct TransferRequestV1 {
     from: VoteV1,
     to: u64,
     last_log_id: Option<LogIdV1>,
 }
 
-impl Form<TransferLeaderRequest<TypeConfig>> for TransferV1 {
-    fn of(request: &TransferLeaderRequest<TypeConfig>) -> Option<TransferV1> {
-        Some(TransferV1 {
-            from: Form::of(request.from_leader())?,
+impl WireForm<TransferLeaderRequest<TypeConfig>> for TransferRequestV1 {
+    fn from_value(request: &TransferLeaderRequest<TypeConfig>) -> Option<TransferRequestV1> {
+        Some(TransferRequestV1 {
+            from: WireForm::from_value(request.from_leader())?,
             to: *request.to_node_id(),
-            last_log_id: Form::of(&request.last_log_id().copied())?,
+            last_log_id: WireForm::from_value(&request.last_log_id().copied())?,
         })
     }
 
-    fn value(self) -> Result<TransferLeaderRequest<TypeConfig>, FormatError> {
-        let last_log_id = self.last_log_id.value()?;
+    fn into_value(self) -> Result<TransferLeaderRequest<TypeConfig>, FormatError> {
+        let last_log_id = self.last_log_id.into_value()?;
         Ok(TransferLeaderRequest::new(
-            self.from.value()?,
+            self.from.into_value()?,
             self.to,
             last_log_id,
         ))
     }
 }
 
-versions!(TransferLeaderRequest<TypeConfig> { 1 => TransferV1 });
+versions!(TransferLeaderRequest<TypeConfig> { 1 => TransferRequestV1 });
 
 #[derive(Serialize, Deserialize)]
-enum TransferAnswerV1 {
+enum TransferResponseV1 {
     Done,
-    Refused(TransferRefusedV1),
+    Refused(TransferRejectionV1),
 }
 
 #[derive(Serialize, Deserialize)]
-enum TransferRefusedV1 {
+enum TransferRejectionV1 {
     VoteChanged {
         expected: VoteV1,
         actual: VoteV1,
@@ -223,61 +228,62 @@ enum TransferRefusedV1 {
     },
 }
 
-impl Form<TransferLeaderResponse<TypeConfig>> for TransferAnswerV1 {
-    fn of(answer: &TransferLeaderResponse<TypeConfig>) -> Option<TransferAnswerV1> {
-        Some(TransferAnswerV1::Refused(match answer {
-            Ok(()) => return Some(TransferAnswerV1::Done),
+impl WireForm<TransferLeaderResponse<TypeConfig>> for TransferResponseV1 {
+    fn from_value(response: &TransferLeaderResponse<TypeConfig>) -> Option<TransferResponseV1> {
+        Some(TransferResponseV1::Refused(match response {
+            Ok(()) => return Some(TransferResponseV1::Done),
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                TransferRefusedV1::VoteChanged {
-                    expected: Form::of(expected)?,
-                    actual: Form::of(actual)?,
+                TransferRejectionV1::VoteChanged {
+                    expected: WireForm::from_value(expected)?,
+                    actual: WireForm::from_value(actual)?,
                 }
             }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                TransferRefusedV1::LogNotFlushed {
-                    expected: Form::of(expected)?,
-                    actual: Form::of(actual)?,
+                TransferRejectionV1::LogNotFlushed {
+                    expected: WireForm::from_value(expected)?,
+                    actual: WireForm::from_value(actual)?,
                 }
             }
         }))
     }
 
-    fn value(self) -> Result<TransferLeaderResponse<TypeConfig>, FormatError> {
+    fn into_value(self) -> Result<TransferLeaderResponse<TypeConfig>, FormatError> {
         Ok(Err(match self {
-            TransferAnswerV1::Done => return Ok(Ok(())),
-            TransferAnswerV1::Refused(TransferRefusedV1::VoteChanged { expected, actual }) => {
+            TransferResponseV1::Done => return Ok(Ok(())),
+            TransferResponseV1::Refused(TransferRejectionV1::VoteChanged { expected, actual }) => {
                 TransferLeaderError::VoteChanged {
-                    expected: expected.value()?,
-                    actual: actual.value()?,
+                    expected: expected.into_value()?,
+                    actual: actual.into_value()?,
                 }
             }
-            TransferAnswerV1::Refused(TransferRefusedV1::LogNotFlushed { expected, actual }) => {
-                TransferLeaderError::LogNotFlushed {
-                    expected: expected.value()?,
-                    actual: actual.value()?,
-                }
-            }
+            TransferResponseV1::Refused(TransferRejectionV1::LogNotFlushed {
+                expected,
+                actual,
+            }) => TransferLeaderError::LogNotFlushed {
+                expected: expected.into_value()?,
+                actual: actual.into_value()?,
+            },
         }))
     }
 }
 
-versions!(TransferLeaderResponse<TypeConfig> { 1 => TransferAnswerV1 });
+versions!(TransferLeaderResponse<TypeConfig> { 1 => TransferResponseV1 });
 
 /// The vote of the node that received a snapshot.
 #[derive(Serialize, Deserialize)]
-struct SnapshotAnswerV1(VoteV1);
+struct SnapshotResponseV1(VoteV1);
 
-impl Form<SnapshotResponse<TypeConfig>> for SnapshotAnswerV1 {
-    fn of(answer: &SnapshotResponse<TypeConfig>) -> Option<SnapshotAnswerV1> {
-        Some(SnapshotAnswerV1(Form::of(&answer.vote)?))
+impl WireForm<SnapshotResponse<TypeConfig>> for SnapshotResponseV1 {
+    fn from_value(response: &SnapshotResponse<TypeConfig>) -> Option<SnapshotResponseV1> {
+        Some(SnapshotResponseV1(WireForm::from_value(&response.vote)?))
     }
 
-    fn value(self) -> Result<SnapshotResponse<TypeConfig>, FormatError> {
-        Ok(SnapshotResponse::new(self.0.value()?))
+    fn into_value(self) -> Result<SnapshotResponse<TypeConfig>, FormatError> {
+        Ok(SnapshotResponse::new(self.0.into_value()?))
     }
 }
 
-versions!(SnapshotResponse<TypeConfig> { 1 => SnapshotAnswerV1 });
+versions!(SnapshotResponse<TypeConfig> { 1 => SnapshotResponseV1 });
 
 #[cfg(test)]
 mod tests {
@@ -285,8 +291,8 @@ mod tests {
     use crate::format::{encode, samples};
 
     #[test]
-    fn every_append_comes_back() {
-        for request in samples::appends() {
+    fn append_requests_round_trip() {
+        for request in samples::append_requests() {
             let frame = encode(&request).unwrap();
             assert_eq!(encode(&decode_append(&frame).unwrap()).unwrap(), frame);
         }

@@ -5,8 +5,8 @@ use kv_store::SnapshotHeader;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Form, FormatError, Record, frame,
-    member::{MemberV1, MemberV2, StoredForm},
+    FormatError, Record, WireForm, frame,
+    member::{MemberV1, MemberV2, StoredMembershipForm},
     versions,
     vote::{LogIdV1, VoteV1},
 };
@@ -15,31 +15,31 @@ use crate::format::types::{Member, RaftPoint, SnapshotMeta, Vote};
 #[derive(Serialize, Deserialize)]
 struct PointForm<M> {
     last_applied: Option<LogIdV1>,
-    membership: StoredForm<M>,
+    membership: StoredMembershipForm<M>,
 }
 
-impl<M: Form<Member>> Form<RaftPoint> for PointForm<M> {
-    fn of(point: &RaftPoint) -> Option<PointForm<M>> {
-        point
-            .cluster_config
-            .is_empty()
-            .then(|| PointForm::without_cluster_config(point))?
+impl<M: WireForm<Member>> WireForm<RaftPoint> for PointForm<M> {
+    fn from_value(point: &RaftPoint) -> Option<PointForm<M>> {
+        if !point.cluster_config.is_empty() {
+            return None;
+        }
+        PointForm::without_cluster_config(point)
     }
 
-    fn value(self) -> Result<RaftPoint, FormatError> {
+    fn into_value(self) -> Result<RaftPoint, FormatError> {
         Ok(RaftPoint {
-            last_applied: self.last_applied.value()?,
-            membership: self.membership.value()?,
+            last_applied: self.last_applied.into_value()?,
+            membership: self.membership.into_value()?,
             cluster_config: Bytes::new(),
         })
     }
 }
 
-impl<M: Form<Member>> PointForm<M> {
+impl<M: WireForm<Member>> PointForm<M> {
     fn without_cluster_config(point: &RaftPoint) -> Option<PointForm<M>> {
         Some(PointForm {
-            last_applied: Form::of(&point.last_applied)?,
-            membership: Form::of(&point.membership)?,
+            last_applied: WireForm::from_value(&point.last_applied)?,
+            membership: WireForm::from_value(&point.membership)?,
         })
     }
 }
@@ -52,18 +52,18 @@ struct PointWithConfigForm<M> {
     cluster_config: Bytes,
 }
 
-impl<M: Form<Member>> Form<RaftPoint> for PointWithConfigForm<M> {
-    fn of(point: &RaftPoint) -> Option<PointWithConfigForm<M>> {
+impl<M: WireForm<Member>> WireForm<RaftPoint> for PointWithConfigForm<M> {
+    fn from_value(point: &RaftPoint) -> Option<PointWithConfigForm<M>> {
         Some(PointWithConfigForm {
             point: PointForm::without_cluster_config(point)?,
             cluster_config: point.cluster_config.clone(),
         })
     }
 
-    fn value(self) -> Result<RaftPoint, FormatError> {
+    fn into_value(self) -> Result<RaftPoint, FormatError> {
         Ok(RaftPoint {
             cluster_config: self.cluster_config,
-            ..self.point.value()?
+            ..self.point.into_value()?
         })
     }
 }
@@ -78,9 +78,10 @@ versions!(RaftPoint {
 /// Encodes the points of successive batches. They differ only in their first field, unless the
 /// members or the cluster configuration have changed.
 #[derive(Default)]
-pub(crate) struct PointEncoder(Option<Template>);
+pub(crate) struct PointEncoder(Option<PointTemplate>);
 
-struct Template {
+/// The cached encoding of all fields of a point after `last_applied`.
+struct PointTemplate {
     /// The point, with `last_applied` cleared.
     point: RaftPoint,
     version: u8,
@@ -90,22 +91,19 @@ struct Template {
 impl PointEncoder {
     /// Encodes a point, with the same result as [`super::encode`].
     pub(crate) fn encode(&mut self, point: &RaftPoint) -> Result<Bytes, FormatError> {
-        let fits = |known: &Template| {
-            known.point.membership == point.membership
-                && known.point.cluster_config == point.cluster_config
-        };
         let template = match &mut self.0 {
-            Some(known) if fits(known) => known,
-            outdated => outdated.insert(Template::of(point)?),
+            Some(cached) if cached.is_valid_for(point) => cached,
+            outdated => outdated.insert(PointTemplate::new(point)?),
         };
+
         let last_applied: Option<LogIdV1> =
-            Form::of(&point.last_applied).expect("each log ID has this form");
-        frame::seal_with(template.version, &last_applied, &template.other_fields)
+            WireForm::from_value(&point.last_applied).expect("each log ID has this form");
+        frame::seal_with_suffix(template.version, &last_applied, &template.other_fields)
     }
 }
 
-impl Template {
-    fn of(point: &RaftPoint) -> Result<Template, FormatError> {
+impl PointTemplate {
+    fn new(point: &RaftPoint) -> Result<PointTemplate, FormatError> {
         let point = RaftPoint {
             last_applied: None,
             ..point.clone()
@@ -114,48 +112,54 @@ impl Template {
         let (version, [0, other_fields @ ..]) = frame::open(&encoded)? else {
             unreachable!("each version begins with `last_applied`, and `None` is a zero")
         };
-        Ok(Template {
+
+        Ok(PointTemplate {
             point,
             version,
             other_fields: other_fields.to_vec(),
         })
     }
+
+    fn is_valid_for(&self, point: &RaftPoint) -> bool {
+        self.point.membership == point.membership
+            && self.point.cluster_config == point.cluster_config
+    }
 }
 
 /// What a follower receives before the chunks of a snapshot.
-type Announced = (Vote, SnapshotMeta, SnapshotHeader);
+type SnapshotPreamble = (Vote, SnapshotMeta, SnapshotHeader);
 
 #[derive(Serialize, Deserialize)]
-struct AnnouncedForm<M> {
+struct SnapshotPreambleForm<M> {
     vote: VoteV1,
     last_log_id: Option<LogIdV1>,
-    last_membership: StoredForm<M>,
+    last_membership: StoredMembershipForm<M>,
     /// Always empty.
     id: String,
     header: SnapshotHeader,
 }
 
-impl<M: Form<Member>> Form<Announced> for AnnouncedForm<M> {
-    fn of((vote, meta, header): &Announced) -> Option<AnnouncedForm<M>> {
-        Some(AnnouncedForm {
-            vote: Form::of(vote)?,
-            last_log_id: Form::of(&meta.last_log_id)?,
-            last_membership: Form::of(&meta.last_membership)?,
+impl<M: WireForm<Member>> WireForm<SnapshotPreamble> for SnapshotPreambleForm<M> {
+    fn from_value((vote, meta, header): &SnapshotPreamble) -> Option<SnapshotPreambleForm<M>> {
+        Some(SnapshotPreambleForm {
+            vote: WireForm::from_value(vote)?,
+            last_log_id: WireForm::from_value(&meta.last_log_id)?,
+            last_membership: WireForm::from_value(&meta.last_membership)?,
             id: String::new(),
             header: header.clone(),
         })
     }
 
-    fn value(self) -> Result<Announced, FormatError> {
+    fn into_value(self) -> Result<SnapshotPreamble, FormatError> {
         let meta = SnapshotMeta {
-            last_log_id: self.last_log_id.value()?,
-            last_membership: self.last_membership.value()?,
+            last_log_id: self.last_log_id.into_value()?,
+            last_membership: self.last_membership.into_value()?,
         };
-        Ok((self.vote.value()?, meta, self.header))
+        Ok((self.vote.into_value()?, meta, self.header))
     }
 }
 
-versions!(Announced { 1 => AnnouncedForm<MemberV1>, 2 => AnnouncedForm<MemberV2> });
+versions!(SnapshotPreamble { 1 => SnapshotPreambleForm<MemberV1>, 2 => SnapshotPreambleForm<MemberV2> });
 
 #[cfg(test)]
 mod tests {
@@ -163,9 +167,12 @@ mod tests {
     use crate::format::{samples, types::LogId};
 
     #[test]
-    fn a_point_has_the_same_bytes_after_any_other() {
+    fn cached_encoding_matches_plain_encoding_in_any_order() {
         let mut points = vec![RaftPoint::default()];
-        for membership in [samples::membership(), samples::later_membership()] {
+        for membership in [
+            samples::membership(),
+            samples::membership_with_unknown_field(),
+        ] {
             for (cluster_config, index) in [("", 0), ("", u64::MAX), ("a", 251), ("b", 70_000)] {
                 points.push(RaftPoint {
                     last_applied: Some(LogId::new_term_index(3, index)),
@@ -174,6 +181,7 @@ mod tests {
                 });
             }
         }
+
         let mut encoder = PointEncoder::default();
         for pair in points
             .iter()

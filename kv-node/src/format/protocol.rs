@@ -27,7 +27,7 @@ pub(crate) enum Feature {
 
 impl Feature {
     /// The first version of the protocol that has the feature. A released number never changes.
-    pub(crate) const fn since(self) -> u32 {
+    pub(crate) const fn min_protocol(self) -> u32 {
         match self {
             Feature::RenewalsInMemory
             | Feature::StoreFormat4
@@ -39,7 +39,7 @@ impl Feature {
     }
 
     /// What a member needs to apply a command. One that cannot decode an entry of its log stops.
-    pub(crate) fn of(command: &LogCommand<'_>) -> Option<Feature> {
+    pub(crate) fn required_by(command: &LogCommand<'_>) -> Option<Feature> {
         match command {
             LogCommand::Plain(_) | LogCommand::Write { .. } => None,
             LogCommand::Copy { .. } => Some(Feature::Standby),
@@ -59,7 +59,7 @@ pub struct Formats {
 
 /// The releases in which the formats have changed. 0.1.0 is missing, because a start converts its
 /// store at once.
-const CHANGES: &[([u32; 3], Formats)] = &[
+const FORMAT_CHANGES: &[([u32; 3], Formats)] = &[
     ([0, 1, 1], Formats::new(1, 3)),
     ([0, 1, 2], Formats::new(2, 4)),
     ([0, 1, 3], Formats::new(3, 4)),
@@ -68,7 +68,7 @@ const CHANGES: &[([u32; 3], Formats)] = &[
 
 impl Formats {
     /// The formats of this build.
-    pub const NEWEST: Formats = CHANGES[CHANGES.len() - 1].1;
+    pub const NEWEST: Formats = FORMAT_CHANGES[FORMAT_CHANGES.len() - 1].1;
 
     const fn new(protocol: u32, store: u32) -> Formats {
         Formats { protocol, store }
@@ -78,24 +78,30 @@ impl Formats {
     ///
     /// # Errors
     /// If this build cannot keep to them. The text names the releases that it can.
-    pub(crate) fn of_release(release: &str) -> Result<Formats, String> {
-        let own = concat!(
+    pub(crate) fn for_release(release: &str) -> Result<Formats, String> {
+        let current_release = concat!(
             env!("CARGO_PKG_VERSION_MAJOR"),
             ".",
             env!("CARGO_PKG_VERSION_MINOR"),
             ".",
             env!("CARGO_PKG_VERSION_PATCH")
         );
-        let wanted = numbers(release).filter(|wanted| Some(*wanted) <= numbers(own));
-        let change = wanted.and_then(|wanted| CHANGES.iter().rfind(|(since, _)| *since <= wanted));
-        change.map(|(_, formats)| *formats).ok_or_else(|| {
-            let [major, minor, patch] = CHANGES[0].0;
-            format!("expected a release from {major}.{minor}.{patch} to {own}")
-        })
+
+        if let Some(version) = parse_version(release)
+            && Some(version) <= parse_version(current_release)
+            && let Some((_, formats)) = FORMAT_CHANGES.iter().rfind(|(since, _)| *since <= version)
+        {
+            return Ok(*formats);
+        }
+
+        let [major, minor, patch] = FORMAT_CHANGES[0].0;
+        Err(format!(
+            "expected a release from {major}.{minor}.{patch} to {current_release}"
+        ))
     }
 }
 
-fn numbers(release: &str) -> Option<[u32; 3]> {
+fn parse_version(release: &str) -> Option<[u32; 3]> {
     let numbers: Option<Vec<u32>> = release
         .split('.')
         .map(|number| number.parse().ok())
@@ -108,26 +114,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_has_the_formats_of_the_last_change() {
-        assert_eq!(Formats::of_release("0.1.1"), Ok(Formats::new(1, 3)));
-        assert_eq!(Formats::of_release("0.1.2"), Ok(Formats::new(2, 4)));
+    fn known_release_maps_to_its_formats_and_others_are_rejected() {
+        assert_eq!(Formats::for_release("0.1.1"), Ok(Formats::new(1, 3)));
+        assert_eq!(Formats::for_release("0.1.2"), Ok(Formats::new(2, 4)));
+
         for unknown in [
             "0.1.0", "0.1.999", "3.5.0", "0.1", "0.1.2.0", "4", "latest", "",
         ] {
-            let error = Formats::of_release(unknown).unwrap_err();
+            let error = Formats::for_release(unknown).unwrap_err();
             assert!(error.contains("from 0.1.1 to "), "{unknown}: {error}");
         }
     }
 
     #[test]
-    fn the_last_change_has_the_format_of_a_new_store() {
+    fn new_store_has_the_newest_format() {
         let store = kv_store::Store::in_memory(kv_store::Options::default()).unwrap();
         assert_eq!(kv_store::internals::format(&store), Formats::NEWEST.store);
     }
 
     #[test]
-    fn every_change_raises_the_protocol_by_which_members_learn_of_it() {
-        for pair in CHANGES.windows(2) {
+    fn every_format_change_raises_the_protocol_version() {
+        for pair in FORMAT_CHANGES.windows(2) {
             assert!(pair[0].0 < pair[1].0 && pair[0].1.protocol < pair[1].1.protocol);
         }
     }

@@ -30,37 +30,37 @@ use crate::format::{
 };
 
 /// Values with their names.
-pub(crate) type Named<T> = Vec<(String, T)>;
+pub(crate) type NamedSamples<T> = Vec<(String, T)>;
 
 /// Names the samples of an enum by their variants, and makes sure that no variant is missing: an
 /// unlisted variant does not compile, and one without a sample panics.
 macro_rules! every {
-    ($of:ident { $($variant:ident),+ $(,)? } $samples:expr) => {{
-        let variant = |sample: &$of| match sample {
-            $($of::$variant { .. } => stringify!($variant),)+
+    ($enum_type:ident { $($variant:ident),+ $(,)? } $samples:expr) => {{
+        let variant = |sample: &$enum_type| match sample {
+            $($enum_type::$variant { .. } => stringify!($variant),)+
         };
-        let mut named = Named::<$of>::new();
+        let mut named = NamedSamples::<$enum_type>::new();
         let mut seen = BTreeMap::<&str, usize>::new();
         for sample in $samples {
             let variant = variant(&sample);
             let count = seen.entry(variant).or_default();
             *count += 1;
             let number = if *count == 1 { String::new() } else { format!(" {count}") };
-            named.push((format!("{}::{variant}{number}", stringify!($of)), sample));
+            named.push((format!("{}::{variant}{number}", stringify!($enum_type)), sample));
         }
-        $(assert!(seen.contains_key(stringify!($variant)), "no sample of {}::{}", stringify!($of), stringify!($variant));)+
+        $(assert!(seen.contains_key(stringify!($variant)), "no sample of {}::{}", stringify!($enum_type), stringify!($variant));)+
         named
     }};
 }
 #[cfg(test)]
 pub(crate) use every;
 
-pub(crate) fn values<T>(named: Named<T>) -> Vec<T> {
+pub(crate) fn without_names<T>(named: NamedSamples<T>) -> Vec<T> {
     named.into_iter().map(|(_, value)| value).collect()
 }
 
 /// Commands, as stored in the log and forwarded by followers.
-pub(crate) fn commands() -> Named<Command> {
+pub(crate) fn commands() -> NamedSamples<Command> {
     let put = Put {
         key: "a".into(),
         value: "1".into(),
@@ -68,7 +68,7 @@ pub(crate) fn commands() -> Named<Command> {
         prev_kv: true,
         ..Put::default()
     };
-    let ignoring = Put {
+    let put_ignoring_value = Put {
         key: "a".into(),
         ignore_value: true,
         ..Put::default()
@@ -80,7 +80,7 @@ pub(crate) fn commands() -> Named<Command> {
     };
     let txn = Txn {
         compare: compares(),
-        success: values(
+        success: without_names(
             every!(Op { Range, Put, DeleteRange, Txn } ranges().into_iter().map(Op::Range).chain([
                 Op::Put(put.clone()),
                 Op::DeleteRange(delete.clone()),
@@ -89,8 +89,9 @@ pub(crate) fn commands() -> Named<Command> {
         ),
         failure: vec![Op::DeleteRange(delete.clone())],
     };
+
     let alarms = every!(AlarmKind { NoSpace, Corrupt } [AlarmKind::NoSpace, AlarmKind::Corrupt]);
-    let alarm = |kind| {
+    let alarm_commands = without_names(alarms).into_iter().map(|kind| {
         Command::Alarm(AlarmChange {
             alarm: Alarm {
                 member_id: 3,
@@ -99,15 +100,19 @@ pub(crate) fn commands() -> Named<Command> {
             },
             raise: false,
         })
-    };
+    });
+
     let callers = every!(Caller { Node, Anonymous, User } [Caller::Node, Caller::Anonymous, Caller::User {
         name: "alice".into(),
         revision: 3,
     }]);
-    let as_caller = |caller| Command::As {
-        caller,
-        command: Box::new(Command::Put(ignoring.clone())),
-    };
+    let caller_commands = without_names(callers)
+        .into_iter()
+        .map(|caller| Command::As {
+            caller,
+            command: Box::new(Command::Put(put_ignoring_value.clone())),
+        });
+
     let commands = [
         Command::Put(put),
         Command::DeleteRange(delete),
@@ -128,10 +133,11 @@ pub(crate) fn commands() -> Named<Command> {
             now_ms: 70_000,
         }),
     ];
+
     let commands = commands
         .into_iter()
-        .chain(values(callers).into_iter().map(as_caller))
-        .chain(values(alarms).into_iter().map(alarm))
+        .chain(caller_commands)
+        .chain(alarm_commands)
         .chain(auth_commands().into_iter().map(Command::Auth))
         .chain(standby_changes().into_iter().map(Command::Standby));
     every!(Command {
@@ -147,18 +153,19 @@ pub(crate) const SOURCE: Source = Source {
 };
 
 fn standby_changes() -> Vec<StandbyChange> {
-    let at = |main, sub| Revision { main, sub };
+    let revision = |main, sub| Revision { main, sub };
     let copied = Copied {
         records: vec![
-            (at(4, 0), Record::Put(key_value())),
-            (at(4, 1), Record::Delete { key: "b".into() }),
+            (revision(4, 0), Record::Put(key_value())),
+            (revision(4, 1), Record::Delete { key: "b".into() }),
         ],
         revision: 6,
         compacted: 3,
         leases: Some(BTreeMap::from([(7, 60)])),
         auth: Some(Vec::new()),
     };
-    values(
+
+    without_names(
         every!(StandbyChange { Begin, Copy, Cutover, Abandon, Promote } [
             StandbyChange::Begin(SOURCE),
             StandbyChange::Copy(copied),
@@ -181,16 +188,16 @@ fn compares() -> Vec<Compare> {
         CompareTarget::Value("0".into()),
         CompareTarget::Lease(-4),
     ]);
-    let compare = |(target, result)| Compare {
-        key: "b".into(),
-        range_end: "c".into(),
-        result,
-        target,
-    };
-    values(targets)
+
+    without_names(targets)
         .into_iter()
-        .zip(values(results).into_iter().cycle())
-        .map(compare)
+        .zip(without_names(results).into_iter().cycle())
+        .map(|(target, result)| Compare {
+            key: "b".into(),
+            range_end: "c".into(),
+            result,
+            target,
+        })
         .collect()
 }
 
@@ -200,24 +207,24 @@ fn ranges() -> Vec<Range> {
     let targets = every!(SortTarget { Key, Version, Create, Mod, Value } [
         SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value,
     ]);
-    let range = |(sort_target, sort_order)| Range {
-        key: "a".into(),
-        range_end: "\0".into(),
-        limit: 10,
-        revision: 9,
-        sort_order,
-        sort_target,
-        keys_only: true,
-        count_only: false,
-        min_mod_revision: 1,
-        max_mod_revision: 2,
-        min_create_revision: 3,
-        max_create_revision: 4,
-    };
-    values(targets)
+
+    without_names(targets)
         .into_iter()
-        .zip(values(orders).into_iter().cycle())
-        .map(range)
+        .zip(without_names(orders).into_iter().cycle())
+        .map(|(sort_target, sort_order)| Range {
+            key: "a".into(),
+            range_end: "\0".into(),
+            limit: 10,
+            revision: 9,
+            sort_order,
+            sort_target,
+            keys_only: true,
+            count_only: false,
+            min_mod_revision: 1,
+            max_mod_revision: 2,
+            min_create_revision: 3,
+            max_create_revision: 4,
+        })
         .collect()
 }
 
@@ -225,12 +232,13 @@ fn auth_commands() -> Vec<AuthCommand> {
     let user = || "alice".to_owned();
     let role = || "reader".to_owned();
     let password = || Some(PasswordHash("$argon2id$".to_owned()));
-    let granted = permissions()
+    let grants = permissions()
         .into_iter()
         .map(|permission| AuthCommand::RoleGrant {
             role: role(),
             permission: Some(permission),
         });
+
     let commands = [
         AuthCommand::Enable {
             secret: Secret([7; 32]),
@@ -278,24 +286,27 @@ fn auth_commands() -> Vec<AuthCommand> {
         old: PasswordHash("$2a$".to_owned()),
         new: PasswordHash("$argon2id$".to_owned()),
     };
-    values(every!(AuthCommand {
+
+    without_names(every!(AuthCommand {
         Enable, Disable, UserAdd, UserDelete, UserChangePassword, UserGrantRole, UserRevokeRole, RoleAdd, RoleDelete,
         RoleGrant, RoleRevoke, UserRehash,
-    } commands.into_iter().chain(granted).chain([rehash])))
+    } commands.into_iter().chain(grants).chain([rehash])))
 }
 
 pub(crate) fn permissions() -> Vec<Permission> {
     let kinds = every!(PermissionKind { Read, Write, ReadWrite } [
         PermissionKind::Read, PermissionKind::Write, PermissionKind::ReadWrite,
     ]);
-    let permission = |kind| Permission {
-        kind,
-        range: PermissionRange {
-            key: "a".into(),
-            range_end: "b".into(),
-        },
-    };
-    values(kinds).into_iter().map(permission).collect()
+    without_names(kinds)
+        .into_iter()
+        .map(|kind| Permission {
+            kind,
+            range: PermissionRange {
+                key: "a".into(),
+                range_end: "b".into(),
+            },
+        })
+        .collect()
 }
 
 fn key_value() -> KeyValue {
@@ -310,7 +321,7 @@ fn key_value() -> KeyValue {
 }
 
 /// The responses of a leader to a forwarded command.
-pub(crate) fn attempts() -> Named<Attempt> {
+pub(crate) fn attempts() -> NamedSamples<Attempt> {
     let responses = every!(Response {
         Put, DeleteRange, Range, Txn, Compact, Auth, LeaseGrant, LeaseRevoke, LeaseRenew, Alarm, LeaseExpire,
         Standby,
@@ -332,18 +343,14 @@ pub(crate) fn attempts() -> Named<Attempt> {
         Response::LeaseExpire { expired: vec![7] },
         Response::Standby,
     ]);
-    let outcome = |result| {
-        Attempt::Done(Outcome {
-            revision: 9,
-            result,
-        })
-    };
-    let mut done = values(responses);
+
+    let mut successes = without_names(responses);
     // Newer samples come last, so that the others keep their numbers.
-    let newer = done.pop().map(Ok);
-    let done = done.into_iter().map(Ok);
-    let refused = errors().into_iter().map(Err);
-    let failed = every!(ProposeError {
+    let newer = successes.pop().map(Ok);
+    let successes = successes.into_iter().map(Ok);
+    let rejections = errors().into_iter().map(Err);
+
+    let failures = every!(ProposeError {
         NoLeader, TooManyRequests, NoSpace, Stopped, NotUnderstood, TimedOut, LeaderLost, ConnectionLost, TooLarge,
         WrongAnswer,
     } [
@@ -358,12 +365,18 @@ pub(crate) fn attempts() -> Named<Attempt> {
         ProposeError::TooLarge,
         ProposeError::WrongAnswer,
     ]);
-    let attempts = done
-        .chain(refused)
+
+    let attempts = successes
+        .chain(rejections)
         .chain(newer)
-        .map(outcome)
+        .map(|result| {
+            Attempt::Done(Outcome {
+                revision: 9,
+                result,
+            })
+        })
         .chain([Attempt::NotLeader])
-        .chain(values(failed).into_iter().map(Attempt::Failed));
+        .chain(without_names(failures).into_iter().map(Attempt::Failed));
     every!(Attempt { Done, NotLeader, Failed } attempts)
 }
 
@@ -391,6 +404,7 @@ fn errors() -> Vec<Error> {
         AuthError::Failed,
         AuthError::InvalidToken,
     ]);
+
     let standby = every!(StandbyError { NotPromoted, NotStandby, NotEmpty, Invalid, OtherRevision, OtherCutover } [
         StandbyError::NotPromoted,
         StandbyError::NotStandby,
@@ -399,6 +413,7 @@ fn errors() -> Vec<Error> {
         StandbyError::OtherRevision,
         StandbyError::OtherCutover,
     ]);
+
     let errors = [
         Error::EmptyKey,
         Error::KeyNotFound,
@@ -417,14 +432,15 @@ fn errors() -> Vec<Error> {
         Error::TooManyAlarms,
         Error::NestedTooDeep,
     ];
-    values(every!(Error {
+
+    without_names(every!(Error {
         EmptyKey, KeyNotFound, ValueProvided, LeaseProvided, TooManyOps, DuplicateKey, InvalidSortOption, Compacted,
         FutureRevision, LeaseNotFound, Auth, LeaseExists, LeaseTtlTooLarge, NoSpace, Corrupt, TooManyAlarms,
         NestedTooDeep, Standby,
     } errors
         .into_iter()
-        .chain(values(auth).into_iter().map(Error::Auth))
-        .chain(values(standby).into_iter().map(Error::Standby))))
+        .chain(without_names(auth).into_iter().map(Error::Auth))
+        .chain(without_names(standby).into_iter().map(Error::Standby))))
 }
 
 pub(crate) const LOG_ID: fn() -> LogId = || LogId::new_term_index(3, 17);
@@ -449,27 +465,28 @@ pub(crate) fn member() -> Member {
 /// every role, with and without a zone.
 pub(crate) fn membership() -> Membership<u64, Member> {
     let roles = every!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
-    let member = |(id, role)| {
+
+    let mut nodes = BTreeMap::<u64, Member>::new();
+    for (id, role) in (1..).zip(without_names(roles)) {
         let zone = if id == 1 {
             String::new()
         } else {
             format!("z{id}")
         };
-        (
+        nodes.insert(
             id,
             Member {
                 role,
                 zone,
                 ..member()
             },
-        )
-    };
-    let nodes: BTreeMap<u64, Member> = (1..).zip(values(roles)).map(member).collect();
+        );
+    }
     Membership::new(vec![[1].into(), [1, 2].into()], nodes).expect("all voters have nodes")
 }
 
 /// Like [`membership`], with a member that has a field of a later release.
-pub(crate) fn later_membership() -> Membership<u64, Member> {
+pub(crate) fn membership_with_unknown_field() -> Membership<u64, Member> {
     let membership = membership();
     let mut members: BTreeMap<u64, Member> = membership
         .nodes()
@@ -509,7 +526,7 @@ pub(crate) fn header() -> SnapshotHeader {
 }
 
 /// What a follower receives before the chunks of a snapshot.
-pub(crate) fn snapshot_begin(
+pub(crate) fn snapshot_preamble(
     membership: Membership<u64, Member>,
 ) -> (Vote, SnapshotMeta, SnapshotHeader) {
     (votes()[1], point(membership).snapshot_meta(), header())
@@ -522,15 +539,17 @@ pub(crate) fn entries(membership: Membership<u64, Member>) -> Vec<Entry> {
         Payload::Normal(Proposal::new(&Command::Compact(Compact { revision: 2 })).expect("it is small")),
         Payload::Membership(membership),
     ]);
-    let entry = |(index, payload)| Entry {
-        log_id: LogId::new_term_index(3, index),
-        payload,
-    };
-    (18..).zip(values(payloads)).map(entry).collect()
+    (18..)
+        .zip(without_names(payloads))
+        .map(|(index, payload)| Entry {
+            log_id: LogId::new_term_index(3, index),
+            payload,
+        })
+        .collect()
 }
 
 /// A heartbeat, and requests with entries: the last one with a field of a later release.
-pub(crate) fn appends() -> [AppendEntriesRequest<TypeConfig>; 3] {
+pub(crate) fn append_requests() -> [AppendEntriesRequest<TypeConfig>; 3] {
     let [_, vote] = votes();
     let heartbeat = AppendEntriesRequest {
         vote,
@@ -544,18 +563,19 @@ pub(crate) fn appends() -> [AppendEntriesRequest<TypeConfig>; 3] {
         entries: entries(membership),
         leader_commit: None,
     };
+
     [
         heartbeat,
         request(membership()),
-        request(later_membership()),
+        request(membership_with_unknown_field()),
     ]
 }
 
 /// Responses to AppendEntries requests.
-pub(crate) fn append_answers() -> Vec<AppendResult<TypeConfig>> {
+pub(crate) fn append_responses() -> Vec<AppendResult<TypeConfig>> {
     type Refused = AppendError<TypeConfig>;
     let refused = every!(Refused { Conflict, HigherVote } [Refused::Conflict { log_id: LOG_ID(), hint: None }, Refused::HigherVote(votes()[0])]);
-    let refused = values(refused).into_iter().map(Err);
+    let refused = without_names(refused).into_iter().map(Err);
     [Ok(None), Ok(Some(LOG_ID()))]
         .into_iter()
         .chain(refused)
@@ -566,12 +586,12 @@ pub(crate) fn append_answers() -> Vec<AppendResult<TypeConfig>> {
 pub(crate) fn vote_requests() -> [VoteRequest<TypeConfig>; 2] {
     let [vote, _] = votes();
     let mut transfer = VoteRequest::new(vote, Some(LOG_ID()));
-    transfer.leadership_transfer_from = Some(super::peer::predecessor(&vote));
+    transfer.leadership_transfer_from = Some(super::peer::previous_leader_vote(&vote));
     [VoteRequest::new(vote, None), transfer]
 }
 
 /// Responses to vote requests.
-pub(crate) fn vote_answers() -> [VoteResponse<TypeConfig>; 2] {
+pub(crate) fn vote_responses() -> [VoteResponse<TypeConfig>; 2] {
     let [vote, leader] = votes();
     [
         VoteResponse::new(vote, Some(LOG_ID()), true),
@@ -580,23 +600,23 @@ pub(crate) fn vote_answers() -> [VoteResponse<TypeConfig>; 2] {
 }
 
 /// A request to transfer leadership.
-pub(crate) fn transfer() -> TransferLeaderRequest<TypeConfig> {
+pub(crate) fn transfer_request() -> TransferLeaderRequest<TypeConfig> {
     TransferLeaderRequest::new(votes()[1], 2, Some(LOG_ID()))
 }
 
 /// Responses to a leader transfer request.
-pub(crate) fn transfer_answers() -> Vec<TransferLeaderResponse<TypeConfig>> {
+pub(crate) fn transfer_responses() -> Vec<TransferLeaderResponse<TypeConfig>> {
     type Refused = TransferLeaderError<TypeConfig>;
     let [actual, expected] = votes();
     let refused = every!(Refused { VoteChanged, LogNotFlushed } [
         Refused::VoteChanged { expected, actual },
         Refused::LogNotFlushed { expected: Some(LOG_ID()), actual: None },
     ]);
-    let refused = values(refused).into_iter().map(Err);
+    let refused = without_names(refused).into_iter().map(Err);
     [Ok(())].into_iter().chain(refused).collect()
 }
 
 /// The response to a snapshot.
-pub(crate) fn snapshot_answer() -> SnapshotResponse<TypeConfig> {
+pub(crate) fn snapshot_response() -> SnapshotResponse<TypeConfig> {
     SnapshotResponse::new(votes()[1])
 }

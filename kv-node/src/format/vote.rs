@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Form, FormatError, versions};
+use super::{FormatError, WireForm, versions};
 use crate::format::types::{LogId, Vote};
 
 #[derive(Serialize, Deserialize)]
@@ -11,15 +11,15 @@ pub(super) struct LogIdV1 {
     index: u64,
 }
 
-impl Form<LogId> for LogIdV1 {
-    fn of(id: &LogId) -> Option<LogIdV1> {
+impl WireForm<LogId> for LogIdV1 {
+    fn from_value(id: &LogId) -> Option<LogIdV1> {
         Some(LogIdV1 {
             term: **id.committed_leader_id(),
             index: id.index,
         })
     }
 
-    fn value(self) -> Result<LogId, FormatError> {
+    fn into_value(self) -> Result<LogId, FormatError> {
         Ok(LogId::new_term_index(self.term, self.index))
     }
 }
@@ -32,8 +32,8 @@ pub(super) struct VoteV1 {
     granted: bool,
 }
 
-impl Form<Vote> for VoteV1 {
-    fn of(vote: &Vote) -> Option<VoteV1> {
+impl WireForm<Vote> for VoteV1 {
+    fn from_value(vote: &Vote) -> Option<VoteV1> {
         Some(VoteV1 {
             term: vote.leader_id.term,
             candidate: Some(vote.leader_id.voted_for),
@@ -41,7 +41,7 @@ impl Form<Vote> for VoteV1 {
         })
     }
 
-    fn value(self) -> Result<Vote, FormatError> {
+    fn into_value(self) -> Result<Vote, FormatError> {
         let candidate = self
             .candidate
             .ok_or_else(|| FormatError::Value("a vote without a candidate".to_owned()))?;

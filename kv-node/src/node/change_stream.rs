@@ -20,16 +20,16 @@ use tokio::time::sleep;
 use crate::{
     cluster::status::Check,
     format::types::log_summary::TERMS_MAX,
-    node::{Node, maintenance::backup::terms_of},
+    node::{Node, maintenance::backup::log_terms},
     runtime::blocking::spawn_blocking,
 };
 
 /// Bytes of keys and values in one batch of changes.
-const CHANGES_BYTES: usize = 4 << 20;
+const CHANGE_BATCH_BYTES: usize = 4 << 20;
 /// How often a node checks whether it has become the leader, or has ceased to be.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before a task that has panicked begins again.
-const PANIC_PAUSE: Duration = Duration::from_secs(10);
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// The validated flags for the archive, encryption and standby replication.
 #[derive(Clone)]
@@ -75,18 +75,18 @@ pub enum Upstream {
 
 /// The latest status of the archiver and of replication.
 #[derive(Default)]
-pub(crate) struct Reports {
-    of_leader: Mutex<Copies>,
+pub(crate) struct CopyReports {
+    leader_report: Mutex<Copies>,
     /// Why this node refuses clients, see `archiver::empty_cluster`.
     pub(super) failed_check: Mutex<Option<Check>>,
     /// Whether the archive in the leader's report belongs to another cluster.
     pub(super) is_archive_foreign: AtomicBool,
 }
 
-impl Reports {
+impl CopyReports {
     /// The leader's report. Empty unless this node leads.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Copies> {
-        self.of_leader.lock()
+        self.leader_report.lock()
     }
 }
 
@@ -107,26 +107,29 @@ impl Node {
     async fn read_changes(
         &self,
         from: Position,
-        changes_of: fn(&Store, Position, usize) -> Result<Changes, HistoryError>,
+        read_from_store: fn(&Store, Position, usize) -> Result<Changes, HistoryError>,
     ) -> Result<Option<Changes>, String> {
         let store = self.store().clone();
         let read_ms = self.unix_ms();
         let read = spawn_blocking(move || {
             let is_seeding = || matches!(store.with_state(role), Role::Seeding { .. });
             let was_seeding = is_seeding();
-            (
-                changes_of(&store, from, CHANGES_BYTES),
-                was_seeding || is_seeding(),
-            )
+            let changes = read_from_store(&store, from, CHANGE_BATCH_BYTES);
+            (changes, was_seeding || is_seeding())
         });
-        match read.await.map_err(|error| error.to_string())? {
-            (_, true) => Err("this standby is still copying a full backup".to_owned()),
-            (Ok(mut changes), _) => {
+
+        let (result, was_seeding) = read.await.map_err(|error| error.to_string())?;
+        if was_seeding {
+            return Err("this standby is still copying a full backup".to_owned());
+        }
+
+        match result {
+            Ok(mut changes) => {
                 changes.read_ms = read_ms;
                 Ok(Some(changes))
             }
-            (Err(HistoryError::Compacted(_)), _) => Ok(None),
-            (Err(HistoryError::StoreFault(fault)), _) => Err(fault.to_string()),
+            Err(HistoryError::Compacted(_)) => Ok(None),
+            Err(HistoryError::StoreFault(fault)) => Err(fault.to_string()),
         }
     }
 
@@ -134,7 +137,7 @@ impl Node {
     /// a rollback.
     pub(super) fn applied_terms(&self) -> Option<LogTerms> {
         let applied = self.store().applied()?.index;
-        let mut log = terms_of(self.inner.peer_logs.history())?.truncate_to(applied)?;
+        let mut log = log_terms(self.inner.peer_logs.history())?.truncate_to(applied)?;
 
         // Release 0.1.4 could drop this many terms from the middle of the list, so the term before
         // them may seem longer than it was.
@@ -150,7 +153,7 @@ impl Node {
     /// The status of the archive and of standby replication on this node.
     #[doc(hidden)]
     pub fn copies(&self) -> Copies {
-        let mut copies = self.inner.copies.lock().clone();
+        let mut copies = self.inner.copy_reports.lock().clone();
         copies.history = self
             .cluster_config()
             .history
@@ -160,7 +163,7 @@ impl Node {
     }
 
     /// Waits until this node leads, and returns its term.
-    pub(super) async fn next_own_term(&self) -> u64 {
+    pub(super) async fn wait_for_leadership(&self) -> u64 {
         loop {
             if let Some(term) = self.inner.leadership.leading_term() {
                 return term;
@@ -170,7 +173,7 @@ impl Node {
     }
 
     /// Calls `report` at intervals, and returns once this node no longer leads in a term.
-    pub(super) async fn while_leading(&self, term: u64, report: impl Fn()) {
+    pub(super) async fn report_while_leading(&self, term: u64, report: impl Fn()) {
         while self.inner.leadership.leading_term() == Some(term) {
             report();
             sleep(POLL_INTERVAL).await;
@@ -184,11 +187,11 @@ pub(super) struct LastFailure(Mutex<Option<String>>);
 
 impl LastFailure {
     /// Records the result of an attempt. Logs only the first failure and the recovery.
-    pub(super) fn note<T>(&self, what: &str, result: Result<T, impl ToString>) -> Option<T> {
+    pub(super) fn record<T>(&self, operation: &str, result: Result<T, impl ToString>) -> Option<T> {
         let error = result.as_ref().err().map(ToString::to_string);
         match (std::mem::replace(&mut *self.0.lock(), error.clone()), error) {
-            (None, Some(error)) => tracing::warn!(error, "cannot {what}, retrying"),
-            (Some(_), None) => tracing::info!("can {what} again"),
+            (None, Some(error)) => tracing::warn!(error, "cannot {operation}, retrying"),
+            (Some(_), None) => tracing::info!("can {operation} again"),
             _ => {}
         }
         result.ok()
@@ -198,18 +201,18 @@ impl LastFailure {
     /// must not crash one leader after another.
     pub(super) async fn restart_on_panic<F: Future<Output = ()>>(
         &self,
-        what: &str,
+        operation: &str,
         task: impl Fn() -> F,
     ) {
         while contained(AssertUnwindSafe(Box::pin(task())).catch_unwind())
             .await
             .is_err()
         {
-            self.note(
-                what,
+            self.record(
+                operation,
                 Err::<(), _>("an internal error: see the leader's log"),
             );
-            sleep(PANIC_PAUSE).await;
+            sleep(PANIC_RESTART_DELAY).await;
         }
     }
 

@@ -21,7 +21,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the cluster has not applied a change of its configuration or its role.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotApplied {
+pub(crate) enum ConfigChangeError {
     #[error("{NOT_UPGRADED}")]
     NotUpgraded,
     #[error("this cluster does not take the change: {0}")]
@@ -30,11 +30,11 @@ pub(crate) enum NotApplied {
     Refused(#[from] kv_core::Error),
 }
 
-impl From<ProposeError> for NotApplied {
-    fn from(error: ProposeError) -> NotApplied {
+impl From<ProposeError> for ConfigChangeError {
+    fn from(error: ProposeError) -> ConfigChangeError {
         match error {
-            ProposeError::NotUnderstood => NotApplied::NotUpgraded,
-            error => NotApplied::Propose(error),
+            ProposeError::NotUnderstood => ConfigChangeError::NotUpgraded,
+            error => ConfigChangeError::Propose(error),
         }
     }
 }
@@ -42,7 +42,7 @@ impl From<ProposeError> for NotApplied {
 impl AppliedClusterConfig {
     /// A compare-and-set entry that applies `change`. It fails if another amendment is applied
     /// first.
-    pub(crate) fn amended(
+    pub(crate) fn prepare_amendment(
         &self,
         command: Option<Command>,
         change: impl FnOnce(&mut ClusterConfig),
@@ -53,6 +53,7 @@ impl AppliedClusterConfig {
         }
         cluster_config.serial += 1;
         change(&mut cluster_config);
+
         Amendment {
             expected: self.bytes.clone(),
             cluster_config: cluster_config.encode(),
@@ -62,8 +63,8 @@ impl AppliedClusterConfig {
 
     /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted
     /// since this cluster configuration.
-    pub(crate) fn fenced(&self, role: Role, fence: Command) -> Amendment {
-        self.amended(Some(fence), |cluster_config| {
+    pub(crate) fn prepare_fence(&self, role: Role, fence: Command) -> Amendment {
+        self.prepare_amendment(Some(fence), |cluster_config| {
             // Clear the fields that remain from the cluster's last promotion.
             if role == Role::Primary {
                 cluster_config.is_forcing = false;
@@ -74,7 +75,7 @@ impl AppliedClusterConfig {
 }
 
 /// Wraps a standby change in a command that the node itself issues.
-pub(super) fn own(change: StandbyChange) -> Command {
+pub(super) fn standby_command(change: StandbyChange) -> Command {
     Command::Standby(change).by(Caller::Node)
 }
 
@@ -85,7 +86,7 @@ impl Node {
     }
 
     /// Whether all members understand a cluster configuration.
-    pub(crate) fn may_amend(&self) -> bool {
+    pub(crate) fn can_amend_config(&self) -> bool {
         self.may_use(Feature::ClusterConfig)
     }
 
@@ -94,10 +95,10 @@ impl Node {
     pub(super) async fn apply_in_term(
         &self,
         term: u64,
-        logged: &LogCommand<'_>,
-    ) -> Result<(), NotApplied> {
+        log_command: &LogCommand<'_>,
+    ) -> Result<(), ConfigChangeError> {
         let outcome = self
-            .propose_as_leader(logged, term, Instant::now() + APPLY_TIMEOUT)
+            .propose_as_leader(log_command, term, Instant::now() + APPLY_TIMEOUT)
             .await?;
         Ok(outcome.result.map(drop)?)
     }
@@ -109,80 +110,88 @@ impl Node {
         term: u64,
         change: StandbyChange,
         amend: impl FnOnce(&mut ClusterConfig),
-    ) -> Result<(), NotApplied> {
-        let command = own(change);
-        let logged = if self.may_amend() {
-            LogCommand::Amend(self.cluster_config().amended(Some(command), amend))
+    ) -> Result<(), ConfigChangeError> {
+        let command = standby_command(change);
+        let log_command = if self.can_amend_config() {
+            LogCommand::Amend(
+                self.cluster_config()
+                    .prepare_amendment(Some(command), amend),
+            )
         } else {
             LogCommand::Copy {
                 command,
                 authors: Vec::new(),
             }
         };
-        self.apply_in_term(term, &logged).await
+        self.apply_in_term(term, &log_command).await
     }
 
-    /// Stops the writes of this cluster, unless it has been promoted since `seen` was its
+    /// Stops the writes of this cluster, unless it has been promoted since `current_config` was its
     /// configuration.
     pub(super) async fn fence_self(
         &self,
         term: u64,
-        seen: &AppliedClusterConfig,
+        current_config: &AppliedClusterConfig,
         fence: Source,
-    ) -> Result<(), NotApplied> {
-        let command = own(StandbyChange::redirect(fence));
-        let logged = if self.may_amend() {
-            LogCommand::Amend(seen.fenced(self.role(), command))
+    ) -> Result<(), ConfigChangeError> {
+        let command = standby_command(StandbyChange::redirect(fence));
+        let log_command = if self.can_amend_config() {
+            LogCommand::Amend(current_config.prepare_fence(self.role(), command))
         } else {
             LogCommand::Copy {
                 command,
                 authors: Vec::new(),
             }
         };
-        self.apply_in_term(term, &logged).await
+        self.apply_in_term(term, &log_command).await
     }
 
     /// Whether this cluster's data came from another cluster, as far as this node can tell without
     /// a cluster configuration.
     pub(super) fn is_descendant(&self) -> bool {
-        self.inner.restored.is_some()
-            || self.inner.is_to_follow
+        self.inner.restored_from.is_some()
+            || self.inner.has_upstream
             || Epoch::from_revision(self.store().revision()) > Epoch::FIRST
     }
 
     /// Records a primary's lineage in the cluster configuration, unless it is already recorded or
     /// cannot be yet. Works on any member.
-    pub(crate) async fn found_history(&self) -> Result<(), NotApplied> {
+    pub(crate) async fn ensure_lineage(&self) -> Result<(), ConfigChangeError> {
         loop {
-            let seen = self.cluster_config();
-            match self.found_history_under(&seen).await {
+            let current_config = self.cluster_config();
+            match self.try_record_lineage(&current_config).await {
                 // Another amendment came first.
-                Err(NotApplied::Refused(_)) if self.cluster_config() != seen => {}
-                founded => return founded,
+                Err(ConfigChangeError::Refused(_)) if self.cluster_config() != current_config => {}
+                result => return result,
             }
         }
     }
 
-    async fn found_history_under(&self, seen: &AppliedClusterConfig) -> Result<(), NotApplied> {
-        if seen.history.is_some()
-            || !self.may_amend()
+    async fn try_record_lineage(
+        &self,
+        current_config: &AppliedClusterConfig,
+    ) -> Result<(), ConfigChangeError> {
+        if current_config.history.is_some()
+            || !self.can_amend_config()
             || self.role() != Role::Primary
-            || self.awaits_source()
+            || self.is_becoming_standby()
         {
             return Ok(());
         }
+
         let revision = self.store().revision();
-        let founded = Lineage::new(self.lineage_id().unwrap_or_else(rand::random), revision);
-        let history = match &self.inner.restored {
+        let new_lineage = Lineage::new(self.lineage_id().unwrap_or_else(rand::random), revision);
+        let lineage = match &self.inner.restored_from {
             Some(ParentHistory {
                 lineage: Some(parent),
                 revision,
-            }) => founded.forked_from(Some(parent), *revision, false),
-            _ if self.is_descendant() => founded.forked_from(None, revision, false),
-            _ => founded,
+            }) => new_lineage.forked_from(Some(parent), *revision, false),
+            _ if self.is_descendant() => new_lineage.forked_from(None, revision, false),
+            _ => new_lineage,
         };
-        let amendment = seen.amended(None, |cluster_config| {
-            cluster_config.history = Some(history)
+
+        let amendment = current_config.prepare_amendment(None, |cluster_config| {
+            cluster_config.history = Some(lineage)
         });
         let deadline = Instant::now() + self.limits().request_timeout;
         let outcome = self

@@ -41,11 +41,11 @@ pub struct Env {
 impl Env {
     /// The real disk, network and clocks.
     pub fn real() -> Env {
-        Env::with(storage::CACHES_BYTES, Formats::NEWEST.store)
+        Env::with_storage_options(storage::CACHES_BYTES, Formats::NEWEST.store)
     }
 
     /// Like [`Env::real`], with caches of this total size, and this format for a new store.
-    pub(crate) fn with(caches_bytes: u64, store_format: u32) -> Env {
+    pub(crate) fn with_storage_options(caches_bytes: u64, store_format: u32) -> Env {
         let caches = Caches::within(caches_bytes);
         Env {
             log: Arc::new(move |dir, options| storage::open_log_in(dir, caches.of_log(options))),

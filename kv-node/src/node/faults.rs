@@ -56,9 +56,9 @@ pub struct FaultSettings {
 
 impl Faults {
     /// The real machine, with these faults.
-    pub(crate) fn on(&self, real: Env) -> Env {
+    pub(crate) fn inject_into(&self, real: Env) -> Env {
         Env {
-            dial: self.dial(real.dial),
+            dial: self.wrap_dial(real.dial),
             log: {
                 let delay_ms = self.sync_delay_ms.clone();
                 Arc::new(move |dir: &Path, options| {
@@ -76,79 +76,89 @@ impl Faults {
 
     /// The route on the peer port.
     pub(crate) fn router(&self) -> Router {
-        let set = async |State(faults): State<Faults>, Json(settings): Json<FaultSettings>| {
-            let FaultSettings {
-                unreachable,
-                sync_delay_ms,
-            } = settings;
-            let delay_before = faults.sync_delay_ms.swap(sync_delay_ms, Ordering::Relaxed);
-            // The demo resends its settings periodically, so log only changes.
-            let is_new = faults.unreachable.send_if_modified(|before| {
-                let is_new = *before != unreachable;
-                before.clone_from(&unreachable);
-                is_new
-            });
-            if is_new || delay_before != sync_delay_ms {
-                tracing::warn!(?unreachable, sync_delay_ms, "injected faults have changed");
-            }
-            Json(())
-        };
-        Router::new().route(PATH, put(set)).with_state(self.clone())
+        Router::new()
+            .route(PATH, put(Faults::handle_put))
+            .with_state(self.clone())
     }
 
-    fn dial(&self, real: Dial) -> Dial {
+    async fn handle_put(
+        State(faults): State<Faults>,
+        Json(settings): Json<FaultSettings>,
+    ) -> Json<()> {
+        let FaultSettings {
+            unreachable,
+            sync_delay_ms,
+        } = settings;
+        let previous_delay_ms = faults.sync_delay_ms.swap(sync_delay_ms, Ordering::Relaxed);
+
+        // The demo resends its settings periodically, so log only changes.
+        let has_changed = faults.unreachable.send_if_modified(|current| {
+            let has_changed = *current != unreachable;
+            current.clone_from(&unreachable);
+            has_changed
+        });
+        if has_changed || previous_delay_ms != sync_delay_ms {
+            tracing::warn!(?unreachable, sync_delay_ms, "injected faults have changed");
+        }
+        Json(())
+    }
+
+    fn wrap_dial(&self, real: Dial) -> Dial {
         let faults = self.clone();
         Arc::new(move |endpoint: Endpoint, connector| {
             let faults = faults.clone();
             let uri = endpoint.uri().clone();
             let transport = real(endpoint, connector);
             BoxCloneSyncService::new(tower::service_fn(move |request| {
-                send(faults.clone(), uri.clone(), transport.clone(), request)
+                send_unless_partitioned(faults.clone(), uri.clone(), transport.clone(), request)
             }))
         })
     }
 
-    fn is_cut(&self, uri: &Uri) -> bool {
+    fn is_unreachable(&self, uri: &Uri) -> bool {
         uri.authority()
             .is_some_and(|address| self.unreachable.borrow().contains(address.as_str()))
     }
 
     /// Completes when an address becomes unreachable.
-    async fn cut(self, uri: Uri) {
+    async fn wait_until_unreachable(self, uri: Uri) {
         let mut unreachable = self.unreachable.subscribe();
-        let is_cut = |cut: &BTreeSet<String>| {
-            uri.authority()
-                .is_some_and(|address| cut.contains(address.as_str()))
-        };
-        // The sender is part of `self`.
-        let _ = unreachable.wait_for(is_cut).await;
+        // This cannot fail, because the sender is part of `self`.
+        let _ = unreachable
+            .wait_for(|addresses| {
+                uri.authority()
+                    .is_some_and(|address| addresses.contains(address.as_str()))
+            })
+            .await;
     }
 }
 
 /// Sends a call. It breaks off, with its response, when the peer becomes unreachable.
-async fn send(
+async fn send_unless_partitioned(
     faults: Faults,
     uri: Uri,
     transport: Transport,
     request: http::Request<Body>,
 ) -> Result<http::Response<Body>, TransportError> {
-    let cut_off = || io::Error::other("cut off").into();
-    if faults.is_cut(&uri) {
-        return Err(TransportError(ConnectError(cut_off()).into()));
+    let partition_error = || io::Error::other("cut off").into();
+    if faults.is_unreachable(&uri) {
+        return Err(TransportError(ConnectError(partition_error()).into()));
     }
+
     let response = tokio::select! {
         response = transport.oneshot(request) => response?,
-        () = faults.clone().cut(uri.clone()) => return Err(TransportError(cut_off())),
+        () = faults.clone().wait_until_unreachable(uri.clone()) => return Err(TransportError(partition_error())),
     };
-    let cut = faults.cut(uri).boxed();
+
+    let partitioned = faults.wait_until_unreachable(uri).boxed();
     Ok(response.map(|body| {
-        let frames = stream::unfold(Some((BodyStream::new(body), cut)), |state| async {
-            let (mut body, mut cut) = state?;
+        let frames = stream::unfold(Some((BodyStream::new(body), partitioned)), |state| async {
+            let (mut body, mut partitioned) = state?;
             let frame: Option<Result<Frame<_>, tonic::Status>> = tokio::select! {
                 frame = body.next() => frame,
-                () = &mut cut => return Some((Err(tonic::Status::unavailable("cut off")), None)),
+                () = &mut partitioned => return Some((Err(tonic::Status::unavailable("cut off")), None)),
             };
-            Some((frame?, Some((body, cut))))
+            Some((frame?, Some((body, partitioned))))
         });
         Body::new(StreamBody::new(frames.boxed()))
     }))
@@ -161,7 +171,7 @@ struct SlowDisk {
 }
 
 impl SlowDisk {
-    fn slow(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+    fn wrap_file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         Arc::new(SlowFile {
             file,
             delay_ms: self.delay_ms.clone(),
@@ -175,11 +185,11 @@ impl Disk for SlowDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.create(name).map(|file| self.slow(file))
+        self.disk.create(name).map(|file| self.wrap_file(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.open(name).map(|file| self.slow(file))
+        self.disk.open(name).map(|file| self.wrap_file(file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -55,9 +55,10 @@ impl Node {
         term: u64,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        if Feature::of(command).is_some_and(|feature| !self.may_use(feature)) {
+        if Feature::required_by(command).is_some_and(|feature| !self.may_use(feature)) {
             return Err(ProposeError::NotUnderstood);
         }
+
         self.inner
             .proposer
             .propose_as_leader(command, term, deadline)

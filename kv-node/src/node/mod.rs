@@ -108,7 +108,7 @@ pub(crate) struct NodeInner {
     pub(crate) limits: Limits,
     pub(crate) lease_ttl_s_min: i64,
     pub(crate) leadership: Leadership,
-    pub(crate) heard: LeaderContact,
+    pub(crate) leader_contact: LeaderContact,
     pub(crate) peer_logs: PeerLogs,
     pub(crate) raft: Raft,
     pub(crate) wal: Wal,
@@ -118,7 +118,7 @@ pub(crate) struct NodeInner {
     pub(crate) hub: Hub,
     pub(crate) watch_progress_interval: Duration,
     /// Whether the node has begun to serve clients.
-    pub(crate) serves: watch::Sender<bool>,
+    pub(crate) is_serving: watch::Sender<bool>,
     /// Has [`LEADER_WAITS_MAX`] permits.
     pub(crate) leader_waits: Semaphore,
     pub(crate) leader_transfer: LeaderTransfer,
@@ -126,7 +126,7 @@ pub(crate) struct NodeInner {
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,
     pub(crate) renewer: Renewer,
-    pub(crate) leases: Route,
+    pub(crate) lease_route: Route,
     pub(crate) releases: Releases,
     /// `--compatible-with`.
     pub(crate) compatible_with: Option<String>,
@@ -134,35 +134,35 @@ pub(crate) struct NodeInner {
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<Audit>,
-    pub(crate) copies: change_stream::Reports,
+    pub(crate) copy_reports: change_stream::CopyReports,
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
     pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
     /// The backup or archive position from which the data directory was restored.
-    pub(crate) restored: Option<ParentHistory>,
+    pub(crate) restored_from: Option<ParentHistory>,
     /// When this node was last known to lead, if it has an archive.
-    pub(crate) led_at: Mutex<Option<Instant>>,
+    pub(crate) last_led_at: Mutex<Option<Instant>>,
     /// Held while the times of new revisions are read.
-    pub(crate) times: Mutex<TimeResolver>,
+    pub(crate) revision_times: Mutex<TimeResolver>,
     /// Whether the node was started with `--standby-of`.
-    pub(crate) is_to_follow: bool,
-    pub(crate) started: Instant,
+    pub(crate) has_upstream: bool,
+    pub(crate) started_at: Instant,
     pub(crate) progress: Arc<Mutex<LocalProgress>>,
     pub(crate) background: TaskTracker,
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
-    pub(crate) refused: watch::Sender<Option<Refused>>,
+    pub(crate) rejection: watch::Sender<Option<Refused>>,
     /// Why the node should start again, such as to replace its store.
-    pub(crate) restart: OnceLock<String>,
+    pub(crate) restart_reason: OnceLock<String>,
     pub(crate) last_error: LastError,
 }
 
 /// Error message of a removed member.
-pub(crate) const REMOVED: &str = "this member was removed from its cluster, and its data directory cannot be used again: \
+pub(crate) const REMOVED_MESSAGE: &str = "this member was removed from its cluster, and its data directory cannot be used again: \
     to bring the machine back, move the directory aside and let it join as a new member";
 
 /// Pause before looking for a leader again, unless the leader changes earlier.
-const LEADER_PAUSE: Duration = Duration::from_millis(20);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often to check whether the store or the log has failed. Without writes, nothing else would
 /// notice.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -178,21 +178,26 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let command = self.sent(command, Caller::Node, String::new());
-        self.propose_sent(&command, deadline).await
+        let command = self.attach_origin(command, Caller::Node, String::new());
+        self.propose_with_origin(&command, deadline).await
     }
 
     /// Attaches the caller, its address and the current time to a command.
-    pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
+    pub(crate) fn attach_origin(
+        &self,
+        command: Command,
+        caller: Caller,
+        address: String,
+    ) -> Command {
         self.inner.proposer.with_origin(command, caller, address)
     }
 
-    /// Like [`Node::propose`], for the result of [`Node::sent`]. The caller's permissions are
-    /// checked when it is applied.
+    /// Like [`Node::propose`], for the result of [`Node::attach_origin`]. The caller's permissions
+    /// are checked when it is applied.
     ///
     /// # Errors
     /// As [`Node::propose`].
-    pub(crate) async fn propose_sent(
+    pub(crate) async fn propose_with_origin(
         &self,
         command: &Command,
         deadline: Instant,
@@ -227,26 +232,27 @@ impl Node {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+    pub(crate) async fn startup_barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.inner.read_index.ensure_caught_up(deadline).await
     }
 
-    /// Whether [`Node::since_start`] would not wait.
-    pub(crate) fn is_current(&self) -> bool {
+    /// Whether [`Node::startup_barrier`] would not wait.
+    pub(crate) fn has_passed_startup_barrier(&self) -> bool {
         self.inner.read_index.has_caught_up()
     }
 
     /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it
     /// finds no leader or stops.
-    pub(crate) async fn serves_by(&self, deadline: Instant) -> bool {
-        let mut serves = self.inner.serves.subscribe();
+    pub(crate) async fn wait_until_serving(&self, deadline: Instant) -> bool {
+        let mut is_serving = self.inner.is_serving.subscribe();
         loop {
             tokio::select! {
                 biased;
-                served = serves.wait_for(|serves| *serves) => return served.is_ok(),
+                result = is_serving.wait_for(|is_serving| *is_serving) => return result.is_ok(),
                 () = self.inner.stop.cancelled() => return false,
-                () = tokio::time::sleep_until(deadline.min(self.elected_by())) => {}
+                () = tokio::time::sleep_until(deadline.min(self.election_deadline())) => {}
             }
+
             if Instant::now() >= deadline || self.leader().is_none() {
                 return false;
             }
@@ -258,15 +264,16 @@ impl Node {
     ///
     /// The conditions depend on the time since the leader's last response, so no event announces
     /// them. They are checked at each tick.
-    pub(crate) async fn has_leader_by(&self, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_usable_leader(&self, deadline: Instant) -> bool {
         let Ok(_permit) = self.inner.leader_waits.try_acquire() else {
             return false;
         };
+
         let leadership = &self.inner.leadership;
         while Instant::now() < deadline && !self.inner.stop.is_cancelled() {
             tokio::time::sleep_until(deadline.min(Instant::now() + leadership.tick_interval()))
                 .await;
-            if self.leader_fault().is_none() && !leadership.is_isolated() {
+            if self.no_leader_reason().is_none() && !leadership.is_isolated() {
                 return true;
             }
         }
@@ -303,7 +310,7 @@ impl Node {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub async fn leases_left_ms(&self, ids: &[i64]) -> Result<Vec<Option<u64>>, ReadBarrierError> {
-        self.inner.leases.time_left_ms(ids).await
+        self.inner.lease_route.time_left_ms(ids).await
     }
 
     /// The applied state.
@@ -329,23 +336,26 @@ impl Node {
     }
 
     /// Whether there is a leader; waits for one that is being elected.
-    pub(crate) async fn is_led(&self) -> bool {
+    pub(crate) async fn wait_for_leader(&self) -> bool {
         let mut leadership = self.inner.leadership.clone();
-        let led = leadership.ask(leadership.retry_deadline(), LEADER_PAUSE, |_| async {
-            self.leader()
-        });
-        let is_led = led.await.is_some();
-        if is_led {
+        let leader = leadership.ask(
+            leadership.retry_deadline(),
+            LEADER_POLL_INTERVAL,
+            |_| async { self.leader() },
+        );
+        let has_leader = leader.await.is_some();
+
+        if has_leader {
             // Clear the flag now, because its task notices a new leader only later. Until then,
             // each new stream that requires a leader would end at once.
             let leaderless = &self.inner.leadership.serving().leaderless;
             leaderless.send_if_modified(std::mem::take);
         }
-        is_led
+        has_leader
     }
 
     /// Deadline for finding a leader, for a request that starts now.
-    pub(crate) fn elected_by(&self) -> Instant {
+    pub(crate) fn election_deadline(&self) -> Instant {
         self.inner.leadership.retry_deadline()
     }
 
@@ -359,7 +369,7 @@ impl Node {
     }
 
     /// Reports whether there has been no leader for longer than an election takes.
-    pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
+    pub(crate) fn subscribe_leaderless(&self) -> watch::Receiver<bool> {
         self.inner.leadership.serving().leaderless.subscribe()
     }
 
@@ -370,7 +380,7 @@ impl Node {
     }
 
     /// Resolves when the node begins to stop.
-    pub(crate) fn stopping(&self) -> CancellationToken {
+    pub(crate) fn shutdown_token(&self) -> CancellationToken {
         self.inner.stop.clone()
     }
 
@@ -401,7 +411,7 @@ impl Node {
 
     /// Time since this node was started.
     pub(crate) fn uptime(&self) -> Duration {
-        self.inner.started.elapsed()
+        self.inner.started_at.elapsed()
     }
 
     /// Limits for requests.
@@ -431,22 +441,23 @@ impl Node {
         let metrics = metrics.borrow_watched();
         let store = &self.inner.store;
         let space = &self.inner.space;
+
         let mut errors = Vec::new();
         if let Err(fatal) = &metrics.running_state {
             errors.push(fatal.to_string());
         }
         let alarms = self.alarms();
         errors.extend(alarms.iter().map(alarm_text));
-        let is_own =
-            |alarm: &Alarm| alarm.member_id == metrics.id && alarm.kind == AlarmKind::NoSpace;
-        if space.is_exhausted() && !alarms.iter().any(is_own) {
+        let has_space_alarm = alarms
+            .iter()
+            .any(|alarm| alarm.member_id == metrics.id && alarm.kind == AlarmKind::NoSpace);
+        if space.is_exhausted() && !has_space_alarm {
             errors.push("NOSPACE".to_owned());
         }
-        errors.extend(
-            store
-                .damage()
-                .map(|what| StoreFault::Damaged(what).to_string()),
-        );
+        if let Some(damage) = store.damage() {
+            errors.push(StoreFault::Damaged(damage).to_string());
+        }
+
         let size = store.size().unwrap_or_default();
         Status {
             leader: self.inner.leadership.live_leader_id(&metrics),
@@ -482,10 +493,11 @@ impl Node {
 
     /// Whether the members contain this node with client URLs, which may be those of an earlier
     /// start.
-    pub(crate) fn is_listed(&self) -> bool {
-        let is_own = |member: &MemberInfo| member.id == self.inner.ids.member_id;
-        let own = self.members().into_iter().find(is_own);
-        own.is_some_and(|own| !own.client_urls.is_empty())
+    pub(crate) fn has_published_client_urls(&self) -> bool {
+        self.members()
+            .into_iter()
+            .find(|member| member.id == self.inner.ids.member_id)
+            .is_some_and(|member| !member.client_urls.is_empty())
     }
 
     /// Number of voting members.
@@ -510,11 +522,12 @@ impl Node {
         deadline: Instant,
     ) -> Result<Changed, ChangeError> {
         let changed = self.inner.membership.ask(change, deadline).await?;
-        let stays = changed
+
+        let is_still_member = changed
             .members
             .iter()
             .any(|member| member.id == self.identity().member_id);
-        if stays && self.members_barrier(deadline).await.is_err() {
+        if is_still_member && self.members_barrier(deadline).await.is_err() {
             return Err(ChangeError::Unknown);
         }
         Ok(changed)
@@ -539,16 +552,16 @@ impl Node {
     }
 
     /// Why this node has no usable leader; `None` if it leads or follows one.
-    pub(crate) fn leader_fault(&self) -> Option<&'static str> {
+    pub(crate) fn no_leader_reason(&self) -> Option<&'static str> {
         // A restarted node remembers the leader, which may still look for it at its old address. A
         // rolling restart has to wait until it counts towards the quorum again.
-        let is_heard = self.inner.leadership.has_contact_in_term(self.term());
+        let has_leader_contact = self.inner.leadership.has_contact_in_term(self.term());
         match self.leader() {
             _ if self.inner.peer_logs.history().is_outvoted() => {
                 Some("the history of this member has forked from that of the cluster")
             }
             None => Some("no leader with a quorum"),
-            Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
+            Some(leader) if leader != self.inner.ids.member_id && !has_leader_contact => {
                 Some("the leader has not reached this node yet")
             }
             Some(_) if self.inner.leadership.has_stalled_leader() => {
@@ -561,22 +574,23 @@ impl Node {
     /// The conditions for being ready.
     pub fn checks(&self) -> Vec<Check> {
         let status = self.status();
-        let running = self.raft_failure();
-        let log = self.inner.wal.stats();
-        let stalled = log
+        let raft_failure = self.raft_failure();
+        let log_stats = self.inner.wal.stats();
+        let stall_failure = log_stats
             .stalled_for
-            .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
-        let behind = (self.inner.progress.lock())
+            .map(|duration| format!("the disk has been full for {} s", duration.as_secs()));
+        let apply_failure = (self.inner.progress.lock())
             .apply_lag_reason(status.committed_index, status.applied_index);
+
         let check = |name, failure| Check { name, failure };
         let mut checks = vec![
-            check("running", running),
-            check("leader", self.leader_fault().map(str::to_owned)),
-            check("caught_up", behind),
-            check("log", log.failed.or(stalled)),
+            check("running", raft_failure),
+            check("leader", self.no_leader_reason().map(str::to_owned)),
+            check("caught_up", apply_failure),
+            check("log", log_stats.failed.or(stall_failure)),
             check(
                 "standby",
-                (self.awaits_source() || self.is_standby())
+                (self.is_becoming_standby() || self.is_standby())
                     .then(|| "the cluster has not been promoted yet".to_owned()),
             ),
             check(
@@ -596,26 +610,28 @@ impl Node {
         // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when
         // Raft stops.
         let mut roles = RoleWatcher::new(&self.inner.raft);
-        let mut refused = self.inner.refused.subscribe();
+        let mut rejection = self.inner.rejection.subscribe();
         let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
+
         loop {
-            if let Some(why) = self.raft_failure() {
-                return why;
+            if let Some(reason) = self.raft_failure() {
+                return reason;
             }
-            match &*refused.borrow_and_update() {
-                Some(Refused::Never(why)) => {
-                    return format!("the cluster rejects this node: {why}");
+            match &*rejection.borrow_and_update() {
+                Some(Refused::Never(reason)) => {
+                    return format!("the cluster rejects this node: {reason}");
                 }
-                Some(Refused::Removed) => return REMOVED.to_owned(),
+                Some(Refused::Removed) => return REMOVED_MESSAGE.to_owned(),
                 None => {}
             }
+
             tokio::select! {
                 changed = roles.changed() => if changed.is_err() {
                     return self.raft_failure().unwrap_or_else(|| "raft has stopped".to_owned());
                 },
-                _ = refused.changed() => {}
-                _ = store_check.tick() => if let Some(why) = self.storage_failure() {
-                    return why;
+                _ = rejection.changed() => {}
+                _ = store_check.tick() => if let Some(reason) = self.storage_failure() {
+                    return reason;
                 },
             }
         }
@@ -637,7 +653,7 @@ impl Node {
         match self.store().trouble() {
             Some(StoreFault::NoSpace { .. }) | None => {
                 let log = self.wal().stats().failed;
-                log.or_else(|| self.inner.restart.get().cloned())
+                log.or_else(|| self.inner.restart_reason.get().cloned())
             }
             Some(fault) => Some(fault.to_string()),
         }

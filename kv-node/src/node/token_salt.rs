@@ -12,7 +12,7 @@
 use kv_core::{Secret, internals::may_have_imported_secret};
 use tokio::time::Instant;
 
-use super::{Node, cluster_config::NotApplied};
+use super::{Node, cluster_config::ConfigChangeError};
 use crate::format::protocol::Feature;
 
 impl Node {
@@ -21,6 +21,7 @@ impl Node {
         if !self.needs_token_salt() {
             return None;
         }
+
         // Nothing else reports that a follower has gone back to an earlier release.
         self.inner.releases.recheck();
         Some(
@@ -31,13 +32,13 @@ impl Node {
 
     /// Gives the cluster a salt if it needs one. A failure must not prevent the login of an
     /// operator who could remove its cause.
-    pub(crate) async fn draw_token_salt(&self) {
-        if let Err(error) = self.try_draw_token_salt().await {
+    pub(crate) async fn ensure_token_salt(&self) {
+        if let Err(error) = self.try_ensure_token_salt().await {
             tracing::warn!(%error, "cannot store a new key for tokens, so only this member accepts its tokens for now");
         }
     }
 
-    async fn try_draw_token_salt(&self) -> Result<(), NotApplied> {
+    async fn try_ensure_token_salt(&self) -> Result<(), ConfigChangeError> {
         let lacks_salt = || self.needs_token_salt() && self.shared_token_salt().is_none();
         if lacks_salt() {
             self.inner.releases.until_asked().await;
@@ -45,11 +46,12 @@ impl Node {
 
         let deadline = Instant::now() + self.limits().request_timeout;
         loop {
-            let seen = self.cluster_config();
+            let current_config = self.cluster_config();
             if !lacks_salt() {
                 return Ok(());
             }
-            let amendment = seen.amended(None, |config| {
+
+            let amendment = current_config.prepare_amendment(None, |config| {
                 config.token_salt = Some(Secret(rand::random()))
             });
             match self
@@ -60,7 +62,7 @@ impl Node {
                 .result
             {
                 // Another amendment came first.
-                Err(_) if self.cluster_config() != seen => {}
+                Err(_) if self.cluster_config() != current_config => {}
                 result => return Ok(result.map(drop)?),
             }
         }

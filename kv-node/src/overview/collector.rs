@@ -117,7 +117,7 @@ impl Overview {
             state.is_running = true;
             let overview = self.clone();
             kv_process::spawn(async move {
-                let stopping = overview.0.node.stopping();
+                let stopping = overview.0.node.shutdown_token();
                 while overview.is_watched() {
                     // A panic while building a report must not stop the node.
                     let reporting = AssertUnwindSafe(contained(overview.collect())).catch_unwind();

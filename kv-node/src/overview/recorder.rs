@@ -112,7 +112,7 @@ pub(crate) async fn record(node: Node, name: String) {
 pub(super) async fn await_quorum(node: &Node, won: &mut Option<u64>) {
     let term = node.inner.leadership.leading_term();
     if std::mem::replace(won, term) != term && term.is_some() {
-        node.is_led().await;
+        node.wait_for_leader().await;
     }
 }
 

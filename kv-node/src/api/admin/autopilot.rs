@@ -35,7 +35,7 @@ async fn get_report(State(api): State<Api>, request: Request<Body>) -> Response 
 
 async fn report_response(api: &Api) -> Response {
     // Without a leader, fail before the client times out.
-    let deadline = api.deadline().min(api.node().elected_by());
+    let deadline = api.deadline().min(api.node().election_deadline());
     let report = api.node().membership().ask_for_report(deadline).await;
 
     match report {

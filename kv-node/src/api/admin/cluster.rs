@@ -97,7 +97,9 @@ async fn report_selector(session: &Session) -> fn(ReportJson) -> Bytes {
 
     // A member that has just joined gets reports of the others before it knows that authentication
     // is enabled.
-    if session.node().is_current() && session.check_permission(AccessRequest::Admin).await.is_ok() {
+    if session.node().has_passed_startup_barrier()
+        && session.check_permission(AccessRequest::Admin).await.is_ok()
+    {
         |report| report.whole
     } else {
         |report| report.public
@@ -275,7 +277,7 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
 
     let mut reports = state.overview.watch();
     reports.mark_changed();
-    let stopping = state.api.node().stopping();
+    let stopping = state.api.node().shutdown_token();
     let events = stream::unfold((session, reports), |(session, mut reports)| async move {
         loop {
             reports.changed().await.ok()?;

@@ -65,7 +65,7 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let service = request.into_inner().service;
-        let stopping = self.0.node().stopping();
+        let stopping = self.0.node().shutdown_token();
 
         let statuses = stream::unfold(
             (self.0.clone(), service, None),

@@ -183,7 +183,7 @@ async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) ->
         if !serializable {
             let deadline = api.deadline();
             api.wait_until_readable(Consistency::Linearizable).await?;
-            if !api.node().serves_by(deadline).await {
+            if !api.node().wait_until_serving(deadline).await {
                 return Err(ApiError::CatchingUp);
             }
         }
@@ -254,7 +254,7 @@ async fn readiness_checks(api: &Api) -> Vec<Check> {
         Ok(()) if 2 * node.inner.read_index.round_time() >= node.limits().request_timeout => {
             Some("the leader takes so long to respond that reads time out".to_owned())
         }
-        Ok(()) if node.serves_by(deadline).await => None,
+        Ok(()) if node.wait_until_serving(deadline).await => None,
         Ok(()) => Some(
             "it is catching up, has no vote yet, or the list of members lacks its client URLs"
                 .to_owned(),

@@ -78,7 +78,7 @@ async fn get_changes(
         }
 
         let conflict = |reason: String| Problem::new(StatusCode::CONFLICT, "no_changes", reason);
-        node.found_history()
+        node.ensure_lineage()
             .await
             .map_err(|error| conflict(error.to_string()))?;
         let changes = node.changes(from).await.map_err(conflict)?;
@@ -100,8 +100,8 @@ async fn get_changes(
 
 /// The history is read last, so that it is at least as new as the answer.
 fn with_history_header(node: &Node, from_index: u64, response: impl IntoResponse) -> Response {
-    let json =
-        SourceHistory::of(node, from_index).map(|history| serde_json::json!(history).to_string());
+    let json = SourceHistory::from_node(node, from_index)
+        .map(|history| serde_json::json!(history).to_string());
     (json.map(|json| [(HISTORY_HEADER, json)]), response).into_response()
 }
 

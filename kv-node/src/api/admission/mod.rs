@@ -251,7 +251,7 @@ impl StartupAdmission {
             node.limits().request_timeout
         };
         let is_admitted = requirement.is_met_by(node)
-            || node.serves_by(Instant::now() + wait).await
+            || node.wait_until_serving(Instant::now() + wait).await
             || requirement.is_met_by(node);
         is_admitted.then_some(port)
     }
@@ -285,7 +285,7 @@ impl StartupAdmission {
             return starting::reject_with_reason(starting::no_leader_error(path), &reason);
         }
 
-        let not_ready_reason = if node.leader_fault().is_some() {
+        let not_ready_reason = if node.no_leader_reason().is_some() {
             NotReadyReason::NoLeader
         } else {
             NotReadyReason::CatchingUp

@@ -59,7 +59,9 @@ impl Requirement {
     pub(super) fn is_met_by(self, node: &Node) -> bool {
         match self {
             Requirement::RunningNode | Requirement::StoredUsers => true,
-            Requirement::MemberList => node.leader_fault().is_some() && node.is_listed(),
+            Requirement::MemberList => {
+                node.no_leader_reason().is_some() && node.has_published_client_urls()
+            }
             Requirement::CurrentData => false,
         }
     }

@@ -92,7 +92,7 @@ impl AuthService {
         is_for_diagnosis: bool,
     ) -> Result<TokenScope, ApiError> {
         if is_for_diagnosis {
-            let is_current = self.0.node().leader_fault().is_none()
+            let is_current = self.0.node().no_leader_reason().is_none()
                 && matches!(
                     timeout(DIAGNOSIS_WAIT, self.0.read_barrier()).await,
                     Ok(Ok(()))
@@ -125,7 +125,7 @@ impl AuthService {
             .await?;
 
         if scope == TokenScope::Full {
-            self.0.node().draw_token_salt().await;
+            self.0.node().ensure_token_salt().await;
         }
         let salt = self.0.node().token_salt();
 

@@ -203,13 +203,13 @@ fn observe_leaders(
 
     stream::unfold(Some(observer), move |observer| {
         let node = node.clone();
-        let stop = node.stopping();
+        let stop = node.shutdown_token();
         async move {
             let mut observer = observer?;
             let result = tokio::select! {
                 result = observer.next() => map_service_error(result),
                 () = stop.cancelled() => Err(ProposeError::Stopped.into()),
-                () = node.superseded() => Err(ApiError::not_promoted()),
+                () = node.wait_until_superseded() => Err(ApiError::not_promoted()),
             };
             match result {
                 Ok(leader) => Some((Ok(leader), Some(observer))),

@@ -166,7 +166,7 @@ async fn keep_alive(
 /// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut
 /// off.
 async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
-    let stopping = api.node().stopping();
+    let stopping = api.node().shutdown_token();
     tokio::select! {
         () = stopping.cancelled() => ProposeError::Stopped.into(),
         error = api.wait_until_cut_off(Duration::ZERO), if needs_leader => error,

@@ -182,12 +182,12 @@ impl LockQueue {
             entry: Some(entry.clone()),
         };
 
-        let stop = session.node().stopping();
+        let stop = session.node().shutdown_token();
         let result = tokio::select! {
             result = self.wait_for_predecessors(session, entry) => result,
             // The participant will return through another node.
             () = stop.cancelled() => Err(ProposeError::Stopped.into()),
-            () = session.node().superseded() => Err(ApiError::not_promoted()),
+            () = session.node().wait_until_superseded() => Err(ApiError::not_promoted()),
         };
 
         let should_keep_entry = match &result {

@@ -283,11 +283,11 @@ impl MaintenanceService {
         let complete_flag = Arc::new(AtomicBool::new(false));
         let is_complete = complete_flag.clone();
 
-        let (_, pieces) = backup::stream_of(self.0.node()).await;
+        let (_, pieces) = backup::stream_from_node(self.0.node()).await;
         let pieces = pieces.map(move |piece| {
             // Moves the permit into the stream, which holds it until it is dropped.
             let _permit = &permit;
-            let backup::Piece {
+            let backup::BackupChunk {
                 bytes,
                 remaining_bytes,
             } = piece.map_err(ApiError::from)?;

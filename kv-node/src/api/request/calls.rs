@@ -167,14 +167,14 @@ impl Api {
                 self.read_barrier().await?;
                 self.require_primary()
             }
-            Consistency::Serializable => Ok(self.0.node.since_start(self.deadline()).await?),
+            Consistency::Serializable => Ok(self.0.node.startup_barrier(self.deadline()).await?),
         }
     }
 
     /// Fails on a standby, whose source may have newer data. The node must have caught up with its
     /// leader.
     pub(in crate::api) fn require_primary(&self) -> Result<(), ApiError> {
-        if self.0.node.is_standby() || self.0.node.awaits_source() {
+        if self.0.node.is_standby() || self.0.node.is_becoming_standby() {
             Err(ApiError::not_promoted())
         } else {
             Ok(())
@@ -184,7 +184,7 @@ impl Api {
     /// For a stream that must not miss writes: waits for an election in progress, and fails if the
     /// stream would end at once, see [`Api::wait_until_cut_off`].
     pub(in crate::api) async fn require_leader(&self) -> Result<(), ApiError> {
-        if !self.0.node.is_led().await {
+        if !self.0.node.wait_for_leader().await {
             return Err(ReadBarrierError::NoLeader.into());
         }
         if self.0.node.is_superseded() {
@@ -204,8 +204,8 @@ impl Api {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                () = node.superseded() => ApiError::not_promoted(),
-                () = wait_until_set_for(node.leaderless(), grace) => ReadBarrierError::NoLeader.into(),
+                () = node.wait_until_superseded() => ApiError::not_promoted(),
+                () = wait_until_set_for(node.subscribe_leaderless(), grace) => ReadBarrierError::NoLeader.into(),
             }
         })
     }
@@ -266,7 +266,7 @@ impl Api {
     pub(in crate::api) fn wait_until_retired(&self) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
-            node.retired().await;
+            node.wait_until_retired().await;
             ApiError::not_promoted()
         })
     }
@@ -423,8 +423,8 @@ impl Api {
         .await
     }
 
-    /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after
-    /// it, and the response.
+    /// Proposes a validated command with its caller, see [`Node::attach_origin`]. Returns the
+    /// revision after it, and the response.
     pub(in crate::api) async fn propose_with_origin(
         &self,
         command: &Command,
@@ -432,7 +432,11 @@ impl Api {
         self.0.node.hub().priority().yield_to_watches().await;
         self.0.node.check_values(command)?;
 
-        let result = self.0.node.propose_sent(command, self.deadline()).await;
+        let result = self
+            .0
+            .node
+            .propose_with_origin(command, self.deadline())
+            .await;
         let outcome = result.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         Ok((outcome.revision, outcome.result?))
     }

@@ -254,7 +254,7 @@ impl Session {
         };
         matches!(self.client(), Client::Quorate | Client::Rest)
             && token.caller.get().is_none()
-            && self.node().leader_fault().is_some()
+            && self.node().no_leader_reason().is_some()
             && self.node().use_token(token.bytes()) == TokenStatus::Idle
     }
 
@@ -298,7 +298,7 @@ impl Session {
             // Clients of etcd rely on its request timeout to leave a member that is cut off.
             let deadline = started_at + self.policy.hold().min(self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
-            if Box::pin(self.node().has_leader_by(deadline)).await {
+            if Box::pin(self.node().wait_for_usable_leader(deadline)).await {
                 continue;
             }
 
@@ -443,7 +443,7 @@ impl Session {
     /// # Errors
     /// Also if this node has not had a quorum since its start.
     pub(in crate::api) async fn authorize_admin(&self, action: &str) -> Result<(), ApiError> {
-        self.node().since_start(self.deadline()).await?;
+        self.node().startup_barrier(self.deadline()).await?;
         self.authorize_action(action, Request::Admin).await
     }
 
@@ -598,18 +598,19 @@ impl Session {
     ) -> Result<(i64, Response), ApiError> {
         let address =
             self.source.to_address() + purpose.map_or("", |purpose| purpose.address_suffix);
-        let command = self.node().sent(command, caller, address);
+        let command = self.node().attach_origin(command, caller, address);
         let pending = self.audit_context().begin_write(purpose, &command);
 
-        let result =
-            if self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
-                Err(ApiError::not_promoted())
-            } else if self.lacks_required_leader() {
-                Err(ProposeError::NoLeader.into())
-            } else {
-                self.retry_while_leaderless(|| self.api.propose_with_origin(&command))
-                    .await
-            };
+        let result = if self.node().is_becoming_standby()
+            && !matches!(command.bare(), Command::Standby(_))
+        {
+            Err(ApiError::not_promoted())
+        } else if self.lacks_required_leader() {
+            Err(ProposeError::NoLeader.into())
+        } else {
+            self.retry_while_leaderless(|| self.api.propose_with_origin(&command))
+                .await
+        };
 
         pending.end(result.as_ref());
         result
@@ -651,14 +652,14 @@ impl Session {
         fence: Command,
     ) -> Result<(), ApiError> {
         let node = self.node();
-        let fence = node.sent(
+        let fence = node.attach_origin(
             fence.clone(),
             self.prepare_write(&fence).await?,
             self.source.to_address(),
         );
         let pending = self.audit_context().begin_write(None, &fence);
 
-        let amendment = expected_config.fenced(node.role(), fence.clone());
+        let amendment = expected_config.prepare_fence(node.role(), fence.clone());
         let proposal = async {
             let outcome = node
                 .inner

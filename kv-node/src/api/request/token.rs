@@ -22,7 +22,7 @@ impl Api {
             status = Box::pin(self.recheck_token(token)).await?;
         }
         if let TokenStatus::Valid(_, LifetimeChange::ExtendedLate) = status {
-            Box::pin(self.node().until_tokens_are_shared()).await;
+            Box::pin(self.node().wait_until_tokens_shared()).await;
         }
 
         match status {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     api::{fuzz::plan_read, gateway, web::problem::Problem},
-    format::fuzz::propose,
+    format::fuzz::check_proposal,
 };
 
 /// Parses the input as a request: a line with method and URI, headers, an empty line, the body.
@@ -123,7 +123,7 @@ fn handle_request(
                 prev_kv: Query::parse(uri, &["prev"])?.prev,
                 ..Put::default()
             };
-            propose(&KeyWrite::Put(put).into_command(Precondition::from_headers(headers)?));
+            check_proposal(&KeyWrite::Put(put).into_command(Precondition::from_headers(headers)?));
         }
         (&Method::DELETE, false) => {
             let delete = DeleteRange {
@@ -131,7 +131,9 @@ fn handle_request(
                 range_end: Bytes::new(),
                 prev_kv: Query::parse(uri, &["prev"])?.prev,
             };
-            propose(&KeyWrite::Delete(delete).into_command(Precondition::from_headers(headers)?));
+            check_proposal(
+                &KeyWrite::Delete(delete).into_command(Precondition::from_headers(headers)?),
+            );
         }
         _ => {}
     }

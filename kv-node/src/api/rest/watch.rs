@@ -214,7 +214,7 @@ impl WatchStream {
             return None;
         }
 
-        let stopping = self.session.node().stopping();
+        let stopping = self.session.node().shutdown_token();
         let ending = async {
             tokio::select! {
                 _ = &mut self.disconnect_signal => {}

@@ -33,7 +33,7 @@ impl Local {
     pub(crate) fn seen(&self) -> BootstrapStatus {
         let own = self.member.clone();
         let member = match self.identity.members.get(&self.identity.node_id) {
-            Some(listed) => listed.announced(own),
+            Some(listed) => listed.with_announcement(own),
             None => own,
         };
         BootstrapStatus {

@@ -235,7 +235,7 @@ impl Announced {
     /// Directs the calls for a member to the address that it has announced, unless it still
     /// responds at the listed one.
     async fn note_address(&self, id: u64, listed: Option<&Member>, said: Member) {
-        let member = listed.map_or(said.clone(), |listed| listed.announced(said));
+        let member = listed.map_or(said.clone(), |listed| listed.with_announcement(said));
         // A member that is moving does not know at which of its addresses it can be reached.
         if member.is_moving() {
             return;

@@ -243,7 +243,10 @@ impl Membership {
                 (id, roster.removal(id).steps(&self.raft))
             }
             Change::Update { id, peer_urls } => {
-                let member = self.member(id).unwrap_or_default().updated(peer_urls);
+                let member = self
+                    .member(id)
+                    .unwrap_or_default()
+                    .with_updated_peer_urls(peer_urls);
                 (id, ChangeMembers::SetNodes([(id, member)].into()))
             }
             Change::Promote { id } => {

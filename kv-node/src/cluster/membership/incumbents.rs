@@ -75,6 +75,7 @@ impl Membership {
 /// announced itself.
 fn is_same_node(known: &Member, announced: &Member) -> bool {
     known.name == announced.name
-        && BTreeSet::from_iter(known.advertised()) == BTreeSet::from_iter(announced.advertised())
+        && BTreeSet::from_iter(known.advertised_urls())
+            == BTreeSet::from_iter(announced.advertised_urls())
         && (known.client_urls.is_empty() || known.client_urls == announced.client_urls)
 }

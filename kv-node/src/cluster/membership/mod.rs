@@ -227,7 +227,7 @@ impl Membership {
             Some(known) => {
                 member.role = known.role;
                 member.is_forked = known.is_forked;
-                let member = known.announced(member);
+                let member = known.with_announcement(member);
                 if known == member {
                     return MemberAnswer::Done;
                 }

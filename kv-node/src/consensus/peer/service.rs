@@ -179,8 +179,8 @@ impl PeerService {
             .map(position)
             .map(|end| (end.term, end.index));
         // Release 0.1.4 can send a summary that ends too early.
-        let log = log.filter(|log| log.end() >= end);
-        let log = log.or(end.map(|(term, index)| LogSummary::ending_with(term, index)));
+        let log = log.filter(|log| log.last_term_and_index() >= end);
+        let log = log.or(end.map(|(term, index)| LogSummary::from_last_entry(term, index)));
 
         // Raft itself rejects a candidate whose log is behind, and its response speeds up the
         // election.
@@ -189,7 +189,7 @@ impl PeerService {
                 .peer_logs
                 .history()
                 .summary()
-                .and_then(|local| local.end());
+                .and_then(|local| local.last_term_and_index());
         if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
             return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }

@@ -430,7 +430,7 @@ pub(crate) fn abandon_leader(raft: &Raft, leader_contact: &LeaderContact, candid
 }
 
 /// Names the leader that has handed over to a candidate, if this node follows it. See
-/// `format::peer::predecessor`.
+/// `format::peer::previous_leader_vote`.
 pub(crate) fn with_transfer_source(
     raft: &Raft,
     mut request: VoteRequest<TypeConfig>,

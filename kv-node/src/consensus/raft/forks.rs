@@ -193,7 +193,7 @@ impl PeerLogs {
             .filter(|report| !report.is_outvoted);
         reports
             .filter_map(|report| report.log)
-            .any(|log| log.has_committed(&local_log))
+            .any(|log| log.covers_commits_of(&local_log))
     }
 
     /// Whether this node has only just started, and waits for any member that may be ahead of a
@@ -253,7 +253,7 @@ impl PeerLogs {
     pub(crate) fn may_elect(&self, candidate: &LogSummary) -> bool {
         let local_log = self.history.summary().unwrap_or_default();
         !self.history.is_outvoted()
-            && !candidate.lacks_committed(&local_log)
+            && !candidate.lacks_committed_entry_of(&local_log)
             && self.find_member_ahead_of(candidate).is_none()
     }
 
@@ -304,7 +304,10 @@ fn is_ahead(
     }
 
     let is_learner = !member.voters.is_empty() && !member.voters.contains(&member.member_id);
-    candidate.lacks_committed(log) || (is_in_grace && !is_learner && log.end() > candidate.end())
+    candidate.lacks_committed_entry_of(log)
+        || (is_in_grace
+            && !is_learner
+            && log.last_term_and_index() > candidate.last_term_and_index())
 }
 
 /// The voters according to the longest log that continues `local_log`. An older copy of a
@@ -313,11 +316,18 @@ fn latest_voters<'a>(
     local_log: &LogSummary,
     reports: &'a [LogReport],
 ) -> Option<&'a BTreeSet<u64>> {
-    let end = |report: &LogReport| report.log.as_ref().and_then(LogSummary::end);
+    let end = |report: &LogReport| {
+        report
+            .log
+            .as_ref()
+            .and_then(LogSummary::last_term_and_index)
+    };
     let later = reports
         .iter()
         .filter(|report| !report.voters.is_empty())
-        .filter(|report| end(report) > local_log.end() && !report.conflicts_with(local_log));
+        .filter(|report| {
+            end(report) > local_log.last_term_and_index() && !report.conflicts_with(local_log)
+        });
     later
         .max_by_key(|report| end(report))
         .map(|report| &report.voters)
@@ -390,7 +400,7 @@ fn must_keep_yielding(
         report
             .log
             .as_ref()
-            .is_some_and(|log| log.has_committed(local_log) && !log.conflicts_with(local_log))
+            .is_some_and(|log| log.covers_commits_of(local_log) && !log.conflicts_with(local_log))
     });
 
     let voters = latest_voters(local_log, &allies).unwrap_or(voters);

@@ -14,7 +14,7 @@ use openraft::{
 use crate::format::{
     self, FormatError, Record,
     entry::{from_wal, to_wal},
-    fuzz::{again, apply},
+    fuzz::{assert_round_trip, check_apply},
     samples,
     types::{Attempt, Entry, Member, RaftPoint, SnapshotMeta, TypeConfig, Vote},
 };
@@ -36,7 +36,7 @@ const DECODERS: [fn(&[u8]) -> bool; 15] = [
     |frame| check_frame(frame, |_: Attempt| {}),
     |frame| {
         check_zero_copy_frame(frame, format::decode_whole_command, |command| {
-            apply(&command)
+            check_apply(&command)
         })
     },
     |frame| check_frame(frame, |_: RaftPoint| {}),
@@ -58,7 +58,7 @@ pub fn frame(input: &[u8]) {
     };
     let decoder = DECODERS[usize::from(*kind) % DECODERS.len()];
     decoder(bytes);
-    decoder(&format::repaired(bytes));
+    decoder(&format::with_fixed_checksum(bytes));
 }
 
 /// Whether the input is a valid frame of the kind selected by its first byte.
@@ -72,27 +72,31 @@ pub(crate) fn is_valid(input: &[u8]) -> bool {
 pub fn frame_seeds() -> Vec<Vec<u8>> {
     let members = samples::membership;
     let mut seeds = vec![
-        seed(2, &samples::transfer()),
-        seed(3, &samples::snapshot_begin(members())),
-        seed(6, &samples::snapshot_answer()),
+        seed(2, &samples::transfer_request()),
+        seed(3, &samples::snapshot_preamble(members())),
+        seed(6, &samples::snapshot_response()),
         seed(9, &samples::point(members())),
         seed(11, &samples::header()),
-        seed(14, &samples::later_membership()),
+        seed(14, &samples::membership_with_unknown_field()),
     ];
 
-    seeds.extend(samples::appends().iter().map(|request| seed(0, request)));
+    seeds.extend(
+        samples::append_requests()
+            .iter()
+            .map(|request| seed(0, request)),
+    );
     seeds.extend(
         samples::vote_requests()
             .iter()
             .map(|request| seed(1, request)),
     );
     seeds.extend(
-        samples::append_answers()
+        samples::append_responses()
             .iter()
             .map(|response| seed(4, response)),
     );
     seeds.extend(
-        samples::vote_answers()
+        samples::vote_responses()
             .iter()
             .map(|response| seed(5, response)),
     );
@@ -108,7 +112,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     );
     seeds.extend(samples::votes().iter().map(|vote| seed(10, vote)));
     seeds.extend(
-        samples::transfer_answers()
+        samples::transfer_responses()
             .iter()
             .map(|response| seed(13, response)),
     );
@@ -129,7 +133,7 @@ fn seed(kind: u8, value: &impl Record) -> Vec<u8> {
 fn check_frame<T: Record>(frame: &[u8], check: impl Fn(T)) -> bool {
     match format::decode(frame) {
         Ok(value) => {
-            again(&value);
+            assert_round_trip(&value);
             check(value);
             true
         }
@@ -188,6 +192,6 @@ fn apply_entry_command(entry: &Entry) {
     if let EntryPayload::Normal(proposal) = &entry.payload
         && let Ok(command) = proposal.command()
     {
-        apply(&command);
+        check_apply(&command);
     }
 }

@@ -28,7 +28,7 @@ use crate::{
         entry::{from_wal, position},
         point::PointEncoder,
         types::{
-            Admission, AppliedClusterConfig, EntryOutcome, LogId, RaftPoint, SnapshotMeta,
+            AppliedClusterConfig, CommandDisposition, EntryOutcome, LogId, RaftPoint, SnapshotMeta,
             StoredMembership, TypeConfig,
         },
     },
@@ -107,7 +107,7 @@ impl StateMachine {
     /// `history` the terms of the log.
     ///
     /// # Errors
-    /// See [`RaftPoint::of`].
+    /// See [`RaftPoint::from_store`].
     pub(crate) fn new(
         (wal, store): (Wal, Store),
         hub: Hub,
@@ -117,14 +117,14 @@ impl StateMachine {
         instruments: Instruments,
         stop: CancellationToken,
     ) -> Result<StateMachine, format::FormatError> {
-        let point = RaftPoint::of(&store)?;
+        let point = RaftPoint::from_store(&store)?;
         applied.send_replace(point.last_applied.map(|id| id.index));
 
         let machine = StateMachine {
             wal,
             store,
             hub,
-            cluster_config: watch::Sender::new(AppliedClusterConfig::of(
+            cluster_config: watch::Sender::new(AppliedClusterConfig::from_bytes(
                 point.cluster_config.clone(),
             )?),
             point,
@@ -161,7 +161,7 @@ impl StateMachine {
     fn set_cluster_config(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
         if self.cluster_config.borrow().bytes != *bytes {
             self.cluster_config
-                .send_replace(AppliedClusterConfig::of(bytes.clone())?);
+                .send_replace(AppliedClusterConfig::from_bytes(bytes.clone())?);
             self.publish_lineage();
         }
         Ok(())
@@ -265,9 +265,9 @@ impl StateMachine {
                 EntryPayload::Normal(proposal) => {
                     let command = format::decode_command(&proposal.encoded)?;
                     has_amendment |= matches!(command, LogCommand::Amend(_));
-                    match self.point.admit(command) {
-                        Admission::Apply(command) => Some(command),
-                        Admission::Done(result) => {
+                    match self.point.apply_amendment(command) {
+                        CommandDisposition::Apply(command) => Some(command),
+                        CommandDisposition::Done(result) => {
                             early_results.push((entry.log_id.index, result));
                             None
                         }
@@ -521,7 +521,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
         self.hub.replaced(self.store.revision());
 
-        let point = RaftPoint::of(&self.store)?;
+        let point = RaftPoint::from_store(&self.store)?;
         planted!("membership-before-snapshot" => let point = with_stale_membership(&self.point, point));
         self.point = point;
         assert_eq!(

@@ -119,7 +119,7 @@ impl HistoryState {
             .chain(&self.source_log)
             .chain([&self.log])
         {
-            remote.extend_back(known);
+            remote.prepend_earlier_terms(known);
         }
         remote
     }
@@ -143,7 +143,7 @@ impl HistoryState {
         if self.has_voted_for_itself(term) {
             return self.local_term_id;
         }
-        self.source_log.as_ref()?.record_of(term)?.id
+        self.source_log.as_ref()?.record_for_term(term)?.id
     }
 
     /// Notes that the store has applied the log up to an entry, which it may have got with a
@@ -151,12 +151,12 @@ impl HistoryState {
     fn advance_to(&mut self, applied: Position) {
         let Position { term, index } = applied;
         // After a crash, the store can be more terms behind the log than the summary remembers.
-        if !self.log.has(term, index) && !self.log.may_have_forgotten(term, index) {
+        if !self.log.contains_entry(term, index) && !self.log.may_have_forgotten(term, index) {
             let source = self
                 .source_log
                 .clone()
-                .filter(|source| source.has(term, index));
-            let mut log = source.unwrap_or_else(|| LogSummary::ending_with(term, index));
+                .filter(|source| source.contains_entry(term, index));
+            let mut log = source.unwrap_or_else(|| LogSummary::from_last_entry(term, index));
             log.truncate_after(Some(index));
             log.lineage = self.log.lineage.or(log.lineage);
             log.omitted_from = None;
@@ -227,11 +227,14 @@ impl TermHistory {
         // first entry of the term.
         let id = Some(state.ensure_local_term_id());
         let mut log = state.full_summary();
-        if log.end().is_none_or(|(last, _)| last < term) {
-            let first = log.end().map_or(0, |(_, index)| index + 1);
+        if log
+            .last_term_and_index()
+            .is_none_or(|(last, _)| last < term)
+        {
+            let first = log.last_term_and_index().map_or(0, |(_, index)| index + 1);
             log.push(TermRecord {
                 id,
-                ..TermRecord::at(term, first)
+                ..TermRecord::new(term, first)
             });
         }
         log.last = LogSummary::OPEN_ENDED;
@@ -295,7 +298,8 @@ impl TermHistory {
         let is_second_leader = stored_vote.committed
             && stored_vote.leader_id.term == vote.leader_id.term
             && stored_vote.leader_id.voted_for != vote.leader_id.voted_for;
-        if is_second_leader || remote.is_some_and(|remote| remote.lacks_committed(&local)) {
+        if is_second_leader || remote.is_some_and(|remote| remote.lacks_committed_entry_of(&local))
+        {
             return Err(self.report_conflict());
         }
         if let Some(remote) = remote
@@ -313,7 +317,7 @@ impl TermHistory {
         state.source_log = remote.cloned();
         if let Some(remote) = remote {
             state.log.lineage = remote.lineage.or(local.lineage);
-            state.log.complete_from(remote);
+            state.log.fill_missing_from(remote);
         }
 
         if state.summary() != local.shortened() {
@@ -387,11 +391,15 @@ impl TermHistory {
                 state.log.terms.clear();
             }
 
-            if state.log.end().is_none_or(|(last, _)| last != term) {
+            if state
+                .log
+                .last_term_and_index()
+                .is_none_or(|(last, _)| last != term)
+            {
                 let id = state.term_id(term);
                 state.log.push(TermRecord {
                     id,
-                    ..TermRecord::at(term, index)
+                    ..TermRecord::new(term, index)
                 });
                 if let Some(id) = id
                     && let Some(lineage) = state.configured_lineage.or(state.log.lineage)
@@ -435,7 +443,7 @@ impl TermHistory {
         if let Some(kept) = kept
             && state.log.terms.is_empty()
         {
-            state.log.push(TermRecord::at(kept.term, kept.index));
+            state.log.push(TermRecord::new(kept.term, kept.index));
             state.log.last = kept.index;
         }
         Ok(())
@@ -458,7 +466,7 @@ impl TermHistory {
             || state
                 .source_log
                 .as_ref()
-                .is_some_and(|source| source.lacks_committed(&local))
+                .is_some_and(|source| source.lacks_committed_entry_of(&local))
         {
             return Err(fork_io_error(&format!(
                 "the leader's snapshot at {snapshot} lacks entries that the store has applied"
@@ -515,7 +523,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::format::types::log_summary::tests::{summary, with_terms};
+    use crate::format::types::log_summary::tests::{summary, summary_with_terms};
 
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
 
@@ -556,12 +564,12 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_far_ahead_is_admitted_only_if_its_omitted_terms_agree() {
-        let leader = with_terms(200);
+        let leader = summary_with_terms(200);
         let header = leader.shortened();
         let vote = Vote::new_committed(199, 3);
         let intact = follower();
         let forked = follower();
-        intact.0.state.lock().log = with_terms(3);
+        intact.0.state.lock().log = summary_with_terms(3);
 
         for (history, expected) in [(&intact, Ok(())), (&forked, Err(ForkError))] {
             assert_eq!(history.admit_leader(&vote, Some(&header)), Err(ForkError));
@@ -578,7 +586,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_has_forgotten_the_terms_of_a_member_is_admitted() {
-        let header = with_terms(5000).shortened();
+        let header = summary_with_terms(5000).shortened();
         let vote = Vote::new_committed(4999, 3);
         assert_eq!(follower().admit_leader(&vote, Some(&header)), Ok(()));
     }

@@ -1,4 +1,5 @@
-//! The ballot on which founders agree. It is stored in the data directory, and sent between nodes.
+//! The ballot on which the initial members agree. It is stored in the data directory, and sent
+//! between nodes.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Member;
 
-/// A proposal to found a cluster.
+/// A proposal to bootstrap a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
     /// The node that wrote it. Ballots are ordered by author.

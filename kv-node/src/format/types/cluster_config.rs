@@ -23,6 +23,7 @@ pub(crate) struct ClusterConfig {
     pub serial: u64,
     /// Random, see [`kv_archive::internals::WriterIdentity`].
     pub incarnation: u64,
+    /// Identifies the cluster's history of writes, and the histories from which it has forked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Lineage>,
     /// The URL of the cluster's archive.
@@ -109,7 +110,7 @@ pub(crate) struct AppliedClusterConfig {
 impl AppliedClusterConfig {
     /// # Errors
     /// As [`ClusterConfig::decode`].
-    pub(crate) fn of(bytes: Bytes) -> Result<AppliedClusterConfig, FormatError> {
+    pub(crate) fn from_bytes(bytes: Bytes) -> Result<AppliedClusterConfig, FormatError> {
         ClusterConfig::decode(&bytes).map(|cluster_config| AppliedClusterConfig {
             bytes,
             cluster_config,

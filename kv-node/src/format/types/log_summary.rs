@@ -39,10 +39,11 @@ pub(crate) struct TermRecord {
 type TermFields = (u64, u64, u64, i64);
 
 impl From<TermFields> for TermRecord {
-    fn from((term, first, id, revision): TermFields) -> TermRecord {
+    fn from(fields: TermFields) -> TermRecord {
+        let (term, first_index, id, revision) = fields;
         TermRecord {
             term,
-            first,
+            first: first_index,
             id: Some(id).filter(|id| *id != 0),
             revision: Some(revision).filter(|revision| *revision != 0),
         }
@@ -58,10 +59,10 @@ impl From<TermRecord> for TermFields {
 
 impl TermRecord {
     /// A term of which only one entry is known.
-    pub(crate) fn at(term: u64, first: u64) -> TermRecord {
+    pub(crate) fn new(term: u64, first_index: u64) -> TermRecord {
         TermRecord {
             term,
-            first,
+            first: first_index,
             id: None,
             revision: None,
         }
@@ -69,13 +70,13 @@ impl TermRecord {
 
     /// Whether both can describe the same term of the same leader.
     fn matches(&self, other: &TermRecord) -> bool {
-        self.term == other.term && !differ(self.id, other.id)
+        self.term == other.term && !are_known_and_different(self.id, other.id)
     }
 }
 
 /// Whether two IDs are both known, and not the same.
-fn differ(one: Option<u64>, other: Option<u64>) -> bool {
-    one.zip(other).is_some_and(|(one, other)| one != other)
+fn are_known_and_different(left: Option<u64>, right: Option<u64>) -> bool {
+    left.zip(right).is_some_and(|(left, right)| left != right)
 }
 
 /// The terms of a log, including those whose entries are purged.
@@ -150,27 +151,27 @@ impl LogSummary {
     pub(crate) const OPEN_ENDED: u64 = u64::MAX;
 
     /// A log of which only the last entry is known.
-    pub(crate) fn ending_with(term: u64, index: u64) -> LogSummary {
+    pub(crate) fn from_last_entry(term: u64, index: u64) -> LogSummary {
         LogSummary {
-            terms: vec![TermRecord::at(term, index)],
+            terms: vec![TermRecord::new(term, index)],
             last: index,
             ..LogSummary::default()
         }
     }
 
     /// The term and the index of the last entry, by which Raft orders logs.
-    pub(crate) fn end(&self) -> Option<(u64, u64)> {
+    pub(crate) fn last_term_and_index(&self) -> Option<(u64, u64)> {
         self.terms.last().map(|record| (record.term, self.last))
     }
 
     /// The term of an entry, unless that is beyond the log or before the oldest remembered term.
     pub(crate) fn record_at(&self, index: u64) -> Option<&TermRecord> {
-        let record = self.terms[..self.terms_up_to(index)].last();
+        let record = self.terms[..self.count_terms_up_to(index)].last();
         record.filter(|_| index <= self.last)
     }
 
     /// Whether the log has, or had, an entry with this term and index.
-    pub(crate) fn has(&self, term: u64, index: u64) -> bool {
+    pub(crate) fn contains_entry(&self, term: u64, index: u64) -> bool {
         self.record_at(index)
             .is_some_and(|record| record.term == term)
     }
@@ -187,7 +188,7 @@ impl LogSummary {
     /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4 dropped the
     /// terms in between. Such summaries are stored and passed on with snapshots, so the end of a
     /// term before a jump of that size is unknown.
-    fn certain_record_at(&self, index: u64) -> Option<&TermRecord> {
+    fn reliable_record_at(&self, index: u64) -> Option<&TermRecord> {
         let record = self.record_at(index)?;
         planted!("unknown-terms-differ" => return Some(record));
         let jump = self
@@ -197,17 +198,17 @@ impl LogSummary {
     }
 
     fn record_after(&self, index: u64) -> Option<&TermRecord> {
-        self.terms.get(self.terms_up_to(index))
+        self.terms.get(self.count_terms_up_to(index))
     }
 
     /// The number of terms that begin at or before an index.
-    fn terms_up_to(&self, index: u64) -> usize {
+    fn count_terms_up_to(&self, index: u64) -> usize {
         self.terms.partition_point(|record| record.first <= index)
     }
 
-    pub(crate) fn record_of(&self, term: u64) -> Option<&TermRecord> {
+    pub(crate) fn record_for_term(&self, term: u64) -> Option<&TermRecord> {
         let found = self.terms.binary_search_by_key(&term, |record| record.term);
-        found.ok().map(|at| &self.terms[at])
+        found.ok().map(|position| &self.terms[position])
     }
 
     fn earlier_and_recent_terms(&self) -> (&[TermRecord], &[TermRecord]) {
@@ -229,7 +230,7 @@ impl LogSummary {
 
     /// Whether the member remembers the term of an entry, but has left it out of this summary.
     pub(crate) fn omits(&self, index: u64) -> bool {
-        self.omitted_from.is_some_and(|from| from <= index) && self.terms_up_to(index) == 0
+        self.omitted_from.is_some_and(|from| from <= index) && self.count_terms_up_to(index) == 0
     }
 
     /// Whether another member needs the omitted terms, either to compare its last committed entry
@@ -240,20 +241,26 @@ impl LogSummary {
 
     /// Adds the earlier terms of another log if the two share a term ID, which proves that they
     /// agree before that term.
-    pub(crate) fn extend_back(&mut self, other: &LogSummary) {
-        let is_shared = |own: &TermRecord| {
-            own.id.is_some() && other.record_of(own.term).and_then(|it| it.id) == own.id
-        };
-        if !self.terms.iter().any(is_shared) {
+    pub(crate) fn prepend_earlier_terms(&mut self, other: &LogSummary) {
+        let has_shared_term = self.terms.iter().any(|local| {
+            local.id.is_some()
+                && other
+                    .record_for_term(local.term)
+                    .and_then(|remote| remote.id)
+                    == local.id
+        });
+        if !has_shared_term {
             return;
         }
+
         let oldest = &mut self.terms[0];
-        let Some(at) = other.terms.iter().position(|theirs| theirs.matches(oldest)) else {
+        let Some(position) = other.terms.iter().position(|remote| remote.matches(oldest)) else {
             return;
         };
 
-        oldest.first = oldest.first.min(other.terms[at].first);
-        self.terms.splice(..0, other.terms[..at].iter().copied());
+        oldest.first = oldest.first.min(other.terms[position].first);
+        self.terms
+            .splice(..0, other.terms[..position].iter().copied());
         self.forget_excess_terms();
     }
 
@@ -277,39 +284,41 @@ impl LogSummary {
     }
 
     /// Takes the IDs and revisions that are unknown here from a log that agrees with this one.
-    pub(crate) fn complete_from(&mut self, other: &LogSummary) {
-        for own in &mut self.terms {
-            let Some(theirs) = other
-                .record_of(own.term)
-                .filter(|theirs| theirs.matches(own))
+    pub(crate) fn fill_missing_from(&mut self, other: &LogSummary) {
+        for local in &mut self.terms {
+            let Some(remote) = other
+                .record_for_term(local.term)
+                .filter(|remote| remote.matches(local))
             else {
                 continue;
             };
-            own.id = own.id.or(theirs.id);
-            if own.first == theirs.first {
-                own.revision = own.revision.or(theirs.revision);
+
+            local.id = local.id.or(remote.id);
+            if local.first == remote.first {
+                local.revision = local.revision.or(remote.revision);
             }
         }
     }
 
     /// Whether this log certainly lacks an entry that the other one knows to be committed.
-    pub(crate) fn lacks_committed(&self, other: &LogSummary) -> bool {
+    pub(crate) fn lacks_committed_entry_of(&self, other: &LogSummary) -> bool {
         other
             .committed
-            .is_some_and(|index| self.lacks(other, index))
+            .is_some_and(|index| self.lacks_entry_at(other, index))
     }
 
     /// Whether this log is known to have committed everything that the other one has. Only that
     /// justifies discarding the other one.
-    pub(crate) fn has_committed(&self, other: &LogSummary) -> bool {
+    pub(crate) fn covers_commits_of(&self, other: &LogSummary) -> bool {
         let Some(index) = other.committed else {
             return true;
         };
+
         let records = self
-            .certain_record_at(index)
-            .zip(other.certain_record_at(index));
+            .reliable_record_at(index)
+            .zip(other.reliable_record_at(index));
         self.committed >= other.committed
-            && records.is_some_and(|(own, theirs)| own.matches(theirs))
+            && records.is_some_and(|(local, remote)| local.matches(remote))
     }
 
     /// Whether the two cannot belong to one history: they have committed different entries at one
@@ -317,32 +326,35 @@ impl LogSummary {
     /// old the summaries are.
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
         planted!("terms-trusted" => return false);
-        let is_reused = |own: &TermRecord| {
-            let theirs = other.record_of(own.term);
-            theirs.is_some_and(|theirs| differ(theirs.id, own.id))
-        };
-        let common = self.committed.min(other.committed);
-        self.terms.iter().any(is_reused)
-            || common.is_some_and(|index| self.lacks(other, index) || other.lacks(self, index))
+        let has_reused_term = self.terms.iter().any(|local| {
+            let remote = other.record_for_term(local.term);
+            remote.is_some_and(|remote| are_known_and_different(remote.id, local.id))
+        });
+
+        let common_commit_index = self.committed.min(other.committed);
+        has_reused_term
+            || common_commit_index.is_some_and(|index| {
+                self.lacks_entry_at(other, index) || other.lacks_entry_at(self, index)
+            })
     }
 
     /// Whether this log certainly lacks the entry that the other one has at an index.
-    fn lacks(&self, other: &LogSummary, index: u64) -> bool {
+    fn lacks_entry_at(&self, other: &LogSummary, index: u64) -> bool {
         planted!("terms-trusted" => return false);
         if index > self.last {
             return true;
         }
-        let Some(theirs) = other.certain_record_at(index) else {
+        let Some(remote) = other.reliable_record_at(index) else {
             return false;
         };
-        if let Some(own) = self.certain_record_at(index) {
-            return !own.matches(theirs);
+        if let Some(local) = self.reliable_record_at(index) {
+            return !local.matches(remote);
         }
 
         // The entry is unknown here, but its term cannot be later than that of the next known one.
         match self.record_after(index) {
-            Some(next) if theirs.term >= next.term => !next.matches(theirs),
-            Some(_) => self.has_other_origin(other),
+            Some(next) if remote.term >= next.term => !next.matches(remote),
+            Some(_) => self.has_different_first_leader(other),
             // The log is empty, unless release 0.1.4 has truncated all the terms that it
             // remembered.
             None => self.last == 0,
@@ -352,24 +364,27 @@ impl LogSummary {
     /// Whether the two logs began with different first leaders. Different lineage IDs alone do not
     /// show that: a member may have been down while its cluster was promoted, or may have the ID of
     /// a leader that never committed anything.
-    fn has_other_origin(&self, other: &LogSummary) -> bool {
-        planted!("unknown-terms-differ" => return differ(self.lineage, other.lineage));
+    fn has_different_first_leader(&self, other: &LogSummary) -> bool {
+        planted!("unknown-terms-differ" => return are_known_and_different(self.lineage, other.lineage));
         let first_leader = other
             .record_at(FIRST_LEADER_INDEX)
             .and_then(|record| record.id);
         let is_proven =
             first_leader == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
-        self.has_original_lineage && is_proven && differ(self.lineage, other.lineage)
+        self.has_original_lineage
+            && is_proven
+            && are_known_and_different(self.lineage, other.lineage)
     }
 
     /// The last revision that two conflicting logs have in common, if one of them still knows it.
     pub(crate) fn last_common_revision(&self, other: &LogSummary) -> Option<i64> {
         let agree_at = |index| {
             let records = self
-                .certain_record_at(index)
-                .zip(other.certain_record_at(index));
-            records.map(|(own, theirs)| own.matches(theirs))
+                .reliable_record_at(index)
+                .zip(other.reliable_record_at(index));
+            records.map(|(local, remote)| local.matches(remote))
         };
+
         // Two logs begin to differ where one of them begins a term.
         let records = || self.terms.iter().chain(&other.terms);
         let differing = records().filter(|record| agree_at(record.first) == Some(false));
@@ -395,7 +410,10 @@ pub(crate) mod tests {
             ..LogSummary::default()
         };
         for (index, &(term, id)) in (0_u64..).zip(entries) {
-            if log.end().is_none_or(|(last, _)| last != term) {
+            if log
+                .last_term_and_index()
+                .is_none_or(|(last, _)| last != term)
+            {
                 log.push((term, index, id, 100 + index.cast_signed()).into());
             }
             log.last = index;
@@ -409,8 +427,9 @@ pub(crate) mod tests {
         let new = summary(&[(0, 0), (1, 7), (2, 9), (2, 9)], 1);
         assert!(old.conflicts_with(&new));
         assert_eq!(old.last_common_revision(&new), Some(102));
-        let of_earlier_release = summary(&[(0, 0), (1, 0), (2, 0), (2, 0)], 3);
-        assert!(!old.conflicts_with(&of_earlier_release));
+
+        let without_ids = summary(&[(0, 0), (1, 0), (2, 0), (2, 0)], 3);
+        assert!(!old.conflicts_with(&without_ids));
     }
 
     #[test]
@@ -443,7 +462,7 @@ pub(crate) mod tests {
 
             assert_eq!(returning.conflicts_with(&current), conflicts, "{case}");
             assert_eq!(returning.last_common_revision(&current), None);
-            assert!(!current.has_committed(&returning), "{case}");
+            assert!(!current.covers_commits_of(&returning), "{case}");
         }
     }
 
@@ -458,7 +477,7 @@ pub(crate) mod tests {
         for committed in 0..entries.len() {
             let intact = summary(&entries[..=committed], committed as u64);
             assert!(!with_gap.conflicts_with(&intact), "{committed}");
-            assert!(!with_gap.lacks_committed(&intact), "{committed}");
+            assert!(!with_gap.lacks_committed_entry_of(&intact), "{committed}");
         }
         for common in [100, 158] {
             let forked = summary(&[&entries[..common], &[(80, 9)]].concat(), common as u64);
@@ -467,14 +486,14 @@ pub(crate) mod tests {
     }
 
     /// A log in which each entry is committed, and begins a term.
-    pub(crate) fn with_terms(count: u64) -> LogSummary {
+    pub(crate) fn summary_with_terms(count: u64) -> LogSummary {
         let entries: Vec<_> = (0..count).map(|term| (term, term)).collect();
         summary(&entries, count - 1)
     }
 
     #[test]
     fn earlier_terms_are_bounded_and_hidden_from_release_0_1_4() {
-        let log = with_terms(5000);
+        let log = summary_with_terms(5000);
         assert_eq!(log.terms.len(), REMEMBERED_TERMS_MAX);
 
         let json = serde_json::to_value(&log).unwrap();
@@ -487,15 +506,15 @@ pub(crate) mod tests {
 
     #[test]
     fn earlier_terms_are_taken_only_from_a_log_with_a_common_term_id() {
-        let full = with_terms(100);
+        let full = summary_with_terms(100);
         let without_ids: Vec<_> = (0..100).map(|term| (term, 0)).collect();
         let mut log = full.shortened();
-        for unproven in [with_terms(36), summary(&without_ids, 99)] {
-            log.extend_back(&unproven);
+        for unproven in [summary_with_terms(36), summary(&without_ids, 99)] {
+            log.prepend_earlier_terms(&unproven);
             assert_eq!(log, full.shortened());
         }
 
-        log.extend_back(&with_terms(37));
+        log.prepend_earlier_terms(&summary_with_terms(37));
         assert_eq!(log.terms, full.terms);
     }
 
@@ -508,7 +527,7 @@ pub(crate) mod tests {
     }
 
     /// Continues a log. Each step is the increase of the term; new terms get IDs of this side.
-    fn continued(mut log: Vec<(u64, u64)>, steps: &[u64], side: u64) -> Vec<(u64, u64)> {
+    fn extend_log(mut log: Vec<(u64, u64)>, steps: &[u64], side: u64) -> Vec<(u64, u64)> {
         for step in steps {
             let (term, id) = log[log.len() - 1];
             log.push(if *step == 0 {
@@ -526,11 +545,11 @@ pub(crate) mod tests {
             steps in prop::array::uniform3(prop::collection::vec(0..3u64, 0..8)),
             committed: [prop::sample::Index; 2],
         ) {
-            let shared = continued(vec![(0, 1)], &steps[0], 1);
-            let logs = [continued(shared.clone(), &steps[1], 2), continued(shared, &steps[2], 3)];
+            let shared = extend_log(vec![(0, 1)], &steps[0], 1);
+            let logs = [extend_log(shared.clone(), &steps[1], 2), extend_log(shared, &steps[2], 3)];
             let committed = [0, 1].map(|side| committed[side].index(logs[side].len()));
             let [one, other] = [0, 1].map(|side| summary(&logs[side], committed[side] as u64));
-            prop_assert_eq!(one.lacks_committed(&other), !logs[0].starts_with(&logs[1][..=committed[1]]));
+            prop_assert_eq!(one.lacks_committed_entry_of(&other), !logs[0].starts_with(&logs[1][..=committed[1]]));
 
             let common = logs[0].iter().zip(&logs[1]).take_while(|(one, other)| one == other).count();
             let is_reused = logs[0].iter().any(|a| logs[1].iter().any(|b| a.0 == b.0 && a.1 != b.1));

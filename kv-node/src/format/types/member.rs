@@ -86,7 +86,7 @@ impl Member {
     }
 
     /// The peer URLs that its node advertises.
-    pub(crate) fn advertised(&self) -> &[String] {
+    pub(crate) fn advertised_urls(&self) -> &[String] {
         if self.advertised_peer_urls.is_empty() {
             &self.peer_urls
         } else {
@@ -95,22 +95,24 @@ impl Member {
     }
 
     /// This member, after a client has changed its peer URLs.
-    pub(crate) fn updated(self, peer_urls: Vec<String>) -> Member {
+    pub(crate) fn with_updated_peer_urls(self, peer_urls: Vec<String>) -> Member {
         if !self.is_started() {
             return Member { peer_urls, ..self };
         }
+
         let mut former = self.former_peer_urls.clone();
-        let left = self
+        let replaced_urls = self
             .peer_urls
             .iter()
             .filter(|url| !self.former_peer_urls.contains(url));
-        former.extend(left.cloned());
+        former.extend(replaced_urls.cloned());
         // Evict from the middle: the node is at the first URL, unless it has just moved to one of
         // the last.
         while former.len() > FORMER_URLS_MAX {
             former.remove(FORMER_URLS_MAX / 2);
         }
-        let unless_new = |urls: &[String]| {
+
+        let empty_if_current = |urls: &[String]| {
             if urls == peer_urls {
                 Vec::new()
             } else {
@@ -118,33 +120,34 @@ impl Member {
             }
         };
         Member {
-            advertised_peer_urls: unless_new(self.advertised()),
-            former_peer_urls: unless_new(&former),
+            advertised_peer_urls: empty_if_current(self.advertised_urls()),
+            former_peer_urls: empty_if_current(&former),
             peer_urls,
             ..self
         }
     }
 
-    /// This member, after its node has described itself as `said`. Its peer URLs only change if the
-    /// node advertises others than before, so that a flag which is older than an update does not
-    /// undo it.
-    pub(crate) fn announced(&self, said: Member) -> Member {
-        let is_stale =
-            BTreeSet::from_iter(said.advertised()) == BTreeSet::from_iter(self.advertised());
+    /// This member, after its node has described itself as `announcement`. Its peer URLs only
+    /// change if the node advertises others than before, so that a flag which is older than an
+    /// update does not undo it.
+    pub(crate) fn with_announcement(&self, announcement: Member) -> Member {
+        let is_stale = BTreeSet::from_iter(announcement.advertised_urls())
+            == BTreeSet::from_iter(self.advertised_urls());
         let is_updated = self.is_moving() || !self.advertised_peer_urls.is_empty();
         let addresses = if is_updated && is_stale {
             self.clone()
         } else {
             Member {
-                peer_urls: said.advertised().to_vec(),
+                peer_urls: announcement.advertised_urls().to_vec(),
                 ..Member::default()
             }
         };
+
         Member {
             peer_urls: addresses.peer_urls,
             advertised_peer_urls: addresses.advertised_peer_urls,
             former_peer_urls: addresses.former_peer_urls,
-            ..said
+            ..announcement
         }
     }
 }
@@ -174,7 +177,7 @@ mod tests {
             .collect()
     }
 
-    fn at(hosts: &str) -> Member {
+    fn member_at(hosts: &str) -> Member {
         Member {
             name: "n1".to_owned(),
             peer_urls: urls(hosts),
@@ -184,35 +187,42 @@ mod tests {
 
     #[test]
     fn an_update_stays_until_the_node_advertises_something_new() {
-        let updated = at("ab").updated(urls("c"));
+        let updated = member_at("ab").with_updated_peer_urls(urls("c"));
         assert_eq!(
             (&updated.peer_urls, updated.addresses()),
             (&urls("c"), &urls("ab")[..])
         );
-        assert_eq!(updated.announced(at("ab")), updated);
-        assert_eq!(updated.announced(at("ba")), updated);
-        assert_eq!(updated.announced(at("c")), at("c"));
-        assert_eq!(updated.announced(at("d")), at("d"));
+        assert_eq!(updated.with_announcement(member_at("ab")), updated);
+        assert_eq!(updated.with_announcement(member_at("ba")), updated);
+        assert_eq!(updated.with_announcement(member_at("c")), member_at("c"));
+        assert_eq!(updated.with_announcement(member_at("d")), member_at("d"));
+
         // The node repeats what it knew when it started.
-        let again = updated.clone().updated(urls("d"));
-        assert_eq!(again.announced(updated), again);
+        let updated_twice = updated.clone().with_updated_peer_urls(urls("d"));
+        assert_eq!(updated_twice.with_announcement(updated), updated_twice);
     }
 
     #[test]
     fn many_updates_keep_the_first_address_and_the_latest_ones() {
         let updates = ('b'..='z').map(|host| urls(&host.to_string()));
-        let member = updates.fold(at("a"), Member::updated);
+        let member = updates.fold(member_at("a"), Member::with_updated_peer_urls);
         assert_eq!(member.former_peer_urls, urls("abcdvwxy"));
-        assert_eq!(member.advertised(), urls("a"));
+        assert_eq!(member.advertised_urls(), urls("a"));
     }
 
     #[test]
-    fn an_update_that_moves_nothing_leaves_no_trace() {
-        assert_eq!(at("a").updated(urls("a")), at("a"));
+    fn update_records_no_former_urls_if_unchanged_or_unstarted() {
+        assert_eq!(
+            member_at("a").with_updated_peer_urls(urls("a")),
+            member_at("a")
+        );
         let unstarted = |hosts| Member {
             name: String::new(),
-            ..at(hosts)
+            ..member_at(hosts)
         };
-        assert_eq!(unstarted("a").updated(urls("b")), unstarted("b"));
+        assert_eq!(
+            unstarted("a").with_updated_peer_urls(urls("b")),
+            unstarted("b")
+        );
     }
 }

@@ -21,7 +21,7 @@ pub(crate) use cluster_config::{AppliedClusterConfig, ClusterConfig, CopiedPosit
 pub(crate) use log_summary::{LogSummary, TermRecord};
 pub use member::Member;
 pub(crate) use member::MemberRole;
-pub(crate) use point::{Admission, RaftPoint};
+pub(crate) use point::{CommandDisposition, RaftPoint};
 
 openraft::declare_raft_types!(
     /// At most one leader per term, as in the Raft paper, so a log ID consists of a term and an

@@ -20,7 +20,7 @@ pub(crate) struct RaftPoint {
 }
 
 /// How a committed command is handled.
-pub(crate) enum Admission<'a> {
+pub(crate) enum CommandDisposition<'a> {
     /// The store applies the command.
     Apply(LogCommand<'a>),
     /// The command is already finished, with this result.
@@ -32,7 +32,7 @@ impl RaftPoint {
     ///
     /// # Errors
     /// If it cannot be decoded, because the store has an unknown version or is damaged.
-    pub(crate) fn of(store: &Store) -> Result<RaftPoint, format::FormatError> {
+    pub(crate) fn from_store(store: &Store) -> Result<RaftPoint, format::FormatError> {
         let applied = store.applied();
         RaftPoint::decode(applied.as_ref().map_or(&[], |applied| &applied.raft))
     }
@@ -46,19 +46,22 @@ impl RaftPoint {
     }
 
     /// Carries out an amendment. Other commands pass.
-    pub(crate) fn admit<'a>(&mut self, logged: LogCommand<'a>) -> Admission<'a> {
-        let LogCommand::Amend(amendment) = logged else {
-            return Admission::Apply(logged);
+    pub(crate) fn apply_amendment<'a>(
+        &mut self,
+        log_command: LogCommand<'a>,
+    ) -> CommandDisposition<'a> {
+        let LogCommand::Amend(amendment) = log_command else {
+            return CommandDisposition::Apply(log_command);
         };
         if amendment.expected != self.cluster_config {
-            return Admission::Done(Err(StandbyError::OtherCutover.into()));
+            return CommandDisposition::Done(Err(StandbyError::OtherCutover.into()));
         }
+
         self.cluster_config = amendment.cluster_config;
-        amendment
-            .command
-            .map_or(Admission::Done(Ok(Response::Standby)), |command| {
-                Admission::Apply(LogCommand::Plain(command))
-            })
+        match amendment.command {
+            Some(command) => CommandDisposition::Apply(LogCommand::Plain(command)),
+            None => CommandDisposition::Done(Ok(Response::Standby)),
+        }
     }
 
     /// openraft's metadata for a snapshot taken at this point.

@@ -16,7 +16,7 @@ use crate::{
     node::{Node, change_stream::POLL_INTERVAL},
 };
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const NEEDS_RESTORE: &str = "this cluster is empty, but its archive has data, so it serves no clients: stop all members, move their \
     data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another \
@@ -27,16 +27,16 @@ const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until i
 
 /// The readiness check that fails while this node refuses clients.
 pub(crate) fn failed_check(node: &Node) -> Option<Check> {
-    node.inner.copies.failed_check.lock().clone()
+    node.inner.copy_reports.failed_check.lock().clone()
 }
 
-fn fail_check(node: &Node, name: &'static str, why: &str) {
-    let failure = Some(why.to_owned());
-    *node.inner.copies.failed_check.lock() = Some(Check { name, failure });
+fn set_failed_check(node: &Node, name: &'static str, reason: &str) {
+    let failure = Some(reason.to_owned());
+    *node.inner.copy_reports.failed_check.lock() = Some(Check { name, failure });
 }
 
 /// Returns once the archive is no reason to refuse clients. The node must have caught up.
-pub(crate) async fn wait_until_allowed(node: &Node, archive: &Archive) {
+pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
     // Another member may accept a write: it has read the archive, lacks --archive, or runs an
     // earlier release.
     let first_write = async {
@@ -49,12 +49,13 @@ pub(crate) async fn wait_until_allowed(node: &Node, archive: &Archive) {
         () = first_write => {}
         () = confirm_empty_archive(node, archive) => {}
     }
-    *node.inner.copies.failed_check.lock() = None;
+
+    *node.inner.copy_reports.failed_check.lock() = None;
 }
 
 /// Never returns if the archive has data that this cluster has lost.
 async fn confirm_empty_archive(node: &Node, archive: &Archive) {
-    if !has_data_once_readable(node, archive).await {
+    if !has_data_with_retry(node, archive).await {
         return;
     }
 
@@ -68,7 +69,7 @@ async fn confirm_empty_archive(node: &Node, archive: &Archive) {
         return;
     }
 
-    fail_check(node, "archive", NEEDS_RESTORE);
+    set_failed_check(node, "archive", NEEDS_RESTORE);
     if has_caught_up {
         tracing::error!(%archive, "{NEEDS_RESTORE}");
     }
@@ -85,29 +86,30 @@ fn is_new_and_empty(node: &Node) -> bool {
     node.store().with_state(State::is_unused) && !node.is_descendant() && !has_ancestors
 }
 
-async fn has_data_once_readable(node: &Node, archive: &Archive) -> bool {
+async fn has_data_with_retry(node: &Node, archive: &Archive) -> bool {
     loop {
         let error = match has_data(archive).await {
             Ok(has_data) => return has_data,
             Err(error) => error,
         };
+
         if failed_check(node).is_none() {
-            fail_check(node, "archive_access", NEEDS_ACCESS);
+            set_failed_check(node, "archive_access", NEEDS_ACCESS);
             tracing::error!(%archive, %error, "{NEEDS_ACCESS}");
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 async fn has_data(archive: &Archive) -> Result<bool, ArchiveError> {
     for number in archive.timeline_numbers().await? {
         let timeline = archive.timeline(number).await?;
-        let of_segments = timeline.head.map(|head| head.to.revision);
-        let of_backups = timeline
+        let segment_revision = timeline.head.map(|head| head.to.revision);
+        let backup_revision = timeline
             .backups
             .last()
             .map(|backup| backup.position.revision);
-        if of_segments.max(of_backups) > Some(State::FIRST_REVISION) {
+        if segment_revision.max(backup_revision) > Some(State::FIRST_REVISION) {
             return Ok(true);
         }
     }

@@ -7,16 +7,21 @@ use kv_archive::{ArchiveError, Head, Successor, internals::Fence};
 use kv_core::internals::{Epoch, Lineage};
 use tokio::time::sleep;
 
-use super::{Archiver, note};
+use super::{Archiver, record_result};
 use crate::node::change_stream::POLL_INTERVAL;
 
 /// Interval at which the archive is polled for a fence.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
-const SECOND_READ_AFTER: Duration = Duration::from_secs(5);
+const HEDGED_READ_DELAY: Duration = Duration::from_secs(5);
 
 /// Whether a fence is addressed to this cluster in its current epoch and primary term. `head` is
 /// the end of the timeline that the cluster writes.
-fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revision: i64) -> bool {
+fn is_fence_applicable(
+    fence: Fence,
+    lineage: Option<&Lineage>,
+    head: Option<&Head>,
+    revision: i64,
+) -> bool {
     planted!("stale-fence-obeyed" => return true);
     let is_same_epoch = head.is_some_and(|head| {
         Epoch::from_revision(head.header.to.revision) == Epoch::from_revision(revision)
@@ -27,7 +32,7 @@ fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revisio
         Successor::Waiting { .. } => {
             is_same_epoch
                 && fence.primary_term.is_none_or(|primary_term| {
-                    history.map(Lineage::primary_term) == Some(primary_term)
+                    lineage.map(Lineage::primary_term) == Some(primary_term)
                 })
         }
         _ => true,
@@ -36,18 +41,19 @@ fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revisio
 
 impl Archiver<'_> {
     pub(super) async fn watch_for_fence(&self) {
-        let mut replaced = None;
+        let mut last_marked = None;
         loop {
             let timeline = self.state.lock().timeline;
             let Some(timeline) = timeline else {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
-            let checked = self.check_fence(timeline, &mut replaced).await;
-            note(
-                &self.fencing,
+
+            let result = self.check_fence(timeline, &mut last_marked).await;
+            record_result(
+                &self.fence_failure,
                 "check the archive for a cluster that has taken over",
-                checked,
+                result,
             );
             sleep(FENCE_INTERVAL).await;
         }
@@ -57,49 +63,55 @@ impl Archiver<'_> {
     /// successor waits. The first request is not cancelled, because the object store may only be
     /// slow.
     async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
-        let second = async {
-            sleep(SECOND_READ_AFTER).await;
+        let hedged_read = async {
+            sleep(HEDGED_READ_DELAY).await;
             self.archive.read_fence(timeline).await
         };
         tokio::select! {
             biased;
             read = self.archive.read_fence(timeline) => read,
-            read = second => read,
+            read = hedged_read => read,
         }
     }
 
     /// Obeys a fence in the archive. Without one, a primary marks its ancestors as replaced.
-    /// `replaced` records the timeline and epoch for which they were last marked.
+    /// `last_marked` records the timeline and epoch for which they were last marked.
     async fn check_fence(
         &self,
         timeline: u32,
-        replaced: &mut Option<(u32, Epoch)>,
+        last_marked: &mut Option<(u32, Epoch)>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let node = self.node;
         let fence = self.read_fence(timeline).await?;
+
         let cluster_config = node.cluster_config();
         let (revision, source) = node
             .store()
             .with_state(|state| (state.revision(), state.source().copied()));
         let head = self.head().filter(|head| head.timeline == timeline);
         let fence = fence.filter(|fence| {
-            applies(
+            is_fence_applicable(
                 *fence,
                 cluster_config.history.as_ref(),
                 head.as_ref(),
                 revision,
             )
         });
+
         let epoch = Epoch::from_revision(revision);
         // Without a lineage, a large --bump-revision looks like a forced promotion.
-        let may_be_practice = cluster_config.history.is_none() && node.inner.restored.is_some();
+        let may_be_test_restore =
+            cluster_config.history.is_none() && node.inner.restored_from.is_some();
         if let Some(fence) = fence.and_then(|fence| fence.successor.fence(revision, source)) {
             node.fence_self(self.term, &cluster_config, fence).await?;
             tracing::warn!(
                 successor = format!("{:x}", fence.cluster_id),
                 "another cluster is taking over: this one rejects writes from now on"
             );
-        } else if source.is_none() && !may_be_practice && *replaced != Some((timeline, epoch)) {
+        } else if source.is_none()
+            && !may_be_test_restore
+            && *last_marked != Some((timeline, epoch))
+        {
             self.archive
                 .replace_ancestors(
                     node.identity().cluster_id,
@@ -107,7 +119,7 @@ impl Archiver<'_> {
                     epoch,
                 )
                 .await?;
-            *replaced = Some((timeline, epoch));
+            *last_marked = Some((timeline, epoch));
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ use kv_proto::copies;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use self::source::Source;
+use self::source::ChangeSource;
 pub(crate) use self::source::upload_last_changes;
 use super::change_stream::{CopyOptions, LastFailure};
 use crate::{
@@ -44,48 +44,41 @@ const SHIP_INTERVAL: Duration = Duration::from_millis(800);
 /// Runs the archiver whenever this node leads. Full backups are throttled in favour of `writes`.
 pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writes: WriteStats) {
     loop {
-        let term = node.next_own_term().await;
+        let term = node.wait_for_leadership().await;
         let archiver = Archiver {
             node: &node,
             archive: &archive,
             options: &options,
             writes: &writes,
             term,
-            began: Instant::now(),
+            started_at: Instant::now(),
             state: Mutex::default(),
-            shipping: LastFailure::default(),
-            backing_up: LastFailure::default(),
-            tidying: LastFailure::default(),
-            fencing: LastFailure::default(),
+            upload_failure: LastFailure::default(),
+            backup_failure: LastFailure::default(),
+            cleanup_failure: LastFailure::default(),
+            fence_failure: LastFailure::default(),
         };
-        let work = || async {
-            policy::await_history(&node).await;
-            tokio::join!(
-                archiver.ship(),
-                archiver.back_up(),
-                archiver.tidy(),
-                archiver.watch_for_fence()
-            );
-        };
+
         tokio::select! {
-            () = node.while_leading(term, || archiver.report()) => {}
-            () = archiver.shipping.restart_on_panic("upload changes to the archive", work) => {}
+            () = node.report_while_leading(term, || archiver.update_report()) => {}
+            () = archiver.upload_failure.restart_on_panic("upload changes to the archive", || archiver.run_jobs()) => {}
         }
-        publish(&node, None);
+
+        publish_report(&node, None);
         node.inner
-            .copies
+            .copy_reports
             .is_archive_foreign
             .store(false, Ordering::Relaxed);
     }
 }
 
-fn publish(node: &Node, report: Option<copies::Archive>) {
+fn publish_report(node: &Node, report: Option<copies::Archive>) {
     metrics::archive(report.as_ref().unwrap_or(&copies::Archive::default()));
-    node.inner.copies.lock().archive = report;
+    node.inner.copy_reports.lock().archive = report;
 }
 
-fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn saturating_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The archiver during one term as the leader.
@@ -95,33 +88,33 @@ struct Archiver<'a> {
     options: &'a CopyOptions,
     writes: &'a WriteStats,
     term: u64,
-    began: Instant,
-    state: Mutex<Shared>,
-    shipping: LastFailure,
-    backing_up: LastFailure,
-    tidying: LastFailure,
-    fencing: LastFailure,
+    started_at: Instant,
+    state: Mutex<ArchiverState>,
+    upload_failure: LastFailure,
+    backup_failure: LastFailure,
+    cleanup_failure: LastFailure,
+    fence_failure: LastFailure,
 }
 
 /// State shared by the archiver's loops.
 #[derive(Clone, Default)]
-struct Shared {
+struct ArchiverState {
     head: Option<Head>,
     /// The timeline in which a successor would place its fence.
     timeline: Option<u32>,
     /// The newest timeline that the archive is known to have.
     newest_timeline: u32,
     /// When the archive last contained all applied changes.
-    complete_at: Option<Instant>,
-    /// The span whose newest point the last audit found restorable, and the time of its full
-    /// backup.
-    backup: Option<((u32, u64), u64)>,
+    caught_up_at: Option<Instant>,
+    /// The full backup from which the last audit found the newest point restorable.
+    backup: Option<RestorableBackup>,
     /// The damage that the last audit found. Cleared once the archive is restorable again.
     loss: Option<String>,
     /// Whether the shipper has to look for the newest segment again.
     is_head_lost: bool,
     /// See [`kv_archive::internals::Auditor::intact_from`], with its timeline.
     intact_from: (u32, u64),
+    /// The first and last revision that were compacted before they could be uploaded.
     gap: Option<(i64, i64)>,
     /// Whether the cluster is a standby, for which there is nothing to upload.
     is_idle: bool,
@@ -130,59 +123,90 @@ struct Shared {
     timelines: Vec<copies::Timeline>,
 }
 
+#[derive(Clone, Copy)]
+struct RestorableBackup {
+    span: SpanId,
+    unix_ms: u64,
+}
+
+/// Identifies a span: a part of a timeline that has no gap.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SpanId {
+    timeline: u32,
+    span: u64,
+}
+
 impl Archiver<'_> {
-    fn report(&self) {
-        *self.node.inner.led_at.lock() = Some(Instant::now());
+    async fn run_jobs(&self) {
+        policy::wait_for_config_support(self.node).await;
+        tokio::join!(
+            self.run_uploads(),
+            self.run_backups(),
+            self.run_cleanup(),
+            self.watch_for_fence()
+        );
+    }
+
+    fn update_report(&self) {
+        *self.node.inner.last_led_at.lock() = Some(Instant::now());
+
         let state = self.state.lock().clone();
         let mut report = copies::Archive::default();
         report.url = self.archive.to_string();
+
         let failures = [
-            &self.shipping,
-            &self.backing_up,
-            &self.tidying,
-            &self.fencing,
+            &self.upload_failure,
+            &self.backup_failure,
+            &self.cleanup_failure,
+            &self.fence_failure,
         ];
         report.error = failures.into_iter().find_map(LastFailure::get);
         report.is_refused = state.is_refused && report.error.is_some();
+
         report.timeline = state.head.as_ref().map(|head| head.timeline);
         report.revision = state.head.as_ref().map(|head| head.header.to.revision);
         report.gap = state.gap;
         report.loss = state.loss;
         report.timelines = state.timelines;
-        if let Some((head, (span, unix_ms))) = state.head.zip(state.backup)
-            && span_of(&head) == span
+
+        if let Some(head) = state.head
+            && let Some(backup) = state.backup
+            && span_id(&head) == backup.span
         {
-            report.backup_unix_ms = Some(unix_ms);
-            upkeep::extend(&mut report.timelines, &head);
+            report.backup_unix_ms = Some(backup.unix_ms);
+            upkeep::extend_last_range(&mut report.timelines, &head);
         }
+
         // A delay of up to one upload interval is normal, and does not count as lag.
-        report.lag_ms = ms(state
-            .complete_at
-            .unwrap_or(self.began)
-            .elapsed()
-            .saturating_sub(SHIP_INTERVAL));
-        publish(self.node, (!state.is_idle).then_some(report));
+        let caught_up_at = state.caught_up_at.unwrap_or(self.started_at);
+        report.lag_ms = saturating_millis(caught_up_at.elapsed().saturating_sub(SHIP_INTERVAL));
+        publish_report(self.node, (!state.is_idle).then_some(report));
     }
 
     fn head(&self) -> Option<Head> {
         self.state.lock().head.clone()
     }
 
-    async fn ship(&self) {
+    async fn run_uploads(&self) {
         let mut shipper = Shipper::new(self.archive.clone());
         loop {
-            let began = Instant::now();
-            let shipped = self.step(&mut shipper).await;
-            self.note_refusal(shipped.as_ref().err());
-            let shipped = note(&self.shipping, "upload changes to the archive", shipped);
-            self.learn(&shipper, shipped, began);
+            let started_at = Instant::now();
+            let shipped = self.upload_next_segment(&mut shipper).await;
+            self.record_rejection(shipped.as_ref().err());
+            let shipped = record_result(
+                &self.upload_failure,
+                "upload changes to the archive",
+                shipped,
+            );
+            self.record_upload(&shipper, shipped, started_at);
+
             if !matches!(shipped, Some(Shipped::Some | Shipped::Gap(_))) {
-                sleep_until(began + SHIP_INTERVAL).await;
+                sleep_until(started_at + SHIP_INTERVAL).await;
             }
         }
     }
 
-    async fn step(&self, shipper: &mut Shipper) -> Result<Shipped, ArchiveError> {
+    async fn upload_next_segment(&self, shipper: &mut Shipper) -> Result<Shipped, ArchiveError> {
         let node = self.node;
         let is_idle = {
             let mut state = self.state.lock();
@@ -195,54 +219,59 @@ impl Archiver<'_> {
             // again.
             state.is_idle && node.is_standby()
         };
-        if is_idle || node.awaits_source() || node.is_seeding() {
+        if is_idle || node.is_becoming_standby() || node.is_seeding() {
             return Ok(Shipped::Nothing);
         }
-        let not_applied =
-            |error: super::cluster_config::NotApplied| ArchiveError::Cluster(error.to_string());
-        node.found_history().await.map_err(not_applied)?;
-        let shipped = shipper.step(&Source::leading(node, self.options)).await?;
-        if let Shipped::RolledBack(shared) = shipped {
-            self.handle_rollback(shared).await?;
+
+        node.ensure_lineage()
+            .await
+            .map_err(|error| ArchiveError::Cluster(error.to_string()))?;
+        let shipped = shipper
+            .step(&ChangeSource::for_leader(node, self.options))
+            .await?;
+        if let Shipped::RolledBack(common_revision) = shipped {
+            self.handle_rollback(common_revision).await?;
         }
         Ok(shipped)
     }
 
-    fn note_refusal(&self, error: Option<&ArchiveError>) {
+    fn record_rejection(&self, error: Option<&ArchiveError>) {
         let is_foreign = matches!(error, Some(ArchiveError::Foreign));
-        let reports = &self.node.inner.copies;
+        let reports = &self.node.inner.copy_reports;
         reports
             .is_archive_foreign
             .store(is_foreign, Ordering::Relaxed);
         self.state.lock().is_refused = is_foreign || matches!(error, Some(ArchiveError::Key(_)));
     }
 
-    fn learn(&self, shipper: &Shipper, shipped: Option<Shipped>, began: Instant) {
+    fn record_upload(&self, shipper: &Shipper, shipped: Option<Shipped>, started_at: Instant) {
         let mut state = self.state.lock();
+
         // After a failed upload, the previous head stays valid unless the cluster has moved to
         // another lineage.
-        let history = self
+        let lineage_id = self
             .node
             .cluster_config()
             .history
             .as_ref()
-            .map(|history| history.id);
-        let is_own = |head: &Head| {
+            .map(|lineage| lineage.id);
+        let previous_head = state.head.take().filter(|head| {
             head.header
                 .lineage()
-                .is_none_or(|lineage| Some(lineage.id) == history)
-        };
-        state.head = shipper.head().cloned().or(state.head.take().filter(is_own));
+                .is_none_or(|lineage| Some(lineage.id) == lineage_id)
+        });
+        state.head = shipper.head().cloned().or(previous_head);
         state.timeline = shipper.timeline().or(state.timeline);
         state.is_idle = shipped == Some(Shipped::Nothing) && state.head.is_none();
+
         match (shipped, shipper.head()) {
-            (Some(Shipped::All | Shipped::Nothing), _) => state.complete_at = Some(began),
+            (Some(Shipped::All | Shipped::Nothing), _) => state.caught_up_at = Some(started_at),
             (Some(Shipped::Gap(after)), Some(head)) => {
                 let (first, last) = *state.gap.insert((after + 1, head.header.to.revision));
                 let text = format!(
                     "The archive lacks revisions {first} to {last}, which were compacted before they were uploaded"
                 );
-                self.announce(text);
+                self.report_loss(text);
                 metrics::archive_gaps().increment(1);
             }
             _ => {}
@@ -250,17 +279,25 @@ impl Archiver<'_> {
     }
 
     /// Reports a loss in the log and in the console's timeline.
-    fn announce(&self, text: String) {
+    fn report_loss(&self, text: String) {
         tracing::warn!("{text}");
         self.node.instruments().timeline().note(Kind::Backup, text);
     }
 }
 
-fn note<T>(failure: &LastFailure, what: &str, result: Result<T, impl ToString>) -> Option<T> {
+/// Counts a failure in the metrics, and records the result for the status report.
+fn record_result<T>(
+    failure: &LastFailure,
+    operation: &str,
+    result: Result<T, impl ToString>,
+) -> Option<T> {
     metrics::archive_failures().increment(u64::from(result.is_err()));
-    failure.note(what, result)
+    failure.record(operation, result)
 }
 
-fn span_of(head: &Head) -> (u32, u64) {
-    (head.timeline, head.header.span)
+fn span_id(head: &Head) -> SpanId {
+    SpanId {
+        timeline: head.timeline,
+        span: head.header.span,
+    }
 }

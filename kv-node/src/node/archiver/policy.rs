@@ -8,7 +8,7 @@ use kv_core::internals::LogCommand;
 use kv_proto::copies;
 use tokio::time::{Instant, sleep};
 
-use super::{ms, publish};
+use super::{publish_report, saturating_millis};
 use crate::{
     format::types::ClusterConfig,
     node::{
@@ -18,12 +18,12 @@ use crate::{
 };
 
 /// Members that have just started need about a second to learn each other's releases.
-const RELEASES_KNOWN_WITHIN: Duration = Duration::from_secs(3);
+const RELEASE_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const NOT_ARCHIVING: &str = "this cluster has an archive, but its leader lacks --archive: give all members the flag, or --archive none to stop archiving";
 
 /// Applies a leader's flags to a cluster configuration.
-fn apply(options: &CopyOptions, cluster_config: &mut ClusterConfig) {
+fn apply_flags(options: &CopyOptions, cluster_config: &mut ClusterConfig) {
     if options.archive.is_some() || options.stops_archiving {
         cluster_config.archive = options.archive.as_ref().map(ToString::to_string);
     }
@@ -37,31 +37,36 @@ fn apply(options: &CopyOptions, cluster_config: &mut ClusterConfig) {
 }
 
 /// Whether a node with these flags would write a plain copy of a cluster that encrypts them.
-pub(crate) fn lacks_key(options: &CopyOptions, cluster_config: &ClusterConfig) -> bool {
+pub(crate) fn lacks_encryption_key(options: &CopyOptions, cluster_config: &ClusterConfig) -> bool {
     cluster_config.is_encrypted && options.recipients.is_empty() && !options.stops_encrypting
 }
 
 /// The URL of the cluster's archive, if a leader with these flags would fail to maintain it.
-fn neglected(options: &CopyOptions, cluster_config: &ClusterConfig) -> Option<String> {
+fn unmaintained_archive_url(
+    options: &CopyOptions,
+    cluster_config: &ClusterConfig,
+) -> Option<String> {
     planted!("missing-archive-flag-unnoticed" => return None);
-    cluster_config
-        .archive
-        .clone()
-        .filter(|_| options.archive.is_none() && !options.stops_archiving)
+    if options.archive.is_some() || options.stops_archiving {
+        return None;
+    }
+    cluster_config.archive.clone()
 }
 
 /// Keeps the cluster configuration in line with the flags while this node leads, or reports that it
 /// lacks one.
 pub(crate) async fn run(node: Node, options: CopyOptions) {
-    let differs = |cluster_config: &ClusterConfig| {
-        let mut wanted = cluster_config.clone();
-        apply(&options, &mut wanted);
-        wanted != *cluster_config
+    let needs_update = |cluster_config: &ClusterConfig| {
+        let mut desired = cluster_config.clone();
+        apply_flags(&options, &mut desired);
+        desired != *cluster_config
     };
+
     let mut cluster_configs = node.inner.cluster_config.clone();
     while cluster_configs
         .wait_for(|cluster_config| {
-            differs(cluster_config) || neglected(&options, cluster_config).is_some()
+            needs_update(cluster_config)
+                || unmaintained_archive_url(&options, cluster_config).is_some()
         })
         .await
         .is_ok()
@@ -70,15 +75,17 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
         let Some(term) = node.inner.leadership.leading_term() else {
             continue;
         };
-        let seen = node.cluster_config();
-        if differs(&seen) && node.may_amend() {
-            let amendment = LogCommand::Amend(
-                seen.amended(None, |cluster_config| apply(&options, cluster_config)),
-            );
+
+        let current_config = node.cluster_config();
+        if needs_update(&current_config) && node.can_amend_config() {
+            let amendment =
+                LogCommand::Amend(current_config.prepare_amendment(None, |cluster_config| {
+                    apply_flags(&options, cluster_config)
+                }));
             if let Err(error) = node.apply_in_term(term, &amendment).await {
                 tracing::debug!(%error, "cannot record the archive and encryption settings yet");
             }
-        } else if let Some(url) = neglected(&options, &seen) {
+        } else if let Some(url) = unmaintained_archive_url(&options, &current_config) {
             warn_while_leading(&node, term, url).await;
         }
     }
@@ -86,8 +93,9 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
 
 async fn warn_while_leading(node: &Node, term: u64, url: String) {
     tracing::warn!(archive = url, "{NOT_ARCHIVING}");
-    let began = Instant::now();
-    let report = || {
+
+    let started_at = Instant::now();
+    node.report_while_leading(term, || {
         // Read the cluster configuration each time: a new leader may not have applied the amendment
         // that disabled archiving yet.
         let report = node.cluster_config().archive.clone().map(|url| {
@@ -95,20 +103,21 @@ async fn warn_while_leading(node: &Node, term: u64, url: String) {
             report.url = url;
             report.error = Some(NOT_ARCHIVING.to_owned());
             report.is_refused = true;
-            report.lag_ms = ms(began.elapsed());
+            report.lag_ms = saturating_millis(started_at.elapsed());
             report
         });
-        publish(node, report);
-    };
-    node.while_leading(term, report).await;
-    publish(node, None);
+        publish_report(node, report);
+    })
+    .await;
+
+    publish_report(node, None);
 }
 
 /// Waits briefly until the cluster can have a configuration, so that even its first segment names
 /// its history.
-pub(super) async fn await_history(node: &Node) {
-    while !node.may_amend()
-        && node.uptime() < RELEASES_KNOWN_WITHIN
+pub(super) async fn wait_for_config_support(node: &Node) {
+    while !node.can_amend_config()
+        && node.uptime() < RELEASE_DISCOVERY_TIMEOUT
         && node.inner.compatible_with.is_none()
     {
         sleep(POLL_INTERVAL / 4).await;
@@ -124,30 +133,34 @@ mod tests {
     const KEY: &str = "age13u3pzerdsg55cj45e4uveltnlprs3f0ar4m630gydjkx97klu5cq6tvrln";
 
     #[test]
-    fn a_missing_flag_is_refused_and_only_none_turns_it_off() {
-        let complete = CopyOptions {
+    fn missing_flag_is_rejected_and_only_none_disables_the_setting() {
+        let all_flags = CopyOptions {
             archive: Some(Archive::open("file:///archive").unwrap()),
             recipients: Recipients::parse([KEY]).unwrap(),
             ..CopyOptions::default()
         };
-        let bare = CopyOptions::default();
-        let off = CopyOptions {
+        let no_flags = CopyOptions::default();
+        let disabling_flags = CopyOptions {
             stops_archiving: true,
             stops_encrypting: true,
             ..CopyOptions::default()
         };
+
         let mut cluster_config = ClusterConfig::default();
-        for (leader, is_refused) in [
-            (&bare, false),
-            (&complete, false),
-            (&bare, true),
-            (&off, false),
-            (&bare, false),
+        for (leader_flags, is_refused) in [
+            (&no_flags, false),
+            (&all_flags, false),
+            (&no_flags, true),
+            (&disabling_flags, false),
+            (&no_flags, false),
         ] {
-            apply(leader, &mut cluster_config);
-            assert_eq!(lacks_key(leader, &cluster_config), is_refused);
+            apply_flags(leader_flags, &mut cluster_config);
             assert_eq!(
-                neglected(leader, &cluster_config).as_deref(),
+                lacks_encryption_key(leader_flags, &cluster_config),
+                is_refused
+            );
+            assert_eq!(
+                unmaintained_archive_url(leader_flags, &cluster_config).as_deref(),
                 is_refused.then_some("file:///archive")
             );
         }
@@ -155,7 +168,8 @@ mod tests {
             cluster_config.has_stopped_encrypting,
             "a later archive may be plain"
         );
-        apply(&complete, &mut cluster_config);
+
+        apply_flags(&all_flags, &mut cluster_config);
         assert!(!cluster_config.has_stopped_encrypting);
     }
 }

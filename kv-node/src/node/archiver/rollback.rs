@@ -11,52 +11,55 @@ use kv_core::{
 };
 
 use super::Archiver;
-use crate::{format::types::AppliedClusterConfig, node::cluster_config::NotApplied};
+use crate::{format::types::AppliedClusterConfig, node::cluster_config::ConfigChangeError};
 
 impl Archiver<'_> {
-    /// `shared` is the last revision that the cluster is known to have in common with its timeline.
-    pub(super) async fn handle_rollback(&self, shared: i64) -> Result<(), ArchiveError> {
-        let seen = self.node.cluster_config();
+    /// `common_revision` is the last revision that the cluster is known to have in common with its
+    /// timeline.
+    pub(super) async fn handle_rollback(&self, common_revision: i64) -> Result<(), ArchiveError> {
+        let current_config = self.node.cluster_config();
         let timelines = self.archive.timelines().await?;
         // The successor may have fenced this cluster in the meantime.
         if self.node.is_standby() {
             return Ok(());
         }
 
-        let own_id = self.node.identity().cluster_id;
-        let lineage = seen.history.as_ref();
-        let applied = match lineage.and_then(|lineage| successor(&timelines, own_id, lineage)) {
-            Some(successor) => self.fence_again(&seen, successor).await,
-            None => self.begin_lineage(&seen, shared).await,
+        let local_id = self.node.identity().cluster_id;
+        let lineage = current_config.history.as_ref();
+        let result = match lineage.and_then(|lineage| find_successor(&timelines, local_id, lineage))
+        {
+            Some(successor) => self.fence_again(&current_config, successor).await,
+            None => self.begin_lineage(&current_config, common_revision).await,
         };
-        applied.map_err(|error| ArchiveError::Cluster(error.to_string()))
+        result.map_err(|error| ArchiveError::Cluster(error.to_string()))
     }
 
     async fn fence_again(
         &self,
-        seen: &AppliedClusterConfig,
+        current_config: &AppliedClusterConfig,
         successor: u64,
-    ) -> Result<(), NotApplied> {
-        self.announce(format!(
+    ) -> Result<(), ConfigChangeError> {
+        self.report_loss(format!(
             "This cluster's disks are copies from before cluster {successor:x} took over. It rejects writes from now on"
         ));
         self.node
-            .fence_self(self.term, seen, Source::diverged(successor))
+            .fence_self(self.term, current_config, Source::diverged(successor))
             .await
     }
 
     async fn begin_lineage(
         &self,
-        seen: &AppliedClusterConfig,
-        shared: i64,
-    ) -> Result<(), NotApplied> {
-        self.announce(format!(
-            "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {shared}"
+        current_config: &AppliedClusterConfig,
+        common_revision: i64,
+    ) -> Result<(), ConfigChangeError> {
+        self.report_loss(format!(
+            "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {common_revision}"
         ));
-        let amendment = seen.amended(None, |cluster_config| {
-            let history = Lineage::new(rand::random(), self.node.store().revision());
+
+        let amendment = current_config.prepare_amendment(None, |cluster_config| {
+            let lineage = Lineage::new(rand::random(), self.node.store().revision());
             cluster_config.history =
-                Some(history.forked_from(seen.history.as_ref(), shared, false));
+                Some(lineage.forked_from(current_config.history.as_ref(), common_revision, false));
         });
         self.node
             .apply_in_term(self.term, &LogCommand::Amend(amendment))
@@ -65,23 +68,23 @@ impl Archiver<'_> {
 }
 
 /// The cluster that has taken over a lineage from this one, unless it has handed it back.
-fn successor(timelines: &[Timeline], own_id: u64, own: &Lineage) -> Option<u64> {
-    let of_lineage = || {
-        let is_same = |timeline: &&Timeline| {
+fn find_successor(timelines: &[Timeline], local_id: u64, local_lineage: &Lineage) -> Option<u64> {
+    let lineage_timelines = || {
+        timelines.iter().filter(|timeline| {
             timeline
                 .lineage()
-                .is_some_and(|lineage| lineage.id == own.id)
-        };
-        timelines.iter().filter(is_same)
+                .is_some_and(|lineage| lineage.id == local_lineage.id)
+        })
     };
-    if let Some(forced) = of_lineage().find_map(|timeline| timeline.replaced_by) {
-        return Some(forced);
+    if let Some(successor_id) = lineage_timelines().find_map(|timeline| timeline.replaced_by) {
+        return Some(successor_id);
     }
 
-    let primaries = of_lineage().filter_map(|timeline| last_primary(timeline.head.as_ref()?));
+    let primaries =
+        lineage_timelines().filter_map(|timeline| last_primary(timeline.head.as_ref()?));
     let (promotions, cluster_id) =
-        primaries.max_by_key(|&(promotions, id)| (promotions, id != own_id))?;
-    (promotions > own.promotions && cluster_id != own_id).then_some(cluster_id)
+        primaries.max_by_key(|&(promotions, id)| (promotions, id != local_id))?;
+    (promotions > local_lineage.promotions && cluster_id != local_id).then_some(cluster_id)
 }
 
 /// The last primary that a segment knows of: the number of promotions that led to it, and its
@@ -93,6 +96,8 @@ fn last_primary(head: &Header) -> Option<(u64, u64)> {
     };
 
     // A fenced cluster counts its successor's promotion only once it follows that cluster.
-    let is_uncounted = source.awaits_successor() || source.has_diverged();
-    Some((promotions + u64::from(is_uncounted), source.cluster_id))
+    if source.awaits_successor() || source.has_diverged() {
+        return Some((promotions + 1, source.cluster_id));
+    }
+    Some((promotions, source.cluster_id))
 }

@@ -11,25 +11,26 @@ use kv_backup::internals::LogTerms;
 use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 
-use super::policy::lacks_key;
+use super::policy::lacks_encryption_key;
 use crate::node::{Node, change_stream::CopyOptions};
 
 /// Timeout for the final upload at shutdown.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next leader may be stopping as well, so a node that has led this recently uploads what it
 /// has.
-const LED_RECENTLY: Duration = Duration::from_secs(30);
+const RECENT_LEADER_WINDOW: Duration = Duration::from_secs(30);
 
-pub(super) struct Source<'a> {
+/// A node, as the archive's shipper sees it.
+pub(super) struct ChangeSource<'a> {
     node: &'a Node,
     options: &'a CopyOptions,
     /// False once Raft has stopped.
     is_leading: bool,
 }
 
-impl<'a> Source<'a> {
-    pub(super) fn leading(node: &'a Node, options: &'a CopyOptions) -> Source<'a> {
-        Source {
+impl<'a> ChangeSource<'a> {
+    pub(super) fn for_leader(node: &'a Node, options: &'a CopyOptions) -> ChangeSource<'a> {
+        ChangeSource {
             node,
             options,
             is_leading: true,
@@ -37,7 +38,7 @@ impl<'a> Source<'a> {
     }
 }
 
-impl Cluster for Source<'_> {
+impl Cluster for ChangeSource<'_> {
     fn id(&self) -> u64 {
         self.node.identity().cluster_id
     }
@@ -50,10 +51,10 @@ impl Cluster for Source<'_> {
         if !self.is_leading {
             return Ok(());
         }
-        let caught_up = self
-            .node
-            .read_barrier(Instant::now() + self.node.limits().request_timeout);
-        caught_up
+
+        let deadline = Instant::now() + self.node.limits().request_timeout;
+        self.node
+            .read_barrier(deadline)
             .await
             .map_err(|error| ArchiveError::Cluster(error.to_string()))
     }
@@ -64,7 +65,10 @@ impl Cluster for Source<'_> {
             .retained_changes(from)
             .await
             .map_err(ArchiveError::Cluster)?;
-        if lacks_key(self.options, &self.node.cluster_config()) && !self.may_stop_encrypting() {
+
+        if lacks_encryption_key(self.options, &self.node.cluster_config())
+            && !self.may_stop_encrypting()
+        {
             Err(ArchiveError::Key(MISSING_ENCRYPTION_KEY.to_owned()))
         } else {
             Ok(changes)
@@ -97,19 +101,19 @@ impl Cluster for Source<'_> {
 /// committed, so a new leader can safely upload at the same time.
 pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
     planted!("stop-without-last-upload" => return);
-    let has_led = node
+    let has_led_recently = node
         .inner
-        .led_at
+        .last_led_at
         .lock()
-        .is_some_and(|at| at.elapsed() < LED_RECENTLY);
-    let Some(archive) = options
-        .archive
-        .clone()
-        .filter(|_| has_led && !node.is_seeding())
-    else {
+        .is_some_and(|at| at.elapsed() < RECENT_LEADER_WINDOW);
+    let Some(archive) = options.archive.clone() else {
         return;
     };
-    let source = Source {
+    if !has_led_recently || node.is_seeding() {
+        return;
+    }
+
+    let source = ChangeSource {
         node,
         options,
         is_leading: false,

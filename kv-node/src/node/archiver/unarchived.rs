@@ -33,8 +33,8 @@ use crate::{
 };
 
 /// The call with which a member asks the leader for [`archived_revision`].
-const CALL: &str = "archived-revision";
-const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+const RPC_NAME: &str = "archived-revision";
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The answer if the archive needs no revision.
 const NOTHING_NEEDED: i64 = i64::MAX;
 /// The file in the data directory with the [`Checkpoint`]. Earlier releases expect any name that
@@ -50,18 +50,18 @@ const UNARCHIVED_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct ArchivedRevisionRequest {
     cluster_id: u64,
 }
 
 /// Lets peers ask how far the archive has got.
-pub(crate) fn add_to(calls: Calls, node: &Node, options: &CopyOptions) -> Calls {
+pub(crate) fn register_rpc(calls: Calls, node: &Node, options: &CopyOptions) -> Calls {
     let state = (node.clone(), options.clone());
     calls.with(
-        CALL,
+        RPC_NAME,
         &state,
-        |(node, options), asked: Question| async move {
-            let is_member = asked.cluster_id == node.identity().cluster_id;
+        |(node, options), request: ArchivedRevisionRequest| async move {
+            let is_member = request.cluster_id == node.identity().cluster_id;
             Ok(archived_revision(&node, &options).filter(|_| is_member))
         },
     )
@@ -79,20 +79,19 @@ pub(crate) fn start(
         return None;
     }
 
-    let file = data_dir.join(FILE);
+    let checkpoint_path = data_dir.join(FILE);
     retained::limit_sweeps(node.store(), State::NEVER_COMPACTED);
-    if let Err(error) = block_in_place(|| resume(node.store(), &file)) {
+    if let Err(error) = block_in_place(|| resume_from_checkpoint(node.store(), &checkpoint_path)) {
         tracing::warn!(%error, "cannot use {FILE}, so this node cannot archive revisions that are already compacted");
     }
-    Some(
-        Keeper {
-            node,
-            options,
-            client,
-            file,
-        }
-        .run(),
-    )
+
+    let retainer = RevisionRetainer {
+        node,
+        options,
+        client,
+        checkpoint_path,
+    };
+    Some(retainer.run())
 }
 
 /// Gives a healthy archive time for its next upload. For requests that remove compacted revisions
@@ -114,7 +113,13 @@ fn has_archive(node: &Node, options: &CopyOptions) -> bool {
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     node.inner.leadership.leading_term()?;
     match node.copies().archive {
-        Some(_) if node.inner.copies.is_archive_foreign.load(Ordering::Relaxed) => {
+        Some(_)
+            if node
+                .inner
+                .copy_reports
+                .is_archive_foreign
+                .load(Ordering::Relaxed) =>
+        {
             Some(NOTHING_NEEDED)
         }
         Some(report) => report.revision,
@@ -122,41 +127,43 @@ fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     }
 }
 
-struct Keeper {
+/// The task that holds back sweeps while the archive needs the compacted revisions.
+struct RevisionRetainer {
     node: Node,
     options: CopyOptions,
     client: ControlClient,
-    file: PathBuf,
+    checkpoint_path: PathBuf,
 }
 
-impl Keeper {
+impl RevisionRetainer {
     async fn run(self) {
         loop {
-            self.keep_while_needed().await;
+            self.retain_while_needed().await;
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns once no sweep is held back.
-    async fn keep_while_needed(&self) {
+    async fn retain_while_needed(&self) {
         let store = self.node.store();
-        let began = Instant::now();
-        let mut saved = None;
-        while let Some(kept) = retained::retained_range(store) {
-            if !self.are_needed(&kept).await {
-                return retained::limit_sweeps(store, kept.end);
+        let started_at = Instant::now();
+        let mut checkpointed = None;
+
+        while let Some(revisions) = retained::retained_range(store) {
+            if !self.is_needed_by_archive(&revisions).await {
+                return retained::limit_sweeps(store, revisions.end);
             }
-            if let Some(reason) = self.reason_to_give_up(began) {
+            if let Some(reason) = self.reason_to_give_up(started_at) {
                 tracing::warn!(
-                    compacted = kept.end,
+                    compacted = revisions.end,
                     "removing compacted revisions that the archive may lack: {reason}"
                 );
-                return retained::limit_sweeps(store, kept.end);
+                return retained::limit_sweeps(store, revisions.end);
             }
 
-            if saved.as_ref() != Some(&kept) {
+            if checkpointed.as_ref() != Some(&revisions) {
                 self.save_checkpoint().await;
-                saved = Some(kept);
+                checkpointed = Some(revisions);
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -164,9 +171,9 @@ impl Keeper {
 
     /// Whether the archive may continue with one of these revisions. If it ends before them, this
     /// node cannot close the gap anyway.
-    async fn are_needed(&self, kept: &Range<i64>) -> bool {
-        let archived = self.ask_leader().await;
-        archived.is_none_or(|archived| (kept.start - 1..kept.end).contains(&archived))
+    async fn is_needed_by_archive(&self, revisions: &Range<i64>) -> bool {
+        let archived = self.fetch_archived_revision().await;
+        archived.is_none_or(|archived| (revisions.start - 1..revisions.end).contains(&archived))
     }
 
     fn reason_to_give_up(&self, kept_since: Instant) -> Option<&'static str> {
@@ -184,20 +191,20 @@ impl Keeper {
         }
     }
 
-    async fn ask_leader(&self) -> Option<i64> {
+    async fn fetch_archived_revision(&self) -> Option<i64> {
         let leader = match self.node.inner.leadership.current() {
             Leader::Local => return archived_revision(&self.node, &self.options),
             Leader::Remote(_, leader) => leader,
             Leader::Unknown => return None,
         };
 
-        let question = Question {
+        let request = ArchivedRevisionRequest {
             cluster_id: self.node.identity().cluster_id,
         };
         for url in leader.peer_urls.iter().chain(&leader.former_peer_urls) {
             match self
                 .client
-                .call::<Option<i64>>(url, CALL, &question, CALL_TIMEOUT)
+                .call::<Option<i64>>(url, RPC_NAME, &request, RPC_TIMEOUT)
                 .await
             {
                 Ok(revision) => return revision,
@@ -213,33 +220,37 @@ impl Keeper {
 
     async fn save_checkpoint(&self) {
         let store = self.node.store().clone();
-        let file = self.file.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || save(&store, &file)).await {
+        let checkpoint_path = self.checkpoint_path.clone();
+        if let Ok(Err(error)) =
+            spawn_blocking(move || write_checkpoint(&store, &checkpoint_path)).await
+        {
             tracing::warn!(%error, "cannot save {FILE}, which the archive needs after a restart");
         }
     }
 }
 
-fn save(store: &Store, file: &Path) -> io::Result<()> {
+fn write_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
     let Checkpoint {
         revisions,
         records,
         first_author,
     } = retained::checkpoint(store).map_err(io::Error::other)?;
+
     // After a crash, the store must have all records that were counted.
     store.sync().map_err(io::Error::other)?;
     private::replace(
-        file,
+        checkpoint_path,
         &serde_json::to_vec(&(revisions, records, first_author))?,
     )
 }
 
 /// An outdated file does no harm, because the store verifies the checkpoint.
-fn resume(store: &Store, file: &Path) -> io::Result<()> {
-    let json = match fs::read(file) {
+fn resume_from_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
+    let json = match fs::read(checkpoint_path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read?,
     };
+
     let (revisions, records, first_author) = serde_json::from_slice(&json)?;
     retained::resume(
         store,

@@ -7,11 +7,11 @@ use kv_archive::{
     ArchiveError, Head, Point, Reached,
     internals::{AuditResult, Auditor, alternative_timelines},
 };
-use kv_core::{Position, internals::Epoch};
+use kv_core::internals::Epoch;
 use kv_proto::copies;
 use tokio::time::{Instant, sleep};
 
-use super::{Archiver, note, span_of};
+use super::{Archiver, RestorableBackup, record_result, span_id};
 use crate::{
     consensus::raft::snapshot_transfer::rate_limiter::RateLimiter,
     node::{change_stream::POLL_INTERVAL, maintenance::backup},
@@ -32,29 +32,34 @@ impl Archiver<'_> {
         UPKEEP_INTERVAL.min(self.options.retention / 8)
     }
 
-    pub(super) async fn back_up(&self) {
+    pub(super) async fn run_backups(&self) {
         let mut auditor = Auditor::default();
-        let mut audited: Option<(Head, Instant)> = None;
+        let mut last_audit: Option<(Head, Instant)> = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(head) = self.head() else { continue };
-            let is_unsettled = self.backing_up.get().is_some() || self.state.lock().loss.is_some();
-            let is_due = |(last, at): &(Head, Instant)| {
-                let interval = if *last != head || is_unsettled {
-                    self.upkeep_interval()
-                } else {
-                    IDLE_INTERVAL
-                };
-                span_of(last) != span_of(&head) || at.elapsed() >= interval
-            };
-            if audited.as_ref().is_none_or(is_due) {
-                let done = self.back_up_if_due(&mut auditor, &head).await;
-                note(
-                    &self.backing_up,
+
+            let has_problem =
+                self.backup_failure.get().is_some() || self.state.lock().loss.is_some();
+            let is_due = last_audit
+                .as_ref()
+                .is_none_or(|(audited_head, audited_at)| {
+                    let interval = if *audited_head != head || has_problem {
+                        self.upkeep_interval()
+                    } else {
+                        IDLE_INTERVAL
+                    };
+                    span_id(audited_head) != span_id(&head) || audited_at.elapsed() >= interval
+                });
+
+            if is_due {
+                let result = self.back_up_if_due(&mut auditor, &head).await;
+                record_result(
+                    &self.backup_failure,
                     "upload a full backup to the archive",
-                    done,
+                    result,
                 );
-                audited = Some((head, Instant::now()));
+                last_audit = Some((head, Instant::now()));
             }
         }
     }
@@ -66,6 +71,7 @@ impl Archiver<'_> {
         } else {
             0
         };
+
         let audit = auditor
             .audit(
                 self.archive,
@@ -76,35 +82,39 @@ impl Archiver<'_> {
             .await?;
         match audit {
             AuditResult::Restorable { backup, is_due } => {
-                self.note_restorable(head, backup.unix_ms);
+                self.record_restorable(head, backup.unix_ms);
                 if !is_due {
                     return Ok(());
                 }
             }
             AuditResult::NoBackup => self.state.lock().backup = None,
-            AuditResult::Broken(damage) => self.note_loss(&damage),
+            AuditResult::Broken(damage) => self.record_loss(&damage),
             AuditResult::NoHead(damage) => {
-                self.note_loss(&damage);
+                self.record_loss(&damage);
                 self.state.lock().is_head_lost = true;
                 return Ok(());
             }
         }
+
         let unix_ms = self.upload_backup(head).await?;
-        self.note_restorable(head, unix_ms);
+        self.record_restorable(head, unix_ms);
         self.refresh_timelines().await
     }
 
-    fn note_restorable(&self, head: &Head, backup_ms: u64) {
+    fn record_restorable(&self, head: &Head, backup_ms: u64) {
         let mut state = self.state.lock();
-        state.backup = Some((span_of(head), backup_ms));
+        state.backup = Some(RestorableBackup {
+            span: span_id(head),
+            unix_ms: backup_ms,
+        });
         state.loss = None;
     }
 
-    fn note_loss(&self, damage: &ArchiveError) {
+    fn record_loss(&self, damage: &ArchiveError) {
         let mut state = self.state.lock();
         state.backup = None;
         if state.loss.replace(damage.to_string()).is_none() {
-            self.announce(format!("The archive has lost an object: {damage}"));
+            self.report_loss(format!("The archive has lost an object: {damage}"));
         }
     }
 
@@ -112,33 +122,39 @@ impl Archiver<'_> {
     async fn upload_backup(&self, head: &Head) -> Result<u64, ArchiveError> {
         let node = self.node;
         let was_seeding = node.is_seeding();
-        let (position, pieces) = backup::stream_at(node.store().clone(), UPLOAD_PAUSE_MAX).await;
+        let (position, chunks) =
+            backup::stream_from_store(node.store().clone(), UPLOAD_PAUSE_MAX).await;
         let unix_ms = node.unix_ms();
-        let is_of_timeline = |at: &Position| {
-            Epoch::from_revision(at.revision) == Epoch::from_revision(head.header.to.revision)
-        };
-        let position =
-            position.filter(|at| is_of_timeline(at) && !was_seeding && !node.is_seeding());
+
+        let position = position.filter(|position| {
+            let is_same_epoch = Epoch::from_revision(position.revision)
+                == Epoch::from_revision(head.header.to.revision);
+            is_same_epoch && !was_seeding && !node.is_seeding()
+        });
         let position = position.ok_or_else(|| {
             ArchiveError::Cluster("the store has no complete state now".to_owned())
         })?;
-        let start = Some((Box::pin(pieces), RateLimiter::new(self.writes.clone())));
-        let pieces = stream::try_unfold(start, |left| async move {
-            let Some((mut pieces, mut pace)) = left else {
+
+        // Throttle the stream, and end it after the last chunk.
+        let initial_state = Some((Box::pin(chunks), RateLimiter::new(self.writes.clone())));
+        let chunks = stream::try_unfold(initial_state, |state| async move {
+            let Some((mut chunks, mut pace)) = state else {
                 return Ok(None);
             };
+
             // The thread that reads the store gives up if the upload stalls.
-            let piece = pieces
+            let chunk = chunks
                 .next()
                 .await
                 .ok_or_else(|| ArchiveError::Cluster("the upload has stalled".to_owned()))?;
-            let piece = piece.map_err(|fault| ArchiveError::Cluster(fault.to_string()))?;
-            pace.acquire(piece.bytes.len()).await;
+            let chunk = chunk.map_err(|fault| ArchiveError::Cluster(fault.to_string()))?;
+            pace.acquire(chunk.bytes.len()).await;
             Ok(Some((
-                piece.bytes,
-                (piece.remaining_bytes > 0).then_some((pieces, pace)),
+                chunk.bytes,
+                (chunk.remaining_bytes > 0).then_some((chunks, pace)),
             )))
         });
+
         let peer_urls: Vec<String> = node
             .members()
             .into_iter()
@@ -146,7 +162,7 @@ impl Archiver<'_> {
             .collect();
         let info = self
             .archive
-            .put_backup_with_peers(&peer_urls, head, position, unix_ms, pieces)
+            .put_backup_with_peers(&peer_urls, head, position, unix_ms, chunks)
             .await?;
         tracing::info!(
             revision = position.revision,
@@ -156,39 +172,46 @@ impl Archiver<'_> {
         Ok(info.unix_ms)
     }
 
-    pub(super) async fn tidy(&self) {
-        let mut merged = None;
+    pub(super) async fn run_cleanup(&self) {
+        let mut merged_head = None;
         let mut expired_at: Option<Instant> = None;
         let mut refreshed_at: Option<Instant> = None;
-        let mut newest = (0, Instant::now());
+        let mut newest_timeline = 0;
+        let mut newest_timeline_seen_at = Instant::now();
+
         loop {
-            sleep(if refreshed_at.is_some() || self.tidying.get().is_some() {
+            let interval = if refreshed_at.is_some() || self.cleanup_failure.get().is_some() {
                 self.upkeep_interval()
             } else {
                 POLL_INTERVAL
-            })
-            .await;
+            };
+            sleep(interval).await;
             let Some(head) = self.head() else { continue };
-            let tidied = async {
+
+            let cleanup = async {
                 let number = self.archive.timeline_numbers().await?.pop().unwrap_or(0);
                 self.state.lock().newest_timeline = number;
-                if number != newest.0 {
-                    newest = (number, Instant::now());
+                if number != newest_timeline {
+                    newest_timeline = number;
+                    newest_timeline_seen_at = Instant::now();
                 }
+
                 // After a new timeline appears, list them more often, to see whether the cluster of
                 // an older one is still writing.
-                let is_contested = number > 1 && newest.1.elapsed() < IDLE_INTERVAL;
-                if is_contested || refreshed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
+                let has_new_timeline =
+                    number > 1 && newest_timeline_seen_at.elapsed() < IDLE_INTERVAL;
+                if has_new_timeline || refreshed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
                     self.refresh_timelines().await?;
                     refreshed_at = Some(Instant::now());
                 }
-                if merged.as_ref() != Some(&head) {
-                    self.merge(head.timeline).await?;
-                    merged = Some(head.clone());
+
+                if merged_head.as_ref() != Some(&head) {
+                    self.merge_segments(head.timeline).await?;
+                    merged_head = Some(head.clone());
                 }
-                if expired_at.is_none_or(|at| {
-                    at.elapsed() >= EXPIRY_INTERVAL.min(self.options.retention / 8)
-                }) {
+
+                let expiry_interval = EXPIRY_INTERVAL.min(self.options.retention / 8);
+                if expired_at.is_none_or(|at| at.elapsed() >= expiry_interval) {
                     self.archive
                         .expire(&head, self.node.unix_ms(), self.options.retention)
                         .await?;
@@ -196,13 +219,17 @@ impl Archiver<'_> {
                 }
                 Ok::<(), ArchiveError>(())
             };
-            note(&self.tidying, "clean up the archive", tidied.await);
+            record_result(&self.cleanup_failure, "clean up the archive", cleanup.await);
         }
     }
 
-    async fn merge(&self, timeline: u32) -> Result<(), ArchiveError> {
-        let (of, known) = self.state.lock().intact_from;
-        let mut from = if of == timeline { known } else { 0 };
+    async fn merge_segments(&self, timeline: u32) -> Result<(), ArchiveError> {
+        let (intact_timeline, intact_from) = self.state.lock().intact_from;
+        let mut from = if intact_timeline == timeline {
+            intact_from
+        } else {
+            0
+        };
         let merged = self.archive.merge_from(timeline, &mut from).await;
         self.state.lock().intact_from = (timeline, from);
         merged
@@ -221,26 +248,31 @@ impl Archiver<'_> {
             report.bytes = timeline.bytes();
             report.is_replaced = timeline.replaced_by.is_some();
             report.rivals = timeline.conflicts().to_vec();
+
             for span in self.archive.spans(timeline).await? {
                 let mut range = copies::Range::default();
-                range.first = point(span.first);
-                range.last = point(span.last);
+                range.first = to_report_point(span.first);
+                range.last = to_report_point(span.last);
                 range.backups = span.backups;
                 report.ranges.push(range);
             }
             reports.push(report);
         }
-        if let Some((report, latest)) = reports.last_mut().zip(timelines.last()) {
+
+        if let Some(report) = reports.last_mut()
+            && let Some(latest) = timelines.last()
+        {
             report.is_default = report.rivals.is_empty()
                 && alternative_timelines(&timelines, latest, Point::Newest).is_empty();
         }
+
         reports.sort_by_key(|report| report.number);
         self.state.lock().timelines = reports;
         Ok(())
     }
 }
 
-fn point(reached: Reached) -> copies::Point {
+fn to_report_point(reached: Reached) -> copies::Point {
     let mut point = copies::Point::default();
     point.revision = reached.revision;
     point.unix_ms = reached.unix_ms;
@@ -248,11 +280,11 @@ fn point(reached: Reached) -> copies::Point {
 }
 
 /// Extends the last reported range of a timeline to `head`, which must be restorable.
-pub(super) fn extend(timelines: &mut [copies::Timeline], head: &Head) {
-    let own = timelines
+pub(super) fn extend_last_range(timelines: &mut [copies::Timeline], head: &Head) {
+    let head_timeline = timelines
         .iter_mut()
         .find(|timeline| timeline.number == head.timeline);
-    if let Some(range) = own.and_then(|own| own.ranges.last_mut())
+    if let Some(range) = head_timeline.and_then(|head_timeline| head_timeline.ranges.last_mut())
         && range.last.revision < head.header.to.revision
     {
         range.last.revision = head.header.to.revision;

@@ -10,33 +10,41 @@ use tokio::time::Instant;
 use crate::{consensus::raft::leader::Leader, node::Node};
 
 /// How often a node checks its alarms.
-const INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The alarm to raise or clear next, if any. `alarms` are the raised ones, `own` is this member.
-fn due(alarms: &[Alarm], own: u64, leads: bool, is_full: bool) -> Option<AlarmChange> {
+/// The alarm to raise or clear next, if any. `alarms` are the raised ones, `local_id` is this
+/// member.
+fn next_alarm_change(
+    alarms: &[Alarm],
+    local_id: u64,
+    is_leader: bool,
+    is_full: bool,
+) -> Option<AlarmChange> {
     let raised = alarms
         .iter()
-        .find(|alarm| alarm.member_id == own && alarm.kind == AlarmKind::NoSpace);
-    let end = |alarm: &Alarm| AlarmChange {
+        .find(|alarm| alarm.member_id == local_id && alarm.kind == AlarmKind::NoSpace);
+    let clear = |alarm: &Alarm| AlarmChange {
         alarm: *alarm,
         raise: false,
     };
+
     match raised {
-        None if leads && is_full => Some(AlarmChange {
+        None if is_leader && is_full => Some(AlarmChange {
             alarm: Alarm {
-                member_id: own,
+                member_id: local_id,
                 kind: AlarmKind::NoSpace,
                 by_itself: true,
             },
             raise: true,
         }),
-        Some(alarm) if alarm.by_itself && !(leads && is_full) => Some(end(alarm)),
+        Some(alarm) if alarm.by_itself && !(is_leader && is_full) => Some(clear(alarm)),
         // Only the leader raises alarms automatically. An earlier leader may have stopped before it
         // could clear its own.
-        _ if leads => {
-            let mut left = alarms.iter();
-            let orphan = left.find(|alarm| alarm.by_itself && alarm.member_id != own);
-            orphan.map(end)
+        _ if is_leader => {
+            let orphan = alarms
+                .iter()
+                .find(|alarm| alarm.by_itself && alarm.member_id != local_id);
+            orphan.map(clear)
         }
         _ => None,
     }
@@ -45,21 +53,24 @@ fn due(alarms: &[Alarm], own: u64, leads: bool, is_full: bool) -> Option<AlarmCh
 /// Raises and clears this node's alarms.
 pub(crate) async fn run(node: Node) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        let leads = node.inner.leadership.current() == Leader::Local;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let is_leader = node.inner.leadership.current() == Leader::Local;
         let alarms = node.alarms();
-        if alarms.is_empty() && !(leads && node.is_out_of_space()) {
+        if alarms.is_empty() && !(is_leader && node.is_out_of_space()) {
             continue;
         }
-        let own = node.identity().member_id;
-        let Some(change) = due(&alarms, own, leads, node.is_out_of_space()) else {
+
+        let local_id = node.identity().member_id;
+        let Some(change) = next_alarm_change(&alarms, local_id, is_leader, node.is_out_of_space())
+        else {
             continue;
         };
-        assert!(leads || !change.raise, "only the leader raises alarms");
+        assert!(is_leader || !change.raise, "only the leader raises alarms");
         assert!(
             change.alarm.by_itself,
             "an administrator's alarm is never changed automatically"
         );
+
         let deadline = Instant::now() + node.limits().request_timeout;
         match node.propose(Command::Alarm(change), deadline).await {
             Ok(_) if change.raise => tracing::error!("out of space: rejecting writes"),
@@ -73,44 +84,45 @@ pub(crate) async fn run(node: Node) {
 mod tests {
     use super::*;
 
-    fn alarm(member_id: u64, by_itself: bool) -> Alarm {
+    fn alarm(member_id: u64, is_automatic: bool) -> Alarm {
         Alarm {
             member_id,
             kind: AlarmKind::NoSpace,
-            by_itself,
+            by_itself: is_automatic,
         }
     }
 
     #[test]
-    fn a_member_ends_what_it_raised() {
+    fn automatic_alarm_is_raised_only_while_the_leader_is_full() {
         let raise = Some(AlarmChange {
             alarm: alarm(1, true),
             raise: true,
         });
-        let end = |id| {
+        let clear = |id| {
             Some(AlarmChange {
                 alarm: alarm(id, true),
                 raise: false,
             })
         };
-        for (alarms, leads, is_full, expected) in [
+
+        for (alarms, is_leader, is_full, expected) in [
             (vec![], true, true, raise),
             (vec![], true, false, None),
             (vec![], false, true, None),
             (vec![alarm(1, true)], true, true, None),
-            (vec![alarm(1, true)], true, false, end(1)),
+            (vec![alarm(1, true)], true, false, clear(1)),
             // The next leader decides for itself.
-            (vec![alarm(1, true)], false, true, end(1)),
+            (vec![alarm(1, true)], false, true, clear(1)),
             (vec![alarm(1, false)], true, false, None),
-            (vec![alarm(2, true)], true, false, end(2)),
-            (vec![alarm(9, true)], true, false, end(9)),
+            (vec![alarm(2, true)], true, false, clear(2)),
+            (vec![alarm(9, true)], true, false, clear(9)),
             (vec![alarm(9, true)], false, false, None),
             (vec![alarm(9, false)], true, false, None),
         ] {
             assert_eq!(
-                due(&alarms, 1, leads, is_full),
+                next_alarm_change(&alarms, 1, is_leader, is_full),
                 expected,
-                "{alarms:?} {leads} {is_full}"
+                "{alarms:?} {is_leader} {is_full}"
             );
         }
     }

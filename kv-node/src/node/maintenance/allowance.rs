@@ -1,5 +1,7 @@
 //! Distributes the leader's quota allowance to all members, and persists it. `data_dir::allowance`
 //! defines the allowance.
+//!
+//! The allowance is the amount of memory that is exempt from the quota.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,26 +20,30 @@ use crate::{
 };
 
 /// The call with which a member asks the leader.
-const CALL: &str = "quota-allowance";
+const RPC_NAME: &str = "quota-allowance";
 /// Pause between two reviews, as long as there is an allowance.
-const REVIEW_PAUSE: Duration = Duration::from_secs(1);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval while no leader is known. It is short, because a new leader admits any amount of
 /// memory while its allowance is open.
-const LEADER_PAUSE: Duration = Duration::from_millis(20);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct AllowanceRequest {
     cluster_id: u64,
 }
 
 /// Lets peers ask for the allowance.
-pub(crate) fn add_to(calls: Calls, cluster_id: u64, space: &Space) -> Calls {
-    calls.with(CALL, space, move |space, asked: Question| async move {
-        Ok(space
-            .allowance()
-            .bytes()
-            .filter(|_| asked.cluster_id == cluster_id))
-    })
+pub(crate) fn register_rpc(calls: Calls, cluster_id: u64, space: &Space) -> Calls {
+    calls.with(
+        RPC_NAME,
+        space,
+        move |space, request: AllowanceRequest| async move {
+            Ok(space
+                .allowance()
+                .bytes()
+                .filter(|_| request.cluster_id == cluster_id))
+        },
+    )
 }
 
 /// Puts the saved allowance into effect, and returns the task that keeps it current.
@@ -48,39 +54,46 @@ pub(crate) fn start(
 ) -> impl Future<Output = ()> {
     let saved = Allowance::of(local.lock().identity().quota_allowance);
     node.inner.space.set_allowance(saved);
-    follow(node, client, local, saved)
+    sync_with_leader(node, client, local, saved)
 }
 
-async fn follow(node: Node, client: ControlClient, local: Arc<Mutex<Local>>, mut saved: Allowance) {
-    let mut metrics = RoleWatcher::new(&node.inner.raft);
+async fn sync_with_leader(
+    node: Node,
+    client: ControlClient,
+    local: Arc<Mutex<Local>>,
+    mut saved: Allowance,
+) {
+    let mut roles = RoleWatcher::new(&node.inner.raft);
     loop {
-        drop(metrics.borrow_and_update());
-        let decided = match node.inner.leadership.current() {
-            Leader::Local => review(&node).await,
-            Leader::Remote(_, leader) => ask(&node, &client, &leader).await,
+        drop(roles.borrow_and_update());
+        let leader_allowance = match node.inner.leadership.current() {
+            Leader::Local => compute_as_leader(&node).await,
+            Leader::Remote(_, leader) => fetch_from_leader(&node, &client, &leader).await,
             Leader::Unknown => {
-                tokio::time::sleep(LEADER_PAUSE).await;
+                tokio::time::sleep(LEADER_POLL_INTERVAL).await;
                 continue;
             }
         };
-        if let Some(allowance) = decided {
+
+        if let Some(allowance) = leader_allowance {
             node.inner.space.set_allowance(allowance);
             if allowance != saved && save(&local, allowance).await {
                 saved = allowance;
             }
         }
+
         // Only another leader can bring back an allowance that has ended.
-        let has_ended = decided == Some(Allowance::NONE) && saved == Allowance::NONE;
+        let has_ended = leader_allowance == Some(Allowance::NONE) && saved == Allowance::NONE;
         tokio::select! {
             biased;
-            changed = metrics.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(REVIEW_PAUSE), if !has_ended => {}
+            changed = roles.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(REVIEW_INTERVAL), if !has_ended => {}
         }
     }
 }
 
 /// The decision of this node as the leader; `None` if it cannot make one now.
-async fn review(node: &Node) -> Option<Allowance> {
+async fn compute_as_leader(node: &Node) -> Option<Allowance> {
     let space = &node.inner.space;
     if space.allowance() != Allowance::NONE {
         // A store that is still catching up with its log seems to need less.
@@ -91,14 +104,19 @@ async fn review(node: &Node) -> Option<Allowance> {
 }
 
 /// The decision of the leader; `None` if it has made none yet, or does not respond.
-async fn ask(node: &Node, client: &ControlClient, leader: &Member) -> Option<Allowance> {
-    let question = Question {
+async fn fetch_from_leader(
+    node: &Node,
+    client: &ControlClient,
+    leader: &Member,
+) -> Option<Allowance> {
+    let request = AllowanceRequest {
         cluster_id: node.identity().cluster_id,
     };
-    let limit = node.limits().request_timeout;
+    let timeout = node.limits().request_timeout;
+
     for url in leader.peer_urls.iter().chain(&leader.former_peer_urls) {
         match client
-            .call::<Option<u64>>(url, CALL, &question, limit)
+            .call::<Option<u64>>(url, RPC_NAME, &request, timeout)
             .await
         {
             Ok(bytes) => return bytes.map(Allowance::Fixed),
@@ -112,14 +130,15 @@ async fn ask(node: &Node, client: &ControlClient, leader: &Member) -> Option<All
 /// Persists the allowance. Returns `false` on failure, such as on a full disk.
 async fn save(local: &Arc<Mutex<Local>>, allowance: Allowance) -> bool {
     let local = local.clone();
-    let update = move || {
+    let result = spawn_blocking(move || {
         local
             .lock()
             .update(|identity| identity.quota_allowance = allowance.bytes())
-    };
-    let saved = spawn_blocking(update).await;
-    if let Ok(Err(error)) = &saved {
+    })
+    .await;
+
+    if let Ok(Err(error)) = &result {
         tracing::warn!(%error, "cannot yet save how much memory is exempt from the quota");
     }
-    matches!(saved, Ok(Ok(())))
+    matches!(result, Ok(Ok(())))
 }

@@ -47,56 +47,56 @@ use crate::{
     telemetry::metrics,
 };
 
-/// Number of pieces buffered for a slow client.
-const QUEUE_PIECES: usize = 2;
+/// Number of chunks buffered for a slow client.
+const QUEUED_CHUNKS_MAX: usize = 2;
 /// A client that reads nothing for this long gets no more. Until a backup ends, nothing that it
 /// contains can be compacted, so the store would grow up to its quota.
 const UNREAD_MAX: Duration = Duration::from_secs(120);
 /// How often a restore logs its progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A piece of a backup that is being sent.
+/// A chunk of a backup that is being sent.
 #[derive(Debug)]
-pub(crate) struct Piece {
-    /// The contents of this piece.
+pub(crate) struct BackupChunk {
+    /// The contents of this chunk.
     pub bytes: Bytes,
-    /// Number of bytes that follow this piece; 0 only for the last one.
+    /// Number of bytes that follow this chunk; 0 only for the last one.
     pub remaining_bytes: u64,
 }
 
 /// Streams a backup of the current state of a store. A separate thread reads the store, no faster
 /// than the client receives it.
 ///
-/// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of
+/// Returns as soon as the contents of the backup are fixed. The first chunk comes only after all of
 /// them have been counted, which for a large store takes longer than clients wait for a response to
 /// begin.
 ///
 /// The position is that of the contents, unless the stream has nothing but an error. The stream
-/// ends if nothing is read for `unread_max`.
-pub(crate) async fn stream_at(
+/// ends if nothing is read for `idle_timeout`.
+pub(crate) async fn stream_from_store(
     store: Store,
-    unread_max: Duration,
+    idle_timeout: Duration,
 ) -> (
     Option<Position>,
-    impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
+    impl Stream<Item = Result<BackupChunk, StoreFault>> + Send + 'static,
 ) {
-    stream_with(store, None, unread_max).await
+    start_stream(store, None, idle_timeout).await
 }
 
-/// Like [`stream_at`] for the store of a node. The backup has the terms of the log, and the lineage
-/// ID even if the cluster has no configuration.
-pub(crate) async fn stream_of(
+/// Like [`stream_from_store`] for the store of a node. The backup has the terms of the log, and the
+/// lineage ID even if the cluster has no configuration.
+pub(crate) async fn stream_from_node(
     node: &Node,
 ) -> (
     Option<Position>,
-    impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static + use<>,
+    impl Stream<Item = Result<BackupChunk, StoreFault>> + Send + 'static + use<>,
 ) {
     let history = node.inner.peer_logs.history().clone();
-    stream_with(node.store().clone(), Some(history), UNREAD_MAX).await
+    start_stream(node.store().clone(), Some(history), UNREAD_MAX).await
 }
 
 /// The terms of a node's log, in the form that backups record.
-pub(crate) fn terms_of(history: &TermHistory) -> Option<LogTerms> {
+pub(crate) fn log_terms(history: &TermHistory) -> Option<LogTerms> {
     let log = history.summary()?;
     let terms = log.terms.iter().map(|record| Term {
         number: record.term,
@@ -109,13 +109,13 @@ pub(crate) fn terms_of(history: &TermHistory) -> Option<LogTerms> {
     })
 }
 
-async fn stream_with(
+async fn start_stream(
     store: Store,
     log: Option<TermHistory>,
-    unread_max: Duration,
+    idle_timeout: Duration,
 ) -> (
     Option<Position>,
-    impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
+    impl Stream<Item = Result<BackupChunk, StoreFault>> + Send + 'static,
 ) {
     // A simulation has only one thread, and its stores are small. So the queue takes the whole
     // backup there.
@@ -123,55 +123,61 @@ async fn stream_with(
     let (sender, receiver) = mpsc::channel(if is_inline {
         Semaphore::MAX_PERMITS
     } else {
-        QUEUE_PIECES
+        QUEUED_CHUNKS_MAX
     });
-    let (fix, fixed) = oneshot::channel();
+    let (position_sender, position_receiver) = oneshot::channel();
     let runtime = Handle::current();
-    let read = move || {
+
+    let produce_chunks = move || {
         // Sending fails once the client has disconnected or stopped reading, which leaves the
         // backup truncated.
-        let send = |piece| match sender.try_send(piece) {
-            Err(TrySendError::Full(piece)) => runtime
-                .block_on(sender.send_timeout(piece, unread_max))
+        let send = |chunk| match sender.try_send(chunk) {
+            Err(TrySendError::Full(chunk)) => runtime
+                .block_on(sender.send_timeout(chunk, idle_timeout))
                 .is_ok(),
             sent => sent.is_ok(),
         };
+
         let started = Instant::now();
         let view = store.snapshot();
         let header = view.as_ref().ok().map(SnapshotView::header);
         // The caller may have gone.
-        let _ = fix.send(header.map(|header| Position {
+        let _ = position_sender.send(header.map(|header| Position {
             revision: header.revision,
             index: header.index,
         }));
-        let is_wanted = || !sender.is_closed();
-        match view.and_then(|view| {
-            write_view(&view, log.as_ref(), is_wanted, &mut |piece| send(Ok(piece)))
-        }) {
+
+        let result = view.and_then(|view| {
+            write_view(&view, log.as_ref(), || !sender.is_closed(), &mut |chunk| {
+                send(Ok(chunk))
+            })
+        });
+        match result {
             Ok(()) => metrics::backup_took(started.elapsed()),
             Err(fault) => {
                 send(Err(fault));
             }
         }
     };
+
     if is_inline {
-        read();
+        produce_chunks();
     } else {
-        tokio::task::spawn_blocking(as_here(read));
+        tokio::task::spawn_blocking(as_here(produce_chunks));
     }
     (
-        fixed.await.ok().flatten(),
+        position_receiver.await.ok().flatten(),
         tokio_stream::wrappers::ReceiverStream::new(receiver),
     )
 }
 
-/// Passes the pieces of a backup to `send` until it returns `false`.
-/// Also stops, even before the first piece, once `is_wanted` returns `false`.
+/// Passes the chunks of a backup to `send` until it returns `false`.
+/// Also stops, even before the first chunk, once `has_receiver` returns `false`.
 fn write_view(
     view: &SnapshotView,
     log: Option<&TermHistory>,
-    is_wanted: impl Fn() -> bool,
-    send: &mut impl FnMut(Piece) -> bool,
+    has_receiver: impl Fn() -> bool,
+    send: &mut impl FnMut(BackupChunk) -> bool,
 ) -> Result<(), StoreFault> {
     let header = view.header();
     let point =
@@ -184,48 +190,52 @@ fn write_view(
         applied,
         metadata: view.metadata().to_vec(),
     };
-    let history = ClusterConfig::decode(&point.cluster_config)
+
+    let lineage = ClusterConfig::decode(&point.cluster_config)
         .ok()
         .and_then(|cluster_config| cluster_config.history);
     let source = state.metadata.iter().find_map(|entry| match entry {
         MetadataEntry::Source(source) => Some(*source),
         _ => None,
     });
-    let lineage_id = history.map(|history| history.id).or_else(|| log?.lineage());
+    let lineage_id = lineage.map(|lineage| lineage.id).or_else(|| log?.lineage());
     let origin = BackupOrigin {
         terms: log
-            .and_then(terms_of)
+            .and_then(log_terms)
             .and_then(|terms| terms.truncate_to(header.index)),
-        ..origin(lineage_id, Role::from_source(source, header.revision))
+        ..backup_origin(lineage_id, Role::from_source(source, header.revision))
     };
+
     // An error without a fault ends the backup early.
     let records = || {
         view.records().map(|record| {
-            if is_wanted() {
+            if has_receiver() {
                 record.map_err(Some)
             } else {
                 Err(None)
             }
         })
     };
-    let authors = || view.authors().map(|group| group.map_err(Some));
     let written = write_with_origin(
         &state,
         &origin,
         records,
-        authors,
+        || view.authors().map(|group| group.map_err(Some)),
         &mut |bytes, remaining_bytes| {
-            send(Piece {
+            send(BackupChunk {
                 bytes: bytes.into(),
                 remaining_bytes,
             })
         },
     );
-    written.or_else(|fault| fault.map_or(Ok(()), Err))
+    match written {
+        Ok(()) | Err(None) => Ok(()),
+        Err(Some(fault)) => Err(fault),
+    }
 }
 
 /// What a backup records about a cluster in this role.
-pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> BackupOrigin {
+pub(crate) fn backup_origin(lineage_id: Option<u64>, role: Role) -> BackupOrigin {
     let incomplete = match role {
         Role::Seeding {
             backup_revision, ..
@@ -275,33 +285,33 @@ pub(crate) struct Backup {
     dir: PathBuf,
     changes: Changes,
     /// The result of [`Backup::check`], if the backup is an etcd database.
-    scan: Option<Scan>,
+    scan: Option<DatabaseScan>,
 }
 
 /// Facts about a whole database that are needed before its first record is imported.
 #[derive(Debug, Clone)]
-struct Scan {
+struct DatabaseScan {
     summary: Summary,
     /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left
     /// such keys behind, which it then keeps forever.
     orphans: BTreeMap<Vec<u8>, Revision>,
 }
 
-impl Scan {
+impl DatabaseScan {
     /// Reads and checks the whole database.
-    fn of(database: &Database<File>) -> Result<Scan, BackupError> {
+    fn from_database(database: &Database<File>) -> Result<DatabaseScan, BackupError> {
         // If the leases are unreadable, the check below fails too, with a better error.
         let leases = database.lease_ids().unwrap_or_default();
         let mut orphans = BTreeMap::new();
-        let summary = database.check_each(|at, record| match record {
+        let summary = database.check_each(|revision, record| match record {
             Record::Put(kv) if kv.lease != 0 && !leases.contains(&kv.lease) => {
-                orphans.insert(kv.key.to_vec(), at);
+                orphans.insert(kv.key.to_vec(), revision);
             }
             record => {
                 orphans.remove(&record.key()[..]);
             }
         })?;
-        Ok(Scan { summary, orphans })
+        Ok(DatabaseScan { summary, orphans })
     }
 }
 
@@ -318,6 +328,7 @@ impl Backup {
         {
             return Ok(None);
         }
+
         let changes =
             Changes::load(dir).map_err(|error| RestoreError::File(Changes::file(dir), error))?;
         Ok(Some(Backup {
@@ -334,10 +345,13 @@ impl Backup {
     pub(crate) fn check(&mut self) -> Result<String, RestoreError> {
         let path = self.dir.join(RESTORE_FILE);
         tracing::info!(file = %path.display(), "checking the backup");
+
         let unreadable = |error| RestoreError::Unreadable(path.clone(), error);
         let hash = match kv_backup::Backup::open(&path).map_err(unreadable)? {
             kv_backup::Backup::Etcd(database) => {
-                let scan = self.scan.insert(Scan::of(&database).map_err(unreadable)?);
+                let scan = self
+                    .scan
+                    .insert(DatabaseScan::from_database(&database).map_err(unreadable)?);
                 if let Some(warning) = BackupOrigin::from_database(&database)
                     .map_err(unreadable)?
                     .warning()
@@ -346,8 +360,9 @@ impl Backup {
                 }
                 scan.summary.hash.to_string()
             }
-            kv_backup::Backup::Legacy(_) => Backup::hash_of(&path)?,
+            kv_backup::Backup::Legacy(_) => Backup::hash_file(&path)?,
         };
+
         Ok(match self.changes.revisions_skipped {
             0 => hash,
             skipped => format!("{hash}+{skipped}"),
@@ -358,7 +373,7 @@ impl Backup {
     ///
     /// # Errors
     /// As [`Backup::check`].
-    pub(crate) fn hash_of(path: &Path) -> Result<String, RestoreError> {
+    pub(crate) fn hash_file(path: &Path) -> Result<String, RestoreError> {
         let hash = kv_backup::Backup::hash_of(path);
         let hash = hash.map_err(|error| RestoreError::Unreadable(path.to_owned(), error))?;
         Ok(hash.to_string())
@@ -374,17 +389,18 @@ impl Backup {
         store: &Store,
         founders: BTreeMap<u64, Member>,
     ) -> Result<(), RestoreError> {
-        let first = LogId::new_term_index(0, 0);
+        let first_log_id = LogId::new_term_index(0, 0);
         let membership = Membership::new(vec![founders.keys().copied().collect()], founders)?;
         let point = RaftPoint {
-            last_applied: Some(first),
-            membership: StoredMembership::new(Some(first), membership),
+            last_applied: Some(first_log_id),
+            membership: StoredMembership::new(Some(first_log_id), membership),
             cluster_config: Bytes::new(),
         };
         let point = AppliedPoint {
             index: 0,
             raft: format::encode(&point)?,
         };
+
         let install = match kv_backup::Backup::open(&self.dir.join(RESTORE_FILE))? {
             kv_backup::Backup::Etcd(database) => self.import(&database, store, point)?,
             kv_backup::Backup::Legacy(decoder) => install_legacy(*decoder, store, point)?,
@@ -401,41 +417,49 @@ impl Backup {
         store: &Store,
         point: AppliedPoint,
     ) -> Result<Install, RestoreError> {
-        let Scan { summary, orphans } = self.scan.clone().map_or_else(|| Scan::of(database), Ok)?;
+        let DatabaseScan { summary, orphans } = match self.scan.clone() {
+            Some(scan) => scan,
+            None => DatabaseScan::from_database(database)?,
+        };
         let (revision, compacted) = match self.changes.revisions_skipped {
             0 => (summary.revision, summary.compacted),
             skipped => (summary.revision + skipped, summary.revision + skipped),
         };
+
         let mut install = store.begin_import(revision, compacted, point)?;
         for entry in database.metadata()? {
             install.import_metadata(&entry)?;
         }
+
         if !orphans.is_empty() {
             tracing::warn!(
                 keys = orphans.len(),
                 "the backup contains keys whose lease is missing: keeping them without a lease"
             );
         }
-        let mut reported = Instant::now();
-        for (record, done) in database.records().zip(0_u64..) {
-            let (at, mut record) = record?;
-            if reported.elapsed() >= REPORT_INTERVAL {
-                reported = Instant::now();
+
+        let mut reported_at = Instant::now();
+        for (record, imported_count) in database.records().zip(0_u64..) {
+            let (record_revision, mut record) = record?;
+            if reported_at.elapsed() >= REPORT_INTERVAL {
+                reported_at = Instant::now();
                 tracing::info!(
-                    percent = 100 * done / summary.entries.max(1),
+                    percent = 100 * imported_count / summary.entries.max(1),
                     "restoring the backup"
                 );
             }
+
             if let Record::Put(kv) = &mut record
-                && orphans.get(&kv.key[..]) == Some(&at)
+                && orphans.get(&kv.key[..]) == Some(&record_revision)
             {
                 kv.lease = 0;
             }
-            install.import_record(at, &record)?;
+            install.import_record(record_revision, &record)?;
         }
+
         for group in database.authors() {
             let mut group = group?;
-            group.retain(|one| (compacted..=summary.revision).contains(&one.revision));
+            group.retain(|author| (compacted..=summary.revision).contains(&author.revision));
             install.import_authors(&group)?;
         }
         Ok(install)
@@ -451,15 +475,15 @@ impl Backup {
         // files, it would count as a different backup.
         let removed = fs::remove_file(&backup).and_then(|()| File::open(&self.dir)?.sync_all());
         removed.map_err(|error| RestoreError::File(backup, error))?;
-        let beside = [Changes::file(&self.dir), Founder::file(&self.dir)];
-        beside
-            .into_iter()
-            .try_for_each(|file| match fs::remove_file(&file) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    Err(RestoreError::File(file, error))
-                }
-                _ => Ok(()),
-            })
+
+        for file in [Changes::file(&self.dir), Founder::file(&self.dir)] {
+            if let Err(error) = fs::remove_file(&file)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(RestoreError::File(file, error));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -479,8 +503,8 @@ fn install_legacy(
 
 /// The token from which the IDs of a static cluster are derived. If the cluster is restored from a
 /// backup, it includes the hash of the backup.
-pub(crate) fn founding_token(token: &str, restored: Option<&str>) -> String {
-    match restored {
+pub(crate) fn bootstrap_token(token: &str, backup_hash: Option<&str>) -> String {
+    match backup_hash {
         Some(hash) => format!("{token} restored from {hash}"),
         None => token.to_owned(),
     }

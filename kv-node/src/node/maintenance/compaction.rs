@@ -35,9 +35,9 @@ type RecordedRevisions = VecDeque<(Duration, i64)>;
 struct Compactor {
     retention: Retention,
     /// The recorded revisions, limited to what the retention period needs.
-    seen: RecordedRevisions,
+    samples: RecordedRevisions,
     /// When a compaction was last due.
-    last: Duration,
+    last_due_at: Duration,
 }
 
 impl Compactor {
@@ -45,52 +45,65 @@ impl Compactor {
     /// current ones.
     fn new(
         retention: Retention,
-        mut seen: RecordedRevisions,
+        mut samples: RecordedRevisions,
         now: Duration,
         revision: i64,
     ) -> Compactor {
         // If the clock was set back, the records are treated as new, so nothing is compacted too
         // early.
-        seen.iter_mut().for_each(|(at, _)| *at = now.min(*at));
-        seen.retain(|(_, recorded)| *recorded <= revision);
+        for (sampled_at, _) in &mut samples {
+            *sampled_at = now.min(*sampled_at);
+        }
+        samples.retain(|(_, recorded)| *recorded <= revision);
+
         Compactor {
             retention,
-            seen,
-            last: Duration::ZERO,
+            samples,
+            last_due_at: Duration::ZERO,
         }
     }
 
     /// The recorded revisions by the wall clock. It differs from `now` if it was set, or if the
     /// machine was suspended.
-    fn seen_at(&self, now: Duration, unix_time: Duration) -> RecordedRevisions {
-        let at = |at| unix_time.saturating_sub(now.saturating_sub(at));
-        self.seen
+    fn wall_clock_samples(&self, now: Duration, unix_time: Duration) -> RecordedRevisions {
+        self.samples
             .iter()
-            .map(|(seen, revision)| (at(*seen), *revision))
+            .map(|(sampled_at, revision)| {
+                let age = now.saturating_sub(*sampled_at);
+                (unix_time.saturating_sub(age), *revision)
+            })
             .collect()
     }
 
     /// Records the current revision, and returns the revision to compact to if a compaction is due.
     /// `now` must not decrease between calls.
-    fn see(&mut self, now: Duration, revision: i64) -> Option<i64> {
-        let due = now.saturating_sub(self.last) >= self.retention.interval();
+    fn observe(&mut self, now: Duration, revision: i64) -> Option<i64> {
+        let is_due = now.saturating_sub(self.last_due_at) >= self.retention.interval();
         let keep_from = match self.retention {
             Retention::Revisions(kept) => Some(revision - kept),
             Retention::Period(period) => {
-                self.seen.push_back((now, revision));
-                let old = now.checked_sub(period)?;
+                self.samples.push_back((now, revision));
+                let period_start = now.checked_sub(period)?;
                 // Keep the revision that was current when the period began, and drop older ones.
-                while self.seen.get(1).is_some_and(|(at, _)| *at <= old) {
-                    self.seen.pop_front();
+                while self
+                    .samples
+                    .get(1)
+                    .is_some_and(|(sampled_at, _)| *sampled_at <= period_start)
+                {
+                    self.samples.pop_front();
                 }
-                self.seen
+                self.samples
                     .front()
-                    .filter(|(at, _)| *at <= old)
+                    .filter(|(sampled_at, _)| *sampled_at <= period_start)
                     .map(|(_, revision)| *revision)
             }
         };
-        let target = keep_from.filter(|target| due && *target > 0)?;
-        self.last = now;
+
+        let target = keep_from?;
+        if !is_due || target <= 0 {
+            return None;
+        }
+        self.last_due_at = now;
         Some(target)
     }
 }
@@ -99,39 +112,47 @@ impl Compactor {
 /// knows the earlier ones.
 pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_time: UnixClock) {
     let file = dir.join(FILE);
-    let began = unix_time();
-    let started = Instant::now();
-    let seen = load(&file).await;
-    let mut compactor = Compactor::new(retention, seen, began, node.store().revision());
-    let mut last = 0;
-    let mut saved = None;
+    let start_unix_time = unix_time();
+    let started_at = Instant::now();
+    let samples = load_samples(&file).await;
+    let mut compactor =
+        Compactor::new(retention, samples, start_unix_time, node.store().revision());
+    let mut last_target = 0;
+    let mut saved_at = None;
+
     loop {
-        tokio::time::sleep(retention.pause()).await;
+        tokio::time::sleep(retention.sample_interval()).await;
         // The wall clock may be set while the node runs, so time comes from the monotonic clock.
-        let now = began + started.elapsed();
-        let target = compactor.see(now, node.store().revision());
-        if !compactor.seen.is_empty() && saved.is_none_or(|saved| now - saved >= SAVE_INTERVAL) {
-            save(&file, compactor.seen_at(now, unix_time())).await;
-            saved = Some(now);
+        let now = start_unix_time + started_at.elapsed();
+        let target = compactor.observe(now, node.store().revision());
+        if !compactor.samples.is_empty()
+            && saved_at.is_none_or(|saved_at| now - saved_at >= SAVE_INTERVAL)
+        {
+            save_samples(&file, compactor.wall_clock_samples(now, unix_time())).await;
+            saved_at = Some(now);
         }
+
         // A standby compacts when its source does, and the successor of a fenced cluster may still
         // need its history.
-        let is_copy = node.is_superseded() || (node.inner.is_to_follow && node.is_standby());
-        let Some(target) = target.filter(|_| !is_copy) else {
+        let must_keep_history =
+            node.is_superseded() || (node.inner.has_upstream && node.is_standby());
+        let Some(target) = target else {
             continue;
         };
-        if target <= last.max(node.store().compacted())
+        if must_keep_history
+            || target <= last_target.max(node.store().compacted())
             || node.inner.leadership.current() != Leader::Local
         {
             continue;
         }
+
         let command = Command::Compact(Compact { revision: target });
         match node
             .propose(command, Instant::now() + node.limits().request_timeout)
             .await
         {
             Ok(outcome) => {
-                last = target;
+                last_target = target;
                 tracing::info!(revision = target, result = ?outcome.result, "auto-compaction finished");
             }
             Err(error) => tracing::warn!(%error, revision = target, "auto-compaction failed"),
@@ -140,7 +161,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
 }
 
 /// The recorded revisions; none if there is no file, or if it cannot be read.
-async fn load(file: &Path) -> RecordedRevisions {
+async fn load_samples(file: &Path) -> RecordedRevisions {
     let path = file.to_owned();
     let read =
         spawn_blocking(
@@ -151,6 +172,7 @@ async fn load(file: &Path) -> RecordedRevisions {
                 content => Ok::<_, std::io::Error>(serde_json::from_slice(&content?)?),
             },
         );
+
     read.await.map_err(Into::into).flatten().unwrap_or_else(|error| {
         let file = file.display();
         tracing::warn!(%error, %file, "cannot read the revision timestamps; auto-compaction starts from now");
@@ -158,9 +180,10 @@ async fn load(file: &Path) -> RecordedRevisions {
     })
 }
 
-async fn save(file: &Path, seen: RecordedRevisions) {
+async fn save_samples(file: &Path, samples: RecordedRevisions) {
     let path = file.to_owned();
-    let saved = spawn_blocking(move || private::replace(&path, &serde_json::to_vec(&seen)?)).await;
+    let saved =
+        spawn_blocking(move || private::replace(&path, &serde_json::to_vec(&samples)?)).await;
     if let Err(error) = saved.map_err(Into::into).flatten() {
         let file = file.display();
         tracing::warn!(%error, %file, "cannot save the revision timestamps, which auto-compaction needs after a restart");
@@ -178,51 +201,58 @@ mod tests {
     }
 
     /// Revision n is written in minute n.
-    fn compactions(retention: Retention, minutes: u32) -> Vec<(u32, i64)> {
+    fn simulate_compactions(retention: Retention, minutes: u32) -> Vec<(u32, i64)> {
         let mut compactor = compactor(retention);
-        let see = |minute: u32| Some((minute, compactor.see(MINUTE * minute, i64::from(minute))?));
-        (1..=minutes).filter_map(see).collect()
+        (1..=minutes)
+            .filter_map(|minute| {
+                let target = compactor.observe(MINUTE * minute, i64::from(minute))?;
+                Some((minute, target))
+            })
+            .collect()
     }
 
     #[test]
     fn keeps_a_period_of_history() {
-        let short = compactions(Retention::Period(30 * MINUTE), 120);
+        let short = simulate_compactions(Retention::Period(30 * MINUTE), 120);
         assert_eq!(short, [(31, 1), (61, 31), (91, 61)]);
+
         // Long periods are compacted every hour.
-        let long = compactions(Retention::Period(180 * MINUTE), 400);
+        let long = simulate_compactions(Retention::Period(180 * MINUTE), 400);
         assert_eq!(long, [(181, 1), (241, 61), (301, 121), (361, 181)]);
     }
 
     #[test]
     fn keeps_a_number_of_revisions() {
         assert_eq!(
-            compactions(Retention::Revisions(12), 25),
+            simulate_compactions(Retention::Revisions(12), 25),
             [(13, 1), (18, 6), (23, 11)]
         );
     }
 
     #[test]
-    fn remembers_no_more_than_the_period() {
+    fn samples_are_limited_to_the_retention_period() {
         let mut compactor = compactor(Retention::Period(30 * MINUTE));
         for minute in 1..10_000 {
-            compactor.see(MINUTE * minute, i64::from(minute));
-            assert!(compactor.seen.len() <= 32);
+            compactor.observe(MINUTE * minute, i64::from(minute));
+            assert!(compactor.samples.len() <= 32);
         }
     }
 
     #[test]
     fn restarts_do_not_prevent_compactions() {
         let retention = Retention::Period(180 * MINUTE);
-        let mut seen = RecordedRevisions::new();
+        let mut samples = RecordedRevisions::new();
         let mut compacted = Vec::new();
+
         for minute in 1..400_u32 {
             // The node restarts every minute.
             let now = MINUTE * minute;
             let revision = i64::from(minute);
-            let mut compactor = Compactor::new(retention, seen.clone(), now, revision);
-            compacted.extend(compactor.see(now, revision));
-            seen = compactor.seen;
+            let mut compactor = Compactor::new(retention, samples.clone(), now, revision);
+            compacted.extend(compactor.observe(now, revision));
+            samples = compactor.samples;
         }
+
         assert_eq!(
             (compacted.first(), compacted.last()),
             (Some(&1), Some(&219))
@@ -231,10 +261,10 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_set_back_compacts_nothing_early() {
-        let seen = RecordedRevisions::from([(MINUTE * 900, 1), (MINUTE * 1000, 2)]);
-        let mut compactor = Compactor::new(Retention::Period(30 * MINUTE), seen, MINUTE * 10, 5);
-        assert_eq!(compactor.see(MINUTE * 39, 6), None);
-        assert_eq!(compactor.see(MINUTE * 41, 7), Some(2));
+        let samples = RecordedRevisions::from([(MINUTE * 900, 1), (MINUTE * 1000, 2)]);
+        let mut compactor = Compactor::new(Retention::Period(30 * MINUTE), samples, MINUTE * 10, 5);
+        assert_eq!(compactor.observe(MINUTE * 39, 6), None);
+        assert_eq!(compactor.observe(MINUTE * 41, 7), Some(2));
     }
 
     /// The monotonic clock stops while a machine is suspended.
@@ -242,24 +272,28 @@ mod tests {
     fn a_suspended_machine_compacts_nothing_early() {
         let retention = Retention::Period(60 * MINUTE);
         let mut compactor = compactor(retention);
-        compactor.see(MINUTE * 5, 1);
+        compactor.observe(MINUTE * 5, 1);
+
         // Suspended for ten hours, then restarted seven minutes after revision 2.
-        compactor.see(MINUTE * 6, 2);
-        let seen = compactor.seen_at(MINUTE * 6, MINUTE * 606);
-        let mut compactor = Compactor::new(retention, seen, MINUTE * 613, 3);
-        assert_eq!(compactor.see(MINUTE * 613, 3), None);
-        assert_eq!(compactor.see(MINUTE * 666, 4), Some(2));
+        compactor.observe(MINUTE * 6, 2);
+        let samples = compactor.wall_clock_samples(MINUTE * 6, MINUTE * 606);
+        let mut compactor = Compactor::new(retention, samples, MINUTE * 613, 3);
+
+        assert_eq!(compactor.observe(MINUTE * 613, 3), None);
+        assert_eq!(compactor.observe(MINUTE * 666, 4), Some(2));
     }
 
     #[tokio::test]
-    async fn revisions_are_read_as_they_were_saved() {
+    async fn samples_round_trip_and_a_corrupt_file_loads_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
-        assert!(load(&file).await.is_empty());
-        let seen = RecordedRevisions::from([(MINUTE, 1), (Duration::from_millis(61_500), 2)]);
-        save(&file, seen.clone()).await;
-        assert_eq!(load(&file).await, seen);
+        assert!(load_samples(&file).await.is_empty());
+
+        let samples = RecordedRevisions::from([(MINUTE, 1), (Duration::from_millis(61_500), 2)]);
+        save_samples(&file, samples.clone()).await;
+        assert_eq!(load_samples(&file).await, samples);
+
         std::fs::write(&file, "[").unwrap();
-        assert!(load(&file).await.is_empty());
+        assert!(load_samples(&file).await.is_empty());
     }
 }

@@ -29,10 +29,10 @@ use crate::{
 };
 
 /// The call with which peers request the hash of the whole store.
-const CALL: &str = "hash";
+const HASH_RPC: &str = "hash";
 /// The call for the hash of a slice. It has its own name, because earlier releases would ignore
 /// where the slice begins.
-const SLICE_CALL: &str = "hash-slice";
+const HASH_SLICE_RPC: &str = "hash-slice";
 /// Bytes of records in a slice.
 const SLICE_BYTES: u64 = 16 << 20;
 /// The pause after a slice is this many times as long as hashing it took, so a node reads for a
@@ -42,11 +42,11 @@ const PAUSE_FACTOR: u32 = 19;
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Attempts at one comparison. An attempt fails if a compaction interferes or other members are
 /// behind.
-const TRIES: usize = 5;
+const COMPARISON_ATTEMPTS: usize = 5;
 /// Pause between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of members asked at the same time.
-const ASKED_AT_A_TIME: usize = 2;
+const CONCURRENT_REQUESTS: usize = 2;
 
 /// When the data of members is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,65 +79,76 @@ struct HashRequest {
 
 /// A hash, and the compacted revision that it depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Hash {
+struct StoreHash {
     hash: u32,
     compacted: i64,
 }
 
-impl From<HashKv> for Hash {
-    fn from(
-        HashKv {
-            hash, compacted, ..
-        }: HashKv,
-    ) -> Hash {
-        Hash { hash, compacted }
+impl From<HashKv> for StoreHash {
+    fn from(hash_kv: HashKv) -> StoreHash {
+        StoreHash {
+            hash: hash_kv.hash,
+            compacted: hash_kv.compacted,
+        }
     }
 }
 
 /// The response of a member; `None` if it cannot compute the hash now.
-type HashAnswer = Option<Hash>;
+type HashResponse = Option<StoreHash>;
 
 /// Computes hashes for peers, one at a time.
-struct Hashes {
+struct HashService {
     cluster_id: u64,
     store: Store,
-    one: Semaphore,
+    semaphore: Semaphore,
 }
 
 /// Lets peers ask for hashes. A member whose history has forked gets none, because the alarm would
 /// stop the majority.
-pub(crate) fn add_to(calls: Calls, cluster_id: u64, store: Store, history: &TermHistory) -> Calls {
-    let hashes = Arc::new(Hashes {
+pub(crate) fn register_rpcs(
+    calls: Calls,
+    cluster_id: u64,
+    store: Store,
+    history: &TermHistory,
+) -> Calls {
+    let service = Arc::new(HashService {
         cluster_id,
         store,
-        one: Semaphore::new(1),
+        semaphore: Semaphore::new(1),
     });
     calls
-        .within_history(CALL, history, &hashes, hash_for_peer)
-        .within_history(SLICE_CALL, history, &hashes, hash_for_peer)
+        .within_history(HASH_RPC, history, &service, hash_for_peer)
+        .within_history(HASH_SLICE_RPC, history, &service, hash_for_peer)
 }
 
-async fn hash_for_peer(hashes: Arc<Hashes>, request: HashRequest) -> Result<HashAnswer, Status> {
-    if request.cluster_id != hashes.cluster_id {
+async fn hash_for_peer(
+    service: Arc<HashService>,
+    request: HashRequest,
+) -> Result<HashResponse, Status> {
+    if request.cluster_id != service.cluster_id {
         return Ok(None);
     }
+
     let HashRequest { revision, from, .. } = request;
-    let one = match from {
+    let permit = match from {
         // Slices are quick, so it is worth waiting.
-        Some(_) => hashes.one.acquire().await.ok(),
-        None => hashes.one.try_acquire().ok(),
+        Some(_) => service.semaphore.acquire().await.ok(),
+        None => service.semaphore.try_acquire().ok(),
     };
-    let Some(_one) = one else { return Ok(None) };
-    let hashed = hash(&hashes.store, move |store| match from {
+    let Some(_permit) = permit else {
+        return Ok(None);
+    };
+
+    let hashed = compute_hash(&service.store, move |store| match from {
         Some(from) => store.hash_slice(from..=revision, u64::MAX),
         None => store.hash_kv(revision),
     });
-    Ok(hashed.await.map(Hash::from))
+    Ok(hashed.await.map(StoreHash::from))
 }
 
 /// `None` if the revision is compacted or not applied yet, or if the store cannot be read, which is
 /// logged.
-async fn hash(
+async fn compute_hash(
     store: &Store,
     work: impl FnOnce(&Store) -> Result<HashKv, ReadError> + Send + 'static,
 ) -> Option<HashKv> {
@@ -155,70 +166,75 @@ async fn hash(
 /// Makes the configured comparisons until it is dropped.
 pub(crate) async fn run(node: Node, client: ControlClient, checks: CorruptionChecks) {
     if checks.at_start {
-        caught_up(&node).await;
-        check(&node, &client).await;
+        wait_until_caught_up(&node).await;
+        compare_members(&node, &client).await;
     }
+
     let Some(interval) = checks.interval else {
         return;
     };
     loop {
         tokio::time::sleep(interval).await;
         if node.inner.leadership.current() == Leader::Local {
-            check(&node, &client).await;
+            compare_members(&node, &client).await;
         }
     }
 }
 
-async fn caught_up(node: &Node) {
+async fn wait_until_caught_up(node: &Node) {
     while node
         .read_barrier(Instant::now() + node.limits().request_timeout)
         .await
         .is_err()
     {
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Compares this node with the members that answer, and raises the alarm for those that differ.
-async fn check(node: &Node, client: &ControlClient) {
+async fn compare_members(node: &Node, client: &ControlClient) {
     let mut comparison = Comparison {
         node,
         client,
         slice_bytes: SLICE_BYTES,
-        from: 0,
-        last: node.store().revision(),
-        silent: BTreeSet::new(),
+        next_revision: 0,
+        last_revision: node.store().revision(),
+        unresponsive: BTreeSet::new(),
     };
-    while !comparison.others().is_empty() {
-        let Some(compared) = comparison.next_slice().await else {
+
+    while !comparison.responsive_peers().is_empty() {
+        let Some(slice) = comparison.hash_next_slice().await else {
             return tracing::debug!("could not compare this member with any other member");
         };
-        let Compared {
+        let SliceHashes {
             revision, hashes, ..
-        } = &compared;
+        } = &slice;
         assert!(hashes.len() > 1, "a comparison includes another member");
         assert_eq!(
             hashes[0].0,
             node.identity().member_id,
             "this node's hash comes first"
         );
-        let differing = differing(hashes);
-        for member_id in &differing {
-            raise(node, *member_id, *revision, hashes).await;
+
+        let mismatched = mismatched_members(hashes);
+        for member_id in &mismatched {
+            raise_corrupt_alarm(node, *member_id, *revision, hashes).await;
         }
-        if !differing.is_empty() {
+        if !mismatched.is_empty() {
             return;
         }
-        if *revision >= comparison.last {
+
+        if *revision >= comparison.last_revision {
             return tracing::debug!(
                 revision,
                 members = hashes.len(),
                 "the members have the same data"
             );
         }
-        comparison.from = revision + 1;
-        comparison.silent.extend(compared.silent);
-        tokio::time::sleep(compared.took * PAUSE_FACTOR).await;
+
+        comparison.next_revision = revision + 1;
+        comparison.unresponsive.extend(slice.unresponsive);
+        tokio::time::sleep(slice.hash_duration * PAUSE_FACTOR).await;
     }
 }
 
@@ -227,171 +243,178 @@ struct Comparison<'a> {
     node: &'a Node,
     client: &'a ControlClient,
     slice_bytes: u64,
-    /// The revisions that remain to be compared are `from..=last`.
-    from: i64,
-    last: i64,
+    /// The revisions that remain to be compared are `next_revision..=last_revision`.
+    next_revision: i64,
+    last_revision: i64,
     /// Members that have not responded. Each further slice would wait for them again.
-    silent: BTreeSet<u64>,
+    unresponsive: BTreeSet<u64>,
 }
 
 /// The comparable hashes of a slice.
-struct Compared {
+struct SliceHashes {
     /// The last revision of the slice.
     revision: i64,
     /// Member IDs and their hashes, beginning with this node.
     hashes: Vec<(u64, u32)>,
     /// The members that did not respond.
-    silent: Vec<u64>,
+    unresponsive: Vec<u64>,
     /// How long this node needed for its hash.
-    took: Duration,
+    hash_duration: Duration,
 }
 
 impl Comparison<'_> {
-    fn others(&self) -> Vec<MemberInfo> {
-        let mut others = self.node.members();
-        others.retain(|member| {
-            member.id != self.node.identity().member_id && !self.silent.contains(&member.id)
+    fn responsive_peers(&self) -> Vec<MemberInfo> {
+        let mut peers = self.node.members();
+        peers.retain(|member| {
+            member.id != self.node.identity().member_id && !self.unresponsive.contains(&member.id)
         });
-        for member in &mut others {
+        for member in &mut peers {
             member
                 .peer_urls
                 .extend(self.node.membership().former_peer_urls(member.id));
         }
-        others
+        peers
     }
 
     /// Hashes the next slice on all members. Returns `None` if no other member has supplied a
     /// comparable hash.
-    async fn next_slice(&mut self) -> Option<Compared> {
-        for attempt in 1..=TRIES {
-            if let Some(compared) = self.attempt().await {
-                let hashes = &compared.hashes;
+    async fn hash_next_slice(&mut self) -> Option<SliceHashes> {
+        for attempt in 1..=COMPARISON_ATTEMPTS {
+            if let Some(slice) = self.try_hash_slice().await {
+                let hashes = &slice.hashes;
                 // Without a majority, retry: a member that did not answer may break the tie.
                 // Members compute one hash at a time, and after a power failure all of them start a
                 // comparison at once.
-                let is_decided = majority(hashes).is_some() || hashes.len() > self.others().len();
-                if hashes.len() > 1 && (is_decided || attempt == TRIES) {
-                    return Some(compared);
+                let is_decided =
+                    majority_hash(hashes).is_some() || hashes.len() > self.responsive_peers().len();
+                if hashes.len() > 1 && (is_decided || attempt == COMPARISON_ATTEMPTS) {
+                    return Some(slice);
                 }
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         None
     }
 
-    async fn attempt(&mut self) -> Option<Compared> {
+    async fn try_hash_slice(&mut self) -> Option<SliceHashes> {
         let ids = self.node.identity();
         let store = self.node.store();
-        if self.from == 0 {
+        if self.next_revision == 0 {
             // The hash of a whole store is refused once its revision is compacted.
-            self.last = store.revision();
+            self.last_revision = store.revision();
         }
-        let revisions = self.from..=self.last;
+
+        let revisions = self.next_revision..=self.last_revision;
         let bytes = self.slice_bytes;
-        let began = Instant::now();
-        let own = hash(store, move |store| store.hash_slice(revisions, bytes)).await?;
-        let mut compared = Compared {
-            revision: own.revision,
-            hashes: vec![(ids.member_id, own.hash)],
-            silent: Vec::new(),
-            took: began.elapsed(),
+        let started_at = Instant::now();
+        let local = compute_hash(store, move |store| store.hash_slice(revisions, bytes)).await?;
+        let mut slice = SliceHashes {
+            revision: local.revision,
+            hashes: vec![(ids.member_id, local.hash)],
+            unresponsive: Vec::new(),
+            hash_duration: started_at.elapsed(),
         };
-        let is_whole = self.from == 0 && own.revision == self.last;
+
+        let is_whole_store = self.next_revision == 0 && local.revision == self.last_revision;
         let request = HashRequest {
             cluster_id: ids.cluster_id,
-            revision: own.revision,
-            from: (!is_whole).then_some(self.from),
+            revision: local.revision,
+            from: (!is_whole_store).then_some(self.next_revision),
         };
         let request = WithLog::of(self.node.inner.peer_logs.history(), request);
-        for (id, answer) in ask_all(self.client, self.others(), &request).await {
-            match answer {
-                Asked::Answered(Some(other)) if other.compacted == own.compacted => {
-                    compared.hashes.push((id, other.hash))
+
+        for (id, response) in request_hashes(self.client, self.responsive_peers(), &request).await {
+            match response {
+                HashOutcome::Response(Some(remote)) if remote.compacted == local.compacted => {
+                    slice.hashes.push((id, remote.hash))
                 }
-                Asked::Answered(_) => {}
-                Asked::KnowsNoSlices => {
-                    self.from = 0;
+                HashOutcome::Response(_) => {}
+                HashOutcome::SlicesUnsupported => {
+                    self.next_revision = 0;
                     self.slice_bytes = u64::MAX;
                     return None;
                 }
-                Asked::Silent => compared.silent.push(id),
+                HashOutcome::NoResponse => slice.unresponsive.push(id),
             }
         }
-        Some(compared)
+        Some(slice)
     }
 }
 
 /// The outcome of a hash request.
-enum Asked {
-    Answered(HashAnswer),
+enum HashOutcome {
+    Response(HashResponse),
     /// The member runs an earlier release, which can only hash its whole store.
-    KnowsNoSlices,
-    Silent,
+    SlicesUnsupported,
+    NoResponse,
 }
 
 /// Asks the members for their hashes.
-async fn ask_all(
+async fn request_hashes(
     client: &ControlClient,
     members: Vec<MemberInfo>,
     request: &WithLog<HashRequest>,
-) -> Vec<(u64, Asked)> {
-    let asked: Vec<_> = members
+) -> Vec<(u64, HashOutcome)> {
+    let requests: Vec<_> = members
         .into_iter()
-        .map(|member| ask(client, member, request))
+        .map(|member| request_hash(client, member, request))
         .collect();
-    futures::stream::iter(asked)
-        .buffer_unordered(ASKED_AT_A_TIME)
+    futures::stream::iter(requests)
+        .buffer_unordered(CONCURRENT_REQUESTS)
         .collect()
         .await
 }
 
-async fn ask(
+async fn request_hash(
     client: &ControlClient,
     member: MemberInfo,
     request: &WithLog<HashRequest>,
-) -> (u64, Asked) {
-    let call = if request.request.from.is_some() {
-        SLICE_CALL
+) -> (u64, HashOutcome) {
+    let rpc_name = if request.request.from.is_some() {
+        HASH_SLICE_RPC
     } else {
-        CALL
+        HASH_RPC
     };
+
     for url in &member.peer_urls {
-        match client.call(url, call, request, HASH_TIMEOUT).await {
-            Ok(answer) => return (member.id, Asked::Answered(answer)),
+        match client.call(url, rpc_name, request, HASH_TIMEOUT).await {
+            Ok(response) => return (member.id, HashOutcome::Response(response)),
             Err(ControlError::Unsupported {
-                name: SLICE_CALL, ..
+                name: HASH_SLICE_RPC,
+                ..
             }) => {
-                return (member.id, Asked::KnowsNoSlices);
+                return (member.id, HashOutcome::SlicesUnsupported);
             }
             Err(error) => tracing::debug!(%error, "a member did not return its hash"),
         }
     }
-    (member.id, Asked::Silent)
+    (member.id, HashOutcome::NoResponse)
 }
 
 /// The hash of most of the members compared.
-fn majority(hashes: &[(u64, u32)]) -> Option<u32> {
-    let held = |hash: u32| hashes.iter().filter(|(_, other)| *other == hash).count();
-    let mut all = hashes.iter().map(|(_, hash)| *hash);
-    all.find(|hash| held(*hash) * 2 > hashes.len())
+fn majority_hash(hashes: &[(u64, u32)]) -> Option<u32> {
+    hashes.iter().map(|(_, hash)| *hash).find(|hash| {
+        let count = hashes.iter().filter(|(_, other)| other == hash).count();
+        count * 2 > hashes.len()
+    })
 }
 
 /// The members that differ from the majority of those compared, or from the first one if there is
 /// no majority.
-fn differing(hashes: &[(u64, u32)]) -> Vec<u64> {
-    let Some(right) = majority(hashes).or(hashes.first().map(|(_, hash)| *hash)) else {
+fn mismatched_members(hashes: &[(u64, u32)]) -> Vec<u64> {
+    let Some(expected) = majority_hash(hashes).or(hashes.first().map(|(_, hash)| *hash)) else {
         return Vec::new();
     };
-    let wrong = hashes.iter().filter(|(_, hash)| *hash != right);
-    wrong.map(|(id, _)| *id).collect()
+    let mismatched = hashes.iter().filter(|(_, hash)| *hash != expected);
+    mismatched.map(|(id, _)| *id).collect()
 }
 
-async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]) {
-    let found: Vec<String> = hashes
+async fn raise_corrupt_alarm(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]) {
+    let member_hashes: Vec<String> = hashes
         .iter()
         .map(|(id, hash)| format!("{id:x}: {hash:08x}"))
         .collect();
-    let advice = match majority(hashes) {
+    let advice = match majority_hash(hashes) {
         Some(_) => "Remove that member, move its data directory aside, and add it again",
         None => {
             "There is no majority, so another member may be the damaged one: find out before you remove any"
@@ -400,14 +423,19 @@ async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]
     tracing::error!(
         member = format!("{member_id:x}"),
         revision,
-        hashes = found.join(", "),
+        hashes = member_hashes.join(", "),
         "CORRUPT: the keys of the member {member_id:x} differ from the others'; the cluster rejects all changes until the alarm is disarmed. {advice}"
     );
+
     let kind = AlarmKind::Corrupt;
-    let is_raised = |alarm: &Alarm| alarm.member_id == member_id && alarm.kind == kind;
-    if node.alarms().iter().any(is_raised) {
+    if node
+        .alarms()
+        .iter()
+        .any(|alarm| alarm.member_id == member_id && alarm.kind == kind)
+    {
         return;
     }
+
     let alarm = Alarm {
         member_id,
         kind,
@@ -426,7 +454,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_majority_is_right() {
+    fn members_that_differ_from_the_majority_are_reported() {
         for (hashes, expected) in [
             (&[(1, 7)][..], &[][..]),
             (&[(1, 7), (2, 7)], &[]),
@@ -438,7 +466,7 @@ mod tests {
             (&[(1, 8), (2, 9), (3, 7)], &[2, 3]),
             (&[], &[]),
         ] {
-            assert_eq!(differing(hashes), expected, "{hashes:?}");
+            assert_eq!(mismatched_members(hashes), expected, "{hashes:?}");
         }
     }
 }

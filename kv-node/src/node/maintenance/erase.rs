@@ -8,36 +8,36 @@ use kv_store::{
 };
 use tokio::time::Instant;
 
-use super::sweep::pause_after;
+use super::sweep::pause_after_slice;
 use crate::runtime::{blocking::spawn_blocking, wall_clock::UnixClock};
 
 /// Time from a compaction until erasing begins. It can rewrite the whole store, and Kubernetes
 /// compacts every five minutes.
 const ERASE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Poll interval while waiting for a compaction.
-const IDLE_PAUSE: Duration = Duration::from_secs(60);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Poll interval while waiting for a snapshot to end, or for the engine to finish its part of the
 /// work.
-const WAITING_PAUSE: Duration = Duration::from_secs(1);
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
 pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     loop {
         // Erasing begins with a sweep, which would remove what the archive still needs.
         while retained::retained_range(&store).is_some() {
-            tokio::time::sleep(WAITING_PAUSE).await;
+            tokio::time::sleep(BLOCKED_POLL_INTERVAL).await;
         }
 
         let store = store.clone();
         let now = unix_time();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let pause = match spawn_blocking(move || erase_step(&store, now, ERASE_DELAY)).await {
-            Ok(Ok(EraseStep::Worked)) => pause_after(began.elapsed()),
-            Ok(Ok(EraseStep::Waiting)) => WAITING_PAUSE,
-            Ok(Ok(EraseStep::Idle)) => IDLE_PAUSE,
+            Ok(Ok(EraseStep::Worked)) => pause_after_slice(started_at.elapsed()),
+            Ok(Ok(EraseStep::Waiting)) => BLOCKED_POLL_INTERVAL,
+            Ok(Ok(EraseStep::Idle)) => IDLE_POLL_INTERVAL,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot erase all compacted values yet");
-                IDLE_PAUSE
+                IDLE_POLL_INTERVAL
             }
             Err(_) => return,
         };

@@ -17,35 +17,39 @@ use crate::{
 };
 
 /// Returns when the node has to restart.
-pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
+pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Duration) {
     let peers = &survey.peers;
     let history = peers.history();
-    let election = node.inner.leadership.election_timeout();
-    let mut asked_at = Instant::now();
-    let mut stored = block_in_place(|| Marks::of(survey.local.lock().identity()));
+    let election_timeout = node.inner.leadership.election_timeout();
+    let mut surveyed_at = Instant::now();
+    let mut stored = block_in_place(|| ForkState::from_identity(survey.local.lock().identity()));
+
     loop {
-        update_marks(&survey, &mut stored);
+        persist_fork_state(&survey, &mut stored);
         if !peers.is_starting() && peers.conflicting_reports().is_empty() {
             history.wait_for_conflict().await;
         }
-        sleep(heartbeat).await;
+        sleep(heartbeat_interval).await;
+
         // Only an election that is imminent needs the latest reports.
-        let is_urgent = peers.is_in_grace_period() && !is_led(&node);
+        let is_urgent = peers.is_in_grace_period() && !has_live_leader(&node);
         if peers.is_starting() || !peers.conflicting_reports().is_empty() {
-            let is_due = asked_at.elapsed() >= election;
+            let is_due = surveyed_at.elapsed() >= election_timeout;
             if !is_urgent && !is_due {
                 continue;
             }
         }
-        asked_at = Instant::now();
+
+        surveyed_at = Instant::now();
         survey.round().await;
-        peers.update_outvoted(&node.log_report().voters, is_led(&node));
-        update_marks(&survey, &mut stored);
+        peers.update_outvoted(&node.log_report().voters, has_live_leader(&node));
+        persist_fork_state(&survey, &mut stored);
+
         if history.is_outvoted() && !peers.is_starting() {
             // A restart ends all watches and streams, and the node then admits no client until it
             // has caught up with a leader.
-            let why = "the history of this member has forked from that of the cluster";
-            node.inner.restart.get_or_init(|| why.to_owned());
+            let reason = "the history of this member has forked from that of the cluster";
+            node.inner.restart_reason.get_or_init(|| reason.to_owned());
             return;
         }
     }
@@ -53,14 +57,14 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
 
 /// What the identity records about a fork.
 #[derive(PartialEq)]
-struct Marks {
+struct ForkState {
     may_be_last_copy: bool,
     outvoted_by: BTreeSet<u64>,
 }
 
-impl Marks {
-    fn of(identity: &Identity) -> Marks {
-        Marks {
+impl ForkState {
+    fn from_identity(identity: &Identity) -> ForkState {
+        ForkState {
             may_be_last_copy: identity.may_be_last_copy,
             outvoted_by: identity.outvoted_by.clone(),
         }
@@ -70,34 +74,36 @@ impl Marks {
 /// Stores the verdict, and marks the directory of an outvoted node as a possible last copy until
 /// the node has caught up with a leader again. The other side may be unreachable at the next start,
 /// or when the directory is about to be discarded.
-fn update_marks(survey: &LogSurvey, stored: &mut Marks) {
+fn persist_fork_state(survey: &LogSurvey, stored: &mut ForkState) {
     let peers = &survey.peers;
-    let needed = Marks {
+    let current = ForkState {
         may_be_last_copy: peers.history().is_outvoted()
             || (stored.may_be_last_copy && peers.is_starting()),
         outvoted_by: peers.outvoted_by(),
     };
-    if needed == *stored {
+    if current == *stored {
         return;
     }
 
-    let mark = |identity: &mut Identity| {
-        identity.may_be_last_copy = needed.may_be_last_copy;
-        identity.outvoted_by.clone_from(&needed.outvoted_by);
-    };
-    match block_in_place(|| survey.local.lock().update(mark)) {
-        Ok(()) => *stored = needed,
+    let result = block_in_place(|| {
+        survey.local.lock().update(|identity| {
+            identity.may_be_last_copy = current.may_be_last_copy;
+            identity.outvoted_by.clone_from(&current.outvoted_by);
+        })
+    });
+    match result {
+        Ok(()) => *stored = current,
         Err(error) => tracing::warn!(%error, "cannot record whether the history has forked"),
     }
 }
 
 /// Whether the node leads a quorum, or is connected to its leader.
-fn is_led(node: &Node) -> bool {
+fn has_live_leader(node: &Node) -> bool {
     let leadership = &node.inner.leadership;
     leadership.has_quorum()
         || node
             .inner
-            .heard
+            .leader_contact
             .is_alive(node.term(), leadership.election_timeout())
 }
 
@@ -110,6 +116,7 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<Local>>) {
             committed: None,
             ..log
         });
+
         let local = local.clone();
         let saved = spawn_blocking(move || local.lock().update(|identity| identity.terms = terms));
         if let Ok(Err(error)) = saved.await {
@@ -118,6 +125,7 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<Local>>) {
                 "cannot save the terms of the log"
             );
         }
+
         history.wait_for_unsaved_changes().await;
     }
 }

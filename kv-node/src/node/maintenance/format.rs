@@ -14,9 +14,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn upgrade(node: Node) {
     while !node.store().format_is_current() {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if !all_are_upgraded(&node).await {
+        if !are_all_members_upgraded(&node).await {
             continue;
         }
+
         let store = node.store().clone();
         match spawn_blocking(move || store.upgrade_format()).await {
             Ok(Ok(())) => tracing::info!(
@@ -28,9 +29,9 @@ pub(crate) async fn upgrade(node: Node) {
     }
 }
 
-async fn all_are_upgraded(node: &Node) -> bool {
+async fn are_all_members_upgraded(node: &Node) -> bool {
     let deadline = Instant::now() + node.limits().request_timeout;
-    let may_change = || node.may_use(Feature::StoreFormat4);
+    let is_format_supported = || node.may_use(Feature::StoreFormat4);
     // A node that is behind may not know all members.
-    may_change() && node.members_barrier(deadline).await.is_ok() && may_change()
+    is_format_supported() && node.members_barrier(deadline).await.is_ok() && is_format_supported()
 }

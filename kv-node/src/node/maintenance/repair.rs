@@ -4,9 +4,9 @@
 //! `crates/store/src/repair` describes how it is rewritten.
 //!
 //! The store registers each damaged piece that it finds. [`Repairer`] polls for such pieces, and
-//! runs a [`Round`]: the store lists the records that it needs, one peer after another is asked for
-//! them, and the store repairs the pieces with the copies. Meanwhile, the rest of the store is
-//! searched for more damage.
+//! runs a [`RepairRound`]: the store lists the records that it needs, one peer after another is
+//! asked for them, and the store repairs the pieces with the copies. Meanwhile, the rest of the
+//! store is searched for more damage.
 //!
 //! If no peer supplies the records, the node restarts to replace its store
 //! (`startup::running::store`), but only if its own log or a peer's snapshot can rebuild all of it.
@@ -41,51 +41,53 @@ use crate::{
 /// Interval at which the store is polled for new damage.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest pause between two attempts at the same damage.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Bytes verified in one step of a search for damage. Each step is followed by a pause as long as
 /// the step took.
 const SEARCH_SLICE_BYTES: u64 = 4 << 20;
 
 /// How to handle a store that cannot be repaired piece by piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub(crate) enum RecoveryAction {
     /// Set the store aside, and replay the whole log.
-    Log,
+    ReplayLog,
     /// Replace the store with another member's snapshot, once the snapshot is durable.
-    Snapshot,
+    InstallSnapshot,
     /// Keep the store unchanged.
-    Keep,
+    KeepStore,
 }
 
-impl Remedy {
-    pub(crate) fn choose(has_whole_log: bool, has_donor: bool) -> Remedy {
+impl RecoveryAction {
+    pub(crate) fn choose(has_whole_log: bool, has_donor: bool) -> RecoveryAction {
         match (has_whole_log, has_donor) {
-            (true, _) => Remedy::Log,
-            (false, true) => Remedy::Snapshot,
-            (false, false) => Remedy::Keep,
+            (true, _) => RecoveryAction::ReplayLog,
+            (false, true) => RecoveryAction::InstallSnapshot,
+            (false, false) => RecoveryAction::KeepStore,
         }
     }
 }
 
 /// The result of one attempt to repair every damaged piece with records from the peers.
 #[derive(Debug, Default)]
-pub(crate) struct Round {
-    pub(crate) repaired: usize,
+pub(crate) struct RepairRound {
+    pub(crate) repaired_pieces: usize,
     /// A sample of the keys whose records no peer has supplied.
     pub(crate) missing_keys: Vec<Bytes>,
     /// The members that may be able to send a snapshot instead.
     pub(crate) donors: Vec<(u64, Member)>,
 }
 
-impl Round {
-    pub(crate) async fn run(store: &Store, peers: &Peers) -> Result<Round, StoreFault> {
+impl RepairRound {
+    pub(crate) async fn run(store: &Store, peers: &Peers) -> Result<RepairRound, StoreFault> {
         let applied = store.applied().map_or(0, |point| point.index);
-        let mut round = Round::default();
+        let mut round = RepairRound::default();
         let mut next = Some(Revision::default());
+
         while let Some(from) = next {
             let mut copies = RepairRecords::default();
             let mut donors = Vec::new();
-            let mut progress = round.step(store, from, &copies).await?;
+            let mut progress = round.repair_batch(store, from, &copies).await?;
+
             let mut offers = peers.offers();
             while !progress.missing_spans.is_empty()
                 && let Some((id, member, offer)) = offers.next().await
@@ -95,51 +97,55 @@ impl Round {
                         .fetch(&member, &progress.missing_spans, true, &mut copies)
                         .await
                 {
-                    progress = round.step(store, from, &copies).await?;
+                    progress = round.repair_batch(store, from, &copies).await?;
                 }
-                donors.extend(offer.has_snapshot(applied).then_some((id, member)));
+                if offer.has_snapshot(applied) {
+                    donors.push((id, member));
+                }
             }
+
             if round.missing_keys.is_empty() {
                 round.missing_keys = progress.missing_keys;
                 round.donors = donors;
             }
             next = progress.resume_from;
         }
-        if round.repaired > 0 {
+
+        if round.repaired_pieces > 0 {
             tracing::warn!(
-                pieces = round.repaired,
+                pieces = round.repaired_pieces,
                 "repaired damage in the store: check the disk"
             );
         }
         Ok(round)
     }
 
-    async fn step(
+    async fn repair_batch(
         &mut self,
         store: &Store,
         from: Revision,
         copies: &RepairRecords,
     ) -> Result<RepairProgress, StoreFault> {
         let copies = copies.clone();
-        let progress = on_disk(store, move |store| repair::step(store, from, &copies)).await?;
-        self.repaired += progress.repaired_count;
+        let progress = run_blocking(store, move |store| repair::step(store, from, &copies)).await?;
+        self.repaired_pieces += progress.repaired_count;
         metrics::repaired(progress.repaired_count);
         Ok(progress)
     }
 }
 
-async fn on_disk<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     store: &Store,
     work: impl FnOnce(&Store) -> Result<T, StoreFault> + Send + 'static,
 ) -> Result<T, StoreFault> {
     let store = store.clone();
-    let done = spawn_blocking(move || work(&store)).await;
-    done.map_err(|error| EngineError::Stopped(error.to_string()))?
+    let result = spawn_blocking(move || work(&store)).await;
+    result.map_err(|error| EngineError::Stopped(error.to_string()))?
 }
 
 /// How a repair of the running node has ended.
 #[derive(PartialEq, Eq)]
-enum Outcome {
+enum RepairOutcome {
     Repaired,
     MustReplace,
 }
@@ -158,28 +164,29 @@ impl Repairer {
     pub(crate) async fn run(self) {
         tokio::select! {
             biased;
-            () = self.watch() => {}
-            _ = self.search() => {}
+            () = self.run_repairs() => {}
+            _ = self.run_damage_searches() => {}
         }
     }
 
     /// Repairs damage as it is found. Returns only after requesting a restart to replace the store.
-    async fn watch(&self) {
+    async fn run_repairs(&self) {
         let store = self.node.store();
         loop {
             metrics::pieces(repair::damaged_piece_count(store));
             let incident = self.node.inner.last_error.take_incident();
             if let Some(error) = repair::take_absorbed_error(store).or(incident) {
-                self.node.note_disk_error(error);
+                self.node.record_disk_error(error);
             }
             metrics::last_error(self.node.inner.last_error.unix_s());
+
             if repair::damaged_piece_count(store) > 0
-                && let Some(why) = store.damage()
-                && self.repair(&why).await == Outcome::MustReplace
+                && let Some(reason) = store.damage()
+                && self.repair(&reason).await == RepairOutcome::MustReplace
             {
                 block_in_place(|| store.distrust());
-                let why = format!("the store is damaged ({why}), and has to be replaced");
-                self.node.inner.restart.get_or_init(|| why);
+                let reason = format!("the store is damaged ({reason}), and has to be replaced");
+                self.node.inner.restart_reason.get_or_init(|| reason);
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -187,81 +194,93 @@ impl Repairer {
     }
 
     /// Retries until all damage is repaired, or until the store has to be replaced.
-    async fn repair(&self, why: &str) -> Outcome {
+    async fn repair(&self, reason: &str) -> RepairOutcome {
         let store = self.node.store();
-        tracing::error!("the store is damaged, trying to repair it: {why}");
-        let mut progress_at = Instant::now();
-        let mut reported = Vec::new();
+        tracing::error!("the store is damaged, trying to repair it: {reason}");
+
+        let mut last_progress_at = Instant::now();
+        let mut reported_keys = Vec::new();
         let mut repaired = 0;
         while repair::damaged_piece_count(store) > 0 {
             let identity = block_in_place(|| self.local.lock().identity().clone());
             let peers = Peers::of(&identity, &self.client, self.node.inner.peer_logs.history());
-            let round = Round::run(store, &peers).await;
+            let round = RepairRound::run(store, &peers).await;
             let round = round.unwrap_or_else(|fault| {
                 tracing::warn!(%fault, "cannot repair the store yet");
-                Round::default()
+                RepairRound::default()
             });
-            repaired += round.repaired;
+
+            repaired += round.repaired_pieces;
             self.node
-                .note_disk_error(format!("{why}; pieces repaired: {repaired}"));
-            if round.repaired > 0 {
-                progress_at = Instant::now();
-            } else if !round.missing_keys.is_empty() && progress_at.elapsed() >= self.repair_timeout
+                .record_disk_error(format!("{reason}; pieces repaired: {repaired}"));
+
+            if round.repaired_pieces > 0 {
+                last_progress_at = Instant::now();
+            } else if !round.missing_keys.is_empty()
+                && last_progress_at.elapsed() >= self.repair_timeout
             {
-                let is_whole = block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
-                if Remedy::choose(is_whole, !round.donors.is_empty()) != Remedy::Keep {
-                    return Outcome::MustReplace;
+                let is_log_complete =
+                    block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
+                if RecoveryAction::choose(is_log_complete, !round.donors.is_empty())
+                    != RecoveryAction::KeepStore
+                {
+                    return RepairOutcome::MustReplace;
                 }
             }
-            if round.missing_keys != reported && !round.missing_keys.is_empty() {
-                reported = round.missing_keys;
-                tracing::error!(keys = ?reported, "no other member has supplied damaged values of these keys. {SALVAGE}");
+
+            if round.missing_keys != reported_keys && !round.missing_keys.is_empty() {
+                reported_keys = round.missing_keys;
+                tracing::error!(keys = ?reported_keys, "no other member has supplied damaged values of these keys. {SALVAGE}");
             }
-            self.pause((progress_at.elapsed() / 4).min(RETRY_MAX)).await;
+            self.wait_before_retry((last_progress_at.elapsed() / 4).min(RETRY_INTERVAL_MAX))
+                .await;
         }
-        Outcome::Repaired
+        RepairOutcome::Repaired
     }
 
     /// Sleeps for `duration`, or until the number of damaged pieces changes.
-    async fn pause(&self, duration: Duration) {
-        let pieces = || repair::damaged_piece_count(self.node.store());
-        let before = pieces();
-        metrics::pieces(before);
-        let until = Instant::now() + duration;
+    async fn wait_before_retry(&self, duration: Duration) {
+        let damaged_count = || repair::damaged_piece_count(self.node.store());
+        let initial_count = damaged_count();
+        metrics::pieces(initial_count);
+
+        let deadline = Instant::now() + duration;
         sleep(POLL_INTERVAL).await;
-        while Instant::now() < until && before > 0 && pieces() == before {
+        while Instant::now() < deadline && initial_count > 0 && damaged_count() == initial_count {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Verifies the whole store whenever there is new damage, much faster than the scrub.
-    async fn search(&self) -> Infallible {
+    async fn run_damage_searches(&self) -> Infallible {
         let store = self.node.store();
         loop {
             sleep(POLL_INTERVAL).await;
             if !repair::needs_damage_scan(store) {
                 continue;
             }
-            if let Some(why) = store.damage() {
-                self.node.note_disk_error(why);
+
+            if let Some(reason) = store.damage() {
+                self.node.record_disk_error(reason);
             }
-            if let Err(fault) = search(store).await {
+            if let Err(fault) = search_for_damage(store).await {
                 tracing::warn!(%fault, "cannot search the store for damage");
-                sleep(RETRY_MAX).await;
+                sleep(RETRY_INTERVAL_MAX).await;
             }
         }
     }
 }
 
-async fn search(store: &Store) -> Result<(), StoreFault> {
+async fn search_for_damage(store: &Store) -> Result<(), StoreFault> {
     let mut next = Some(Scrub::default());
     while let Some(mut scrub) = next {
-        let began = Instant::now();
-        let slice = move |store: &Store| {
-            Ok(repair::scan_for_damage(store, &mut scrub, SEARCH_SLICE_BYTES)?.then_some(scrub))
-        };
-        next = on_disk(store, slice).await?;
-        sleep(began.elapsed()).await;
+        let started_at = Instant::now();
+        next = run_blocking(store, move |store| {
+            let has_more = repair::scan_for_damage(store, &mut scrub, SEARCH_SLICE_BYTES)?;
+            Ok(has_more.then_some(scrub))
+        })
+        .await?;
+        sleep(started_at.elapsed()).await;
     }
     Ok(())
 }
@@ -275,6 +294,7 @@ impl Node {
         if self.voters() > 1 && repair::damaged_piece_count(store) == 0 {
             return Ok(());
         }
+
         match &repair::revisions_read_by(store, command)[..] {
             [] => Ok(()),
             // One or two values are read on the worker thread, like a single-key read.
@@ -283,7 +303,7 @@ impl Node {
         }
     }
 
-    fn note_disk_error(&self, error: String) {
+    fn record_disk_error(&self, error: String) {
         let now = Duration::from_millis(self.unix_ms());
         self.inner.last_error.note(error, now);
         metrics::last_error(now.as_secs());

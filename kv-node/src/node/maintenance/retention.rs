@@ -39,7 +39,7 @@ impl Retention {
     /// # Errors
     /// See `RetentionError`.
     pub fn parse(mode: &str, retention: &str) -> Result<Option<Retention>, RetentionError> {
-        let kept = match mode {
+        let parsed = match mode {
             "periodic" => Retention::Period(parse_period(retention)?),
             "revision" => {
                 let revisions = retention.parse::<i64>().ok().filter(|count| *count >= 0);
@@ -47,8 +47,10 @@ impl Retention {
             }
             _ => return Err(RetentionError::Mode),
         };
-        let is_off = kept == Retention::Revisions(0) || kept == Retention::Period(Duration::ZERO);
-        Ok((!is_off).then_some(kept))
+
+        let is_disabled =
+            parsed == Retention::Revisions(0) || parsed == Retention::Period(Duration::ZERO);
+        Ok((!is_disabled).then_some(parsed))
     }
 
     /// Time between two compactions.
@@ -60,7 +62,7 @@ impl Retention {
     }
 
     /// Time between two samples of the revision.
-    pub(super) fn pause(self) -> Duration {
+    pub(super) fn sample_interval(self) -> Duration {
         self.interval() / SAMPLES_PER_INTERVAL
     }
 }
@@ -80,7 +82,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn reads_etcds_flags() {
+    fn parses_etcd_auto_compaction_flags() {
         let hours = |hours| Ok(Some(Retention::Period(60 * MINUTE * hours)));
         assert_eq!(Retention::parse("periodic", "1"), hours(1));
         assert_eq!(Retention::parse("periodic", "72h"), hours(72));
@@ -96,10 +98,12 @@ mod tests {
             Retention::parse("revision", "1000"),
             Ok(Some(Retention::Revisions(1000)))
         );
-        for (mode, off) in [("periodic", "0"), ("periodic", "0s"), ("revision", "0")] {
-            assert_eq!(Retention::parse(mode, off), Ok(None));
+
+        for (mode, zero) in [("periodic", "0"), ("periodic", "0s"), ("revision", "0")] {
+            assert_eq!(Retention::parse(mode, zero), Ok(None));
         }
-        for (mode, wrong) in [
+
+        for (mode, invalid) in [
             ("periodic", ""),
             ("periodic", "1x"),
             ("periodic", "h"),
@@ -108,7 +112,7 @@ mod tests {
             ("revision", "-1"),
             ("other", "1"),
         ] {
-            assert!(Retention::parse(mode, wrong).is_err(), "{mode} {wrong}");
+            assert!(Retention::parse(mode, invalid).is_err(), "{mode} {invalid}");
         }
     }
 }

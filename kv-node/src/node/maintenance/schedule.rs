@@ -34,9 +34,9 @@ use tokio::{
     time::{error::Elapsed, timeout},
 };
 
-use self::files::{Entry, Files, Point, Saved};
+use self::files::{BackupDir, BackupPoint, IndexEntry, SavedBackup};
 use super::backup;
-use crate::node::{archiver::policy::lacks_key, change_stream::CopyOptions};
+use crate::node::{archiver::policy::lacks_encryption_key, change_stream::CopyOptions};
 use crate::{
     consensus::raft::{
         leader::Leader,
@@ -56,10 +56,10 @@ const FILE_VARIABLE: &str = "QUORATE_BACKUP";
 const SYNC_BYTES: usize = 8 << 20;
 /// A backup is given up if nothing could be written for this long. Until then, nothing that it
 /// contains can be compacted.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-const LAST: &str = "quorate_backup_last_success_timestamp_seconds";
-const FAILURES: &str = "quorate_backup_failures_total";
+const LAST_SUCCESS_METRIC: &str = "quorate_backup_last_success_timestamp_seconds";
+const FAILURES_METRIC: &str = "quorate_backup_failures_total";
 
 /// When backups are saved, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,42 +110,43 @@ enum ScheduleError {
     Command(io::Error),
     #[error("--backup-command did not finish before the next backup was due")]
     CommandOverdue,
-    #[error("--backup-command failed for {}, and will be retried: {status}: {said}", file.display())]
+    #[error("--backup-command failed for {}, and will be retried: {status}: {stderr}", file.display())]
     CommandFailed {
         file: PathBuf,
         status: ExitStatus,
-        said: String,
+        stderr: String,
     },
 }
 
 /// Saves backups while this node leads. Backups are throttled in favour of `writes`.
 pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, writes: WriteStats) {
     describe_gauge!(
-        LAST,
+        LAST_SUCCESS_METRIC,
         "When the last scheduled backup succeeded, in seconds since 1970."
     );
-    describe_counter!(FAILURES, "Scheduled backups that failed.");
-    let scheduled = Scheduled {
-        last: gauge!(LAST),
-        failures: counter!(FAILURES),
+    describe_counter!(FAILURES_METRIC, "Scheduled backups that failed.");
+
+    let scheduler = BackupScheduler {
+        last_success: gauge!(LAST_SUCCESS_METRIC),
+        failures: counter!(FAILURES_METRIC),
         node,
         schedule,
         options,
         writes,
     };
-    scheduled.run().await;
+    scheduler.run().await;
 }
 
-struct Scheduled {
+struct BackupScheduler {
     node: Node,
     schedule: Schedule,
     options: CopyOptions,
     writes: WriteStats,
-    last: Gauge,
+    last_success: Gauge,
     failures: Counter,
 }
 
-impl Scheduled {
+impl BackupScheduler {
     async fn run(self) {
         loop {
             let failure = self.tick().await.err().map(|error| error.to_string());
@@ -166,19 +167,21 @@ impl Scheduled {
         if self.node.inner.leadership.current() == Leader::Local {
             return self.back_up_if_due().await;
         }
+
         // A follower may have a directory of its own. By the time it leads, a compaction may have
         // erased the evidence.
-        if let Some(files) = self.files().filter(|_| self.node.is_current())
-            && let Err(error) = self.preserve_diverged(&files).await
+        if let Some(backups) = self.backup_dir()
+            && self.node.has_passed_startup_barrier()
+            && let Err(error) = self.preserve_diverged(&backups).await
         {
             tracing::debug!(%error, "cannot compare the scheduled backups with the store");
         }
         Ok(())
     }
 
-    fn files(&self) -> Option<Files> {
+    fn backup_dir(&self) -> Option<BackupDir> {
         let ids = self.node.identity();
-        Some(Files {
+        Some(BackupDir {
             dir: self.schedule.dir.clone(),
             cluster_id: ids.cluster_id,
             lineage_id: self.node.lineage_id()?,
@@ -194,93 +197,105 @@ impl Scheduled {
     /// Saves a backup if one is due.
     async fn back_up_if_due(&self) -> Result<(), ScheduleError> {
         // A new leader may not have applied the cluster configuration yet.
-        if self.node.since_start(self.deadline()).await.is_err() {
+        if self.node.startup_barrier(self.deadline()).await.is_err() {
             return Ok(());
         }
-        if lacks_key(&self.options, &self.node.cluster_config()) {
+        if lacks_encryption_key(&self.options, &self.node.cluster_config()) {
             return Err(ArchiveError::Key(MISSING_ENCRYPTION_KEY.to_owned()).into());
         }
-        let files = &self.files().ok_or(ScheduleError::NoLineage)?;
-        if !self.preserve_diverged(files).await? {
+
+        let backups = &self.backup_dir().ok_or(ScheduleError::NoLineage)?;
+        if !self.preserve_diverged(backups).await? {
             return Ok(());
         }
-        let mut last = self.rotate(files).await?;
-        let is_young = |last: &Saved| {
-            let age = last.at.elapsed();
+
+        let mut latest = self.rotate(backups).await?;
+        let is_due = !latest.as_ref().is_some_and(|latest| {
+            let age = latest.saved_at.elapsed();
             age.is_ok_and(|age| age < self.schedule.interval)
-        };
-        let is_due = !last.as_ref().is_some_and(is_young);
+        });
         if is_due {
-            self.save(files).await?;
-            last = self.rotate(files).await?;
+            self.save_backup(backups).await?;
+            latest = self.rotate(backups).await?;
         }
-        let Some(Saved { entry, at }) = last else {
+
+        let Some(SavedBackup { entry, saved_at }) = latest else {
             return Ok(());
         };
-        let file = files.dir.join(&entry.name);
+        let file = backups.dir.join(&entry.name);
         let command = self
             .schedule
             .command
             .as_ref()
             .filter(|_| !entry.is_passed_on);
         if let Some(command) = command {
-            self.pass_on(command, &file).await?;
-            self.in_dir(files, move |files| Ok(files.mark_passed_on(&entry)?))
-                .await?;
+            self.run_backup_command(command, &file).await?;
+            self.run_blocking(backups, move |backups| {
+                Ok(backups.mark_command_succeeded(&entry)?)
+            })
+            .await?;
         }
+
         if is_due || command.is_some() {
             tracing::info!(file = %file.display(), "a scheduled backup is complete");
         }
-        let since = at.duration_since(UNIX_EPOCH);
-        self.last
-            .set(since.map_or(0.0, |since| since.as_secs_f64()));
+        let unix_time = saved_at.duration_since(UNIX_EPOCH);
+        self.last_success
+            .set(unix_time.map_or(0.0, |unix_time| unix_time.as_secs_f64()));
         Ok(())
     }
 
     /// Takes the backups out of the rotation that contain writes which the cluster no longer has.
     /// Returns `false` if this member cannot tell now, because it may be behind.
-    async fn preserve_diverged(&self, files: &Files) -> Result<bool, ScheduleError> {
-        let own = self.in_dir(files, |files| files.own().map_err(unreadable(files)));
-        let suspects = self.diverged(own.await?)?;
+    async fn preserve_diverged(&self, backups: &BackupDir) -> Result<bool, ScheduleError> {
+        let entries = self.run_blocking(backups, |backups| {
+            backups
+                .indexed_backups()
+                .map_err(unreadable_dir_error(backups))
+        });
+        let suspects = self.find_diverged(entries.await?)?;
         if suspects.is_empty() {
             return Ok(true);
         }
+
         if self.node.read_barrier(self.deadline()).await.is_err() {
             return Ok(false);
         }
-        let diverged = self.diverged(suspects)?;
+        let diverged = self.find_diverged(suspects)?;
         if diverged.is_empty() {
             return Ok(true);
         }
+
         let names: Vec<&str> = diverged.iter().map(|entry| entry.name.as_str()).collect();
         let text = format!(
             "These scheduled backups contain writes that the cluster no longer has, so they are never deleted: {}",
             names.join(", ")
         );
-        self.in_dir(files, move |files| Ok(files.preserve(&diverged)?))
+        self.run_blocking(backups, move |backups| Ok(backups.preserve(&diverged)?))
             .await?;
-        tracing::warn!(dir = %files.dir.display(), "{text}");
+        tracing::warn!(dir = %backups.dir.display(), "{text}");
         self.node.instruments().timeline().note(Kind::Backup, text);
         Ok(true)
     }
 
     /// The backups whose revision the store has not reached, or has reached with other writes.
-    fn diverged(&self, entries: Vec<Entry>) -> Result<Vec<Entry>, StoreFault> {
+    fn find_diverged(&self, entries: Vec<IndexEntry>) -> Result<Vec<IndexEntry>, StoreFault> {
         let terms = self.terms();
         let mut diverged = Vec::new();
         for entry in entries {
-            let Point {
+            let BackupPoint {
                 revision,
                 unix_ms,
                 log_end,
             } = entry.point;
-            let by_log = terms
+            let log_evidence = terms
                 .as_ref()
                 .zip(log_end)
                 .map(|(terms, end)| terms.check_contains(end));
+
             if self.node.store().revision() < revision
-                || by_log == Some(Evidence::Contradicts)
-                || Evidence::from_timestamps(self.written_ms(revision)?, unix_ms)
+                || log_evidence == Some(Evidence::Contradicts)
+                || Evidence::from_timestamps(self.revision_unix_ms(revision)?, unix_ms)
                     == Evidence::Contradicts
             {
                 diverged.push(entry);
@@ -289,78 +304,88 @@ impl Scheduled {
         Ok(diverged)
     }
 
-    fn point(&self, at: Position) -> Result<Point, StoreFault> {
-        Ok(Point {
-            revision: at.revision,
-            unix_ms: self.written_ms(at.revision)?,
+    fn backup_point(&self, position: Position) -> Result<BackupPoint, StoreFault> {
+        Ok(BackupPoint {
+            revision: position.revision,
+            unix_ms: self.revision_unix_ms(position.revision)?,
             log_end: self
                 .terms()
-                .and_then(|terms| terms.truncate_to(at.index)?.end()),
+                .and_then(|terms| terms.truncate_to(position.index)?.end()),
         })
     }
 
     fn terms(&self) -> Option<LogTerms> {
-        backup::terms_of(self.node.inner.peer_logs.history())
+        backup::log_terms(self.node.inner.peer_logs.history())
     }
 
     /// When a revision was written, unless it has been compacted.
-    fn written_ms(&self, revision: i64) -> Result<Option<u64>, StoreFault> {
+    fn revision_unix_ms(&self, revision: i64) -> Result<Option<u64>, StoreFault> {
         let authors = block_in_place(|| self.node.store().authors(revision..=revision, 1))?;
         Ok(authors.first().map(|author| author.unix_ms))
     }
 
     /// Deletes the backups beyond the retained number, and returns the latest one.
-    async fn rotate(&self, files: &Files) -> Result<Option<Saved>, ScheduleError> {
+    async fn rotate(&self, backups: &BackupDir) -> Result<Option<SavedBackup>, ScheduleError> {
         let kept = self.schedule.kept;
-        self.in_dir(files, move |files| {
-            files.rotate(kept).map_err(unreadable(files))
+        self.run_blocking(backups, move |backups| {
+            backups.rotate(kept).map_err(unreadable_dir_error(backups))
         })
         .await
     }
 
     /// Runs `work` on a blocking thread. If the directory's file server hangs, this keeps waiting
     /// and reports the stall periodically.
-    async fn in_dir<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        files: &Files,
-        work: impl FnOnce(&Files) -> Result<T, ScheduleError> + Send + 'static,
+        backups: &BackupDir,
+        work: impl FnOnce(&BackupDir) -> Result<T, ScheduleError> + Send + 'static,
     ) -> Result<T, ScheduleError> {
-        let files = files.clone();
-        let mut done = std::pin::pin!(spawn_blocking(move || work(&files)));
+        let backups = backups.clone();
+        let mut task = std::pin::pin!(spawn_blocking(move || work(&backups)));
         loop {
-            if let Ok(done) = timeout(STALLED_AFTER, &mut done).await {
-                return done?;
+            if let Ok(result) = timeout(STALL_TIMEOUT, &mut task).await {
+                return result?;
             }
-            let why = format!(
+
+            let message = format!(
                 "--backup-dir {} does not respond",
                 self.schedule.dir.display()
             );
-            tracing::error!("{why}");
+            tracing::error!("{message}");
             self.failures.increment(1);
-            self.node.instruments().set_backup_failure(Some(why));
+            self.node.instruments().set_backup_failure(Some(message));
         }
     }
 
-    async fn save(&self, files: &Files) -> Result<(), ScheduleError> {
+    async fn save_backup(&self, backups: &BackupDir) -> Result<(), ScheduleError> {
         self.node.inner.space.make_room().await;
+
         // The store is compressed, but a backup is not.
         let bytes = self
             .node
             .status()
             .db_used_bytes
             .max(self.node.store().live_bytes());
-        let out = self.in_dir(files, move |files| begin(files, bytes)).await?;
-        let files = files.clone();
-        let point = match self.write(out).await {
+        let file = self
+            .run_blocking(backups, move |backups| begin_backup(backups, bytes))
+            .await?;
+
+        let backups = backups.clone();
+        let point = match self.write_backup(file).await {
             Ok(point) => point,
             Err(error) => {
                 // Remove the partial file, which would take space until the next attempt. The
                 // timeout keeps a hung disk from suppressing the error report.
-                let _ = timeout(STALLED_AFTER, spawn_blocking(move || files.remove_part())).await;
+                let _ = timeout(
+                    STALL_TIMEOUT,
+                    spawn_blocking(move || backups.remove_partial()),
+                )
+                .await;
                 return Err(error);
             }
         };
-        spawn_blocking(move || finish(&files, point)).await??;
+
+        spawn_blocking(move || finish_backup(&backups, point)).await??;
         let text = format!(
             "A scheduled backup of revision {} was saved",
             point.revision
@@ -369,49 +394,56 @@ impl Scheduled {
         Ok(())
     }
 
-    async fn write(&self, mut out: File) -> Result<Point, ScheduleError> {
+    async fn write_backup(&self, mut file: File) -> Result<BackupPoint, ScheduleError> {
         let mut pace = RateLimiter::new(self.writes.clone());
-        let mut unsynced = 0;
+        let mut unsynced_bytes = 0;
         let mut is_first = true;
-        let (position, pieces) = backup::stream_of(&self.node).await;
-        let point = position.map(|at| self.point(at)).transpose()?;
-        let mut pieces = std::pin::pin!(pieces);
+        let (position, chunks) = backup::stream_from_node(&self.node).await;
+        let point = position
+            .map(|position| self.backup_point(position))
+            .transpose()?;
+        let mut chunks = std::pin::pin!(chunks);
         let mut encryptor = self.options.recipients.encryptor()?;
+
         loop {
-            let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
-            if std::mem::take(&mut is_first) {
+            let chunk = chunks.next().await.ok_or(ScheduleError::Interrupted)??;
+            if is_first {
+                is_first = false;
                 // The first piece reveals the size of the backup. With small values, it is several
                 // times the size of the data.
                 let dir = self.schedule.dir.clone();
-                let bytes = piece.remaining_bytes;
+                let bytes = chunk.remaining_bytes;
                 let checked = spawn_blocking(move || check_space(&dir, bytes));
-                timeout(STALLED_AFTER, checked).await???;
+                timeout(STALL_TIMEOUT, checked).await???;
             }
-            pace.acquire(piece.bytes.len()).await;
-            unsynced += piece.bytes.len();
-            let is_full = unsynced >= SYNC_BYTES;
-            let bytes = encryptor.push(piece.bytes)?;
-            let written = spawn_blocking(move || write_piece(out, &bytes, is_full));
-            out = timeout(STALLED_AFTER, written).await???;
-            if is_full {
-                unsynced = 0;
+
+            pace.acquire(chunk.bytes.len()).await;
+            unsynced_bytes += chunk.bytes.len();
+            let should_sync = unsynced_bytes >= SYNC_BYTES;
+            let bytes = encryptor.push(chunk.bytes)?;
+            let written = spawn_blocking(move || write_chunk(file, &bytes, should_sync));
+            file = timeout(STALL_TIMEOUT, written).await???;
+            if should_sync {
+                unsynced_bytes = 0;
             }
-            if piece.remaining_bytes == 0 {
+
+            if chunk.remaining_bytes == 0 {
                 break;
             }
         }
-        let end = encryptor.finish()?;
+
+        let trailer = encryptor.finish()?;
         timeout(
-            STALLED_AFTER,
-            spawn_blocking(move || write_piece(out, &end, true)),
+            STALL_TIMEOUT,
+            spawn_blocking(move || write_chunk(file, &trailer, true)),
         )
         .await???;
         point.ok_or(ScheduleError::Interrupted)
     }
 
     /// Runs the command for a backup.
-    async fn pass_on(&self, command: &str, file: &Path) -> Result<(), ScheduleError> {
-        let running = Command::new("/bin/sh")
+    async fn run_backup_command(&self, command: &str, file: &Path) -> Result<(), ScheduleError> {
+        let child = Command::new("/bin/sh")
             .args(["-c", command])
             .env(FILE_VARIABLE, file)
             .stdin(Stdio::null())
@@ -421,39 +453,41 @@ impl Scheduled {
             .spawn()
             .map_err(ScheduleError::Command)?;
         // Kills any processes that the command leaves running.
-        let _group = Group::of(&running);
-        let output = timeout(self.schedule.interval, running.wait_with_output())
+        let _group = Group::of(&child);
+
+        let output = timeout(self.schedule.interval, child.wait_with_output())
             .await
             .map_err(|_| ScheduleError::CommandOverdue)?
             .map_err(ScheduleError::Command)?;
+
         if !output.status.success() {
             return Err(ScheduleError::CommandFailed {
                 file: file.to_owned(),
                 status: output.status,
-                said: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+                stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             });
         }
         Ok(())
     }
 }
 
-fn write_piece(mut out: File, bytes: &[u8], is_full: bool) -> io::Result<File> {
-    out.write_all(bytes)?;
-    if is_full {
-        out.sync_data()?;
+fn write_chunk(mut file: File, bytes: &[u8], should_sync: bool) -> io::Result<File> {
+    file.write_all(bytes)?;
+    if should_sync {
+        file.sync_data()?;
     }
-    Ok(out)
+    Ok(file)
 }
 
-fn unreadable(files: &Files) -> impl FnOnce(io::Error) -> ScheduleError {
-    move |error| ScheduleError::Unreadable(files.dir.clone(), error)
+fn unreadable_dir_error(backups: &BackupDir) -> impl FnOnce(io::Error) -> ScheduleError {
+    move |error| ScheduleError::Unreadable(backups.dir.clone(), error)
 }
 
 /// Creates the file for the next backup, if there is enough space.
-fn begin(files: &Files, backup_bytes: u64) -> Result<File, ScheduleError> {
-    files.remove_part();
-    check_space(&files.dir, backup_bytes)?;
-    Ok(files.begin()?)
+fn begin_backup(backups: &BackupDir, backup_bytes: u64) -> Result<File, ScheduleError> {
+    backups.remove_partial();
+    check_space(&backups.dir, backup_bytes)?;
+    Ok(backups.create_partial()?)
 }
 
 fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
@@ -471,12 +505,12 @@ fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
 }
 
 /// Checks a complete backup, and gives it its name.
-fn finish(files: &Files, point: Point) -> Result<(), ScheduleError> {
+fn finish_backup(backups: &BackupDir, point: BackupPoint) -> Result<(), ScheduleError> {
     // Verify the backup unless it is encrypted: a backup that cannot be restored is worse than
     // none.
-    if !files.is_encrypted {
-        Backup::hash_of(&files.part())
-            .map_err(|error| ScheduleError::Unusable(files.part(), error))?;
+    if !backups.is_encrypted {
+        Backup::hash_of(&backups.partial_path())
+            .map_err(|error| ScheduleError::Unusable(backups.partial_path(), error))?;
     }
-    Ok(files.finish(point)?)
+    Ok(backups.commit_partial(point)?)
 }

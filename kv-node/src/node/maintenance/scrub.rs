@@ -19,11 +19,11 @@ const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 /// Time from the end of one pass to the next.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Time from a failed pass to the next. It is shorter, so that the log keeps reporting the failure.
-const SCRUB_RETRY: Duration = Duration::from_secs(60 * 60);
+const SCRUB_RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// Scrubs the store until the node stops.
 pub(crate) async fn run(store: Store, unix_time: UnixClock) {
-    while let Ok(result) = pass(&store).await {
+    while let Ok(result) = scrub_store(&store).await {
         match result {
             Ok(bytes) => {
                 tracing::debug!(bytes, "verified the store");
@@ -33,7 +33,7 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
             Err(fault) => {
                 tracing::error!(%fault, "the scrub of the store has failed: check the disk");
                 metrics::failed();
-                sleep(SCRUB_RETRY).await;
+                sleep(SCRUB_RETRY_INTERVAL).await;
             }
         }
     }
@@ -41,23 +41,25 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
 
 /// Verifies every value, and returns the number of bytes verified, or the first damage. Continues
 /// after damage, so that the store records all of it.
-async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
+async fn scrub_store(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
     let mut scrub = Scrub::default();
-    let mut damage = None;
+    let mut first_damage = None;
     loop {
         sleep(SCRUB_PAUSE).await;
+
         let store = store.clone();
-        let before = scrub.bytes();
-        let step;
-        (step, scrub) =
+        let bytes_before = scrub.bytes();
+        let has_more;
+        (has_more, scrub) =
             spawn_blocking(move || (store.scrub_step(&mut scrub, SCRUB_SLICE_BYTES), scrub))
                 .await?;
-        metrics::verified(scrub.bytes() - before);
-        match step {
+        metrics::verified(scrub.bytes() - bytes_before);
+
+        match has_more {
             Ok(true) => {}
-            Ok(false) => return Ok(damage.map_or(Ok(scrub.bytes()), Err)),
-            Err(StoreFault::Damaged(_)) if damage.is_some() => {}
-            Err(fault @ StoreFault::Damaged(_)) => damage = Some(fault),
+            Ok(false) => return Ok(first_damage.map_or(Ok(scrub.bytes()), Err)),
+            Err(StoreFault::Damaged(_)) if first_damage.is_some() => {}
+            Err(fault @ StoreFault::Damaged(_)) => first_damage = Some(fault),
             Err(fault) => return Ok(Err(fault)),
         }
     }

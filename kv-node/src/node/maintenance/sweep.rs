@@ -23,9 +23,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
     loop {
         let store = store.clone();
-        let began = Instant::now();
-        let pause = match spawn_blocking(move || step(&store, quota_bytes)).await {
-            Ok(Ok(true)) => pause_after(began.elapsed()),
+        let started_at = Instant::now();
+        let pause = match spawn_blocking(move || sweep_slice(&store, quota_bytes)).await {
+            Ok(Ok(true)) => pause_after_slice(started_at.elapsed()),
             Ok(Ok(false)) => SWEEP_INTERVAL,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot free compacted revisions yet");
@@ -37,23 +37,24 @@ pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
     }
 }
 
-pub(super) fn pause_after(slice: Duration) -> Duration {
-    (slice * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
+pub(super) fn pause_after_slice(slice_duration: Duration) -> Duration {
+    (slice_duration * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 /// Returns whether there may be more to do. If not, and the store's files are nearly as large as
 /// the quota although much less is in use, the rest is freed. Otherwise its size would suggest that
 /// writes will soon be rejected.
-fn step(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
+fn sweep_slice(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
     if store.save_index_step()? || retained::sweep_step(store)? == SweepStep::Removed {
         return Ok(true);
     }
-    if looks_full(store.size()?, quota_bytes) {
+    if should_reclaim_space(store.size()?, quota_bytes) {
         free_space(store)?;
     }
     Ok(false)
 }
 
-fn looks_full(size: Size, quota_bytes: u64) -> bool {
+/// Whether the files take over 90% of the quota, although less than 80% is in use.
+fn should_reclaim_space(size: Size, quota_bytes: u64) -> bool {
     size.disk_bytes > quota_bytes / 10 * 9 && size.used_bytes < quota_bytes / 10 * 8
 }

@@ -15,25 +15,31 @@ const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
     let extent = network.log_extent();
     let applied = store.applied().map_or(0, |applied| applied.index);
+    // Returning `false` changes the value without waking the receivers.
     extent.send_if_modified(|extent| {
         extent.applied_at_start = applied;
         false
     });
+
     loop {
         tokio::time::sleep(UNREADABLE_CHECK_INTERVAL).await;
         let purged = wal.purged().map(|purged| purged.index);
         let unreadable = extent.borrow().unreadable_upto;
         // A damaged store yields no snapshot, and may need the other entries.
-        let Some(upto) = unreadable.filter(|upto| Some(*upto) > purged && store.damage().is_none())
+        let Some(purge_index) = unreadable
+            .filter(|purge_index| Some(*purge_index) > purged && store.damage().is_none())
         else {
             continue;
         };
+
         // The snapshot syncs the store. openraft purges no further than the last one, so this can
         // take two rounds.
-        if raft.trigger().snapshot().await.is_err() || raft.trigger().purge_log(upto).await.is_err()
+        if raft.trigger().snapshot().await.is_err()
+            || raft.trigger().purge_log(purge_index).await.is_err()
         {
             return;
         }
-        extent.send_modify(|extent| extent.must_purge_upto = extent.must_purge_upto.max(upto));
+        extent
+            .send_modify(|extent| extent.must_purge_upto = extent.must_purge_upto.max(purge_index));
     }
 }

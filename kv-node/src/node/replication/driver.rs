@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    copy::Leader,
+    copy::StandbyLeader,
     error::ReplicationError,
-    failover::{Action, Event, Failover, SourceKind, SourceStatus, View},
+    failover::{Action, ClusterView, Event, Failover, SourceKind, SourceStatus},
     replicator::Replicator,
-    upstream::Transfer,
+    upstream::TransferProgress,
 };
 use crate::{
     node::{
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Pause after a failure, and between two checks of a former primary.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum stall timeout during a backup download. A source counts its keys before it sends the
 /// first byte.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,54 +38,60 @@ const NOT_FOLLOWING: &str = "its leader lacks --standby-of: give all members the
 pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
     loop {
         if options.upstream.is_none() {
-            node.until_source(|source| source.is_some()).await;
+            node.wait_for_source(|source| source.is_some()).await;
         }
-        let term = node.next_own_term().await;
-        let driver = Driver {
-            leader: Leader {
+        let term = node.wait_for_leadership().await;
+
+        let driver = FailoverDriver {
+            leader: StandbyLeader {
                 node: &node,
                 term,
                 entry_bytes_max: options.entry_bytes_max,
             },
             upstream: options.upstream.as_ref(),
-            began: Instant::now(),
-            transfer: Transfer::default(),
+            started_at: Instant::now(),
+            transfer: TransferProgress::default(),
             status: Mutex::default(),
             failure: LastFailure::default(),
         };
-        let replicator =
-            |upstream| Replicator::new(driver.leader, upstream, &dir, &driver.transfer);
-        let lead = || driver.lead(driver.upstream.map(replicator));
+
+        let follow_source = || {
+            let replicator = driver
+                .upstream
+                .map(|upstream| Replicator::new(driver.leader, upstream, &dir, &driver.transfer));
+            driver.run_failover(replicator)
+        };
         tokio::select! {
-            () = node.while_leading(term, || driver.report()) => {}
-            () = driver.failure.restart_on_panic("follow the source", lead) => {}
+            () = node.report_while_leading(term, || driver.publish_report()) => {}
+            () = driver.failure.restart_on_panic("follow the source", follow_source) => {}
         }
-        node.inner.copies.lock().standby = None;
+
+        node.inner.copy_reports.lock().standby = None;
         metrics::standby(&copies::Standby::default());
     }
 }
 
 /// The work of one term as the leader.
-struct Driver<'a> {
-    leader: Leader<'a>,
+struct FailoverDriver<'a> {
+    leader: StandbyLeader<'a>,
     upstream: Option<&'a Upstream>,
-    began: Instant,
-    transfer: Transfer,
-    status: Mutex<Status>,
+    started_at: Instant,
+    transfer: TransferProgress,
+    status: Mutex<ReplicationStatus>,
     failure: LastFailure,
 }
 
 #[derive(Clone, Default)]
-struct Status {
+struct ReplicationStatus {
     source_revision: Option<i64>,
     /// When the standby was last fully caught up, by the monotonic clock and in Unix milliseconds.
-    complete: Option<(Instant, u64)>,
+    caught_up_at: Option<(Instant, u64)>,
     promotion_error: Option<String>,
     forced_because: Option<String>,
 }
 
-impl Driver<'_> {
-    fn view(&self) -> View {
+impl FailoverDriver<'_> {
+    fn cluster_view(&self) -> ClusterView {
         let node = self.leader.node;
         let (source, revision, compacted, is_unused) = node.store().with_state(|state| {
             (
@@ -96,17 +102,18 @@ impl Driver<'_> {
             )
         });
         let cluster_config = node.cluster_config();
-        let kind = |upstream: &Upstream| match upstream {
+        let source_kind = self.upstream.map(|upstream| match upstream {
             Upstream::Cluster(..) => SourceKind::Cluster,
             Upstream::Archive(_) => SourceKind::Archive,
-        };
-        View {
-            own_id: node.identity().cluster_id,
+        });
+
+        ClusterView {
+            local_id: node.identity().cluster_id,
             role: Role::from_source(source, revision),
             promotion: Promotion::from_source(source),
             revision,
             is_unused,
-            source: self.upstream.map(kind),
+            source: source_kind,
             is_migrating: self.upstream.is_none()
                 && !cluster_config.has_followed
                 && source.is_some_and(|source| !source.is_fenced()),
@@ -117,41 +124,52 @@ impl Driver<'_> {
         }
     }
 
-    fn report(&self) {
+    fn publish_report(&self) {
         let status = self.status.lock().clone();
-        let view = self.view();
-        let state = state_of(&view, status.complete.is_some());
+        let view = self.cluster_view();
+        let state = standby_state(&view, status.caught_up_at.is_some());
+
         let mut report = copies::Standby::default();
         report.state = state.unwrap_or(StandbyState::Primary).name().to_owned();
         report.of = self.upstream.map(Upstream::to_string);
         report.revision = view.revision;
-        report.error = self.stored_dispute(&view).or_else(|| self.failure.get());
+        report.error = self
+            .divergence_warning(&view)
+            .or_else(|| self.failure.get());
         report.promotion_error = status.promotion_error;
         report.forced_because = status.forced_because;
         report.download = self
             .upstream
-            .and_then(|upstream| self.transfer.download(upstream));
-        let lags = match state {
+            .and_then(|upstream| self.transfer.download_status(upstream));
+
+        let should_report_lag = match state {
             None | Some(StandbyState::Primary | StandbyState::Diverged) => false,
             Some(StandbyState::Fenced) => self.upstream.is_some(),
             Some(_) => true,
         };
-        if lags {
-            let lag = status.complete.map_or(self.began, |(at, _)| at).elapsed();
+        if should_report_lag {
+            let lag = status
+                .caught_up_at
+                .map_or(self.started_at, |(at, _)| at)
+                .elapsed();
             report.lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
             report.source_revision = status.source_revision;
-            report.complete_unix_ms = status.complete.map(|(_, unix_ms)| unix_ms);
-            report.error = report
-                .error
-                .or(self.upstream.is_none().then(|| NOT_FOLLOWING.to_owned()));
+            report.complete_unix_ms = status.caught_up_at.map(|(_, unix_ms)| unix_ms);
+            if report.error.is_none() && self.upstream.is_none() {
+                report.error = Some(NOT_FOLLOWING.to_owned());
+            }
         }
+
         metrics::standby(&report);
         // Keep reporting after a forced promotion, because the command that requested it still
         // needs the reason.
-        let shown = (state.is_some() || report.forced_because.is_some()).then_some(report);
-        let before = std::mem::replace(&mut self.leader.node.inner.copies.lock().standby, shown);
-        if let Some(state) =
-            state.filter(|state| before.is_none_or(|before| before.state() != Some(*state)))
+        let published = (state.is_some() || report.forced_because.is_some()).then_some(report);
+        let previous = std::mem::replace(
+            &mut self.leader.node.inner.copy_reports.lock().standby,
+            published,
+        );
+        if let Some(state) = state
+            && previous.is_none_or(|previous| previous.state() != Some(state))
         {
             tracing::info!(
                 state = state.name(),
@@ -162,14 +180,14 @@ impl Driver<'_> {
 
     /// The warning that this standby may have the only copy. It stays while the source is
     /// unreachable.
-    fn stored_dispute(&self, view: &View) -> Option<String> {
+    fn divergence_warning(&self, view: &ClusterView) -> Option<String> {
         let cluster_config = self.leader.node.cluster_config();
         let is_disputed = cluster_config.disputed? == cluster_config.history.as_ref()?.id;
         (is_disputed && view.role != Role::Primary)
             .then(|| ReplicationError::OtherHistory.to_string())
     }
 
-    async fn lead(&self, mut replicator: Option<Replicator<'_>>) {
+    async fn run_failover(&self, mut replicator: Option<Replicator<'_>>) {
         let node = self.leader.node;
         // A new leader may not have applied the last copy of the previous one.
         while node
@@ -179,63 +197,56 @@ impl Driver<'_> {
         {
             sleep(POLL_INTERVAL).await;
         }
+
         let mut failover = Failover::default();
         loop {
-            let before = self.view();
-            let action = failover.decide(&before, self.began.elapsed(), rand::random());
-            let performed = tokio::select! {
+            let view = self.cluster_view();
+            let action = failover.decide(&view, self.started_at.elapsed(), rand::random());
+            let result = tokio::select! {
                 biased;
-                performed = Box::pin(self.perform(&action, &before, replicator.as_mut())) => performed,
-                () = self.stall(&action, &failover) => Ok(Some(Event::Stalled)),
+                result = Box::pin(self.execute_action(&action, &view, replicator.as_mut())) => result,
+                () = self.wait_for_stall(&action, &failover) => Ok(Some(Event::Stalled)),
             };
-            let pause = self.pause(&action, &performed);
-            if let Some(event) = self.note(performed) {
-                failover.observe(&self.view(), self.began.elapsed(), event);
+
+            let pause = self.pause_after(&action, &result);
+            if let Some(event) = self.record_result(result) {
+                failover.observe(&self.cluster_view(), self.started_at.elapsed(), event);
             }
-            let is_promoting = before.promotion.is_some();
-            let is_changed = |source| {
-                (Promotion::from_source(source).is_some(), source.is_some())
-                    != (is_promoting, before.role != Role::Primary)
-            };
+
+            // End the pause early if the promotion or the role changes.
+            let is_promoting = view.promotion.is_some();
+            let is_standby = view.role != Role::Primary;
+            let role_changed = node.wait_for_source(|source| {
+                Promotion::from_source(source).is_some() != is_promoting
+                    || source.is_some() != is_standby
+            });
             tokio::select! {
                 () = sleep(if is_promoting { pause.min(POLL_INTERVAL) } else { pause }) => {}
-                () = node.until_source(is_changed) => {}
+                () = role_changed => {}
             }
         }
     }
 
-    async fn perform(
+    async fn execute_action(
         &self,
         action: &Action,
-        view: &View,
+        view: &ClusterView,
         replicator: Option<&mut Replicator<'_>>,
     ) -> Result<Option<Event>, ReplicationError> {
-        if matches!(action, Action::Promote | Action::Force(_)) {
-            assert!(
-                view.promotion.is_some(),
-                "a promotion is requested through the log"
-            );
-            assert!(!view.is_unused, "an empty standby is never promoted");
-        }
-        if matches!(action, Action::Force(_)) {
-            assert_eq!(
-                view.promotion,
-                Some(Promotion::Forced),
-                "only a forced promotion may lose writes"
-            );
-        }
+        assert_action_allowed(action, view);
+
         let leader = self.leader;
         match (action, replicator) {
             (Action::BecomeStandby, _) => {
                 let source = Role::Unidentified.to_source().expect("it is a standby");
-                leader.change(StandbyChange::redirect(source)).await?;
+                leader.apply_change(StandbyChange::redirect(source)).await?;
             }
             (Action::Guard, Some(replicator)) => {
                 // A primary lacks nothing, so its lag begins when it is fenced.
-                self.status.lock().complete = Some((Instant::now(), leader.node.unix_ms()));
+                self.status.lock().caught_up_at = Some((Instant::now(), leader.node.unix_ms()));
                 tokio::select! {
-                    guarded = replicator.guard() => guarded?,
-                    () = leader.node.until_source(|source| source.is_some()) => {}
+                    result = replicator.prevent_split_brain() => result?,
+                    () = leader.node.wait_for_source(|source| source.is_some()) => {}
                 }
             }
             (Action::Follow { recheck_timeline }, Some(replicator)) => {
@@ -245,7 +256,7 @@ impl Driver<'_> {
                 return self
                     .follow(replicator, *recheck_timeline)
                     .await
-                    .map(|heard| Some(Event::Followed(heard)));
+                    .map(|source_status| Some(Event::Followed(source_status)));
             }
             (Action::Fence { token }, Some(replicator)) => {
                 return replicator
@@ -254,7 +265,10 @@ impl Driver<'_> {
                     .map(|is_conditional| Some(Event::Fenced { is_conditional }));
             }
             (Action::Withdraw, Some(replicator)) => {
-                return replicator.withdraw().await.map(|()| Some(Event::Withdrawn));
+                return replicator
+                    .withdraw_fence()
+                    .await
+                    .map(|()| Some(Event::Withdrawn));
             }
             (Action::Promote, _) => leader.promote().await?,
             (Action::Force(_), _)
@@ -262,20 +276,20 @@ impl Driver<'_> {
                     && leader.node.is_seeding()
                     && leader.node.is_out_of_space() =>
             {
-                self.abandon(view, ReplicationError::NoSpace.to_string())
+                self.abandon_promotion(view, ReplicationError::NoSpace.to_string())
                     .await?;
             }
-            (Action::Force(why), _) => {
+            (Action::Force(reason), _) => {
                 tracing::warn!(
-                    why,
+                    why = reason,
                     revision = view.revision,
                     "taking over by force: later writes of the primary are missing"
                 );
-                self.status.lock().forced_because = Some(why.clone());
-                leader.force().await?;
+                self.status.lock().forced_because = Some(reason.clone());
+                leader.force_promotion().await?;
             }
-            (Action::FinishForcing, _) => leader.finish_forcing().await?,
-            (Action::Abandon(why), _) => self.abandon(view, why.clone()).await?,
+            (Action::FinishForcing, _) => leader.finish_forced_promotion().await?,
+            (Action::Abandon(reason), _) => self.abandon_promotion(view, reason.clone()).await?,
             (Action::Wait, _) | (_, None) => {}
         }
         Ok(None)
@@ -287,107 +301,138 @@ impl Driver<'_> {
         recheck_timeline: bool,
     ) -> Result<SourceStatus, ReplicationError> {
         let node = self.leader.node;
-        let began = (Instant::now(), node.unix_ms());
-        let heard = replicator.step(recheck_timeline).await?;
+        let started_at = (Instant::now(), node.unix_ms());
+        let source_status = replicator.replicate_next(recheck_timeline).await?;
+
         let mut status = self.status.lock();
-        status.source_revision = heard.revision.or(status.source_revision);
+        status.source_revision = source_status.revision.or(status.source_revision);
         status.forced_because = None;
         // Until the successor takes over, no cluster accepts writes. The lag grows, so that the
         // alert fires.
-        if heard.is_complete
-            && heard.left_behind.is_none()
+        if source_status.is_caught_up
+            && source_status.stale_reason.is_none()
             && !matches!(node.role(), Role::Fenced { .. })
         {
-            status.complete = Some(began);
+            status.caught_up_at = Some(started_at);
         }
-        Ok(heard)
+        Ok(source_status)
     }
 
-    async fn abandon(&self, view: &View, why: String) -> Result<(), ReplicationError> {
-        tracing::warn!(why, "the promotion was abandoned");
-        self.status.lock().promotion_error = Some(why);
-        self.report();
+    async fn abandon_promotion(
+        &self,
+        view: &ClusterView,
+        reason: String,
+    ) -> Result<(), ReplicationError> {
+        tracing::warn!(why = reason, "the promotion was abandoned");
+        self.status.lock().promotion_error = Some(reason);
+        self.publish_report();
+
         let id = view.promotion.map_or(0, Promotion::id);
-        self.leader.change(StandbyChange::Abandon { id }).await
+        self.leader
+            .apply_change(StandbyChange::Abandon { id })
+            .await
     }
 
     /// Resolves once an action that depends on the source has made no progress within its timeout.
     /// The source may never answer.
-    async fn stall(&self, action: &Action, failover: &Failover) {
-        let Some(upstream) = self.upstream.filter(|_| {
-            matches!(
-                action,
-                Action::Follow { .. } | Action::Fence { .. } | Action::Withdraw
-            )
-        }) else {
+    async fn wait_for_stall(&self, action: &Action, failover: &Failover) {
+        let needs_source = matches!(
+            action,
+            Action::Follow { .. } | Action::Fence { .. } | Action::Withdraw
+        );
+        let Some(upstream) = self.upstream.filter(|_| needs_source) else {
             return std::future::pending().await;
         };
+
         let progress = || {
-            let moved = self.transfer.moved(upstream);
-            planted!("force-gives-up-on-slow-download" => let moved = 0);
-            (moved, self.leader.node.store().revision())
+            let transferred = self.transfer.total_progress(upstream);
+            planted!("force-gives-up-on-slow-download" => let transferred = 0);
+            (transferred, self.leader.node.store().revision())
         };
-        let mut last = progress();
-        let mut moved_at = Instant::now();
+        let mut last_progress = progress();
+        let mut last_progress_at = Instant::now();
+
         loop {
             sleep(POLL_INTERVAL).await;
-            if std::mem::replace(&mut last, progress()) != last {
-                moved_at = Instant::now();
+            let current_progress = progress();
+            if current_progress != last_progress {
+                last_progress = current_progress;
+                last_progress_at = Instant::now();
             }
-            let least = if self.transfer.download(upstream).is_some() {
+
+            let timeout_min = if self.transfer.download_status(upstream).is_some() {
                 BACKUP_TIMEOUT
             } else {
                 Duration::ZERO
             };
-            if moved_at.elapsed() >= failover.timeout(&self.view()).max(least) {
+            if last_progress_at.elapsed() >= failover.timeout(&self.cluster_view()).max(timeout_min)
+            {
                 return;
             }
         }
     }
 
     /// Records any error for the status, and converts the result into an event for [`Failover`].
-    fn note(&self, performed: Result<Option<Event>, ReplicationError>) -> Option<Event> {
-        let event = performed.unwrap_or_else(|error| {
+    fn record_result(&self, result: Result<Option<Event>, ReplicationError>) -> Option<Event> {
+        let event = result.unwrap_or_else(|error| {
             Some(Event::Failed {
-                why: error.to_string(),
-                is_lasting: error.is_lasting(),
+                reason: error.to_string(),
+                is_permanent: error.is_permanent(),
             })
         });
+
         let failure = match &event {
             Some(
-                Event::Failed { why, .. }
+                Event::Failed { reason, .. }
                 | Event::Followed(SourceStatus {
-                    left_behind: Some(why),
+                    stale_reason: Some(reason),
                     ..
                 }),
-            ) => Err(why.as_str()),
+            ) => Err(reason.as_str()),
             Some(Event::Stalled) => {
                 Err("the source does not answer, or this cluster is slow to store its changes")
             }
             _ => Ok(()),
         };
-        self.failure.note("follow the source", failure);
+        self.failure.record("follow the source", failure);
         event
     }
 
-    fn pause(
+    fn pause_after(
         &self,
         action: &Action,
-        performed: &Result<Option<Event>, ReplicationError>,
+        result: &Result<Option<Event>, ReplicationError>,
     ) -> Duration {
-        match (action, performed) {
-            (Action::Guard, _) | (_, Err(_)) => RETRY_PAUSE,
+        match (action, result) {
+            (Action::Guard, _) | (_, Err(_)) => RETRY_INTERVAL,
             (Action::Wait, _) => POLL_INTERVAL,
-            (_, Ok(Some(Event::Followed(heard)))) if heard.is_complete => {
-                self.upstream.map_or(POLL_INTERVAL, Upstream::pause)
+            (_, Ok(Some(Event::Followed(source_status)))) if source_status.is_caught_up => {
+                self.upstream.map_or(POLL_INTERVAL, Upstream::poll_interval)
             }
             _ => Duration::ZERO,
         }
     }
 }
 
+fn assert_action_allowed(action: &Action, view: &ClusterView) {
+    if matches!(action, Action::Promote | Action::Force(_)) {
+        assert!(
+            view.promotion.is_some(),
+            "a promotion is requested through the log"
+        );
+        assert!(!view.is_unused, "an empty standby is never promoted");
+    }
+    if matches!(action, Action::Force(_)) {
+        assert_eq!(
+            view.promotion,
+            Some(Promotion::Forced),
+            "only a forced promotion may lose writes"
+        );
+    }
+}
+
 /// The state shown in the status; `None` if the cluster takes no part in failover.
-fn state_of(view: &View, was_complete: bool) -> Option<StandbyState> {
+fn standby_state(view: &ClusterView, has_caught_up: bool) -> Option<StandbyState> {
     Some(match view.role {
         Role::Primary => view.source.map(|_| StandbyState::Primary)?,
         _ if view.is_migrating => return None,
@@ -396,7 +441,7 @@ fn state_of(view: &View, was_complete: bool) -> Option<StandbyState> {
         Role::Fenced { .. } => StandbyState::Fenced,
         Role::Succeeded { .. } if view.source.is_none() => StandbyState::Fenced,
         Role::Seeding { .. } => StandbyState::Seeding,
-        _ if view.is_unused && !was_complete => StandbyState::Seeding,
+        _ if view.is_unused && !has_caught_up => StandbyState::Seeding,
         _ => StandbyState::Following,
     })
 }

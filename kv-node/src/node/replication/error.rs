@@ -2,7 +2,7 @@
 
 use kv_archive::ArchiveError;
 
-use crate::node::cluster_config::NotApplied;
+use crate::node::cluster_config::ConfigChangeError;
 
 /// Why a replication step has failed. The messages appear in the status.
 #[derive(Debug, thiserror::Error)]
@@ -12,7 +12,7 @@ pub(super) enum ReplicationError {
     #[error(transparent)]
     Source(#[from] kv_client::Error),
     #[error(transparent)]
-    NotApplied(#[from] NotApplied),
+    NotApplied(#[from] ConfigChangeError),
     #[error(transparent)]
     Backup(#[from] kv_backup::BackupError),
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub(super) enum ReplicationError {
 
 impl ReplicationError {
     /// Whether retrying is pointless until an operator or the source changes something.
-    pub(super) fn is_lasting(&self) -> bool {
+    pub(super) fn is_permanent(&self) -> bool {
         use ArchiveError::{Damaged, Key};
         matches!(
             self,

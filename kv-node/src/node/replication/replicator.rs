@@ -16,12 +16,12 @@ use kv_core::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    copy::Leader,
+    copy::StandbyLeader,
     error::ReplicationError,
     failover::SourceStatus,
     rivals, seed,
     source_log::SourceHistory,
-    upstream::{Cursor, Fetched, Next, Transfer, Wanted},
+    upstream::{DownloadedBackup, ExpectedSource, FetchOutcome, StreamCursor, TransferProgress},
 };
 use crate::{
     node::change_stream::{POLL_INTERVAL, Upstream},
@@ -30,47 +30,47 @@ use crate::{
 
 /// After a full backup could not be applied, such as for lack of space, it is tried again after
 /// this pause.
-const SEED_PAUSE: Duration = Duration::from_secs(10);
+const SEED_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Follows the source during one term as the leader.
 pub(super) struct Replicator<'a> {
-    leader: Leader<'a>,
+    leader: StandbyLeader<'a>,
     upstream: &'a Upstream,
     /// The directory for a downloaded full backup.
     dir: &'a Path,
-    transfer: &'a Transfer,
-    cursor: Cursor,
+    transfer: &'a TransferProgress,
+    cursor: StreamCursor,
     /// The source's lineage, as of the last applied changes.
-    source_history: Option<Lineage>,
+    source_lineage: Option<Lineage>,
     /// A backup that is not applied completely. The source may be lost before it can send another.
-    fetched: Option<Fetched>,
+    pending_backup: Option<DownloadedBackup>,
     /// The earliest time for the next attempt after a full backup has failed.
-    seed_after: Instant,
+    next_seed_at: Instant,
     /// Whether the source's archive has been told that this cluster has taken over.
-    has_replaced: bool,
+    has_marked_takeover: bool,
 }
 
 impl<'a> Replicator<'a> {
     pub(super) fn new(
-        leader: Leader<'a>,
+        leader: StandbyLeader<'a>,
         upstream: &'a Upstream,
         dir: &'a Path,
-        transfer: &'a Transfer,
+        transfer: &'a TransferProgress,
     ) -> Replicator<'a> {
         Replicator {
             leader,
             upstream,
             dir,
             transfer,
-            cursor: Cursor::default(),
-            source_history: None,
-            fetched: None,
-            seed_after: Instant::now(),
-            has_replaced: false,
+            cursor: StreamCursor::default(),
+            source_lineage: None,
+            pending_backup: None,
+            next_seed_at: Instant::now(),
+            has_marked_takeover: false,
         }
     }
 
-    fn own_id(&self) -> u64 {
+    fn local_id(&self) -> u64 {
         self.leader.node.identity().cluster_id
     }
 
@@ -79,128 +79,138 @@ impl<'a> Replicator<'a> {
     }
 
     /// Copies the next changes.
-    pub(super) async fn step(
+    pub(super) async fn replicate_next(
         &mut self,
         recheck_timeline: bool,
     ) -> Result<SourceStatus, ReplicationError> {
         // Only a successful step puts the cursor back. A cancelled one may have read changes
         // without applying them.
         let mut cursor = std::mem::take(&mut self.cursor);
-        self.has_replaced = false;
+        self.has_marked_takeover = false;
+
         let node = self.leader.node;
         let role = node.role();
         let revision = node.store().revision();
         let Some(cluster_id) = role.remote_cluster_id() else {
-            return self.identify().await.map(|()| SourceStatus::default());
+            self.identify_source().await?;
+            return Ok(SourceStatus::default());
         };
+
         // The successor of a fenced cluster is about to begin a timeline.
         let expects_timeline = recheck_timeline || matches!(role, Role::Fenced { .. });
         planted!("promotion-misses-new-timeline" => let expects_timeline = false);
         if expects_timeline {
-            cursor.expect_timeline();
+            cursor.invalidate_timeline();
         }
-        let own = node
+
+        let local_lineage = node
             .cluster_config()
             .history
             .clone()
             .filter(|_| !self.is_unused());
-        let wanted = Wanted {
+        let expected = ExpectedSource {
             cluster_id,
-            history: own.as_ref(),
+            lineage: local_lineage.as_ref(),
         };
+
         // Interrupted seeding must finish from a backup. The stream may reach back far enough, but
         // lacks the leases that are copied last.
         let next = match role {
             Role::Seeding { .. } => {
-                self.check_source_while_seeding(wanted, revision).await?;
-                Next::Backup
+                self.check_source_while_seeding(expected, revision).await?;
+                FetchOutcome::NeedsBackup
             }
             _ => {
                 self.upstream
-                    .next(&mut cursor, wanted, revision, self.transfer)
+                    .fetch_changes(&mut cursor, expected, revision, self.transfer)
                     .await?
             }
         };
         self.leader.check_source_log(cursor.source.as_ref()).await?;
 
-        let mut heard = SourceStatus {
-            is_complete: true,
+        let mut status = SourceStatus {
+            is_caught_up: true,
             ..SourceStatus::default()
         };
-        match next.after(cursor.held.take()) {
-            Next::Changes(changes) => {
-                heard.revision = Some(changes.newest.max(cursor.end.unwrap_or(0)));
-                heard.is_complete = changes.are_current();
-                let theirs = cursor.history.as_ref();
-                if may_be_outdated(
+        match next.prepend_deferred(cursor.deferred.take()) {
+            FetchOutcome::Changes(changes) => {
+                status.revision = Some(changes.newest.max(cursor.end_revision.unwrap_or(0)));
+                status.is_caught_up = changes.are_current();
+                let remote_lineage = cursor.lineage.as_ref();
+                let is_from_successor = has_taken_over(
                     &changes,
-                    role,
-                    revision,
-                    has_taken_over(&changes, self.own_id(), own.as_ref(), theirs),
-                ) {
-                    cursor.held = Some(changes);
+                    self.local_id(),
+                    local_lineage.as_ref(),
+                    remote_lineage,
+                );
+                if may_be_outdated(&changes, role, revision, is_from_successor) {
+                    cursor.deferred = Some(changes);
                 } else {
-                    let evidence = self.evidence(&changes, revision)?;
+                    let evidence = self.compare_revision(&changes, revision)?;
                     if evidence == Evidence::Inconclusive
-                        && self.needs_comparison(&changes, wanted, revision)
+                        && self.needs_backup_comparison(&changes, expected, revision)
                     {
-                        return self
-                            .seed(wanted, &cursor)
-                            .await
-                            .map(|()| SourceStatus::default());
+                        self.seed_from_backup(expected, &cursor).await?;
+                        return Ok(SourceStatus::default());
                     }
-                    self.record_dispute(evidence, theirs).await?;
-                    self.check(&changes, wanted, theirs, evidence)?;
-                    self.join(role, theirs).await?;
-                    self.apply(*changes, cursor.source.as_ref()).await?;
-                    self.source_history = cursor.history.clone();
-                    heard.role = cursor.role;
+
+                    self.record_dispute(evidence, remote_lineage).await?;
+                    self.check_continuity(&changes, expected, remote_lineage, evidence)?;
+                    self.adopt_lineage(role, remote_lineage).await?;
+                    self.apply_changes(*changes, cursor.source.as_ref()).await?;
+                    self.source_lineage = cursor.lineage.clone();
+                    status.role = cursor.role;
                 }
             }
-            Next::Nothing => {}
-            Next::Backup => {
-                return self
-                    .seed(wanted, &cursor)
-                    .await
-                    .map(|()| SourceStatus::default());
+            FetchOutcome::UpToDate => {}
+            FetchOutcome::NeedsBackup => {
+                self.seed_from_backup(expected, &cursor).await?;
+                return Ok(SourceStatus::default());
             }
         }
-        if heard.is_complete && !matches!(node.role(), Role::Fenced { .. }) {
-            heard.left_behind = left_behind(&cursor, self.own_id());
+
+        if status.is_caught_up && !matches!(node.role(), Role::Fenced { .. }) {
+            status.stale_reason = stale_reason(&cursor, self.local_id());
         }
         self.cursor = cursor;
-        Ok(heard)
+        Ok(status)
     }
 
     /// Notes which cluster a new standby follows.
-    async fn identify(&self) -> Result<(), ReplicationError> {
-        let of = self.upstream.cluster_id().await?;
-        if of == self.own_id() {
+    async fn identify_source(&self) -> Result<(), ReplicationError> {
+        let source_id = self.upstream.cluster_id().await?;
+        if source_id == self.local_id() {
             return Err(ReplicationError::SameId);
         }
         let source = Role::Following {
-            of,
+            of: source_id,
             backup_revision: 0,
         }
         .to_source()
         .expect("it is a standby");
-        self.leader.change(StandbyChange::redirect(source)).await
+        self.leader
+            .apply_change(StandbyChange::redirect(source))
+            .await
     }
 
     /// Whether the source has had the same `revision` as this cluster.
-    fn evidence(&self, changes: &Changes, revision: i64) -> Result<Evidence, ReplicationError> {
+    fn compare_revision(
+        &self,
+        changes: &Changes,
+        revision: i64,
+    ) -> Result<Evidence, ReplicationError> {
         if self.has_lost_revision(changes, revision) {
             return Ok(Evidence::Contradicts);
         }
 
-        let own = self.leader.node.store().authors(revision..=revision, 1)?;
+        let local = self.leader.node.store().authors(revision..=revision, 1)?;
         // A source that is behind gives the time of its own last revision.
-        let their_ms = changes
+        let remote_ms = changes
             .from_ms
             .filter(|_| changes.from.revision == revision);
         Ok(Evidence::from_timestamps(
-            own.first().map(|own| own.unix_ms),
-            their_ms,
+            local.first().map(|local| local.unix_ms),
+            remote_ms,
         ))
     }
 
@@ -219,41 +229,47 @@ impl<'a> Replicator<'a> {
     /// because its sender may be behind.
     async fn check_source_while_seeding(
         &self,
-        wanted: Wanted<'_>,
+        expected: ExpectedSource<'_>,
         revision: i64,
     ) -> Result<(), ReplicationError> {
         // A backup that is already here must be finished even if the source is down.
-        let (Upstream::Cluster(client, _), None) = (self.upstream, &self.fetched) else {
+        let (Upstream::Cluster(client, _), None) = (self.upstream, &self.pending_backup) else {
             return Ok(());
         };
 
         let (history, source) = client.standby_and_history().await?;
         let has_lost_revision = source.source.is_none()
             && source.revision < revision
-            && self.upstream.cluster_id().await? == wanted.cluster_id;
+            && self.upstream.cluster_id().await? == expected.cluster_id;
         let evidence = if has_lost_revision {
             Evidence::Contradicts
         } else {
             Evidence::Inconclusive
         };
-        let theirs = SourceHistory::parse(history.as_deref())?;
-        self.leader.check_source_log(theirs.as_ref()).await?;
-        self.record_dispute(evidence, theirs.as_ref().map(|theirs| &theirs.lineage))
+
+        let remote = SourceHistory::parse(history.as_deref())?;
+        self.leader.check_source_log(remote.as_ref()).await?;
+        self.record_dispute(evidence, remote.as_ref().map(|remote| &remote.lineage))
             .await
     }
 
     /// Whether the source has compacted this cluster's last revision, so that only a full backup
     /// can show whether it had the same one.
-    fn needs_comparison(&self, changes: &Changes, wanted: Wanted<'_>, revision: i64) -> bool {
+    fn needs_backup_comparison(
+        &self,
+        changes: &Changes,
+        expected: ExpectedSource<'_>,
+        revision: i64,
+    ) -> bool {
         matches!(self.upstream, Upstream::Cluster(..))
-            && wanted.history.is_some()
+            && expected.lineage.is_some()
             && changes.compacted > revision
     }
 
     /// Whether a source with this lineage is known to have different writes than this cluster under
     /// the same lineage ID.
-    fn is_disputed(&self, theirs: Option<&Lineage>) -> bool {
-        theirs.is_some_and(|theirs| self.leader.node.cluster_config().disputed == Some(theirs.id))
+    fn is_disputed(&self, remote: Option<&Lineage>) -> bool {
+        remote.is_some_and(|remote| self.leader.node.cluster_config().disputed == Some(remote.id))
     }
 
     /// Remembers that a source contradicts this cluster under the same ID, and fails until the
@@ -261,24 +277,28 @@ impl<'a> Replicator<'a> {
     async fn record_dispute(
         &self,
         evidence: Evidence,
-        theirs: Option<&Lineage>,
+        remote: Option<&Lineage>,
     ) -> Result<(), ReplicationError> {
-        let Leader { node, term, .. } = self.leader;
-        let seen = node.cluster_config();
-        let shared = theirs
-            .zip(seen.history.as_ref())
-            .and_then(|(theirs, own)| (theirs.id == own.id).then_some(own.id));
-        let disputed = match evidence {
-            Evidence::Contradicts => shared.or(seen.disputed),
-            Evidence::Confirms => None,
-            Evidence::Inconclusive => seen.disputed,
+        let StandbyLeader { node, term, .. } = self.leader;
+        let current_config = node.cluster_config();
+        let shared_id = match (remote, &current_config.history) {
+            (Some(remote), Some(local)) if remote.id == local.id => Some(local.id),
+            _ => None,
         };
-        if disputed != seen.disputed {
-            let amendment = seen.amended(None, |cluster_config| cluster_config.disputed = disputed);
+        let disputed = match evidence {
+            Evidence::Contradicts => shared_id.or(current_config.disputed),
+            Evidence::Confirms => None,
+            Evidence::Inconclusive => current_config.disputed,
+        };
+
+        if disputed != current_config.disputed {
+            let amendment = current_config
+                .prepare_amendment(None, |cluster_config| cluster_config.disputed = disputed);
             node.apply_in_term(term, &LogCommand::Amend(amendment))
                 .await?;
         }
-        if self.is_disputed(theirs) {
+
+        if self.is_disputed(remote) {
             Err(ReplicationError::OtherHistory)
         } else {
             Ok(())
@@ -286,24 +306,25 @@ impl<'a> Replicator<'a> {
     }
 
     /// Fails unless the changes continue the history of this cluster.
-    fn check(
+    fn check_continuity(
         &self,
         changes: &Changes,
-        wanted: Wanted<'_>,
-        theirs: Option<&Lineage>,
+        expected: ExpectedSource<'_>,
+        remote: Option<&Lineage>,
         evidence: Evidence,
     ) -> Result<(), ReplicationError> {
         // Without lineages or timestamps to compare, contiguous revisions are accepted as evidence.
-        let is_unnamed = evidence == Evidence::Inconclusive && wanted.history.zip(theirs).is_none();
-        if changes.cluster_id != wanted.cluster_id
-            || !(is_unnamed || is_same_history(wanted.history, theirs, evidence))
+        let is_unverifiable =
+            evidence == Evidence::Inconclusive && expected.lineage.zip(remote).is_none();
+        if changes.cluster_id != expected.cluster_id
+            || !(is_unverifiable || is_same_history(expected.lineage, remote, evidence))
         {
             return Err(ReplicationError::OtherHistory);
         }
         if changes.from.revision != self.leader.node.store().revision() {
             return Err(ReplicationError::SourceBehind(changes.newest));
         }
-        if follows(changes, self.own_id()) && self.is_unused() {
+        if is_from_standby_of(changes, self.local_id()) && self.is_unused() {
             Err(ReplicationError::BothEmpty)
         } else {
             Ok(())
@@ -312,54 +333,66 @@ impl<'a> Replicator<'a> {
 
     /// Adopts the lineage of a source that is known to continue this cluster's history. A fenced
     /// cluster also records that its successor has taken over.
-    async fn join(&self, role: Role, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
-        let Leader { node, term, .. } = self.leader;
-        let seen = node.cluster_config();
-        let is_news = |theirs: &&Lineage| {
-            seen.history
+    async fn adopt_lineage(
+        &self,
+        role: Role,
+        remote: Option<&Lineage>,
+    ) -> Result<(), ReplicationError> {
+        let StandbyLeader { node, term, .. } = self.leader;
+        let current_config = node.cluster_config();
+        let newer_lineage = remote.filter(|remote| {
+            current_config
+                .history
                 .as_ref()
-                .is_none_or(|own| own.id != theirs.id || own.promotions < theirs.promotions)
-        };
-        let news = theirs.filter(is_news);
+                .is_none_or(|local| local.id != remote.id || local.promotions < remote.promotions)
+        });
         let adopt = |cluster_config: &mut crate::format::types::ClusterConfig| {
             cluster_config.has_followed = true;
-            cluster_config.history = news.cloned().or(cluster_config.history.take());
+            cluster_config.history = newer_lineage.cloned().or(cluster_config.history.take());
         };
+
         if let Role::Fenced { by, .. } = role {
             node.change_role(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
                 .await?;
-        } else if (news.is_some() || (seen.history.is_some() && !seen.has_followed))
-            && node.may_amend()
+        } else if (newer_lineage.is_some()
+            || (current_config.history.is_some() && !current_config.has_followed))
+            && node.can_amend_config()
         {
-            node.apply_in_term(term, &LogCommand::Amend(seen.amended(None, adopt)))
-                .await?;
+            node.apply_in_term(
+                term,
+                &LogCommand::Amend(current_config.prepare_amendment(None, adopt)),
+            )
+            .await?;
         }
         Ok(())
     }
 
-    async fn apply(
+    async fn apply_changes(
         &self,
         changes: Changes,
         source: Option<&SourceHistory>,
     ) -> Result<(), ReplicationError> {
         let store = self.leader.node.store();
-        let is_compacted =
+        let has_new_compaction =
             (store.compacted() + 1..=changes.to.revision).contains(&changes.compacted);
-        if changes.is_empty() && !is_compacted {
+        if changes.is_empty() && !has_new_compaction {
             return Ok(());
         }
+
         // Most changes concern neither leases nor users, of which there can be many.
-        let has_lease =
-            |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0);
-        let needs_metadata = !changes.metadata.is_empty() || changes.records.iter().any(has_lease);
-        let (own, secret) = store.with_state(|state| {
+        let needs_metadata = !changes.metadata.is_empty()
+            || changes
+                .records
+                .iter()
+                .any(|(_, record)| matches!(record, Record::Put(kv) if kv.lease != 0));
+        let (local_metadata, secret) = store.with_state(|state| {
             (
                 needs_metadata.then(|| SharedMetadata::of(state.metadata())),
-                seed::secret_of(state),
+                seed::token_secret_or_random(state),
             )
         });
         let (copied, authors) = changes
-            .into_copy(own.unwrap_or_default(), secret)
+            .into_copy(local_metadata.unwrap_or_default(), secret)
             .map_err(|_| ReplicationError::Unreadable)?;
 
         // Entries without data, such as those of an election, are no loss. A standby that was
@@ -371,80 +404,99 @@ impl<'a> Replicator<'a> {
         {
             self.leader.store_position(source).await?;
         }
-        self.leader.copy(copied, &authors, 0).await
+        self.leader.apply_copy(copied, &authors, 0).await
     }
 
-    async fn seed(&mut self, wanted: Wanted<'_>, cursor: &Cursor) -> Result<(), ReplicationError> {
+    async fn seed_from_backup(
+        &mut self,
+        expected: ExpectedSource<'_>,
+        cursor: &StreamCursor,
+    ) -> Result<(), ReplicationError> {
         let node = self.leader.node;
-        let is_other = matches!(self.upstream, Upstream::Cluster(..))
-            && are_different(wanted.history, cursor.history.as_ref());
-        planted!("compacted-counts-as-same-history" => let is_other = false);
-        if is_other || self.is_disputed(cursor.history.as_ref()) {
+        let is_other_lineage = matches!(self.upstream, Upstream::Cluster(..))
+            && are_lineages_different(expected.lineage, cursor.lineage.as_ref());
+        planted!("compacted-counts-as-same-history" => let is_other_lineage = false);
+        if is_other_lineage || self.is_disputed(cursor.lineage.as_ref()) {
             return Err(ReplicationError::OtherHistory);
         }
-        while Instant::now() < self.seed_after
+
+        // Back off after a failure, unless a promotion has been requested.
+        while Instant::now() < self.next_seed_at
             && node
                 .store()
                 .with_state(|state| state.source().is_some_and(|source| source.cutover == 0))
         {
             sleep(POLL_INTERVAL).await;
         }
+
         if !node.is_seeding() {
-            self.fetched = None;
+            self.pending_backup = None;
         }
-        if self.fetched.is_none() {
-            self.fetched = Some(
+        if self.pending_backup.is_none() {
+            self.pending_backup = Some(
                 self.upstream
-                    .backup(wanted, node.store().revision(), self.dir, self.transfer)
+                    .fetch_backup(expected, node.store().revision(), self.dir, self.transfer)
                     .await?,
             );
         }
-        let copied = self.copy_backup(wanted).await;
-        self.fetched
-            .take_if(|_| !matches!(copied, Err(ReplicationError::NotApplied(_))));
-        copied.inspect_err(|_| self.seed_after = Instant::now() + SEED_PAUSE)
+
+        let result = self.copy_backup(expected).await;
+        // Keep the download only if this cluster could not apply it.
+        if !matches!(result, Err(ReplicationError::NotApplied(_))) {
+            self.pending_backup = None;
+        }
+        if result.is_err() {
+            self.next_seed_at = Instant::now() + SEED_RETRY_DELAY;
+        }
+        result
     }
 
-    async fn copy_backup(&self, wanted: Wanted<'_>) -> Result<(), ReplicationError> {
+    async fn copy_backup(&self, expected: ExpectedSource<'_>) -> Result<(), ReplicationError> {
         let node = self.leader.node;
-        let Fetched {
+        let DownloadedBackup {
             database,
             source,
-            history,
-        } = self.fetched.as_ref().expect("it has been fetched");
+            lineage,
+        } = self.pending_backup.as_ref().expect("it has been fetched");
         self.leader.check_source_log(source.as_ref()).await?;
         let summary = block_in_place(|| database.check())?;
-        self.transfer.add(1);
-        let own = node.store().revision();
-        let backup_revision = match node.role() {
+        self.transfer.record_progress(1);
+
+        let local_revision = node.store().revision();
+        let target_revision = match node.role() {
             Role::Seeding {
-                backup_revision, ..
-            } => backup_revision,
-            _ => own,
+                backup_revision: target_revision,
+                ..
+            } => target_revision,
+            _ => local_revision,
         };
-        let evidence = block_in_place(|| seed::evidence(node, database, &summary))?;
+        let evidence = block_in_place(|| seed::compare_with_backup(node, database, &summary))?;
         // A source in a later epoch was promoted by force, and may lack writes that this cluster
         // has.
-        let is_same = Epoch::from_revision(summary.revision)
-            <= Epoch::from_revision(backup_revision)
-            && !are_different(wanted.history, history.as_ref())
-            && is_same_history(wanted.history, history.as_ref(), evidence);
-        planted!("compacted-counts-as-same-history" => let is_same = true);
+        let has_same_history = Epoch::from_revision(summary.revision)
+            <= Epoch::from_revision(target_revision)
+            && !are_lineages_different(expected.lineage, lineage.as_ref())
+            && is_same_history(expected.lineage, lineage.as_ref(), evidence);
+        planted!("compacted-counts-as-same-history" => let has_same_history = true);
+
         // An older backup than the one that was partly copied may differ only in what is compacted.
-        if evidence == Evidence::Contradicts && summary.revision > backup_revision {
-            self.record_dispute(evidence, history.as_ref()).await?;
+        if evidence == Evidence::Contradicts && summary.revision > target_revision {
+            self.record_dispute(evidence, lineage.as_ref()).await?;
         }
-        if self.is_disputed(history.as_ref()) || (own > State::FIRST_REVISION && !is_same) {
+        if self.is_disputed(lineage.as_ref())
+            || (local_revision > State::FIRST_REVISION && !has_same_history)
+        {
             return Err(ReplicationError::OtherHistory);
         }
-        if summary.revision <= own || !summary.has_hash {
+        if summary.revision <= local_revision || !summary.has_hash {
             return Err(ReplicationError::BadBackup);
         }
-        self.join(node.role(), history.as_ref()).await?;
+
+        self.adopt_lineage(node.role(), lineage.as_ref()).await?;
         self.leader.store_position(source.as_ref()).await?;
-        seed::copy(
+        seed::copy_backup(
             self.leader,
-            wanted.cluster_id,
+            expected.cluster_id,
             database,
             &summary,
             self.transfer,
@@ -455,43 +507,43 @@ impl<'a> Replicator<'a> {
     /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's
     /// primary term.
     pub(super) async fn fence(&self, token: u32) -> Result<bool, ReplicationError> {
-        let primary_term = self.source_history.as_ref().map(Lineage::primary_term);
+        let primary_term = self.source_lineage.as_ref().map(Lineage::primary_term);
         self.upstream
-            .fence(self.source(), (self.own_id(), token), primary_term)
+            .fence(self.expected_source(), self.local_id(), token, primary_term)
             .await?;
         Ok(primary_term.is_some())
     }
 
-    pub(super) async fn withdraw(&self) -> Result<(), ReplicationError> {
-        self.upstream.withdraw(self.source()).await
+    pub(super) async fn withdraw_fence(&self) -> Result<(), ReplicationError> {
+        self.upstream.withdraw_fence(self.expected_source()).await
     }
 
-    fn source(&self) -> Wanted<'_> {
-        Wanted {
+    fn expected_source(&self) -> ExpectedSource<'_> {
+        ExpectedSource {
             cluster_id: self.leader.node.role().remote_cluster_id().unwrap_or(0),
-            history: self.source_history.as_ref(),
+            lineage: self.source_lineage.as_ref(),
         }
     }
 
     /// On a primary, makes sure that the other cluster does not accept writes as well.
-    pub(super) async fn guard(&mut self) -> Result<(), ReplicationError> {
+    pub(super) async fn prevent_split_brain(&mut self) -> Result<(), ReplicationError> {
         // A former primary can return at any time, and be fenced at any time.
-        self.cursor = Cursor::default();
-        self.fetched = None;
+        self.cursor = StreamCursor::default();
+        self.pending_backup = None;
 
         match self.upstream {
             Upstream::Cluster(client, _) => {
-                rivals::fence_loser(self.leader, self.upstream, client).await
+                rivals::resolve_split_brain(self.leader, self.upstream, client).await
             }
-            Upstream::Archive(_) if self.has_replaced => Ok(()),
+            Upstream::Archive(_) if self.has_marked_takeover => Ok(()),
             Upstream::Archive(archive) => {
                 let node = self.leader.node;
                 let cluster_config = node.cluster_config();
                 let epoch = Epoch::from_revision(node.store().revision());
                 archive
-                    .replace_ancestors(self.own_id(), cluster_config.history.as_ref(), epoch)
+                    .replace_ancestors(self.local_id(), cluster_config.history.as_ref(), epoch)
                     .await?;
-                self.has_replaced = true;
+                self.has_marked_takeover = true;
                 Ok(())
             }
         }
@@ -501,20 +553,21 @@ impl<'a> Replicator<'a> {
 /// Whether both lineages are known, and differ. Matching keys in a full backup do not outweigh
 /// that: a source that was restored from an older backup has them too, and the keys that it has
 /// lost look like compacted deletions.
-fn are_different(own: Option<&Lineage>, theirs: Option<&Lineage>) -> bool {
-    own.zip(theirs)
-        .is_some_and(|(own, theirs)| (own.id, own.since) != (theirs.id, theirs.since))
+fn are_lineages_different(local: Option<&Lineage>, remote: Option<&Lineage>) -> bool {
+    local
+        .zip(remote)
+        .is_some_and(|(local, remote)| (local.id, local.since) != (remote.id, remote.since))
 }
 
 /// Whether a source has the history of this cluster. If either ran release 0.1.2, the comparison of
 /// their data decides.
-fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Evidence) -> bool {
-    match (own, theirs, evidence) {
+fn is_same_history(local: Option<&Lineage>, remote: Option<&Lineage>, evidence: Evidence) -> bool {
+    match (local, remote, evidence) {
         (_, _, Evidence::Contradicts) => false,
         // A cluster whose disks were put back to before its configuration records the same ID
         // again, at another revision.
-        (Some(own), Some(theirs), _) if own.id == theirs.id => own.since == theirs.since,
-        (Some(_), Some(theirs), _) if !theirs.may_have_another_id() => false,
+        (Some(local), Some(remote), _) if local.id == remote.id => local.since == remote.since,
+        (Some(_), Some(remote), _) if !remote.may_have_another_id() => false,
         (None, None, _) => true,
         _ => evidence == Evidence::Confirms,
     }
@@ -527,38 +580,38 @@ fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Ev
 /// promoted. It would then copy their loss from here.
 fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over: bool) -> bool {
     planted!("fenced-primary-copies-from-successor" => let has_taken_over = true);
-    let is_nothing_new =
+    let has_no_new_revision =
         Some(changes.cluster_id) == role.remote_cluster_id() && changes.to.revision <= revision;
-    is_nothing_new
+    has_no_new_revision
         && (!changes.are_current() || (matches!(role, Role::Fenced { .. }) && !has_taken_over))
 }
 
 /// Whether changes come from a cluster that has been the primary since this one was.
 fn has_taken_over(
     changes: &Changes,
-    own_id: u64,
-    own: Option<&Lineage>,
-    theirs: Option<&Lineage>,
+    local_id: u64,
+    local: Option<&Lineage>,
+    remote: Option<&Lineage>,
 ) -> bool {
     // An archive may still end with what the other cluster wrote in an earlier primary term.
-    let is_later = own
-        .zip(theirs)
-        .is_none_or(|(own, theirs)| own.id != theirs.id || theirs.promotions > own.promotions);
-    is_later && !follows(changes, own_id)
+    let is_later = local.zip(remote).is_none_or(|(local, remote)| {
+        local.id != remote.id || remote.promotions > local.promotions
+    });
+    is_later && !is_from_standby_of(changes, local_id)
 }
 
 /// Whether the changes come from a standby of this cluster.
-fn follows(changes: &Changes, own_id: u64) -> bool {
+fn is_from_standby_of(changes: &Changes, local_id: u64) -> bool {
     changes
         .source
-        .is_some_and(|theirs| theirs.cluster_id == own_id)
+        .is_some_and(|remote| remote.cluster_id == local_id)
 }
 
 /// Why a standby is outdated although it has caught up with its source.
-fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
+fn stale_reason(cursor: &StreamCursor, local_id: u64) -> Option<String> {
     planted!("left-behind-unnoticed" => return None);
-    let what = match (cursor.role, cursor.replaced_by) {
-        (Some(Role::Fenced { by, .. }), _) if by != own_id => {
+    let cause = match (cursor.role, cursor.replaced_by) {
+        (Some(Role::Fenced { by, .. }), _) if by != local_id => {
             format!("its source has handed over to cluster {by:x}")
         }
         (Some(Role::Diverged { by }), _) => {
@@ -574,6 +627,6 @@ fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "it was left behind: {what}. To follow that one, stop all members, move their data directories aside, and start them again"
+        "it was left behind: {cause}. To follow that one, stop all members, move their data directories aside, and start them again"
     ))
 }

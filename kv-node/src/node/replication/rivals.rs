@@ -10,7 +10,7 @@ use kv_core::{
 };
 use tokio::time::Instant;
 
-use super::{copy::Leader, error::ReplicationError, source_log::SourceHistory, upstream};
+use super::{copy::StandbyLeader, error::ReplicationError, source_log::SourceHistory, upstream};
 use crate::{format::types::CopiedPosition, node::change_stream::Upstream};
 
 /// A cluster that accepts writes.
@@ -23,20 +23,22 @@ struct Primary {
 }
 
 /// Fences this cluster or the other one, if both accept writes and one has replaced the other.
-pub(super) async fn fence_loser(
-    leader: Leader<'_>,
+pub(super) async fn resolve_split_brain(
+    leader: StandbyLeader<'_>,
     upstream: &Upstream,
     client: &Client,
 ) -> Result<(), ReplicationError> {
-    let Leader { node, term, .. } = leader;
+    let StandbyLeader { node, term, .. } = leader;
     let cluster_config = node.cluster_config();
-    let own = Primary {
+    let local = Primary {
         cluster_id: node.identity().cluster_id,
         epoch: Epoch::from_revision(node.store().revision()),
         lineage: cluster_config.history.clone(),
         is_rolled_back: false,
     };
-    let Some(other) = other_primary(upstream, client, cluster_config.copied_position).await? else {
+    let Some(remote) =
+        fetch_remote_primary(upstream, client, cluster_config.copied_position).await?
+    else {
         return Ok(());
     };
 
@@ -47,43 +49,43 @@ pub(super) async fn fence_loser(
     }
 
     // A restore can also begin in a later epoch without a known parent, but it replaces nothing.
-    let is_successor = own.succeeds(&other)
-        || own.has_forced_out(&other, cluster_config.replaced_cluster)
-        || (node.inner.restored.is_none() && own.may_succeed_without_lineage(&other));
+    let is_successor = local.is_successor_of(&remote)
+        || local.has_replaced_by_force(&remote, cluster_config.replaced_cluster)
+        || (node.inner.restored_from.is_none() && local.may_be_legacy_successor_of(&remote));
     if is_successor {
-        let primary_term = other.lineage.as_ref().map(Lineage::primary_term);
-        upstream::fence(client, Source::diverged(own.cluster_id), primary_term).await
-    } else if other.succeeds(&own) {
-        let fence = Source::diverged(other.cluster_id);
+        let primary_term = remote.lineage.as_ref().map(Lineage::primary_term);
+        upstream::fence_cluster(client, Source::diverged(local.cluster_id), primary_term).await
+    } else if remote.is_successor_of(&local) {
+        let fence = Source::diverged(remote.cluster_id);
         Ok(node.fence_self(term, &cluster_config, fence).await?)
     } else {
         Err(ReplicationError::TwoPrimaries)
     }
 }
 
-async fn other_primary(
+async fn fetch_remote_primary(
     upstream: &Upstream,
     client: &Client,
-    copied: Option<CopiedPosition>,
+    copied_position: Option<CopiedPosition>,
 ) -> Result<Option<Primary>, ReplicationError> {
     match client.standby_and_history().await {
         // An empty cluster is no rival, because it may be about to become the standby.
-        Ok((history, other))
-            if other.source.is_none() && other.revision > State::FIRST_REVISION =>
+        Ok((history, status))
+            if status.source.is_none() && status.revision > State::FIRST_REVISION =>
         {
             let history = SourceHistory::parse(history.as_deref())?;
             let evidence = history
                 .as_ref()
-                .zip(copied)
-                .map(|(history, copied)| history.evidence_of(copied));
+                .zip(copied_position)
+                .map(|(history, copied_position)| history.compare_position(copied_position));
             Ok(Some(Primary {
                 cluster_id: upstream.cluster_id().await?,
-                epoch: Epoch::from_revision(other.revision),
+                epoch: Epoch::from_revision(status.revision),
                 lineage: history.map(|history| history.lineage),
                 is_rolled_back: evidence == Some(Evidence::Contradicts),
             }))
         }
-        Err(refused) if refused.is_refusal() => Err(refused.into()),
+        Err(error) if error.is_refusal() => Err(error.into()),
         // An unreachable cluster is no error, because it may be gone permanently.
         _ => Ok(None),
     }
@@ -91,26 +93,26 @@ async fn other_primary(
 
 impl Primary {
     /// Whether the lineages show that this cluster has taken over from the other one.
-    fn succeeds(&self, other: &Primary) -> bool {
-        let (Some(own), Some(theirs)) = (&self.lineage, &other.lineage) else {
+    fn is_successor_of(&self, other: &Primary) -> bool {
+        let (Some(lineage), Some(other_lineage)) = (&self.lineage, &other.lineage) else {
             return false;
         };
 
-        let by_force = self.epoch > other.epoch && own.replaces(theirs);
+        let by_force = self.epoch > other.epoch && lineage.replaces(other_lineage);
         // A cluster forgets that it has handed over if its disks are rolled back.
         let by_handover = self.epoch == other.epoch
-            && (own.id, own.since) == (theirs.id, theirs.since)
-            && own.promotions > theirs.promotions;
+            && (lineage.id, lineage.since) == (other_lineage.id, other_lineage.since)
+            && lineage.promotions > other_lineage.promotions;
         // A rolled-back primary begins a new lineage if its archive shows the rollback, but not the
         // takeover.
         let has_new_lineage =
-            other.is_rolled_back && self.epoch >= other.epoch && own.id != theirs.id;
+            other.is_rolled_back && self.epoch >= other.epoch && lineage.id != other_lineage.id;
         by_force || by_handover || has_new_lineage
     }
 
     /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the
     /// epoch.
-    fn may_succeed_without_lineage(&self, other: &Primary) -> bool {
+    fn may_be_legacy_successor_of(&self, other: &Primary) -> bool {
         self.epoch > other.epoch
             && self
                 .lineage
@@ -121,14 +123,17 @@ impl Primary {
     /// Whether the other cluster is the former primary although its lineage does not show that, as
     /// after a start with empty disks. `replaced_cluster` is `None` after a promotion by release
     /// 0.1.4 or earlier.
-    fn has_forced_out(&self, other: &Primary, replaced_cluster: Option<u64>) -> bool {
-        let last_fork = self.lineage.as_ref().and_then(|own| own.ancestors.first());
+    fn has_replaced_by_force(&self, other: &Primary, replaced_cluster: Option<u64>) -> bool {
+        let last_fork = self
+            .lineage
+            .as_ref()
+            .and_then(|lineage| lineage.ancestors.first());
         last_fork.is_some_and(|fork| fork.is_forced)
             && self.epoch > other.epoch
             && other
                 .lineage
                 .as_ref()
-                .is_none_or(|theirs| theirs.ancestors.is_empty())
+                .is_none_or(|other_lineage| other_lineage.ancestors.is_empty())
             && replaced_cluster.is_none_or(|id| id == other.cluster_id)
     }
 }

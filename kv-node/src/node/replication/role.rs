@@ -1,7 +1,7 @@
 //! Whether the cluster is a primary or a standby, according to the locally applied state.
 
 use kv_core::{
-    Source, State,
+    Source,
     internals::{Role, role},
 };
 
@@ -19,9 +19,12 @@ impl Node {
 
     /// Whether the cluster is new, and is about to become a standby. A write would make it a second
     /// primary instead.
-    pub(crate) fn awaits_source(&self) -> bool {
-        let is_new = |state: &State| role(state) == Role::Primary && state.is_unused();
-        self.inner.is_to_follow && self.inner.store.with_state(is_new)
+    pub(crate) fn is_becoming_standby(&self) -> bool {
+        self.inner.has_upstream
+            && self
+                .inner
+                .store
+                .with_state(|state| role(state) == Role::Primary && state.is_unused())
     }
 
     /// See [`Role::Seeding`].
@@ -35,8 +38,8 @@ impl Node {
     }
 
     /// Resolves once [`Node::is_superseded`].
-    pub(crate) async fn superseded(&self) {
-        self.until_source(is_fenced).await;
+    pub(crate) async fn wait_until_superseded(&self) {
+        self.wait_for_source(is_fenced).await;
     }
 
     /// Whether this cluster was the primary, and does not follow its successor. Its watches would
@@ -46,18 +49,19 @@ impl Node {
     }
 
     /// Resolves once [`Node::is_retired`].
-    pub(crate) async fn retired(&self) {
-        self.until_source(|source| self.is_retired_with(source))
+    pub(crate) async fn wait_until_retired(&self) {
+        self.wait_for_source(|source| self.is_retired_with(source))
             .await;
     }
 
     fn is_retired_with(&self, source: Option<Source>) -> bool {
-        let cannot_follow = |source: Source| source.awaits_successor() || source.has_diverged();
-        is_fenced(source) && (!self.inner.is_to_follow || source.is_some_and(cannot_follow))
+        let cannot_follow =
+            source.is_some_and(|source| source.awaits_successor() || source.has_diverged());
+        is_fenced(source) && (!self.inner.has_upstream || cannot_follow)
     }
 
     /// Resolves once the cluster's replication source satisfies `condition`.
-    pub(super) async fn until_source(&self, condition: impl Fn(Option<Source>) -> bool) {
+    pub(super) async fn wait_for_source(&self, condition: impl Fn(Option<Source>) -> bool) {
         let mut source = self.inner.source.clone();
         // Raft has stopped, so nothing will change.
         if source.wait_for(|source| condition(*source)).await.is_err() {

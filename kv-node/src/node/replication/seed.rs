@@ -21,16 +21,16 @@ use kv_core::{
     internals::{Evidence, Role},
 };
 
-use super::{copy::Leader, error::ReplicationError, upstream::Transfer};
+use super::{copy::StandbyLeader, error::ReplicationError, upstream::TransferProgress};
 use crate::{node::Node, runtime::blocking::block_in_place};
 
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
 /// Records that are read at a time, between which other tasks run.
-const RECORDS_PER_TURN: usize = 1024;
+const RECORDS_PER_BATCH: usize = 1024;
 
 /// The secret for tokens that the standby has, or a new one.
-pub(super) fn secret_of(state: &State) -> Secret {
+pub(super) fn token_secret_or_random(state: &State) -> Secret {
     state
         .auth()
         .secret()
@@ -40,26 +40,28 @@ pub(super) fn secret_of(state: &State) -> Secret {
 
 /// Compares the standby with what a backup still has of the same revisions. The copy skips those,
 /// so each must be right.
-pub(super) fn evidence(
+pub(super) fn compare_with_backup(
     node: &Node,
     backup: &Database<File>,
     summary: &Summary,
 ) -> Result<Evidence, ReplicationError> {
     let store = node.store();
-    let own = store.revision();
-    if summary.revision < own {
+    let local_revision = store.revision();
+    if summary.revision < local_revision {
         return Ok(Evidence::Inconclusive);
     }
+
     // The keys whose latest record so far is not what the standby has.
     let mut differing = HashSet::new();
     let mut has_match = false;
     for record in backup.records() {
-        let (at, record) = record?;
-        if at.main > own {
+        let (record_revision, record) = record?;
+        if record_revision.main > local_revision {
             break;
         }
+
         let key = digest(record.key());
-        let is_same = has_last(node, at, &record)?;
+        let is_same = matches_latest_record(node, record_revision, &record)?;
         has_match |= is_same && matches!(record, Record::Put(_));
         if is_same {
             differing.remove(&key);
@@ -67,10 +69,12 @@ pub(super) fn evidence(
             differing.insert(key);
         }
     }
-    let has_lost_deletions = own + 1 < summary.compacted;
+
+    let has_lost_deletions = local_revision + 1 < summary.compacted;
     let differs = !differing.is_empty()
         || (!has_lost_deletions
-            && !unknown_keys(node, backup, summary.compacted.max(own))?.is_empty());
+            && !keys_missing_from_backup(node, backup, summary.compacted.max(local_revision))?
+                .is_empty());
     Ok(match (differs, has_match) {
         (true, _) => Evidence::Contradicts,
         (false, true) => Evidence::Confirms,
@@ -79,47 +83,54 @@ pub(super) fn evidence(
 }
 
 /// Whether a record is the last that the standby has of its key.
-fn has_last(node: &Node, at: Revision, record: &Record) -> Result<bool, ReplicationError> {
+fn matches_latest_record(
+    node: &Node,
+    record_revision: Revision,
+    record: &Record,
+) -> Result<bool, ReplicationError> {
     let store = node.store();
-    let Record::Put(theirs) = record else {
+    let Record::Put(backup_kv) = record else {
         return Ok(store
             .with_state(|state| state.created(record.key()))
             .is_none());
     };
-    let key = kv_core::Range {
-        key: theirs.key.clone(),
+
+    let request = kv_core::Range {
+        key: backup_kv.key.clone(),
         ..kv_core::Range::default()
     };
     Ok(
-        store.with_state(|state| state.last_write(&theirs.key)) == Some(at.main)
-            && store.range(&key)?.result.kvs.first() == Some(theirs),
+        store.with_state(|state| state.last_write(&backup_kv.key)) == Some(record_revision.main)
+            && store.range(&request)?.result.kvs.first() == Some(backup_kv),
     )
 }
 
 /// Makes the cluster a seeding standby. Returns whether it keeps its last complete state.
-async fn begin(
-    leader: Leader<'_>,
-    of: u64,
-    backup_revision: i64,
+async fn begin_seeding(
+    leader: StandbyLeader<'_>,
+    source_id: u64,
+    target_revision: i64,
 ) -> Result<bool, ReplicationError> {
     let node = leader.node;
-    let complete = (!node.store().with_state(State::is_unused)).then(|| node.store().revision());
+    let complete_revision =
+        (!node.store().with_state(State::is_unused)).then(|| node.store().revision());
     let fallback = if node.is_seeding() {
         node.cluster_config().fallback
     } else {
-        complete
+        complete_revision
     };
     planted!("seeding-gives-up-old-state" => let fallback = None);
+
     let seeding = StandbyChange::redirect(
         Role::Seeding {
-            of,
-            backup_revision,
+            of: source_id,
+            backup_revision: target_revision,
         }
         .to_source()
         .expect("it is a standby"),
     );
     match fallback {
-        None if node.cluster_config().fallback.is_none() => leader.change(seeding).await?,
+        None if node.cluster_config().fallback.is_none() => leader.apply_change(seeding).await?,
         _ => {
             node.change_role(leader.term, seeding, |cluster_config| {
                 cluster_config.fallback = fallback
@@ -131,80 +142,86 @@ async fn begin(
 }
 
 /// Copies a backup that has been checked.
-pub(super) async fn copy(
-    leader: Leader<'_>,
+pub(super) async fn copy_backup(
+    leader: StandbyLeader<'_>,
     source_id: u64,
     backup: &Database<File>,
     summary: &Summary,
-    transfer: &Transfer,
+    transfer: &TransferProgress,
 ) -> Result<(), ReplicationError> {
     let node = leader.node;
-    let (own, secret) = node
+    let (local_revision, secret) = node
         .store()
-        .with_state(|state| (state.revision(), secret_of(state)));
+        .with_state(|state| (state.revision(), token_secret_or_random(state)));
     let metadata = SharedMetadata::of(block_in_place(|| backup.metadata())?);
     let revision = summary.revision;
     let compacted = summary.compacted;
-    let has_fallback = begin(leader, source_id, revision).await?;
+
+    let has_fallback = begin_seeding(leader, source_id, revision).await?;
     tracing::info!(
         revision,
         has_fallback,
         "copying a full backup of the source"
     );
+
     let auth = Some(metadata.auth(secret));
     if !has_fallback {
         // The users come first, so that the data are protected from the beginning.
         leader
-            .change(StandbyChange::Copy(Copied {
+            .apply_change(StandbyChange::Copy(Copied {
                 auth: auth.clone(),
                 ..Copied::default()
             }))
             .await?;
     }
-    let stale = if own + 1 < compacted {
-        block_in_place(|| unknown_keys(node, backup, compacted))?
+
+    let stale_keys = if local_revision + 1 < compacted {
+        block_in_place(|| keys_missing_from_backup(node, backup, compacted))?
     } else {
         Vec::new()
     };
     let records = backup
         .records()
-        .filter(|record| !matches!(record, Ok((at, _)) if at.main <= own));
-    let mut records = with_deletions(records, stale, own + 1..compacted);
+        .filter(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main <= local_revision));
+    let mut records = interleave_deletions(records, stale_keys, local_revision + 1..compacted);
     let mut parts = Parts::default();
     let mut authors = backup
         .authors()
         .flat_map(|group| group.unwrap_or_default())
         .peekable();
+
     loop {
-        let turn: Vec<_> = block_in_place(|| {
+        let batch: Vec<_> = block_in_place(|| {
             records
                 .by_ref()
-                .take(RECORDS_PER_TURN)
+                .take(RECORDS_PER_BATCH)
                 .collect::<Result<_, _>>()
         })?;
-        transfer.add(1);
-        if turn.is_empty() {
+        transfer.record_progress(1);
+        if batch.is_empty() {
             break;
         }
-        for (at, record) in turn {
-            let Some(records) = parts.add(at, record) else {
+
+        for (record_revision, record) in batch {
+            let Some(records) = parts.add(record_revision, record) else {
                 continue;
             };
-            let authors = authors_through(&mut authors, own, at.main - 1);
+            let authors = take_authors(&mut authors, local_revision, record_revision.main - 1);
             let part = Copied {
                 records,
-                revision: at.main - 1,
+                revision: record_revision.main - 1,
                 compacted: if has_fallback {
                     0
                 } else {
-                    compacted.min(at.main - 1)
+                    compacted.min(record_revision.main - 1)
                 },
                 ..Copied::default()
             };
-            leader.copy(part, &authors, compacted).await?;
+            leader.apply_copy(part, &authors, compacted).await?;
         }
     }
-    let rest = Copied {
+
+    let last_part = Copied {
         records: parts.finish(),
         revision,
         compacted,
@@ -212,21 +229,25 @@ pub(super) async fn copy(
         auth,
     };
     leader
-        .copy(
-            rest,
-            &authors_through(&mut authors, own, revision),
+        .apply_copy(
+            last_part,
+            &take_authors(&mut authors, local_revision, revision),
             compacted,
         )
         .await
 }
 
-fn authors_through(
+/// Consumes the authors up to `last_revision`, and returns those after `local_revision`.
+fn take_authors(
     authors: &mut Peekable<impl Iterator<Item = Authorship>>,
-    known: i64,
-    last: i64,
+    local_revision: i64,
+    last_revision: i64,
 ) -> Vec<Authorship> {
-    let next = std::iter::from_fn(|| authors.next_if(|one| one.revision <= last));
-    next.filter(|one| one.revision > known).collect()
+    let consumed =
+        std::iter::from_fn(|| authors.next_if(|author| author.revision <= last_revision));
+    consumed
+        .filter(|author| author.revision > local_revision)
+        .collect()
 }
 
 fn digest(key: &[u8]) -> [u8; 16] {
@@ -237,56 +258,64 @@ fn digest(key: &[u8]) -> [u8; 16] {
 }
 
 /// The keys of the standby of which a backup has no record up to a revision.
-fn unknown_keys(
+fn keys_missing_from_backup(
     node: &Node,
     backup: &Database<File>,
-    through: i64,
+    last_revision: i64,
 ) -> Result<Vec<Bytes>, BackupError> {
     if node.store().keys() == 0 {
         return Ok(Vec::new());
     }
-    let mut known = HashSet::new();
+
+    let mut backup_keys = HashSet::new();
     for record in backup
         .records()
-        .take_while(|record| !matches!(record, Ok((at, _)) if at.main > through))
+        .take_while(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main > last_revision))
     {
-        known.insert(digest(record?.1.key()));
+        backup_keys.insert(digest(record?.1.key()));
     }
-    let mut stale = Vec::new();
+
+    let mut stale_keys = Vec::new();
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
         next = node.store().with_state(|state| {
             state.visit_sizes(&from, KEYS_PER_SLICE, |key, _| {
-                stale.extend((!known.contains(&digest(key))).then(|| Bytes::copy_from_slice(key)));
+                if !backup_keys.contains(&digest(key)) {
+                    stale_keys.push(Bytes::copy_from_slice(key));
+                }
             })
         });
     }
-    Ok(stale)
+    Ok(stale_keys)
 }
 
 /// The records, with deletions of these keys spread over these revisions. A single one could not
 /// hold many.
-fn with_deletions(
+fn interleave_deletions(
     records: impl Iterator<Item = Result<(Revision, Record), BackupError>>,
     keys: Vec<Bytes>,
     revisions: Range<i64>,
 ) -> impl Iterator<Item = Result<(Revision, Record), BackupError>> {
-    let each = keys
-        .len()
-        .div_ceil(revisions.clone().take(keys.len()).count().max(1));
-    let mains = revisions.flat_map(move |main| std::iter::repeat_n(main, each));
+    let revision_count = revisions.clone().take(keys.len()).count().max(1);
+    let keys_per_revision = keys.len().div_ceil(revision_count);
+    let deletion_revisions =
+        revisions.flat_map(move |main| std::iter::repeat_n(main, keys_per_revision));
     let mut records = records.peekable();
-    let mut deletions = keys.into_iter().zip(mains).peekable();
+    let mut deletions = keys.into_iter().zip(deletion_revisions).peekable();
     let mut last = Revision { main: 0, sub: 0 };
+
+    // Merge both by revision. Within a revision, the deletions follow the records.
     std::iter::from_fn(move || {
-        let due = deletions.peek().map_or(i64::MAX, |(_, main)| *main);
-        let earlier = records.next_if(|record| !matches!(record, Ok((at, _)) if at.main > due));
+        let next_deletion_revision = deletions.peek().map_or(i64::MAX, |(_, main)| *main);
+        let earlier = records.next_if(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main > next_deletion_revision));
         let next = earlier.or_else(|| {
             let (key, main) = deletions.next()?;
             let sub = if last.main == main { last.sub + 1 } else { 0 };
             Some(Ok((Revision { main, sub }, Record::Delete { key })))
         })?;
-        last = next.as_ref().map_or(last, |(at, _)| *at);
+        if let Ok((revision, _)) = &next {
+            last = *revision;
+        }
         Some(next)
     })
 }
@@ -300,21 +329,23 @@ mod tests {
     proptest! {
         #[test]
         fn deletions_are_spread_between_the_records(
-            places in prop::collection::btree_set((10..30_i64, 0..3_i64), 0..30),
+            record_revisions in prop::collection::btree_set((10..30_i64, 0..3_i64), 0..30),
             keys in 0..50_usize,
             revisions in 1..15_usize,
         ) {
             let record = |(main, sub)| Ok((Revision { main, sub }, Record::Delete { key: "kept".into() }));
-            let records = places.iter().copied().map(record);
+            let records = record_revisions.iter().copied().map(record);
             let window = 10..10 + revisions as i64;
-            let all = with_deletions(records, vec!["stale".into(); keys], window.clone());
+
+            let all = interleave_deletions(records, vec!["stale".into(); keys], window.clone());
             let all: Vec<_> = all.map(Result::unwrap).collect();
+
             prop_assert!(all.is_sorted_by(|a, b| a.0 < b.0));
-            let (stale, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, record)| record.key() == "stale");
-            prop_assert!(kept.iter().map(|(at, _)| (at.main, at.sub)).eq(places));
-            prop_assert_eq!(stale.len(), keys);
-            for same in stale.chunk_by(|a, b| a.0.main == b.0.main) {
-                prop_assert!(window.contains(&same[0].0.main) && same.len() <= keys.div_ceil(revisions));
+            let (stale_keys, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, record)| record.key() == "stale");
+            prop_assert!(kept.iter().map(|(record_revision, _)| (record_revision.main, record_revision.sub)).eq(record_revisions));
+            prop_assert_eq!(stale_keys.len(), keys);
+            for group in stale_keys.chunk_by(|a, b| a.0.main == b.0.main) {
+                prop_assert!(window.contains(&group[0].0.main) && group.len() <= keys.div_ceil(revisions));
             }
         }
     }

@@ -15,7 +15,7 @@ use kv_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{copy::Leader, error::ReplicationError};
+use super::{copy::StandbyLeader, error::ReplicationError};
 use crate::{format::types::CopiedPosition, node::Node};
 
 /// The JSON in [`kv_proto::copies::HISTORY_HEADER`]. Earlier releases read it as a plain lineage.
@@ -69,7 +69,7 @@ impl SourceLog {
 impl SourceHistory {
     /// Describes this node's cluster, without the terms that end before `from_index`. `None` until
     /// it has a lineage.
-    pub(crate) fn of(node: &Node, from_index: u64) -> Option<SourceHistory> {
+    pub(crate) fn from_node(node: &Node, from_index: u64) -> Option<SourceHistory> {
         let terms = node.applied_terms().filter(|_| !node.is_standby());
         let cluster_config = node.cluster_config();
         Some(SourceHistory {
@@ -95,7 +95,7 @@ impl SourceHistory {
     }
 
     /// Whether the source still has the entry at an earlier position.
-    pub(super) fn evidence_of(&self, position: CopiedPosition) -> Evidence {
+    pub(super) fn compare_position(&self, position: CopiedPosition) -> Evidence {
         planted!("source-rollback-forgotten" => return Evidence::Inconclusive);
         // A cluster that was rolled back as a standby has copied everything again before its
         // promotion.
@@ -111,44 +111,48 @@ impl SourceHistory {
     }
 }
 
-impl Leader<'_> {
+impl StandbyLeader<'_> {
     /// Fails if the source has lost the stored position, and keeps failing until the source shows
     /// it again.
     pub(super) async fn check_source_log(
         self,
         source: Option<&SourceHistory>,
     ) -> Result<(), ReplicationError> {
-        let seen = self.node.cluster_config();
-        let (Some(position), Some(own), Some(source)) =
-            (seen.copied_position, &seen.history, source)
-        else {
+        let current_config = self.node.cluster_config();
+        let (Some(position), Some(local_lineage), Some(source)) = (
+            current_config.copied_position,
+            &current_config.history,
+            source,
+        ) else {
             return Ok(());
         };
         // Another lineage is rejected anyway, and an empty standby has nothing to lose.
-        if own.id != source.lineage.id || self.node.store().with_state(State::is_unused) {
+        if local_lineage.id != source.lineage.id || self.node.store().with_state(State::is_unused) {
             return Ok(());
         }
 
-        let was_lost = position.is_lost && seen.disputed == Some(own.id);
-        let is_lost = match source.evidence_of(position) {
+        let was_lost = position.is_lost && current_config.disputed == Some(local_lineage.id);
+        let is_lost = match source.compare_position(position) {
             Evidence::Contradicts => true,
             Evidence::Confirms => false,
             Evidence::Inconclusive => was_lost,
         };
+
         if is_lost != was_lost {
-            let amendment = seen.amended(None, |cluster_config| {
+            let amendment = current_config.prepare_amendment(None, |cluster_config| {
                 cluster_config.copied_position = Some(CopiedPosition {
                     is_lost,
                     ..position
                 });
                 // Only the last revision ends the dispute: an earlier release may have copied more
                 // without storing its position.
-                cluster_config.disputed = Some(own.id);
+                cluster_config.disputed = Some(local_lineage.id);
             });
             self.node
                 .apply_in_term(self.term, &LogCommand::Amend(amendment))
                 .await?;
         }
+
         if is_lost {
             Err(ReplicationError::OtherHistory)
         } else {
@@ -156,19 +160,22 @@ impl Leader<'_> {
         }
     }
 
-    /// Stores the position of a source that has passed [`Leader::check_source_log`]. Call it before
-    /// the copy, so that no crash leaves data beyond the stored position.
+    /// Stores the position of a source that has passed [`StandbyLeader::check_source_log`]. Call it
+    /// before the copy, so that no crash leaves data beyond the stored position.
     pub(super) async fn store_position(
         self,
         source: Option<&SourceHistory>,
     ) -> Result<(), ReplicationError> {
         let position = source.and_then(SourceHistory::position);
-        let seen = self.node.cluster_config();
-        if position.is_none() || position == seen.copied_position || !self.node.may_amend() {
+        let current_config = self.node.cluster_config();
+        if position.is_none()
+            || position == current_config.copied_position
+            || !self.node.can_amend_config()
+        {
             return Ok(());
         }
 
-        let amendment = seen.amended(None, |cluster_config| {
+        let amendment = current_config.prepare_amendment(None, |cluster_config| {
             cluster_config.copied_position = position
         });
         Ok(self
@@ -197,6 +204,7 @@ mod tests {
     fn only_another_entry_in_the_same_cluster_is_a_rollback() {
         let first = (1, 1, Some(11));
         let position = source(7, &[first]).position().unwrap();
+
         for (incarnation, terms, expected) in [
             (7, vec![first], Evidence::Confirms),
             (7, vec![first, (2, 30, Some(22))], Evidence::Contradicts),
@@ -206,7 +214,7 @@ mod tests {
             (7, vec![], Evidence::Inconclusive),
         ] {
             assert_eq!(
-                source(incarnation, &terms).evidence_of(position),
+                source(incarnation, &terms).compare_position(position),
                 expected,
                 "{terms:?}"
             );
@@ -218,7 +226,7 @@ mod tests {
         let position = source(7, &[(1, 1, Some(11))]).position().unwrap();
         let mut promoted = source(7, &[(1, 1, Some(12))]);
         promoted.lineage.promotions += 2;
-        assert_eq!(promoted.evidence_of(position), Evidence::Inconclusive);
+        assert_eq!(promoted.compare_position(position), Evidence::Inconclusive);
     }
 
     #[test]
@@ -234,7 +242,7 @@ mod tests {
         let earlier = SourceHistory::parse(Some(&header)).unwrap().unwrap();
         assert_eq!(earlier.lineage, current.lineage);
         assert_eq!(
-            earlier.evidence_of(current.position().unwrap()),
+            earlier.compare_position(current.position().unwrap()),
             Evidence::Inconclusive
         );
     }

@@ -45,30 +45,30 @@ impl fmt::Display for Upstream {
 
 /// The cluster that a standby follows, and the lineage that the standby has copied from it.
 #[derive(Clone, Copy)]
-pub(super) struct Wanted<'a> {
+pub(super) struct ExpectedSource<'a> {
     pub cluster_id: u64,
-    pub history: Option<&'a Lineage>,
+    pub lineage: Option<&'a Lineage>,
 }
 
 /// The result of asking a source for changes.
-pub(super) enum Next {
+pub(super) enum FetchOutcome {
     Changes(Box<Changes>),
     /// An archive has nothing new.
-    Nothing,
+    UpToDate,
     /// The change stream does not reach back far enough, so a full backup is needed.
-    Backup,
+    NeedsBackup,
 }
 
-impl Next {
+impl FetchOutcome {
     /// Puts changes that were held back in front.
-    pub(super) fn after(self, held: Option<Box<Changes>>) -> Next {
-        match (self, held) {
-            (Next::Changes(mut changes), Some(mut held)) => {
-                held.metadata.append(&mut changes.metadata);
-                changes.metadata = held.metadata;
-                Next::Changes(changes)
+    pub(super) fn prepend_deferred(self, deferred: Option<Box<Changes>>) -> FetchOutcome {
+        match (self, deferred) {
+            (FetchOutcome::Changes(mut changes), Some(mut deferred)) => {
+                deferred.metadata.append(&mut changes.metadata);
+                changes.metadata = deferred.metadata;
+                FetchOutcome::Changes(changes)
             }
-            (Next::Nothing, Some(held)) => Next::Changes(held),
+            (FetchOutcome::UpToDate, Some(deferred)) => FetchOutcome::Changes(deferred),
             (next, _) => next,
         }
     }
@@ -76,7 +76,7 @@ impl Next {
 
 /// A position in a source's change stream. It must be discarded after an error.
 #[derive(Default)]
-pub(super) struct Cursor {
+pub(super) struct StreamCursor {
     /// If the source is a cluster: the index in its log up to which the standby has the metadata.
     index: u64,
     /// If the source is a cluster: how it has described itself in its last answer.
@@ -86,20 +86,20 @@ pub(super) struct Cursor {
     log: Option<(u32, LogReader)>,
     refreshed_at: Option<Instant>,
     /// The last revision of the timeline at `refreshed_at`.
-    pub end: Option<i64>,
+    pub end_revision: Option<i64>,
     /// The timeline of another cluster that had replaced the source by `refreshed_at`.
     pub replaced_by: Option<u32>,
     /// The source's lineage at this position.
-    pub history: Option<Lineage>,
+    pub lineage: Option<Lineage>,
     /// The source's role after the last changes; `None` if it had further changes.
     pub role: Option<Role>,
     /// Changes before this position that are not applied yet. They contain no records.
-    pub held: Option<Box<Changes>>,
+    pub deferred: Option<Box<Changes>>,
 }
 
-impl Cursor {
+impl StreamCursor {
     /// Makes the next step check whether the source has begun a new timeline.
-    pub(super) fn expect_timeline(&mut self) {
+    pub(super) fn invalidate_timeline(&mut self) {
         self.refreshed_at = None;
     }
 }
@@ -107,55 +107,64 @@ impl Cursor {
 /// The progress of transfers from the source. Timeouts depend on progress, not on the size of a
 /// transfer.
 #[derive(Default)]
-pub(super) struct Transfer {
+pub(super) struct TransferProgress {
     /// Bytes from a cluster, and one for each piece of local work.
-    moved: AtomicU64,
-    /// While a full backup arrives: the bytes that had moved before it, and its size if that is
-    /// known.
-    backup: Mutex<Option<(u64, Option<u64>)>>,
+    progress: AtomicU64,
+    /// Set while a full backup is being downloaded.
+    backup: Mutex<Option<BackupDownload>>,
 }
 
-impl Transfer {
-    pub(super) fn add(&self, bytes: usize) {
-        self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+#[derive(Clone, Copy)]
+struct BackupDownload {
+    progress_at_start: u64,
+    total_bytes: Option<u64>,
+}
+
+impl TransferProgress {
+    pub(super) fn record_progress(&self, bytes: usize) {
+        self.progress.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// A counter that increases with any progress.
-    pub(super) fn moved(&self, upstream: &Upstream) -> u64 {
-        let of_archive = match upstream {
+    pub(super) fn total_progress(&self, upstream: &Upstream) -> u64 {
+        let archive_bytes = match upstream {
             Upstream::Archive(archive) => archive.received_bytes(),
             Upstream::Cluster(..) => 0,
         };
-        of_archive + self.moved.load(Ordering::Relaxed)
+        archive_bytes + self.progress.load(Ordering::Relaxed)
     }
 
-    pub(super) fn download(&self, upstream: &Upstream) -> Option<Download> {
-        let (before, total) = (*self.backup.lock())?;
+    pub(super) fn download_status(&self, upstream: &Upstream) -> Option<Download> {
+        let backup = (*self.backup.lock())?;
         let mut download = Download::default();
-        download.bytes = self.moved(upstream) - before;
-        download.total_bytes = total;
+        download.bytes = self.total_progress(upstream) - backup.progress_at_start;
+        download.total_bytes = backup.total_bytes;
         Some(download)
     }
 
     /// Registers a download, which lasts until the returned guard is dropped.
-    fn begin(&self, upstream: &Upstream, total: Option<u64>) -> impl Drop {
-        struct Running<'a>(&'a Transfer);
-        impl Drop for Running<'_> {
+    fn begin_download(&self, upstream: &Upstream, total_bytes: Option<u64>) -> impl Drop {
+        struct DownloadGuard<'a>(&'a TransferProgress);
+        impl Drop for DownloadGuard<'_> {
             fn drop(&mut self) {
                 *self.0.backup.lock() = None;
             }
         }
-        *self.backup.lock() = Some((self.moved(upstream), total));
-        Running(self)
+
+        *self.backup.lock() = Some(BackupDownload {
+            progress_at_start: self.total_progress(upstream),
+            total_bytes,
+        });
+        DownloadGuard(self)
     }
 }
 
 /// A full backup of the source, in a file without a name.
-pub(super) struct Fetched {
+pub(super) struct DownloadedBackup {
     pub database: Database<File>,
     /// If the source is a cluster: how it has described itself after the download.
     pub source: Option<SourceHistory>,
-    pub history: Option<Lineage>,
+    pub lineage: Option<Lineage>,
 }
 
 impl Upstream {
@@ -164,7 +173,7 @@ impl Upstream {
 
     /// The pause after the standby has caught up. It is short for a cluster, which holds the
     /// request until there are changes.
-    pub(super) fn pause(&self) -> Duration {
+    pub(super) fn poll_interval(&self) -> Duration {
         match self {
             Upstream::Cluster(..) => Duration::from_millis(20),
             Upstream::Archive(_) => Duration::from_millis(500),
@@ -183,75 +192,84 @@ impl Upstream {
                 let timelines = archive.timelines().await?;
                 // Prefer an upcoming timeline: a standby that followed its predecessor would be
                 // left behind.
-                let default = upcoming_timeline(&timelines).or(timelines.last());
-                let default = default.ok_or(ReplicationError::NoTimeline)?;
-                match default.conflicts().first() {
+                let timeline = upcoming_timeline(&timelines).or(timelines.last());
+                let timeline = timeline.ok_or(ReplicationError::NoTimeline)?;
+                match timeline.conflicts().first() {
                     Some(rival) => Err(ReplicationError::Rivals(
-                        default.number.min(*rival),
-                        default.number.max(*rival),
+                        timeline.number.min(*rival),
+                        timeline.number.max(*rival),
                     )),
-                    None => default.cluster_id().ok_or(ReplicationError::NoTimeline),
+                    None => timeline.cluster_id().ok_or(ReplicationError::NoTimeline),
                 }
             }
         }
     }
 
     /// Fetches the changes after `revision`.
-    pub(super) async fn next(
+    pub(super) async fn fetch_changes(
         &self,
-        cursor: &mut Cursor,
-        wanted: Wanted<'_>,
+        cursor: &mut StreamCursor,
+        expected_source: ExpectedSource<'_>,
         revision: i64,
-        transfer: &Transfer,
-    ) -> Result<Next, ReplicationError> {
-        let next = match self {
+        transfer: &TransferProgress,
+    ) -> Result<FetchOutcome, ReplicationError> {
+        let outcome = match self {
             Upstream::Archive(archive) => {
-                next_in_archive(archive, cursor, wanted, revision).await?
+                fetch_from_archive(archive, cursor, expected_source, revision).await?
             }
             Upstream::Cluster(client, _) => {
-                next_in_cluster(client, cursor, revision, transfer).await?
+                fetch_from_cluster(client, cursor, revision, transfer).await?
             }
         };
-        if let Next::Changes(changes) = &next {
+
+        if let FetchOutcome::Changes(changes) = &outcome {
             cursor.role = changes
                 .are_current()
                 .then(|| Role::from_source(changes.source, changes.to.revision));
         }
-        Ok(next)
+        Ok(outcome)
     }
 
     /// Downloads a full backup that is later than a revision, to a directory.
-    pub(super) async fn backup(
+    pub(super) async fn fetch_backup(
         &self,
-        wanted: Wanted<'_>,
-        after: i64,
+        expected_source: ExpectedSource<'_>,
+        after_revision: i64,
         dir: &Path,
-        transfer: &Transfer,
-    ) -> Result<Fetched, ReplicationError> {
+        transfer: &TransferProgress,
+    ) -> Result<DownloadedBackup, ReplicationError> {
         match self {
             Upstream::Archive(archive) => {
-                let timeline = own_timeline(archive.timelines().await?, wanted)?;
-                let newest =
-                    newest_backup(&timeline, after).ok_or(ReplicationError::AwaitsBackup)?;
-                let _running = transfer.begin(self, Some(newest.bytes));
+                let timeline = find_source_timeline(archive.timelines().await?, expected_source)?;
+                let newest = newest_backup(&timeline, after_revision)
+                    .ok_or(ReplicationError::AwaitsBackup)?;
+                let _guard = transfer.begin_download(self, Some(newest.bytes));
                 let database = archive.get_backup(newest, dir, &|_| {}).await?;
-                Ok(Fetched {
+                Ok(DownloadedBackup {
                     database,
                     source: None,
-                    history: timeline.lineage().cloned(),
+                    lineage: timeline.lineage().cloned(),
                 })
             }
             Upstream::Cluster(client, endpoints) => {
-                let history = history_of(client).await?;
-                let mut failed = ReplicationError::BadBackup;
+                let history = fetch_history(client).await?;
+                let mut last_error = ReplicationError::BadBackup;
                 for endpoint in endpoints {
-                    let _running = transfer.begin(self, None);
-                    match download(client, endpoint, wanted.cluster_id, dir, transfer).await {
-                        Ok(file) => return fetched_from(client, file, history).await,
-                        Err(error) => failed = error,
+                    let _guard = transfer.begin_download(self, None);
+                    match download_snapshot(
+                        client,
+                        endpoint,
+                        expected_source.cluster_id,
+                        dir,
+                        transfer,
+                    )
+                    .await
+                    {
+                        Ok(file) => return verify_download(client, file, history).await,
+                        Err(error) => last_error = error,
                     }
                 }
-                Err(failed)
+                Err(last_error)
             }
         }
     }
@@ -259,22 +277,23 @@ impl Upstream {
     /// Asks the source to stop its writes for a successor, if it is still in this primary term.
     pub(super) async fn fence(
         &self,
-        wanted: Wanted<'_>,
-        (by, token): (u64, u32),
+        expected_source: ExpectedSource<'_>,
+        successor_id: u64,
+        token: u32,
         primary_term: Option<PrimaryTerm>,
     ) -> Result<(), ReplicationError> {
         match self {
             Upstream::Cluster(client, _) => {
-                fence(client, Source::fenced(by, token), primary_term).await
+                fence_cluster(client, Source::fenced(successor_id, token), primary_term).await
             }
             Upstream::Archive(archive) => {
                 let successor = Successor::Waiting {
-                    cluster_id: by,
+                    cluster_id: successor_id,
                     token,
                 };
                 set_fence(
                     archive,
-                    wanted,
+                    expected_source,
                     Some(Fence {
                         successor,
                         primary_term,
@@ -286,22 +305,27 @@ impl Upstream {
     }
 
     /// Withdraws [`Upstream::fence`], unless the source has already received it.
-    pub(super) async fn withdraw(&self, wanted: Wanted<'_>) -> Result<(), ReplicationError> {
+    pub(super) async fn withdraw_fence(
+        &self,
+        expected_source: ExpectedSource<'_>,
+    ) -> Result<(), ReplicationError> {
         match self {
             Upstream::Cluster(..) => Ok(()),
-            Upstream::Archive(archive) => set_fence(archive, wanted, None).await,
+            Upstream::Archive(archive) => set_fence(archive, expected_source, None).await,
         }
     }
 }
 
-async fn next_in_cluster(
+async fn fetch_from_cluster(
     client: &Client,
-    cursor: &mut Cursor,
+    cursor: &mut StreamCursor,
     revision: i64,
-    transfer: &Transfer,
-) -> Result<Next, ReplicationError> {
+    transfer: &TransferProgress,
+) -> Result<FetchOutcome, ReplicationError> {
     let (header, encoded) = client
-        .changes_and_history(revision, cursor.index, &|bytes| transfer.add(bytes))
+        .changes_and_history(revision, cursor.index, &|bytes| {
+            transfer.record_progress(bytes)
+        })
         .await?;
     let source = SourceHistory::parse(header.as_deref())?;
 
@@ -309,62 +333,72 @@ async fn next_in_cluster(
     // only a new cursor shows what is lost.
     let previous = cursor.source.as_ref().and_then(SourceHistory::position);
     if let Some((source, previous)) = source.as_ref().zip(previous)
-        && source.evidence_of(previous) == Evidence::Contradicts
+        && source.compare_position(previous) == Evidence::Contradicts
     {
         return Err(ReplicationError::LogChanged);
     }
 
-    cursor.history = source.as_ref().map(|source| source.lineage.clone());
+    cursor.lineage = source.as_ref().map(|source| source.lineage.clone());
     cursor.source = source;
     if encoded.is_empty() {
-        return Ok(Next::Backup);
+        return Ok(FetchOutcome::NeedsBackup);
     }
+
     let changes =
         block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
     cursor.index = changes.to.index;
-    Ok(Next::Changes(changes.into()))
+    Ok(FetchOutcome::Changes(changes.into()))
 }
 
-async fn next_in_archive(
+async fn fetch_from_archive(
     archive: &Archive,
-    cursor: &mut Cursor,
-    wanted: Wanted<'_>,
+    cursor: &mut StreamCursor,
+    expected_source: ExpectedSource<'_>,
     revision: i64,
-) -> Result<Next, ReplicationError> {
+) -> Result<FetchOutcome, ReplicationError> {
     if cursor
         .refreshed_at
         .is_none_or(|at| at.elapsed() >= TIMELINE_INTERVAL)
     {
-        refresh_timeline(archive, cursor, wanted, revision).await?;
+        refresh_timeline(archive, cursor, expected_source, revision).await?;
     }
+
     let (_, log) = cursor
         .log
         .as_mut()
         .expect("it was opened by the first refresh");
+
     loop {
         let segment = match log.next().await {
             // A later full backup can bridge the damage.
             Err(damage @ ArchiveError::Damaged { .. }) => {
-                let timeline = own_timeline(archive.timelines().await?, wanted)?;
-                return newest_backup(&timeline, revision)
-                    .map(|_| Next::Backup)
-                    .ok_or(damage.into());
+                let timeline = find_source_timeline(archive.timelines().await?, expected_source)?;
+                return match newest_backup(&timeline, revision) {
+                    Some(_) => Ok(FetchOutcome::NeedsBackup),
+                    None => Err(damage.into()),
+                };
             }
             segment => segment?,
         };
+
         match segment {
-            None => return Ok(Next::Nothing),
+            None => return Ok(FetchOutcome::UpToDate),
             Some(segment) if segment.header.to.revision < revision => {}
-            Some(segment) if segment.header.from.revision > revision => return Ok(Next::Backup),
+            Some(segment) if segment.header.from.revision > revision => {
+                return Ok(FetchOutcome::NeedsBackup);
+            }
             Some(segment) => {
                 let mut changes = block_in_place(|| archive.unpack(&segment))?;
                 changes.skip_through(Position { revision, index: 0 });
                 // Only the end of the archive tells whether there is more.
-                changes.newest = changes
-                    .newest
-                    .max(changes.to.revision + i64::from(log.has_more()));
-                cursor.history = segment.header.lineage().cloned();
-                return Ok(Next::Changes(changes.into()));
+                let newest_min = if log.has_more() {
+                    changes.to.revision + 1
+                } else {
+                    changes.to.revision
+                };
+                changes.newest = changes.newest.max(newest_min);
+                cursor.lineage = segment.header.lineage().cloned();
+                return Ok(FetchOutcome::Changes(changes.into()));
             }
         }
     }
@@ -374,40 +408,47 @@ async fn next_in_archive(
 /// taken its place.
 async fn refresh_timeline(
     archive: &Archive,
-    cursor: &mut Cursor,
-    wanted: Wanted<'_>,
+    cursor: &mut StreamCursor,
+    expected_source: ExpectedSource<'_>,
     revision: i64,
 ) -> Result<(), ReplicationError> {
     let timelines = archive.timelines().await?;
-    let default = timelines.last().map(|default| {
+    let latest = timelines.last().map(|latest| {
         (
-            default.number,
-            default.cluster_id(),
-            default.lineage().map(Lineage::primary_term),
+            latest.number,
+            latest.cluster_id(),
+            latest.lineage().map(Lineage::primary_term),
         )
     });
-    let own = own_timeline(timelines, wanted)?;
+    let followed = find_source_timeline(timelines, expected_source)?;
+
     // Neither a former primary that continues its timeline as a standby nor a practice restore is a
     // successor.
-    let is_other =
-        |(number, cluster_id, primary_term): &(u32, Option<u64>, Option<PrimaryTerm>)| {
-            let is_successor = match primary_term.zip(own.lineage().map(Lineage::primary_term)) {
-                Some((theirs, own)) => {
-                    theirs.history != own.history || theirs.promotions > own.promotions
-                }
-                None => *number > own.number && *cluster_id != own.cluster_id(),
-            };
-            is_successor && !own.conflicts().contains(number)
+    cursor.replaced_by = None;
+    if let Some((number, cluster_id, primary_term)) = latest {
+        let is_successor = match (primary_term, followed.lineage().map(Lineage::primary_term)) {
+            (Some(latest_term), Some(followed_term)) => {
+                latest_term.history != followed_term.history
+                    || latest_term.promotions > followed_term.promotions
+            }
+            _ => number > followed.number && cluster_id != followed.cluster_id(),
         };
-    cursor.replaced_by = default.filter(is_other).map(|(number, ..)| number);
-    cursor.end = own.head.as_ref().map(|head| head.to.revision);
+        if is_successor && !followed.conflicts().contains(&number) {
+            cursor.replaced_by = Some(number);
+        }
+    }
+
+    cursor.end_revision = followed.head.as_ref().map(|head| head.to.revision);
     if cursor
         .log
         .as_ref()
-        .is_none_or(|(number, _)| *number != own.number)
-        || cursor.end < Some(revision)
+        .is_none_or(|(number, _)| *number != followed.number)
+        || cursor.end_revision < Some(revision)
     {
-        cursor.log = Some((own.number, open_log(archive, &own, revision).await?));
+        cursor.log = Some((
+            followed.number,
+            open_log(archive, &followed, revision).await?,
+        ));
     }
     cursor.refreshed_at = Some(Instant::now());
     Ok(())
@@ -419,48 +460,47 @@ async fn open_log(
     revision: i64,
 ) -> Result<LogReader, ArchiveError> {
     // A backup contains all earlier changes, so damage before it does not matter.
-    let passed = timeline
+    let covered_backup = timeline
         .backups
         .iter()
         .rfind(|backup| backup.position.revision <= revision && !timeline.problems.is_empty());
-    match passed {
+    match covered_backup {
         Some(backup) => Ok(archive.log(timeline.number, backup.after)),
         None => archive.log_before(timeline.number, revision).await,
     }
 }
 
-/// The latest timeline of the wanted cluster, preferring those with the standby's lineage.
-fn own_timeline(
+/// The latest timeline of the expected cluster, preferring those with the standby's lineage.
+fn find_source_timeline(
     timelines: Vec<Timeline>,
-    wanted: Wanted<'_>,
+    expected_source: ExpectedSource<'_>,
 ) -> Result<Timeline, ReplicationError> {
-    let is_wanted = |timeline: &Timeline| {
-        timeline
-            .lineage()
-            .zip(wanted.history)
-            .is_some_and(|(theirs, own)| theirs.id == own.id)
-    };
-    let of_cluster = timelines
+    timelines
         .into_iter()
-        .filter(|timeline| timeline.cluster_id() == Some(wanted.cluster_id));
-    of_cluster
-        .max_by_key(|timeline| (is_wanted(timeline), timeline.number))
+        .filter(|timeline| timeline.cluster_id() == Some(expected_source.cluster_id))
+        .max_by_key(|timeline| {
+            let has_same_lineage = timeline
+                .lineage()
+                .zip(expected_source.lineage)
+                .is_some_and(|(remote, local)| remote.id == local.id);
+            (has_same_lineage, timeline.number)
+        })
         .ok_or(ReplicationError::NoTimeline)
 }
 
-fn newest_backup(timeline: &Timeline, after: i64) -> Option<&kv_archive::BackupInfo> {
+fn newest_backup(timeline: &Timeline, after_revision: i64) -> Option<&kv_archive::BackupInfo> {
     timeline
         .backups
         .iter()
-        .rfind(|backup| backup.is_present() && backup.position.revision > after)
+        .rfind(|backup| backup.is_present() && backup.position.revision > after_revision)
 }
 
 async fn set_fence(
     archive: &Archive,
-    wanted: Wanted<'_>,
+    expected_source: ExpectedSource<'_>,
     fence: Option<Fence>,
 ) -> Result<(), ReplicationError> {
-    let timeline = own_timeline(archive.timelines().await?, wanted)?;
+    let timeline = find_source_timeline(archive.timelines().await?, expected_source)?;
     if timeline.replaced_by.is_some() {
         return Err(ReplicationError::Replaced);
     }
@@ -468,7 +508,7 @@ async fn set_fence(
 }
 
 /// Fences another cluster, if it is still in this primary term.
-pub(super) async fn fence(
+pub(super) async fn fence_cluster(
     client: &Client,
     source: Source,
     primary_term: Option<PrimaryTerm>,
@@ -484,23 +524,23 @@ pub(super) async fn fence(
         .map(drop)?)
 }
 
-async fn history_of(client: &Client) -> Result<Option<SourceHistory>, ReplicationError> {
+async fn fetch_history(client: &Client) -> Result<Option<SourceHistory>, ReplicationError> {
     SourceHistory::parse(client.standby_and_history().await?.0.as_deref())
 }
 
 /// A backup does not name its history, so the source must have had the same one before and after
 /// it.
-async fn fetched_from(
+async fn verify_download(
     client: &Client,
     file: File,
     before: Option<SourceHistory>,
-) -> Result<Fetched, ReplicationError> {
-    let after = history_of(client).await?;
-    let id = |history: &SourceHistory| history.lineage.id;
-    if after.as_ref().map(id) == before.as_ref().map(id) {
-        Ok(Fetched {
+) -> Result<DownloadedBackup, ReplicationError> {
+    let after = fetch_history(client).await?;
+    let lineage_id = |history: &SourceHistory| history.lineage.id;
+    if after.as_ref().map(lineage_id) == before.as_ref().map(lineage_id) {
+        Ok(DownloadedBackup {
             database: Database::open(file)?,
-            history: before.map(|before| before.lineage),
+            lineage: before.map(|before| before.lineage),
             source: after,
         })
     } else {
@@ -508,22 +548,23 @@ async fn fetched_from(
     }
 }
 
-async fn download(
+async fn download_snapshot(
     client: &Client,
     endpoint: &str,
     cluster_id: u64,
     dir: &Path,
-    transfer: &Transfer,
+    transfer: &TransferProgress,
 ) -> Result<File, ReplicationError> {
     let header = client.status(endpoint).await?.header;
     if header.is_none_or(|header| header.cluster_id != cluster_id) {
         return Err(ReplicationError::OtherHistory);
     }
+
     let mut parts = client.snapshot(endpoint).await?;
     let mut file = scratch_file(dir)?;
     while let Some(part) = parts.part().await? {
         block_in_place(|| file.write_all(&part.blob))?;
-        transfer.add(part.blob.len());
+        transfer.record_progress(part.blob.len());
     }
     Ok(file)
 }

@@ -18,53 +18,53 @@ use crate::{
     node::Node,
 };
 
-const CALL: &str = "token-extensions";
+const RPC_NAME: &str = "token-extensions";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time between two calls to one member.
-const EXCHANGE_PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
+const EXCHANGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
-struct Request {
+struct ExchangeRequest {
     cluster_id: u64,
     /// The member that is called.
     member_id: u64,
     /// How much of that member's table the caller has.
-    received: Position,
+    received: TableVersion,
     /// Entries of the caller's table, in base64.
     changes: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Response {
-    position: Position,
+struct ExchangeResponse {
+    position: TableVersion,
     changes: String,
 }
 
 /// A version of a member's table.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Position {
+struct TableVersion {
     epoch: u64,
     version: u64,
 }
 
 /// What has been exchanged with one member.
 #[derive(Clone, Copy, Default)]
-struct Link {
+struct PeerState {
     round: u64,
     /// A member that loses these entries in a restart fetches them itself.
     sent_version: u64,
-    received: Position,
+    received: TableVersion,
 }
 
 /// Lets other members exchange their tables with this one.
-pub(crate) fn add_to(calls: Calls, node: &Node) -> Calls {
-    calls.with(CALL, node, respond)
+pub(crate) fn register_rpc(calls: Calls, node: &Node) -> Calls {
+    calls.with(RPC_NAME, node, handle_request)
 }
 
-async fn respond(node: Node, request: Request) -> Result<Response, Status> {
-    let own = node.identity();
-    if (request.cluster_id, request.member_id) != (own.cluster_id, own.member_id) {
+async fn handle_request(node: Node, request: ExchangeRequest) -> Result<ExchangeResponse, Status> {
+    let local = node.identity();
+    if (request.cluster_id, request.member_id) != (local.cluster_id, local.member_id) {
         return Err(for_another_member());
     }
 
@@ -77,34 +77,35 @@ async fn respond(node: Node, request: Request) -> Result<Response, Status> {
     };
     let (version, changes) = extensions.changes_since(known_version);
 
-    merge(&node, &request.changes).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    Ok(Response {
-        position: Position { epoch, version },
+    merge_changes(&node, &request.changes)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(ExchangeResponse {
+        position: TableVersion { epoch, version },
         changes: BASE64.encode(changes),
     })
 }
 
-fn merge(node: &Node, changes: &str) -> Result<(), base64::DecodeError> {
+fn merge_changes(node: &Node, changes: &str) -> Result<(), base64::DecodeError> {
     if node
         .authenticator()
         .extensions()
         .merge(&BASE64.decode(changes)?)
     {
-        node.inner.tokens.unsaved.notify_one();
+        node.inner.tokens.save_needed.notify_one();
     }
     Ok(())
 }
 
 /// Begins the first round, once this node knows the members and whether authentication is enabled.
 pub(crate) async fn fetch_at_start(node: Node) {
-    let serves = node
+    let is_serving = node
         .inner
-        .serves
+        .is_serving
         .subscribe()
-        .wait_for(|serves| *serves)
+        .wait_for(|is_serving| *is_serving)
         .await
         .is_ok();
-    if serves && node.authenticator().extends_tokens() && node.store().auth(Auth::is_enabled) {
+    if is_serving && node.authenticator().extends_tokens() && node.store().auth(Auth::is_enabled) {
         node.inner.tokens.begin_round();
     }
 }
@@ -113,31 +114,32 @@ pub(crate) async fn fetch_at_start(node: Node) {
 pub(crate) async fn run(node: Node, client: ControlClient) {
     let sharing = &node.inner.tokens;
     let mut rounds = sharing.round.subscribe();
-    let mut links = BTreeMap::<u64, Link>::new();
-    let mut busy = BTreeSet::new();
+    let mut peer_states = BTreeMap::<u64, PeerState>::new();
+    let mut in_flight = BTreeSet::new();
     let mut attempts = FuturesUnordered::new();
+
     loop {
         let members = other_members(&node);
-        links.retain(|id, _| members.contains_key(id));
+        peer_states.retain(|id, _| members.contains_key(id));
         sharing.peers.send_if_modified(|peers| {
-            let before = peers.len();
+            let previous_len = peers.len();
             peers.retain(|id, _| members.contains_key(id));
-            peers.len() < before
+            peers.len() < previous_len
         });
 
         let round = *rounds.borrow_and_update();
         for (id, member) in members {
-            let link = links.get(&id).copied().unwrap_or_default();
-            if link.round < round && busy.insert(id) {
-                attempts.push(attempt(&node, &client, id, member, link));
+            let peer_state = peer_states.get(&id).copied().unwrap_or_default();
+            if peer_state.round < round && in_flight.insert(id) {
+                attempts.push(sync_member(&node, &client, id, member, peer_state));
             }
         }
 
         tokio::select! {
             biased;
-            Some((id, link)) = attempts.next() => {
-                busy.remove(&id);
-                links.insert(id, link);
+            Some((id, peer_state)) = attempts.next() => {
+                in_flight.remove(&id);
+                peer_states.insert(id, peer_state);
             }
             _ = rounds.changed() => {}
         }
@@ -153,29 +155,29 @@ fn other_members(node: &Node) -> BTreeMap<u64, Member> {
 }
 
 /// Calls a member and publishes the result. Returns when the member may be called again.
-async fn attempt(
+async fn sync_member(
     node: &Node,
     client: &ControlClient,
     id: u64,
     member: Member,
-    link: Link,
-) -> (u64, Link) {
-    let exchanged = exchange(node, client, id, &member, link).await;
-    let is_failing = exchanged.is_none();
-    let link = exchanged.unwrap_or(link);
+    peer_state: PeerState,
+) -> (u64, PeerState) {
+    let new_state = exchange(node, client, id, &member, peer_state).await;
+    let is_failing = new_state.is_none();
+    let peer_state = new_state.unwrap_or(peer_state);
     node.inner.tokens.peers.send_modify(|peers| {
         let peer = peers.entry(id).or_default();
-        peer.round = link.round;
+        peer.round = peer_state.round;
         peer.is_failing = is_failing;
     });
 
-    tokio::time::sleep(if is_failing {
-        PAUSE_AFTER_FAILURE
+    let delay = if is_failing {
+        RETRY_DELAY
     } else {
-        EXCHANGE_PAUSE
-    })
-    .await;
-    (id, link)
+        EXCHANGE_INTERVAL_MIN
+    };
+    tokio::time::sleep(delay).await;
+    (id, peer_state)
 }
 
 /// `None` if the member does not respond.
@@ -184,38 +186,38 @@ async fn exchange(
     client: &ControlClient,
     id: u64,
     member: &Member,
-    link: Link,
-) -> Option<Link> {
+    peer_state: PeerState,
+) -> Option<PeerState> {
     // The round is read first, so that the changes include everything for which it was begun.
     let round = *node.inner.tokens.round.borrow();
     let (sent_version, changes) = node
         .authenticator()
         .extensions()
-        .changes_since(link.sent_version);
-    let request = Request {
+        .changes_since(peer_state.sent_version);
+    let request = ExchangeRequest {
         cluster_id: node.identity().cluster_id,
         member_id: id,
-        received: link.received,
+        received: peer_state.received,
         changes: BASE64.encode(changes),
     };
 
     for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
         let received = match client
-            .call::<Response>(url, CALL, &request, RESPONSE_TIMEOUT)
+            .call::<ExchangeResponse>(url, RPC_NAME, &request, RESPONSE_TIMEOUT)
             .await
         {
             Ok(response) => {
-                merge(node, &response.changes).ok()?;
+                merge_changes(node, &response.changes).ok()?;
                 response.position
             }
             // An earlier release will never say more, so nothing must wait for it.
-            Err(ControlError::Unsupported { .. }) => Position::default(),
+            Err(ControlError::Unsupported { .. }) => TableVersion::default(),
             Err(error) => {
                 tracing::debug!(%error, "cannot tell a member which tokens are in use");
                 continue;
             }
         };
-        return Some(Link {
+        return Some(PeerState {
             round,
             sent_version,
             received,

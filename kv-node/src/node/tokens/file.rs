@@ -42,6 +42,7 @@ pub(crate) fn load(node: &Node, data_dir: &Path) {
 pub(crate) fn save(node: &Node, data_dir: &Path) -> usize {
     let mut saved_version = node.inner.tokens.saved_version.lock();
     let (version, table) = node.authenticator().extensions().changes_since(0);
+
     if version != *saved_version {
         let path = data_dir.join(FILE);
         let content = [&blake3::hash(&table).as_bytes()[..], &table].concat();
@@ -61,7 +62,7 @@ pub(crate) fn save(node: &Node, data_dir: &Path) -> usize {
 /// Saves the table whenever it changes.
 pub(crate) async fn run(node: Node, data_dir: PathBuf) {
     loop {
-        node.inner.tokens.unsaved.notified().await;
+        node.inner.tokens.save_needed.notified().await;
 
         let node = node.clone();
         let data_dir = data_dir.clone();

@@ -26,25 +26,25 @@ use super::{Node, ReadBarrierError};
 use crate::security::auth::{LifetimeChange, TokenStatus};
 
 /// How long a call waits for members whose response it can do without.
-const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
+const BEST_EFFORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects the calls of clients with the tasks that exchange and save the table.
 #[derive(Default)]
 pub(crate) struct TokenSharing {
     /// The number of the latest round.
     round: watch::Sender<u64>,
-    peers: watch::Sender<Peers>,
-    unsaved: Notify,
+    peers: watch::Sender<ProgressByPeer>,
+    save_needed: Notify,
     /// The version of the table that is in the file. Locked while the file is written.
     saved_version: Mutex<u64>,
 }
 
 /// The other members by ID.
-type Peers = BTreeMap<u64, Progress>;
+type ProgressByPeer = BTreeMap<u64, ExchangeProgress>;
 
 /// How far the exchange with one member has come.
 #[derive(Default)]
-struct Progress {
+struct ExchangeProgress {
     /// The latest round that has been completed.
     round: u64,
     /// Whether the last attempt has failed.
@@ -58,7 +58,7 @@ impl TokenSharing {
         *self.round.borrow()
     }
 
-    async fn until(&self, condition: impl FnMut(&Peers) -> bool) {
+    async fn wait_for_peers(&self, condition: impl FnMut(&ProgressByPeer) -> bool) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.peers.subscribe().wait_for(condition).await;
     }
@@ -74,7 +74,7 @@ impl Node {
             status
         {
             self.inner.tokens.begin_round();
-            self.inner.tokens.unsaved.notify_one();
+            self.inner.tokens.save_needed.notify_one();
         }
         status
     }
@@ -87,7 +87,7 @@ impl Node {
     }
 
     /// Waits briefly until a majority knows of the tokens that this node has extended.
-    pub(crate) async fn until_tokens_are_shared(&self) {
+    pub(crate) async fn wait_until_tokens_shared(&self) {
         if self.leader().is_none() {
             return;
         }
@@ -96,9 +96,9 @@ impl Node {
         let shared = self
             .inner
             .tokens
-            .until(|peers| self.has_majority(peers, round));
+            .wait_for_peers(|peers| self.has_majority(peers, round));
         // After a timeout, the exchange continues in the background.
-        let _ = timeout(OPTIONAL_WAIT, shared).await;
+        let _ = timeout(BEST_EFFORT_TIMEOUT, shared).await;
     }
 
     /// Like [`Node::use_token`], after asking the other members for the uses that they have seen.
@@ -115,7 +115,7 @@ impl Node {
 
         // A member that was cut off until now may be the only one that has seen a use.
         let members = self.members();
-        let all_asked = sharing.until(|peers| {
+        let all_peers_polled = sharing.wait_for_peers(|peers| {
             let mut others = members
                 .iter()
                 .filter(|member| member.id != self.inner.ids.member_id);
@@ -125,25 +125,25 @@ impl Node {
                     .is_some_and(|peer| peer.round >= round || peer.is_failing)
             })
         });
-        let _ = timeout(OPTIONAL_WAIT, all_asked).await;
+        let _ = timeout(BEST_EFFORT_TIMEOUT, all_peers_polled).await;
         match self.use_token(token) {
             TokenStatus::Idle => {}
             status => return Ok(status),
         }
 
         // A member that reaches only the leader can serve, so it must also be able to reject.
-        let decided = sharing.until(|peers| {
+        let enough_responses = sharing.wait_for_peers(|peers| {
             let leader = self.leader().and_then(|leader| peers.get(&leader));
             self.has_majority(peers, round) || leader.is_some_and(|leader| leader.round >= round)
         });
-        timeout_at(deadline, decided)
+        timeout_at(deadline, enough_responses)
             .await
             .map_err(|_| ReadBarrierError::NoLeader)?;
         Ok(self.use_token(token))
     }
 
     /// Whether this node and the members that have completed a round are a majority of the voters.
-    fn has_majority(&self, peers: &Peers, round: u64) -> bool {
+    fn has_majority(&self, peers: &ProgressByPeer, round: u64) -> bool {
         let completed = peers.iter().filter(|(_, peer)| peer.round >= round);
         let ids = completed
             .map(|(id, _)| *id)

@@ -21,9 +21,12 @@ struct Side<'a> {
 impl<'a> Side<'a> {
     fn of(members: impl Iterator<Item = Reporter<'a>>) -> Option<Side<'a>> {
         let members: Vec<_> = members.collect();
-        let newest = *members
-            .iter()
-            .max_by_key(|it| (it.node.revision, log_of(**it).and_then(LogSummary::end)))?;
+        let newest = *members.iter().max_by_key(|it| {
+            (
+                it.node.revision,
+                log_of(**it).and_then(LogSummary::last_term_and_index),
+            )
+        })?;
         Some(Side { members, newest })
     }
 

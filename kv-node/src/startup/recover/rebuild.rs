@@ -72,7 +72,7 @@ pub(super) fn rebuild(
     )?;
 
     // The backup gets its final name only after the identity, which contains its hash, is stored.
-    let hash = Backup::hash_of(&partial_path)?;
+    let hash = Backup::hash_file(&partial_path)?;
     let member = Member {
         name: best.survivor.name.clone(),
         ..best

@@ -199,7 +199,7 @@ fn summarize_log(identity: &Identity, last: Position, applied_index: u64) -> Opt
     log.committed = Some(applied_index);
     log.truncate_after(Some(last.index));
 
-    if !log.has(last.term, last.index) {
+    if !log.contains_entry(last.term, last.index) {
         // A term has a revision once its first entry is committed. It is unknown where the last
         // such term ends.
         let last_known_index = log

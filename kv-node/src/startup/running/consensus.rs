@@ -157,13 +157,13 @@ impl Running {
             heartbeat_interval,
             priority,
         );
-        let leases = Route::new(
+        let lease_route = Route::new(
             ids.cluster_id,
             lease_keeper,
             network.clone(),
             request_timeout,
         );
-        let renewer = Renewer::start(leases.clone(), proposer.clone());
+        let renewer = Renewer::start(lease_route.clone(), proposer.clone());
 
         // Membership.
         let duplicate_check = self.duplicate_check(&client);
@@ -191,7 +191,7 @@ impl Running {
                 limits: self.settings.limits.clone(),
                 lease_ttl_s_min: self.settings.lease_ttl_s_min(),
                 leadership,
-                heard: leader_contact,
+                leader_contact,
                 peer_logs,
                 raft,
                 wal,
@@ -199,7 +199,7 @@ impl Running {
                 authenticator,
                 hub,
                 watch_progress_interval: self.settings.watch_progress_interval,
-                serves: watch::Sender::new(false),
+                is_serving: watch::Sender::new(false),
                 tokens: Default::default(),
                 leader_waits: Semaphore::new(LEADER_WAITS_MAX),
                 leader_transfer,
@@ -207,27 +207,27 @@ impl Running {
                 read_index,
                 clock,
                 renewer,
-                leases,
+                lease_route,
                 releases,
                 compatible_with: self.settings.compatible_with.clone(),
                 space,
                 membership,
                 instruments,
                 audit: self.audit.clone(),
-                copies: Default::default(),
+                copy_reports: Default::default(),
                 source,
                 cluster_config,
-                restored: is_restored
+                restored_from: is_restored
                     .then(|| kv_archive::internals::ParentHistory::load(&self.settings.data_dir)),
-                led_at: Default::default(),
-                times: Default::default(),
-                is_to_follow: self.settings.copies.upstream.is_some(),
-                started: Instant::now(),
+                last_led_at: Default::default(),
+                revision_times: Default::default(),
+                has_upstream: self.settings.copies.upstream.is_some(),
+                started_at: Instant::now(),
                 progress,
                 background: TaskTracker::new(),
                 stop: self.stop.clone(),
-                refused: watch::Sender::new(None),
-                restart: Default::default(),
+                rejection: watch::Sender::new(None),
+                restart_reason: Default::default(),
                 last_error: self.last_error.clone(),
             }),
         })

@@ -126,7 +126,7 @@ impl Running {
         store: &Store,
     ) -> Result<(), StorageError> {
         let identity = &self.local.lock().identity().clone();
-        let point = RaftPoint::of(store)?;
+        let point = RaftPoint::from_store(store)?;
         let term = applied_term(&point);
         if !is_sole_member(&point, identity) || vote_term(wal.vote().as_ref())? >= term {
             return Ok(());
@@ -178,7 +178,7 @@ fn repair_log(
 
     let cluster_id = identity.cluster_id.ok_or(RepairError::StoreDamaged)?;
     let store = open_store(&data_dir.join("store"), cluster_id)?;
-    let point = RaftPoint::of(&store).map_err(StorageError::Format)?;
+    let point = RaftPoint::from_store(&store).map_err(StorageError::Format)?;
     let applied = point.last_applied.as_ref().map(position);
     if store.damage().is_some()
         || applied.map(|entry| entry.index) < log.purged.map(|entry| entry.index)

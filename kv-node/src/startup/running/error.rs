@@ -11,7 +11,7 @@ use crate::{
     cli::ConfigError,
     cluster::bootstrap::BootstrapError,
     data_dir::{identity::DirError, log_dir::LogDirError, storage::StorageError},
-    node::{REMOVED, maintenance::backup::RestoreError},
+    node::{REMOVED_MESSAGE, maintenance::backup::RestoreError},
     security::{auth::JwtError, tls::SelfSignedError},
 };
 
@@ -57,7 +57,7 @@ pub enum RunError {
     )]
     IdentityLost(PathBuf),
     /// The member was removed from its cluster.
-    #[error("{REMOVED}")]
+    #[error("{REMOVED_MESSAGE}")]
     Removed,
     /// The member with this ID has lost votes or entries that other members have seen.
     #[error(

@@ -63,7 +63,7 @@ pub(super) async fn watch_missing_members(
 
     let error = fence(&local, successor);
     node.inner
-        .refused
+        .rejection
         .send_replace(Some(Refused::Never(error.to_string())));
 }
 

@@ -42,7 +42,7 @@ impl Running {
         wal: &Wal,
         store: &Store,
     ) -> Result<LogSurvey, RunError> {
-        let point = RaftPoint::of(store).map_err(StorageError::from)?;
+        let point = RaftPoint::from_store(store).map_err(StorageError::from)?;
         if let Some(applied) = &point.last_applied {
             self.history.record_applied(position(applied));
         }
@@ -94,7 +94,7 @@ impl Running {
         Some(
             leaders
                 .filter_map(|leader| leader.log)
-                .any(|log| log.has_committed(&local_log)),
+                .any(|log| log.covers_commits_of(&local_log)),
         )
     }
 

@@ -113,7 +113,7 @@ fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Opti
     let has_same_flags = match &settings.bootstrap {
         Bootstrap::Static { existing: true, .. } => !is_founder,
         Bootstrap::Static { members, token, .. } => {
-            let token = backup::founding_token(token, identity.restored.as_deref());
+            let token = backup::bootstrap_token(token, identity.restored.as_deref());
             let ids = bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls);
             ids.is_ok_and(|ids| {
                 (Some(ids.cluster_id), ids.node_id) == (identity.cluster_id, identity.node_id)
@@ -193,7 +193,7 @@ fn new_identity(settings: &Settings, backup_hash: Option<String>) -> Result<Iden
             token,
             existing: false,
         } => {
-            let token = backup::founding_token(token, backup_hash.as_deref());
+            let token = backup::bootstrap_token(token, backup_hash.as_deref());
             bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls)?.node_id
         }
         _ if backup_hash.is_some() => return Err(RestoreError::NotFounding.into()),
@@ -252,7 +252,7 @@ impl Running {
                 .await?)
             }
             Bootstrap::Static { members, token, .. } => {
-                let token = backup::founding_token(token, identity.restored.as_deref());
+                let token = backup::bootstrap_token(token, identity.restored.as_deref());
                 let ids = bootstrap::static_ids(
                     members,
                     &token,

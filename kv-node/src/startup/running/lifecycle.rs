@@ -175,7 +175,7 @@ async fn run_until_stopped(
         Some(fault @ StoreFault::Damaged(_)) if failure.is_some() => Some(fault.clone()),
         _ => None,
     };
-    let wants_restart = node.inner.restart.get().is_some();
+    let wants_restart = node.inner.restart_reason.get().is_some();
     if failure.is_some()
         && let Some(error) = disk_error(&node)
     {
@@ -217,7 +217,7 @@ async fn run_until_stopped(
 /// serves clients exits instead, like any other node.
 fn has_inherited_removed_member(running: &Running, node: &Node) -> bool {
     let uses_discovery = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
-    let has_served = *node.inner.serves.borrow();
+    let has_served = *node.inner.is_serving.borrow();
     running.settings.shares_data_dir
         && uses_discovery
         && !has_served

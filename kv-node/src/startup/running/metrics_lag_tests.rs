@@ -58,7 +58,7 @@ impl TestNode {
 
         let mut running = Box::new(Running::open(config).await.unwrap());
         let node = running.start(Env::real()).await.unwrap();
-        let mut serves = node.inner.serves.subscribe();
+        let mut serves = node.inner.is_serving.subscribe();
         let served = timeout(TEST_TIMEOUT, serves.wait_for(|serves| *serves)).await;
         drop(served.unwrap().unwrap());
 

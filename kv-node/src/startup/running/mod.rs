@@ -180,7 +180,7 @@ fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
     let store_format = kv_store::internals::format(store);
     let has_cluster_config =
-        RaftPoint::of(store).is_ok_and(|point| !point.cluster_config.is_empty());
+        RaftPoint::from_store(store).is_ok_and(|point| !point.cluster_config.is_empty());
 
     match &settings.compatible_with {
         Some(release) if store_format > settings.formats.store => Err(ConfigError::Invalid(
@@ -190,7 +190,8 @@ fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
             ),
         )),
         Some(release)
-            if has_cluster_config && settings.formats.protocol < Feature::ClusterConfig.since() =>
+            if has_cluster_config
+                && settings.formats.protocol < Feature::ClusterConfig.min_protocol() =>
         {
             Err(ConfigError::Invalid(
                 "--compatible-with",

@@ -43,13 +43,13 @@ pub(super) async fn admit_clients_when_ready(
 
     inner.peer_logs.mark_caught_up();
     if let Some(archive) = &archive {
-        empty_cluster::wait_until_allowed(&node, archive).await;
+        empty_cluster::wait_until_safe_to_serve(&node, archive).await;
     }
 
     // While the gate is closed, it may report calls as unprocessed. So it opens before the port.
     admission.open();
     port.set(service);
-    inner.serves.send_replace(true);
+    inner.is_serving.send_replace(true);
     // Test harnesses wait for the second half, which etcd logs.
     tracing::info!("caught up: ready for clients (ready to serve client requests)");
 }

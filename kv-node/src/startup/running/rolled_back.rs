@@ -63,7 +63,10 @@ pub(super) fn register_handler(calls: Calls, cluster_id: u64, network: &Network)
 /// of the log.
 fn persisted_promise(wal: &Wal, store: &Store) -> Result<Promise, StorageError> {
     let vote: Option<Vote> = wal.vote().map(|vote| format::decode(&vote)).transpose()?;
-    let applied = RaftPoint::of(store)?.last_applied.as_ref().map(position);
+    let applied = RaftPoint::from_store(store)?
+        .last_applied
+        .as_ref()
+        .map(position);
     let positions = [wal.last(), wal.purged(), applied].into_iter().flatten();
     let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
     Ok(Promise {
@@ -146,7 +149,7 @@ impl Running {
         heartbeats: HeartbeatResponder,
     ) -> impl Future<Output = ()> + use<> {
         let local = self.local.clone();
-        let rejection_tx = node.inner.refused.clone();
+        let rejection_tx = node.inner.rejection.clone();
         let reason = RunError::RolledBack(node.identity().member_id).to_string();
 
         async move {

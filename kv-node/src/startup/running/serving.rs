@@ -114,7 +114,7 @@ impl Running {
             hub: inner.hub.clone(),
             proposer: inner.proposer.clone(),
             read_index: inner.read_index.clone(),
-            leader_contact: inner.heard.clone(),
+            leader_contact: inner.leader_contact.clone(),
             space: inner.space.clone(),
             promises: deps.network.promises().clone(),
             peer_logs: inner.peer_logs.clone(),
@@ -127,17 +127,18 @@ impl Running {
         };
 
         let calls = self.control.add_to(Calls::when_up());
-        let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
+        let calls =
+            corruption::register_rpcs(calls, cluster_id, inner.store.clone(), &self.history);
         let calls = rolled_back::register_handler(calls, cluster_id, &deps.network);
         let calls = self.start_fork_detection(node, &deps.survey, calls);
         let calls = self.duplicate_check(&deps.client).add_to(calls);
-        let calls = inner.leases.add_to(calls);
+        let calls = inner.lease_route.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
         let calls = self.repair_server.add_to(calls, &self.history);
         let calls = overview.add_to(calls);
-        let calls = allowance::add_to(calls, cluster_id, &inner.space);
-        let calls = archiver::unarchived::add_to(calls, node, &self.settings.copies);
-        let calls = tokens::exchange::add_to(calls, node);
+        let calls = allowance::register_rpc(calls, cluster_id, &inner.space);
+        let calls = archiver::unarchived::register_rpc(calls, node, &self.settings.copies);
+        let calls = tokens::exchange::register_rpc(calls, node);
 
         let allowance_task =
             allowance::start(node.clone(), deps.client.clone(), self.local.clone());
@@ -190,12 +191,12 @@ impl Running {
             request,
             local: self.local.clone(),
             bootstrap: self.settings.bootstrap.clone(),
-            heard: inner.heard.clone(),
+            heard: inner.leader_contact.clone(),
             network: deps.network.clone(),
             survey: deps.survey.clone(),
         };
 
-        let rejection_tx = inner.refused.clone();
+        let rejection_tx = inner.rejection.clone();
         let local = self.local.clone();
         let read_index = inner.read_index.clone();
         tasks::spawn_finite(node, "announcement", async move {
@@ -226,7 +227,7 @@ impl Running {
             "elections",
             elections::run(
                 inner.raft.clone(),
-                inner.heard.clone(),
+                inner.leader_contact.clone(),
                 inner.peer_logs.clone(),
                 self.settings.timing(),
                 move || leader_transfer.campaign_delay(),
@@ -346,7 +347,7 @@ impl Running {
         tasks::spawn(
             node,
             "log-size",
-            log_size::bound_log(
+            log_size::limit_log_size(
                 inner.raft.clone(),
                 inner.wal.clone(),
                 inner.store.clone(),
@@ -388,7 +389,7 @@ impl Running {
         tasks::spawn_finite(node, "format-upgrade", format::upgrade(node.clone()));
 
         let expiry = Expiry {
-            keeper: inner.leases.keeper().clone(),
+            keeper: inner.lease_route.keeper().clone(),
             proposer: inner.proposer.clone(),
             leader_transfer: inner.leader_transfer.clone(),
         };
@@ -405,7 +406,7 @@ impl Running {
             wal: inner.wal.clone(),
             store: inner.store.clone(),
             space: inner.space.clone(),
-            heard: inner.heard.clone(),
+            heard: inner.leader_contact.clone(),
             leadership: inner.leadership.clone(),
             read_index: inner.read_index.clone(),
             progress: inner.progress.clone(),
@@ -418,7 +419,7 @@ impl Running {
         tasks::spawn(
             node,
             "leader-transfer",
-            leader_transfer.run(inner.heard.clone(), inner.leadership.clone()),
+            leader_transfer.run(inner.leader_contact.clone(), inner.leadership.clone()),
         );
     }
 

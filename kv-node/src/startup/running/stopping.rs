@@ -195,6 +195,6 @@ impl Running {
 /// Records the current time as the last at which this node was the leader, if it is.
 fn record_leadership(node: &Node) {
     if node.inner.leadership.leading_term().is_some() {
-        *node.inner.led_at.lock() = Some(Instant::now());
+        *node.inner.last_led_at.lock() = Some(Instant::now());
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     format::types::Member,
     node::{
         env::Env,
-        maintenance::repair::{Remedy, Round},
+        maintenance::repair::{RecoveryAction, RepairRound},
     },
     runtime::blocking::{block_in_place, spawn_blocking},
 };
@@ -112,9 +112,9 @@ impl StoreOpener<'_> {
     /// Tries to repair or replace a store that is damaged but usable.
     async fn repair_or_replace(&self, store: Store) -> Result<OpenedStore, RunError> {
         let round = loop {
-            match Round::run(&store, &self.peers).await {
+            match RepairRound::run(&store, &self.peers).await {
                 Ok(round) if round.missing_keys.is_empty() => return Ok(store.into()),
-                Ok(round) if round.repaired == 0 => break round,
+                Ok(round) if round.repaired_pieces == 0 => break round,
                 Ok(_) => {}
                 Err(fault) => {
                     tracing::warn!(%fault, "cannot repair the store yet");
@@ -124,12 +124,12 @@ impl StoreOpener<'_> {
         };
 
         Ok(match self.choose_recovery(&store, &round.donors) {
-            Remedy::Log => self.set_aside(store).await?.into(),
-            Remedy::Snapshot => OpenedStore {
+            RecoveryAction::ReplayLog => self.set_aside(store).await?.into(),
+            RecoveryAction::InstallSnapshot => OpenedStore {
                 has_replacement_failed: !self.replace_with_snapshot(&store, &round.donors).await,
                 store,
             },
-            Remedy::Keep => store.into(),
+            RecoveryAction::KeepStore => store.into(),
         })
     }
 
@@ -150,11 +150,13 @@ impl StoreOpener<'_> {
             }
 
             match self.choose_recovery(&store, &snapshot_sources) {
-                Remedy::Log => return self.set_aside(store).await,
+                RecoveryAction::ReplayLog => return self.set_aside(store).await,
                 _ if self.peers.is_empty() || !has_log => {
                     return Err(StorageError::StoreDamaged(reason).into());
                 }
-                Remedy::Snapshot if self.replace_with_snapshot(&store, &snapshot_sources).await => {
+                RecoveryAction::InstallSnapshot
+                    if self.replace_with_snapshot(&store, &snapshot_sources).await =>
+                {
                     tracing::warn!("a snapshot has replaced the damaged store");
                     match block_in_place(|| repair::preserve_replaced_files(&store, &self.dir)) {
                         Ok(Some(old_store_path)) => {
@@ -165,7 +167,7 @@ impl StoreOpener<'_> {
                     }
                     return Ok(store);
                 }
-                Remedy::Snapshot | Remedy::Keep => {}
+                RecoveryAction::InstallSnapshot | RecoveryAction::KeepStore => {}
             }
 
             let status = "the store is damaged: waiting for a member that has the damaged records";
@@ -216,9 +218,9 @@ impl StoreOpener<'_> {
         Ok(block_in_place(|| repair::load(store, &self.dir, records))?)
     }
 
-    fn choose_recovery(&self, store: &Store, snapshot_sources: &[(u64, Member)]) -> Remedy {
+    fn choose_recovery(&self, store: &Store, snapshot_sources: &[(u64, Member)]) -> RecoveryAction {
         let is_log_complete = block_in_place(|| has_whole_log(self.wal, store, &self.identity));
-        Remedy::choose(is_log_complete, !snapshot_sources.is_empty())
+        RecoveryAction::choose(is_log_complete, !snapshot_sources.is_empty())
     }
 
     /// Moves the damaged store to another directory, and returns a new, empty one.

@@ -66,8 +66,8 @@ fn is_stopping_or_failed(node: &Node) -> bool {
     let metrics = node.inner.raft.metrics();
     let has_raft_stopped = metrics.borrow_watched().running_state.is_err();
     has_raft_stopped
-        || node.stopping().is_cancelled()
-        || node.inner.restart.get().is_some()
+        || node.shutdown_token().is_cancelled()
+        || node.inner.restart_reason.get().is_some()
         || node.store().trouble().is_some()
 }
 

@@ -20,7 +20,7 @@ use super::{error::Error, progress::Progress};
 use crate::format::{
     self,
     entry::{from_wal, position},
-    types::{Admission, ClusterConfig, Entry, RaftPoint, StoredMembership},
+    types::{ClusterConfig, CommandDisposition, Entry, RaftPoint, StoredMembership},
 };
 use crate::node::maintenance::backup;
 
@@ -146,7 +146,8 @@ impl SalvageAttempt {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => match format::decode_command(&proposal.encoded) {
                 Ok(command) => {
-                    if let Admission::Apply(command) = self.point.admit(command) {
+                    if let CommandDisposition::Apply(command) = self.point.apply_amendment(command)
+                    {
                         self.salvage.apply(&command)?;
                     }
                 }
@@ -237,7 +238,7 @@ impl SalvageAttempt {
         let history = ClusterConfig::decode(&self.point.cluster_config)
             .ok()
             .and_then(|cluster_config| cluster_config.history);
-        backup::origin(
+        backup::backup_origin(
             history.map(|history| history.id),
             role(self.salvage.state()),
         )

@@ -110,7 +110,7 @@ async fn serve_stream(
     // A new watch must not begin before a revision that this node acknowledged before it was
     // restarted. etcd's client libraries end a watch for good at "no leader", even if it does not
     // need one, but resume it after a timeout.
-    let catch_up_result = session.node().since_start(session.deadline()).await;
+    let catch_up_result = session.node().startup_barrier(session.deadline()).await;
     catch_up_result.map_err(|error| match error {
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
         error => error,

@@ -155,7 +155,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             responses: VecDeque::new(),
             is_progress_requested: false,
             progress_ticker: None,
-            stop: Box::pin(session.node().stopping().cancelled_owned()),
+            stop: Box::pin(session.node().shutdown_token().cancelled_owned()),
             termination: session.watch_termination(),
             was_lagging_at_open,
             call: StreamCall::new(&session, Method::Watch),

@@ -111,12 +111,12 @@ proptest! {
             follower.handle(event, choice);
             let mut local = follower.history.0.state.lock().full_summary();
             let (term, _) = entries[follower.last];
-            prop_assert_eq!(local.end(), Some((term, follower.last as u64)));
-            prop_assert!(!local.conflicts_with(&leader) && !leader.lacks_committed(&local));
+            prop_assert_eq!(local.last_term_and_index(), Some((term, follower.last as u64)));
+            prop_assert!(!local.conflicts_with(&leader) && !leader.lacks_committed_entry_of(&local));
 
             local.committed = Some(local.last);
             prop_assert!(!local.conflicts_with(&other));
-            prop_assert_eq!(local.lacks_committed(&other), follower.last < other_end);
+            prop_assert_eq!(local.lacks_committed_entry_of(&other), follower.last < other_end);
 
             let forked = [&entries[..follower.last], &[(term + 1, u64::MAX)]].concat();
             prop_assert!(local.conflicts_with(&summary(&forked, local.last)));

@@ -51,7 +51,7 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
     let mut next = wal
         .purged()
         .or_else(|| wal.position(last.index + 1 - wal.stats().entries));
-    if let Some(start) = next.filter(|start| saved.has(start.term, start.index)) {
+    if let Some(start) = next.filter(|start| saved.contains_entry(start.term, start.index)) {
         let purged_terms = saved
             .terms
             .iter()
@@ -66,17 +66,18 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
         log.lineage = start.map(|start| start.lineage).or(log.lineage);
         log.push(TermRecord {
             id: start.map(|start| start.id),
-            ..TermRecord::at(first.term, first.index)
+            ..TermRecord::new(first.term, first.index)
         });
         next = find_next_term(wal, first, last);
     }
     log.last = last.index;
-    log.complete_from(saved);
+    log.fill_missing_from(saved);
 
     let commit_mark = wal
         .committed()
         .and_then(|mark| entry::from_commit_mark(&mark));
-    let committed = commit_mark.filter(|commit_mark| log.has(commit_mark.term, commit_mark.index));
+    let committed =
+        commit_mark.filter(|commit_mark| log.contains_entry(commit_mark.term, commit_mark.index));
     log.committed = committed.max(wal.purged()).map(|position| position.index);
     log
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 /// The revision of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Point {
+pub(super) struct BackupPoint {
     pub revision: i64,
     /// When that revision was written, if known. A cluster whose disks were put back can reach the
     /// same revision again, at another time.
@@ -32,9 +32,9 @@ pub(super) struct Point {
 
 /// A backup in the index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     pub name: String,
-    pub point: Point,
+    pub point: BackupPoint,
     /// See [`fingerprint`].
     fingerprint: String,
     /// Whether `--backup-command` has succeeded for it.
@@ -45,14 +45,14 @@ pub(super) struct Entry {
 }
 
 /// The latest backup.
-pub(super) struct Saved {
-    pub entry: Entry,
-    pub at: SystemTime,
+pub(super) struct SavedBackup {
+    pub entry: IndexEntry,
+    pub saved_at: SystemTime,
 }
 
 /// The directory, as one member of a lineage uses it.
 #[derive(Clone)]
-pub(super) struct Files {
+pub(super) struct BackupDir {
     pub dir: PathBuf,
     pub cluster_id: u64,
     pub lineage_id: u64,
@@ -60,13 +60,13 @@ pub(super) struct Files {
     pub is_encrypted: bool,
 }
 
-impl Files {
+impl BackupDir {
     fn prefix(&self) -> String {
         format!("quorate-{:x}-", self.cluster_id)
     }
 
     /// The backup that this member is writing.
-    pub(super) fn part(&self) -> PathBuf {
+    pub(super) fn partial_path(&self) -> PathBuf {
         let name = format!(
             "{}{:x}-{:x}.part",
             self.prefix(),
@@ -77,136 +77,146 @@ impl Files {
     }
 
     /// The path of the index. The file is hidden, so that scripts which look for backups skip it.
-    fn index(&self) -> PathBuf {
+    fn index_path(&self) -> PathBuf {
         self.dir
             .join(format!(".{}{:x}.json", self.prefix(), self.lineage_id))
     }
 
     /// The backups in the index whose files are unchanged. Never creates the directory: if it is
     /// missing, its file system is probably not mounted.
-    pub(super) fn own(&self) -> io::Result<Vec<Entry>> {
+    pub(super) fn indexed_backups(&self) -> io::Result<Vec<IndexEntry>> {
         fs::read_dir(&self.dir)?;
-        let json = unless_unavailable(fs::read(self.index()))?;
+        let json = none_if_unavailable(fs::read(self.index_path()))?;
         let listed = json.map_or(Ok(Vec::new()), |json| parse_index(&json));
         let listed = listed.unwrap_or_else(|error| {
-            tracing::warn!(%error, index = %self.index().display(), "the backup index is damaged, so the backups that it lists are never deleted");
+            tracing::warn!(%error, index = %self.index_path().display(), "the backup index is damaged, so the backups that it lists are never deleted");
             Vec::new()
         });
-        let mut own = Vec::new();
+
+        let mut entries = Vec::new();
         for entry in listed {
             let is_backup = entry.name.starts_with(&self.prefix()) && !entry.name.contains('/');
-            if is_backup
-                && unless_unavailable(fingerprint(&self.dir.join(&entry.name)))?.as_ref()
-                    == Some(&entry.fingerprint)
-            {
-                own.push(entry);
+            if !is_backup {
+                continue;
+            }
+            let actual = none_if_unavailable(fingerprint(&self.dir.join(&entry.name)))?;
+            if actual.as_ref() == Some(&entry.fingerprint) {
+                entries.push(entry);
             }
         }
-        Ok(own)
+        Ok(entries)
     }
 
     /// Changes the index durably.
-    fn update(&self, change: impl FnOnce(&mut Vec<Entry>)) -> io::Result<()> {
-        let mut own = self.own()?;
-        change(&mut own);
-        private::replace(&self.index(), &serde_json::to_vec_pretty(&own)?)
+    fn update_index(&self, change: impl FnOnce(&mut Vec<IndexEntry>)) -> io::Result<()> {
+        let mut entries = self.indexed_backups()?;
+        change(&mut entries);
+        private::replace(&self.index_path(), &serde_json::to_vec_pretty(&entries)?)
     }
 
     /// Takes backups out of the index, so that they are never deleted or replaced.
-    pub(super) fn preserve(&self, entries: &[Entry]) -> io::Result<()> {
-        self.update(|own| {
-            own.retain(|one| {
+    pub(super) fn preserve(&self, entries: &[IndexEntry]) -> io::Result<()> {
+        self.update_index(|index| {
+            index.retain(|indexed| {
                 entries
                     .iter()
-                    .all(|entry| entry.fingerprint != one.fingerprint)
+                    .all(|entry| entry.fingerprint != indexed.fingerprint)
             })
         })
     }
 
-    pub(super) fn mark_passed_on(&self, entry: &Entry) -> io::Result<()> {
-        self.update(|own| {
-            own.iter_mut()
-                .filter(|one| *one == entry)
-                .for_each(|one| one.is_passed_on = true)
+    pub(super) fn mark_command_succeeded(&self, entry: &IndexEntry) -> io::Result<()> {
+        self.update_index(|index| {
+            index
+                .iter_mut()
+                .filter(|indexed| *indexed == entry)
+                .for_each(|indexed| indexed.is_passed_on = true)
         })
     }
 
-    /// Deletes all backups in the index but the `kept` latest ones, and returns the latest.
-    pub(super) fn rotate(&self, kept: usize) -> io::Result<Option<Saved>> {
+    /// Deletes all backups in the index but the `keep_count` latest ones, and returns the latest.
+    pub(super) fn rotate(&self, keep_count: usize) -> io::Result<Option<SavedBackup>> {
         let now = SystemTime::now();
         let mut saved = Vec::new();
-        for entry in self.own()? {
+        for entry in self.indexed_backups()? {
             let modified = fs::metadata(self.dir.join(&entry.name))?.modified()?;
-            let at = entry.saved_at.unwrap_or(modified);
+            let saved_at = entry.saved_at.unwrap_or(modified);
             // If the clock was set back, files from the future count as the oldest.
-            saved.push(((at <= now).then_some(at), entry));
+            saved.push(((saved_at <= now).then_some(saved_at), entry));
         }
-        saved.sort_by_key(|(at, entry)| (*at, entry.point.revision));
-        for (_, old) in &saved[..saved.len().saturating_sub(kept)] {
+        saved.sort_by_key(|(saved_at, entry)| (*saved_at, entry.point.revision));
+
+        for (_, old) in &saved[..saved.len().saturating_sub(keep_count)] {
             // The node may have stopped before the name of the newest one was durable.
             File::open(&self.dir)?.sync_all()?;
             fs::remove_file(self.dir.join(&old.name))?;
         }
-        Ok(saved
-            .pop()
-            .and_then(|(at, entry)| Some(Saved { at: at?, entry })))
+
+        Ok(saved.pop().and_then(|(saved_at, entry)| {
+            Some(SavedBackup {
+                saved_at: saved_at?,
+                entry,
+            })
+        }))
     }
 
     /// Creates the file for the next backup.
-    pub(super) fn begin(&self) -> io::Result<File> {
-        let part = private::create(&self.part())?;
-        if !self.is_encrypted && private::is_exposed(&part) {
+    pub(super) fn create_partial(&self) -> io::Result<File> {
+        let partial = private::create(&self.partial_path())?;
+        if !self.is_encrypted && private::is_exposed(&partial) {
             tracing::warn!(
                 "other users may be able to read the backups, because --backup-dir has fixed permissions"
             );
         }
-        Ok(part)
+        Ok(partial)
     }
 
     /// Removes what a node leaves behind if it stops while it saves a backup.
-    pub(super) fn remove_part(&self) {
-        let of_earlier_release = format!("{}{:x}.part", self.prefix(), self.member_id);
-        for part in [self.part(), self.dir.join(of_earlier_release)] {
-            let _ = fs::remove_file(part);
+    pub(super) fn remove_partial(&self) {
+        let legacy_name = format!("{}{:x}.part", self.prefix(), self.member_id);
+        for partial in [self.partial_path(), self.dir.join(legacy_name)] {
+            let _ = fs::remove_file(partial);
         }
     }
 
     /// Adds a complete backup to the index, and gives it its name.
-    pub(super) fn finish(&self, point: Point) -> io::Result<()> {
+    pub(super) fn commit_partial(&self, point: BackupPoint) -> io::Result<()> {
         // The clock of a file server can differ from ours.
-        let part = File::options().write(true).open(self.part())?;
+        let partial = File::options().write(true).open(self.partial_path())?;
         let now = SystemTime::now();
-        let stamped = part.set_modified(now);
-        let saved_at = stamped.is_err().then_some(now);
-        private::ignore_refusal(stamped)?;
+        let set_time_result = partial.set_modified(now);
+        let saved_at = set_time_result.is_err().then_some(now);
+        private::ignore_refusal(set_time_result)?;
 
-        let entry = Entry {
-            name: self.name_for(point)?,
+        let entry = IndexEntry {
+            name: self.choose_name(point)?,
             point,
-            fingerprint: fingerprint(&self.part())?,
+            fingerprint: fingerprint(&self.partial_path())?,
             is_passed_on: false,
             saved_at,
         };
         let file = self.dir.join(&entry.name);
+
         // Update the index before the rename, so that a crash leaves no backup unlisted. An entry
         // without its file has no effect.
-        self.update(|own| {
-            own.retain(|one| one.fingerprint != entry.fingerprint);
-            own.push(entry);
+        self.update_index(|index| {
+            index.retain(|indexed| indexed.fingerprint != entry.fingerprint);
+            index.push(entry);
         })?;
-        fs::rename(self.part(), file)?;
+        fs::rename(self.partial_path(), file)?;
         File::open(&self.dir)?.sync_all()
     }
 
     /// A name that is free, or that of an own backup of the same revision: nothing was written
     /// since that one.
-    fn name_for(&self, point: Point) -> io::Result<String> {
-        let own = self.own()?;
+    fn choose_name(&self, point: BackupPoint) -> io::Result<String> {
+        let entries = self.indexed_backups()?;
         let extension = if self.is_encrypted { "db.age" } else { "db" };
         let stem = format!("{}{:012}", self.prefix(), point.revision);
+
         let mut name = format!("{stem}.{extension}");
         let mut number = 1;
-        while self.dir.join(&name).try_exists()? && own.iter().all(|entry| entry.name != name) {
+        while self.dir.join(&name).try_exists()? && entries.iter().all(|entry| entry.name != name) {
             number += 1;
             name = format!("{stem}_{number}.{extension}");
         }
@@ -215,7 +225,7 @@ impl Files {
 }
 
 /// An editor may have saved the index with a byte order mark, or as UTF-16.
-fn parse_index(json: &[u8]) -> io::Result<Vec<Entry>> {
+fn parse_index(json: &[u8]) -> io::Result<Vec<IndexEntry>> {
     Ok(serde_json::from_str(&kv_input::decode(json)?)?)
 }
 
@@ -223,14 +233,14 @@ fn parse_index(json: &[u8]) -> io::Result<Vec<Entry>> {
 /// authentication tag of an encrypted one.
 fn fingerprint(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
-    let mut end = Hash([0; 32]);
-    let start = file.metadata()?.len().saturating_sub(end.0.len() as u64);
-    file.read_exact_at(&mut end.0, start)?;
-    Ok(end.to_string())
+    let mut tail = Hash([0; 32]);
+    let start = file.metadata()?.len().saturating_sub(tail.0.len() as u64);
+    file.read_exact_at(&mut tail.0, start)?;
+    Ok(tail.to_string())
 }
 
 /// `None` for a file that is missing, too short, or belongs to another user.
-fn unless_unavailable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_unavailable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     use io::ErrorKind::{NotFound, PermissionDenied, UnexpectedEof};
     match read {
         Err(error) if matches!(error.kind(), NotFound | PermissionDenied | UnexpectedEof) => {
@@ -246,8 +256,8 @@ mod tests {
 
     use super::*;
 
-    fn files(dir: &Path, lineage_id: u64) -> Files {
-        Files {
+    fn lineage_dir(dir: &Path, lineage_id: u64) -> BackupDir {
+        BackupDir {
             dir: dir.to_owned(),
             cluster_id: 0xc1,
             lineage_id,
@@ -257,32 +267,29 @@ mod tests {
     }
 
     /// Saves a backup with this text, and keeps one.
-    fn save(files: &Files, revision: i64, text: &str) {
-        write!(files.begin().unwrap(), "{text:>40}").unwrap();
-        files
-            .finish(Point {
+    fn save(backup_dir: &BackupDir, revision: i64, text: &str) {
+        write!(backup_dir.create_partial().unwrap(), "{text:>40}").unwrap();
+        backup_dir
+            .commit_partial(BackupPoint {
                 revision,
                 unix_ms: None,
                 log_end: None,
             })
             .unwrap();
-        files.rotate(1).unwrap();
+        backup_dir.rotate(1).unwrap();
     }
 
     /// The name and the text of each backup.
-    fn backups(dir: &Path) -> Vec<String> {
+    fn list_backups(dir: &Path) -> Vec<String> {
         let names = fs::read_dir(dir)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let describe = |name: String| {
-            format!(
-                "{name} {}",
-                fs::read_to_string(dir.join(&name)).unwrap().trim()
-            )
-        };
         let mut backups: Vec<String> = names
             .filter(|name| !name.starts_with('.'))
-            .map(describe)
+            .map(|name| {
+                let text = fs::read_to_string(dir.join(&name)).unwrap();
+                format!("{name} {}", text.trim())
+            })
             .collect();
         backups.sort();
         backups
@@ -297,14 +304,16 @@ mod tests {
             "earlier release",
         )
         .unwrap();
-        save(&files(dir, 1), 5, "lost");
-        let own = files(dir, 2);
-        assert!(own.rotate(1).unwrap().is_none());
+        save(&lineage_dir(dir, 1), 5, "lost");
+
+        let backup_dir = lineage_dir(dir, 2);
+        assert!(backup_dir.rotate(1).unwrap().is_none());
         for (revision, text) in [(4, "rotated"), (5, "replaced"), (5, "latest")] {
-            save(&own, revision, text);
+            save(&backup_dir, revision, text);
         }
+
         assert_eq!(
-            backups(dir),
+            list_backups(dir),
             [
                 "quorate-c1-000000000005.db.age earlier release",
                 "quorate-c1-000000000005_2.db.age lost",
@@ -316,28 +325,32 @@ mod tests {
     #[test]
     fn an_index_may_begin_with_a_byte_order_mark() {
         let dir = tempfile::tempdir().unwrap();
-        let own = files(dir.path(), 1);
-        save(&own, 1, "listed");
-        let json = fs::read_to_string(own.index()).unwrap();
-        fs::write(own.index(), format!("\u{feff}{json}")).unwrap();
-        assert_eq!(own.own().unwrap().len(), 1);
+        let backup_dir = lineage_dir(dir.path(), 1);
+        save(&backup_dir, 1, "listed");
+
+        let json = fs::read_to_string(backup_dir.index_path()).unwrap();
+        fs::write(backup_dir.index_path(), format!("\u{feff}{json}")).unwrap();
+        assert_eq!(backup_dir.indexed_backups().unwrap().len(), 1);
     }
 
     #[test]
-    fn a_file_stays_if_it_was_replaced_or_its_index_is_damaged() {
+    fn backup_is_kept_if_it_was_overwritten_or_its_index_is_corrupt() {
         let dir = tempfile::tempdir().unwrap();
-        let own = files(dir.path(), 1);
-        save(&own, 1, "overwritten");
+        let backup_dir = lineage_dir(dir.path(), 1);
+
+        save(&backup_dir, 1, "overwritten");
         fs::write(
-            own.dir.join("quorate-c1-000000000001.db.age"),
+            backup_dir.dir.join("quorate-c1-000000000001.db.age"),
             format!("{:>40}", "foreign"),
         )
         .unwrap();
-        save(&own, 2, "unlisted");
-        fs::write(own.index(), "[{").unwrap();
-        save(&own, 3, "latest");
+
+        save(&backup_dir, 2, "unlisted");
+        fs::write(backup_dir.index_path(), "[{").unwrap();
+        save(&backup_dir, 3, "latest");
+
         assert_eq!(
-            backups(&own.dir),
+            list_backups(&backup_dir.dir),
             [
                 "quorate-c1-000000000001.db.age foreign",
                 "quorate-c1-000000000002.db.age unlisted",

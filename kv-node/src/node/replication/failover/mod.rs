@@ -48,8 +48,8 @@ pub(super) enum SourceKind {
 
 /// The replicated state, and the flags of this leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct View {
-    pub own_id: u64,
+pub(super) struct ClusterView {
+    pub local_id: u64,
     pub role: Role,
     pub promotion: Option<Promotion>,
     pub revision: i64,
@@ -98,11 +98,11 @@ pub(super) struct SourceStatus {
     /// The source's latest revision.
     pub revision: Option<i64>,
     /// Whether the standby has caught up with the source.
-    pub is_complete: bool,
+    pub is_caught_up: bool,
     /// The source's role after the last changes, if they were applied.
     pub role: Option<Role>,
     /// Why the source will send no more changes, although another cluster has newer ones.
-    pub left_behind: Option<String>,
+    pub stale_reason: Option<String>,
 }
 
 /// How an action has ended.
@@ -115,17 +115,17 @@ pub(super) enum Event {
         is_conditional: bool,
     },
     Withdrawn,
-    /// The action has failed. The failure `is_lasting` if a retry cannot help.
+    /// The action has failed. The failure `is_permanent` if a retry cannot help.
     Failed {
-        why: String,
-        is_lasting: bool,
+        reason: String,
+        is_permanent: bool,
     },
     /// The action was cancelled, because it made no progress for [`Failover::timeout`].
     Stalled,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Stage {
+enum PromotionStage {
     Starting,
     /// Copying up to `target`, the source's revision when the attempt began.
     CatchingUp {
@@ -144,32 +144,34 @@ enum Stage {
 
 /// One attempt at a promotion. It is only in the leader's memory: the next leader begins a new one.
 #[derive(Debug)]
-struct Attempt {
+struct PromotionAttempt {
     promotion: Promotion,
     token: u32,
-    stage: Stage,
+    stage: PromotionStage,
     revision: i64,
-    progress_at: Duration,
-    /// The number of failed steps since `progress_at`. `failure` is the cause of the last one.
+    last_progress_at: Duration,
+    /// The number of failed steps since `last_progress_at`. `last_failure` is the cause of the last
+    /// one.
     failures: u32,
-    failure: Option<String>,
+    last_failure: Option<String>,
     /// Whether the source has nothing more that could be read.
-    is_exhausted: bool,
-    is_conditional: bool,
+    is_source_exhausted: bool,
+    is_fence_conditional: bool,
 }
 
 /// The failover state of one leader.
 #[derive(Debug, Default)]
 pub(super) struct Failover {
-    attempt: Option<Attempt>,
+    attempt: Option<PromotionAttempt>,
 }
 
 impl Failover {
     /// The next action. `now` is monotonic, and `token` is random.
-    pub(super) fn decide(&mut self, view: &View, now: Duration, token: u32) -> Action {
+    pub(super) fn decide(&mut self, view: &ClusterView, now: Duration, token: u32) -> Action {
         let promotion = view.promotion.filter(|_| view.role != Role::Primary);
         self.attempt
             .take_if(|attempt| Some(attempt.promotion) != promotion);
+
         let may_follow = view.source.is_some() && !matches!(view.role, Role::Diverged { .. });
         match (view.role, promotion) {
             (Role::Primary, _) if view.source.is_none() => Action::Wait,
@@ -182,24 +184,24 @@ impl Failover {
             (_, None) => Action::Wait,
             (_, Some(Promotion::Planned(_))) if view.is_migrating => Action::Wait,
             (_, Some(promotion)) if !may_follow => {
-                let why = if view.source.is_none() {
+                let reason = if view.source.is_none() {
                     "its leader has no --standby-of"
                 } else {
                     "this cluster follows nothing"
                 };
-                conclude(view, promotion, Err(why.to_owned()))
+                final_action(view, promotion, Err(reason.to_owned()))
             }
             (_, Some(promotion)) => {
                 let attempt = self
                     .attempt
-                    .get_or_insert_with(|| Attempt::new(promotion, token, view, now));
-                attempt.action(view)
+                    .get_or_insert_with(|| PromotionAttempt::new(promotion, token, view, now));
+                attempt.next_action(view)
             }
         }
     }
 
     /// Records the outcome of the last action. `view` is the state after the action.
-    pub(super) fn observe(&mut self, view: &View, now: Duration, event: Event) {
+    pub(super) fn observe(&mut self, view: &ClusterView, now: Duration, event: Event) {
         if let Some(attempt) = &mut self.attempt {
             attempt.observe(view, now, event);
         }
@@ -207,195 +209,217 @@ impl Failover {
 
     /// How long an action may make no progress. The result changes if a promotion is requested
     /// while the action runs.
-    pub(super) fn timeout(&self, view: &View) -> Duration {
+    pub(super) fn timeout(&self, view: &ClusterView) -> Duration {
         match (view.promotion, &self.attempt) {
             (None, _) => FOLLOWING_TIMEOUT,
             (Some(_), None) => EARLIER_STEP_TIMEOUT,
-            (Some(promotion), Some(attempt)) => timeout(promotion, view, attempt.is_exhausted),
+            (Some(promotion), Some(attempt)) => {
+                promotion_timeout(promotion, view, attempt.is_source_exhausted)
+            }
         }
     }
 }
 
-fn timeout(promotion: Promotion, view: &View, is_exhausted: bool) -> Duration {
+fn promotion_timeout(
+    promotion: Promotion,
+    view: &ClusterView,
+    is_source_exhausted: bool,
+) -> Duration {
     match promotion {
         Promotion::Planned(_) => PLANNED_TIMEOUT,
-        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_exhausted => {
+        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_source_exhausted => {
             ARCHIVE_TIMEOUT
         }
         Promotion::Forced => FORCED_TIMEOUT,
     }
 }
 
-fn conclude(view: &View, promotion: Promotion, handed_over: Result<(), String>) -> Action {
+/// The action that ends an attempt. An error in `handover` says why the primary has not stopped.
+fn final_action(view: &ClusterView, promotion: Promotion, handover: Result<(), String>) -> Action {
     let is_seeding = matches!(view.role, Role::Seeding { .. });
-    match (handed_over, promotion) {
+    match (handover, promotion) {
         _ if view.is_unused || (is_seeding && !view.has_fallback) => {
             Action::Abandon("it has no complete copy yet".to_owned())
         }
         (Ok(()), _) => Action::Promote,
-        (Err(why), Promotion::Forced) => Action::Force(why),
-        (Err(why), Promotion::Planned(_)) => Action::Abandon(why),
+        (Err(reason), Promotion::Forced) => Action::Force(reason),
+        (Err(reason), Promotion::Planned(_)) => Action::Abandon(reason),
     }
 }
 
-impl Attempt {
-    fn new(promotion: Promotion, token: u32, view: &View, now: Duration) -> Attempt {
-        Attempt {
+impl PromotionAttempt {
+    fn new(
+        promotion: Promotion,
+        token: u32,
+        view: &ClusterView,
+        now: Duration,
+    ) -> PromotionAttempt {
+        PromotionAttempt {
             promotion,
             token,
-            stage: Stage::Starting,
+            stage: PromotionStage::Starting,
             revision: view.revision,
-            progress_at: now,
+            last_progress_at: now,
             failures: 0,
-            failure: None,
-            is_exhausted: false,
-            is_conditional: false,
+            last_failure: None,
+            is_source_exhausted: false,
+            is_fence_conditional: false,
         }
     }
 
-    fn action(&self, view: &View) -> Action {
+    fn next_action(&self, view: &ClusterView) -> Action {
         match &self.stage {
-            Stage::Starting => {
+            PromotionStage::Starting => {
                 let recheck_timeline = true;
                 planted!("promotion-misses-new-timeline" => let recheck_timeline = false);
                 Action::Follow { recheck_timeline }
             }
-            Stage::CatchingUp { .. } => Action::Follow {
+            PromotionStage::CatchingUp { .. } => Action::Follow {
                 recheck_timeline: false,
             },
-            Stage::Draining { target } => Action::Follow {
+            PromotionStage::Draining { target } => Action::Follow {
                 recheck_timeline: target.is_none(),
             },
-            Stage::Fencing => Action::Fence { token: self.token },
-            Stage::Withdrawing(_) => Action::Withdraw,
-            Stage::Decided(handed_over) => conclude(view, self.promotion, handed_over.clone()),
+            PromotionStage::Fencing => Action::Fence { token: self.token },
+            PromotionStage::Withdrawing(_) => Action::Withdraw,
+            PromotionStage::Decided(handover) => {
+                final_action(view, self.promotion, handover.clone())
+            }
         }
     }
 
-    fn observe(&mut self, view: &View, now: Duration, event: Event) {
-        let before = std::mem::replace(&mut self.revision, view.revision);
+    fn observe(&mut self, view: &ClusterView, now: Duration, event: Event) {
+        let previous_revision = std::mem::replace(&mut self.revision, view.revision);
         // A primary that never sees the fence keeps writing.
-        let is_overdue =
-            matches!(self.stage, Stage::Draining { target: Some(target) } if target <= before);
-        if view.revision > before && !is_overdue {
-            self.renew(now);
+        let is_overdue = matches!(self.stage, PromotionStage::Draining { target: Some(target) } if target <= previous_revision);
+        if view.revision > previous_revision && !is_overdue {
+            self.record_progress(now);
         }
-        if self.stage == Stage::Starting {
-            self.stage = Stage::CatchingUp { target: None };
+        if self.stage == PromotionStage::Starting {
+            self.stage = PromotionStage::CatchingUp { target: None };
         }
+
         let has_stalled = event == Event::Stalled;
         match event {
-            Event::Followed(heard) => self.observe_source(view, now, heard),
+            Event::Followed(source) => self.observe_source(view, now, source),
             Event::Fenced { is_conditional } => {
-                self.is_conditional = is_conditional;
-                self.enter(Stage::Draining { target: None }, now);
+                self.is_fence_conditional = is_conditional;
+                self.enter_stage(PromotionStage::Draining { target: None }, now);
             }
             Event::Withdrawn => self.end_withdrawal(),
             // Ignore a failed withdrawal if the remaining fence is harmless, or if the handover has
             // failed anyway.
-            _ if matches!(&self.stage, Stage::Withdrawing(handed_over) if self.is_conditional || handed_over.is_err()) => {
+            _ if matches!(&self.stage, PromotionStage::Withdrawing(handover) if self.is_fence_conditional || handover.is_err()) => {
                 self.end_withdrawal()
             }
-            Event::Failed { why, is_lasting } => {
-                planted!("failing-step-counts-as-progress" => self.renew(now));
-                self.is_exhausted |= is_lasting;
-                self.fail(Some(why));
+            Event::Failed {
+                reason,
+                is_permanent,
+            } => {
+                planted!("failing-step-counts-as-progress" => self.record_progress(now));
+                self.is_source_exhausted |= is_permanent;
+                self.record_failure(Some(reason));
             }
-            Event::Stalled => self.fail(self.failure.clone()),
+            Event::Stalled => self.record_failure(self.last_failure.clone()),
         }
-        let timeout = timeout(self.promotion, view, self.is_exhausted);
-        let has_waited =
-            self.failures >= FAILURES_MAX && now.saturating_sub(self.progress_at) >= timeout;
-        if has_stalled || has_waited {
-            self.give_up(now, timeout);
+
+        let timeout = promotion_timeout(self.promotion, view, self.is_source_exhausted);
+        let has_timed_out =
+            self.failures >= FAILURES_MAX && now.saturating_sub(self.last_progress_at) >= timeout;
+        if has_stalled || has_timed_out {
+            self.handle_timeout(now, timeout);
         }
     }
 
-    fn observe_source(&mut self, view: &View, now: Duration, heard: SourceStatus) {
-        self.is_exhausted = heard.is_complete;
-        let own_fence = Role::Fenced {
-            by: view.own_id,
+    fn observe_source(&mut self, view: &ClusterView, now: Duration, source: SourceStatus) {
+        self.is_source_exhausted = source.is_caught_up;
+        let expected_fence = Role::Fenced {
+            by: view.local_id,
             token: self.token,
         };
+
         match &mut self.stage {
-            Stage::Draining { .. } if heard.role == Some(own_fence) => {
-                self.enter(Stage::Withdrawing(Ok(())), now)
+            PromotionStage::Draining { .. } if source.role == Some(expected_fence) => {
+                self.enter_stage(PromotionStage::Withdrawing(Ok(())), now)
             }
-            _ if heard.left_behind.is_some() => self.fail(heard.left_behind),
+            _ if source.stale_reason.is_some() => self.record_failure(source.stale_reason),
             // A fenced cluster must not fence its source: with both fenced, neither could tell
             // which has the last writes.
-            Stage::CatchingUp { .. } if matches!(view.role, Role::Fenced { .. }) => {
-                self.fail(Some(
+            PromotionStage::CatchingUp { .. } if matches!(view.role, Role::Fenced { .. }) => {
+                self.record_failure(Some(
                     "the other cluster has not finished taking over from this one, so promote that one"
                         .to_owned(),
                 ));
             }
-            Stage::CatchingUp { target } => {
-                *target = target.or(heard.revision);
+            PromotionStage::CatchingUp { target } => {
+                *target = target.or(source.revision);
                 // At the source's last revision, more changes of leases and users can follow.
-                let is_overtaken = target
-                    .is_some_and(|target| target <= view.revision && Some(target) < heard.revision);
-                if heard.is_complete || is_overtaken {
-                    self.enter(
-                        if view.is_unused {
-                            Stage::Decided(Ok(()))
-                        } else {
-                            Stage::Fencing
-                        },
-                        now,
-                    );
+                let has_passed_target = target.is_some_and(|target| {
+                    target <= view.revision && Some(target) < source.revision
+                });
+                if source.is_caught_up || has_passed_target {
+                    let stage = if view.is_unused {
+                        PromotionStage::Decided(Ok(()))
+                    } else {
+                        PromotionStage::Fencing
+                    };
+                    self.enter_stage(stage, now);
                 }
             }
-            Stage::Draining { target } => {
-                *target = target.or(heard.revision);
-                if heard.is_complete || target.is_some_and(|target| target < view.revision) {
-                    self.fail(None);
+            PromotionStage::Draining { target } => {
+                *target = target.or(source.revision);
+                if source.is_caught_up || target.is_some_and(|target| target < view.revision) {
+                    self.record_failure(None);
                 }
             }
             _ => {}
         }
     }
 
-    fn renew(&mut self, now: Duration) {
-        self.progress_at = now;
+    fn record_progress(&mut self, now: Duration) {
+        self.last_progress_at = now;
         self.failures = 0;
-        self.failure = None;
+        self.last_failure = None;
     }
 
-    fn enter(&mut self, stage: Stage, now: Duration) {
+    fn enter_stage(&mut self, stage: PromotionStage, now: Duration) {
         self.stage = stage;
-        self.renew(now);
+        self.record_progress(now);
     }
 
-    fn fail(&mut self, why: Option<String>) {
+    fn record_failure(&mut self, reason: Option<String>) {
         self.failures += 1;
-        self.failure = why;
+        self.last_failure = reason;
     }
 
     fn end_withdrawal(&mut self) {
-        if let Stage::Withdrawing(handed_over) = &self.stage {
-            self.stage = Stage::Decided(handed_over.clone());
+        if let PromotionStage::Withdrawing(handover) = &self.stage {
+            self.stage = PromotionStage::Decided(handover.clone());
         }
     }
 
-    fn give_up(&mut self, now: Duration, timeout: Duration) {
-        let unanswered = || {
+    fn handle_timeout(&mut self, now: Duration, timeout: Duration) {
+        let reason = self.last_failure.take().unwrap_or_else(|| {
             format!(
                 "the primary has not answered within {} s",
                 timeout.as_secs()
             )
-        };
-        let why = self.failure.take().unwrap_or_else(unanswered);
+        });
+
         match self.stage {
-            Stage::Starting | Stage::CatchingUp { .. } => self.stage = Stage::Decided(Err(why)),
-            Stage::Fencing | Stage::Draining { .. } => self.enter(
-                Stage::Withdrawing(Err(format!("{why}. It may reject writes by now"))),
+            PromotionStage::Starting | PromotionStage::CatchingUp { .. } => {
+                self.stage = PromotionStage::Decided(Err(reason))
+            }
+            PromotionStage::Fencing | PromotionStage::Draining { .. } => self.enter_stage(
+                PromotionStage::Withdrawing(Err(format!("{reason}. It may reject writes by now"))),
                 now,
             ),
-            Stage::Withdrawing(_) => {
-                self.stage = Stage::Decided(Err(format!("{why}. The primary rejects writes now")))
+            PromotionStage::Withdrawing(_) => {
+                self.stage = PromotionStage::Decided(Err(format!(
+                    "{reason}. The primary rejects writes now"
+                )))
             }
-            Stage::Decided(_) => {}
+            PromotionStage::Decided(_) => {}
         }
     }
 }

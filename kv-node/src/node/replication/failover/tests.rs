@@ -9,26 +9,26 @@ use std::{error::Error, time::Duration};
 use kv_core::internals::{Promotion, Role};
 use proptest::prelude::*;
 
-use super::{Action, Event, Failover, SourceKind, SourceStatus, View};
+use super::{Action, ClusterView, Event, Failover, SourceKind, SourceStatus};
 
-const OWN: u64 = 2;
-const OTHER: u64 = 1;
+const LOCAL_ID: u64 = 2;
+const REMOTE_ID: u64 = 1;
 const TOKEN: u32 = 7;
 const FOLLOWING: Role = Role::Following {
-    of: OTHER,
+    of: REMOTE_ID,
     backup_revision: 0,
 };
 
-struct Leader {
+struct TestLeader {
     failover: Failover,
-    view: View,
+    view: ClusterView,
     now: Duration,
 }
 
-impl Leader {
-    fn new() -> Leader {
-        let view = View {
-            own_id: OWN,
+impl TestLeader {
+    fn new() -> TestLeader {
+        let view = ClusterView {
+            local_id: LOCAL_ID,
             role: FOLLOWING,
             promotion: None,
             revision: 10,
@@ -38,7 +38,7 @@ impl Leader {
             has_fallback: false,
             is_forcing: false,
         };
-        Leader {
+        TestLeader {
             failover: Failover::default(),
             view,
             now: Duration::ZERO,
@@ -53,24 +53,24 @@ impl Leader {
         self.failover.observe(&self.view, self.now, event);
     }
 
-    fn set(&mut self, word: &str) -> Result<(), Box<dyn Error>> {
+    fn update_view(&mut self, word: &str) -> Result<(), Box<dyn Error>> {
         let view = &mut self.view;
         match word {
             "primary" => view.role = Role::Primary,
             "following" => view.role = FOLLOWING,
             "seeding" => {
                 view.role = Role::Seeding {
-                    of: OTHER,
+                    of: REMOTE_ID,
                     backup_revision: 1000,
                 }
             }
             "fenced" => {
                 view.role = Role::Fenced {
-                    by: OTHER,
+                    by: REMOTE_ID,
                     token: 1,
                 }
             }
-            "diverged" => view.role = Role::Diverged { by: OTHER },
+            "diverged" => view.role = Role::Diverged { by: REMOTE_ID },
             "planned" => view.promotion = Some(Promotion::Planned(1)),
             "planned-again" => view.promotion = Some(Promotion::Planned(2)),
             "forced" => view.promotion = Some(Promotion::Forced),
@@ -86,7 +86,7 @@ impl Leader {
     }
 }
 
-impl goldenscript::Runner for Leader {
+impl goldenscript::Runner for TestLeader {
     type Command = goldenscript::Command;
 
     fn run(
@@ -96,25 +96,29 @@ impl goldenscript::Runner for Leader {
     ) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
         let words: Vec<&str> = std::iter::from_fn(|| args.next_pos()).collect();
-        let mut number = |key: &str| args.take_key(key).map(str::parse::<u32>).transpose();
-        self.now += Duration::from_secs(number("after")?.unwrap_or(0).into());
-        self.view.revision = number("own")?.map_or(self.view.revision, i64::from);
+        let mut numeric_arg = |key: &str| args.take_key(key).map(str::parse::<u32>).transpose();
+        self.now += Duration::from_secs(numeric_arg("after")?.unwrap_or(0).into());
+        self.view.revision = numeric_arg("own")?.map_or(self.view.revision, i64::from);
+
         match &*command.name {
             "new" => {
-                *self = Leader::new();
-                words.iter().try_for_each(|word| self.set(word))?;
+                *self = TestLeader::new();
+                words.iter().try_for_each(|word| self.update_view(word))?;
             }
-            "view" => words.iter().try_for_each(|word| self.set(word))?,
+            "view" => words.iter().try_for_each(|word| self.update_view(word))?,
             "heard" => {
-                let revision = number("source")?.map(i64::from);
-                let role = number("fence")?.map(|token| Role::Fenced { by: OWN, token });
-                let left_behind = words.first().map(|why| (*why).to_owned());
-                let is_complete = revision == Some(self.view.revision);
+                let revision = numeric_arg("source")?.map(i64::from);
+                let role = numeric_arg("fence")?.map(|token| Role::Fenced {
+                    by: LOCAL_ID,
+                    token,
+                });
+                let stale_reason = words.first().map(|reason| (*reason).to_owned());
+                let is_caught_up = revision == Some(self.view.revision);
                 self.observe(Event::Followed(SourceStatus {
                     revision,
-                    is_complete,
+                    is_caught_up,
                     role,
-                    left_behind,
+                    stale_reason,
                 }));
             }
             "fenced" => self.observe(Event::Fenced {
@@ -122,33 +126,40 @@ impl goldenscript::Runner for Leader {
             }),
             "withdrawn" => self.observe(Event::Withdrawn),
             "failed" => self.observe(Event::Failed {
-                why: words[0].to_owned(),
-                is_lasting: words.contains(&"lasting"),
+                reason: words[0].to_owned(),
+                is_permanent: words.contains(&"lasting"),
             }),
             "stalled" => self.observe(Event::Stalled),
             name => return Err(format!("unknown command {name}").into()),
         }
+
         Ok(format!("{} s: {:?}", self.now.as_secs(), self.decide()))
     }
 }
 
 #[test]
-fn transcripts() {
-    let folder = concat!(
+fn decisions_match_transcripts() {
+    let dir = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/src/node/replication/failover/transcripts"
     );
     for name in ["roles", "planned", "forced"] {
-        goldenscript::run(&mut Leader::new(), format!("{folder}/{name}")).unwrap();
+        goldenscript::run(&mut TestLeader::new(), format!("{dir}/{name}")).unwrap();
     }
 }
 
-/// What a source can answer to an action. `choice` picks one, and the source has written `more`
-/// since.
-fn answer(leader: &mut Leader, action: &Action, choice: u8, more: i64) -> Event {
+/// A possible response of a source that has written `new_revisions` since the last one. `choice`
+/// picks it: 0 is a transient failure, 1 a permanent one, and 2 a conditional fence or a source
+/// that stays ahead. It is also the token of the fence that the source reports.
+fn simulate_response(
+    leader: &mut TestLeader,
+    action: &Action,
+    choice: u8,
+    new_revisions: i64,
+) -> Event {
     let failed = Event::Failed {
-        why: "no".to_owned(),
-        is_lasting: choice == 1,
+        reason: "no".to_owned(),
+        is_permanent: choice == 1,
     };
     match (action, choice) {
         (_, 0 | 1) => failed,
@@ -157,17 +168,18 @@ fn answer(leader: &mut Leader, action: &Action, choice: u8, more: i64) -> Event 
         },
         (Action::Withdraw, _) => Event::Withdrawn,
         _ => {
-            leader.view.revision += more;
+            leader.view.revision += new_revisions;
             let role = Some(Role::Fenced {
-                by: OWN,
+                by: LOCAL_ID,
                 token: u32::from(choice),
             });
-            let revision = Some(leader.view.revision + i64::from(choice == 2) * more);
+            let lag = if choice == 2 { new_revisions } else { 0 };
+            let revision = Some(leader.view.revision + lag);
             Event::Followed(SourceStatus {
                 revision,
-                is_complete: revision == Some(leader.view.revision),
+                is_caught_up: revision == Some(leader.view.revision),
                 role,
-                left_behind: None,
+                stale_reason: None,
             })
         }
     }
@@ -177,12 +189,13 @@ proptest! {
     #[test]
     fn every_attempt_ends_and_only_its_own_fence_promotes_it(
         words in prop::sample::subsequence(vec!["archive", "forced"], 0..=2),
-        answers in prop::collection::vec((0..9_u8, 0..3_i64), 1..6),
+        responses in prop::collection::vec((0..9_u8, 0..3_i64), 1..6),
     ) {
-        let mut leader = Leader::new();
-        std::iter::once("planned").chain(words.iter().copied()).for_each(|word| leader.set(word).unwrap());
+        let mut leader = TestLeader::new();
+        std::iter::once("planned").chain(words.iter().copied()).for_each(|word| leader.update_view(word).unwrap());
+
         let mut has_seen_fence = false;
-        for (choice, more) in answers.into_iter().cycle().take(2_000) {
+        for (choice, new_revisions) in responses.into_iter().cycle().take(2_000) {
             match leader.decide() {
                 Action::Promote => {
                     prop_assert!(has_seen_fence);
@@ -197,7 +210,7 @@ proptest! {
                     return Ok(());
                 }
                 action => {
-                    let event = answer(&mut leader, &action, choice, more);
+                    let event = simulate_response(&mut leader, &action, choice, new_revisions);
                     has_seen_fence |= matches!(event, Event::Followed(_)) && u32::from(choice) == TOKEN;
                     leader.now += Duration::from_secs(1);
                     leader.observe(event);

@@ -10,14 +10,14 @@ use serde::Deserialize;
 use super::{FormatError, Record, frame, types::ClusterConfig};
 
 /// The number of [`Command::As`], with which its encoding begins.
-const AS: u8 = 5;
+const COMMAND_AS_TAG: u8 = 5;
 /// The version of the frame of a [`LogCommand::Copy`].
-const WITH_AUTHORS: u8 = 2;
+const COPY_VERSION: u8 = 2;
 /// The frame versions of [`LogCommand::CopyLarge`] and [`LogCommand::Amend`].
-const LARGE_COPY: u8 = 3;
-const AMENDMENT: u8 = 4;
+const LARGE_COPY_VERSION: u8 = 3;
+const AMENDMENT_VERSION: u8 = 4;
 /// The number of [`Caller::User`], as which an origin is encoded.
-const USER: u8 = 2;
+const CALLER_USER_TAG: u8 = 2;
 
 /// The first variants of [`Command`].
 #[derive(Deserialize)]
@@ -66,10 +66,10 @@ enum OpView<'a> {
 }
 
 impl PutView<'_> {
-    fn to_put(&self, keep: impl Fn(&[u8]) -> Bytes) -> Put {
+    fn to_put(&self, to_bytes: impl Fn(&[u8]) -> Bytes) -> Put {
         Put {
-            key: keep(self.key),
-            value: keep(self.value),
+            key: to_bytes(self.key),
+            value: to_bytes(self.value),
             lease: self.lease,
             prev_kv: self.prev_kv,
             ignore_value: self.ignore_value,
@@ -80,7 +80,7 @@ impl PutView<'_> {
 
 impl TxnView<'_> {
     fn into_txn(self, frame: &Bytes) -> Txn {
-        let op = |op| match op {
+        let convert_op = |op| match op {
             OpView::Range(range) => Op::Range(range),
             OpView::Put(put) if put.value.len() > frame.len() / 2 => {
                 Op::Put(put.to_put(|part| frame.slice_ref(part)))
@@ -88,10 +88,11 @@ impl TxnView<'_> {
             OpView::Put(put) => Op::Put(put.to_put(Bytes::copy_from_slice)),
             OpView::DeleteRange(delete) => Op::DeleteRange(delete),
         };
+
         Txn {
             compare: self.compare,
-            success: self.success.into_iter().map(op).collect(),
-            failure: self.failure.into_iter().map(op).collect(),
+            success: self.success.into_iter().map(convert_op).collect(),
+            failure: self.failure.into_iter().map(convert_op).collect(),
         }
     }
 }
@@ -106,9 +107,9 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
     let (version, body) = frame::open(frame)?;
     match (version, body) {
         // See `Command::sent`.
-        (1, [AS, sent @ ..]) => {
-            if let Ok((caller, AS, USER, address, unix_ms, write)) =
-                frame::read::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(sent)
+        (1, [COMMAND_AS_TAG, fields @ ..]) => {
+            if let Ok((caller, COMMAND_AS_TAG, CALLER_USER_TAG, address, unix_ms, write)) =
+                frame::read::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(fields)
             {
                 let origin = Origin { unix_ms, address };
                 let command = write.into_command(frame).by(caller);
@@ -120,15 +121,15 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
                 return Ok(LogCommand::Plain(write.into_command(frame)));
             }
         }
-        (WITH_AUTHORS, _) => {
+        (COPY_VERSION, _) => {
             let (authors, command) = frame::read(body)?;
             return Ok(LogCommand::Copy { command, authors });
         }
-        (LARGE_COPY, _) => {
+        (LARGE_COPY_VERSION, _) => {
             let (authors, revision) = frame::read(body)?;
             return Ok(LogCommand::CopyLarge { revision, authors });
         }
-        (AMENDMENT, _) => {
+        (AMENDMENT_VERSION, _) => {
             let (expected, cluster_config, command): (_, Bytes, _) = frame::read(body)?;
             ClusterConfig::decode(&cluster_config)?;
             return Ok(LogCommand::Amend(Amendment {
@@ -139,6 +140,7 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
         }
         _ => {}
     }
+
     Command::from_body(version, body).map(LogCommand::Plain)
 }
 
@@ -157,25 +159,33 @@ pub(crate) fn decode_whole_command(frame: &Bytes) -> Result<Command, FormatError
 ///
 /// # Errors
 /// If it is larger than a frame.
-pub(crate) fn encode_command(logged: &LogCommand<'_>) -> Result<Bytes, FormatError> {
-    match logged {
+pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, FormatError> {
+    match log_command {
         LogCommand::Plain(command) => command.to_frame(),
         LogCommand::Write { command, origin } => {
             let (caller, write) = command.split();
             frame::seal(
                 1,
-                &(AS, caller, AS, USER, origin.address, origin.unix_ms, write),
+                &(
+                    COMMAND_AS_TAG,
+                    caller,
+                    COMMAND_AS_TAG,
+                    CALLER_USER_TAG,
+                    origin.address,
+                    origin.unix_ms,
+                    write,
+                ),
             )
         }
-        LogCommand::Copy { command, authors } => frame::seal(WITH_AUTHORS, &(authors, command)),
+        LogCommand::Copy { command, authors } => frame::seal(COPY_VERSION, &(authors, command)),
         LogCommand::CopyLarge { revision, authors } => {
-            frame::seal(LARGE_COPY, &(authors, revision))
+            frame::seal(LARGE_COPY_VERSION, &(authors, revision))
         }
         LogCommand::Amend(Amendment {
             expected,
             cluster_config,
             command,
-        }) => frame::seal(AMENDMENT, &(expected, cluster_config, command)),
+        }) => frame::seal(AMENDMENT_VERSION, &(expected, cluster_config, command)),
     }
 }
 
@@ -185,37 +195,43 @@ mod tests {
     use crate::format::{encode, samples};
 
     #[test]
-    fn every_command_comes_back() {
+    fn commands_round_trip() {
         for (name, command) in samples::commands() {
             let frame = encode(&command).unwrap();
             assert_eq!(decode_whole_command(&frame).unwrap(), command, "{name}");
-            let sent = command.sent(Caller::Anonymous, 1 << 40, "10.0.0.1".into());
+
+            let with_origin = command.sent(Caller::Anonymous, 1 << 40, "10.0.0.1".into());
             assert_eq!(
-                decode_whole_command(&encode(&sent).unwrap()).unwrap(),
-                sent,
+                decode_whole_command(&encode(&with_origin).unwrap()).unwrap(),
+                with_origin,
                 "{name}"
             );
         }
     }
 
     #[test]
-    fn a_command_that_is_taken_apart_keeps_its_caller_and_origin() {
+    fn decoded_command_keeps_its_caller_and_origin() {
         let ada = Caller::User {
             name: "ada".into(),
             revision: 3,
         };
         for (name, command) in samples::commands() {
             for caller in [Caller::Anonymous, Caller::Node, ada.clone()] {
-                let sent = command
+                let with_origin = command
                     .bare()
                     .clone()
                     .sent(caller, 1 << 40, "10.0.0.1".into());
-                let frame = encode(&sent).unwrap();
+                let frame = encode(&with_origin).unwrap();
                 let decoded = decode_command(&frame).unwrap();
-                assert_eq!(decoded.command().unwrap().split(), sent.split(), "{name}");
-                assert_eq!(decoded.origin(), sent.origin(), "{name}");
+
+                assert_eq!(
+                    decoded.command().unwrap().split(),
+                    with_origin.split(),
+                    "{name}"
+                );
+                assert_eq!(decoded.origin(), with_origin.origin(), "{name}");
                 assert_eq!(encode_command(&decoded).unwrap(), frame, "{name}");
-                if matches!(sent.bare(), Command::Put(_)) {
+                if matches!(with_origin.bare(), Command::Put(_)) {
                     assert!(matches!(decoded, LogCommand::Write { .. }), "{name}");
                 }
             }
@@ -234,13 +250,17 @@ mod tests {
         let address = "10.0.0.1".into();
         let authors = vec![author(2, kv_core::Author::Client { user, address })];
         let copy = LogCommand::Copy { command, authors };
+
         let frame = encode_command(&copy).unwrap();
-        let kept = std::fs::read(concat!(
+        let expected = std::fs::read(concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/src/format/golden/copy.txt"
         ))
         .unwrap();
-        assert_eq!(format!("{frame:x}"), String::from_utf8_lossy(&kept).trim());
+        assert_eq!(
+            format!("{frame:x}"),
+            String::from_utf8_lossy(&expected).trim()
+        );
         assert_eq!(decode_command(&frame).unwrap(), copy);
     }
 
@@ -264,9 +284,11 @@ mod tests {
             ],
         });
         let command = command.sent(Caller::Anonymous, 1, "10.0.0.1".into());
+
         let frame = encode(&command).unwrap();
         let decoded = decode_command(&frame).unwrap().command().unwrap().clone();
         assert_eq!(&decoded, command.bare());
+
         let is_shared = |op: &Op| matches!(op, Op::Put(put) if frame.as_ptr_range().contains(&put.value.as_ptr()));
         let Command::Txn(txn) = decoded.bare() else {
             unreachable!()
