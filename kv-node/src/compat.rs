@@ -126,7 +126,7 @@ impl From<Config> for Settings {
             resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
             diagnoses: true,
-            to_remember: None,
+            flags_to_persist: None,
         }
     }
 }
@@ -140,7 +140,7 @@ impl Args {
     /// them; the message names the flag.
     pub fn config(self) -> Result<Config, ConfigError> {
         self.reject_unsupported_flags()?;
-        let settings = self.settings()?;
+        let settings = self.into_settings()?;
 
         Ok(Config {
             name: settings.name,
@@ -181,7 +181,7 @@ impl Args {
 
         let unsupported_flags = [
             self.audit.options().map(|_| "--audit-log"),
-            self.copies.first_given(),
+            self.copies.first_given_flag(),
             (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
             self.ipv4_only.then_some("--ipv4-only"),
             (self.etcd_version != EtcdVersion::default()).then_some("--etcd-version"),

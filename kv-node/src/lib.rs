@@ -135,7 +135,7 @@ pub mod internals {
 
     /// The settings that flags describe.
     pub fn settings(args: crate::cli::Args) -> Result<Settings, crate::cli::ConfigError> {
-        args.settings()
+        args.into_settings()
     }
 }
 
@@ -149,7 +149,7 @@ pub async fn run(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
     kv_process::private::keep_all();
-    let settings = args.settings()?;
+    let settings = args.into_settings()?;
     let env = settings.env();
     let data_dir = settings.data_dir.clone();
     let wal_dir = settings.wal_dir.clone();

@@ -12,8 +12,8 @@ use super::{
     compatibility_flags::CompatibilityFlags,
     copy_flags::CopyFlags,
     etcd_flags::EtcdFlags,
-    request_limits::{self, TxnOps},
-    values::{duration, duration_or_never, duration_or_zero, number},
+    request_limits::{self, RawTxnOps},
+    values::{parse_duration, parse_duration_or_zero, parse_number, parse_reap_after},
 };
 use crate::{
     api::EtcdVersion,
@@ -161,7 +161,7 @@ pub struct Args {
     pub min_voters: u16,
     /// How long a member must be unreachable for the leader to replace and remove it; 0 for never
     /// [default: 10m with --join, otherwise 0]
-    #[arg(long, env = "QUORATE_REAP_AFTER", value_name = "DURATION", value_parser = duration_or_never)]
+    #[arg(long, env = "QUORATE_REAP_AFTER", value_name = "DURATION", value_parser = parse_reap_after)]
     pub reap_after: Option<Duration>,
     /// Failure domain of this member, such as its rack; voters are spread over zones
     #[arg(
@@ -187,7 +187,7 @@ pub struct Args {
         value_name = "BYTES",
         default_value = "0",
         allow_negative_numbers = true,
-        value_parser = number
+        value_parser = parse_number
     )]
     pub quota_backend_bytes: i64,
     /// Maximum size of all caches together, not including the key index
@@ -215,7 +215,7 @@ pub struct Args {
     #[arg(long, env = "QUORATE_BACKUP_DIR", value_name = "DIR")]
     pub backup_dir: Option<PathBuf>,
     /// Time between backups
-    #[arg(long, env = "QUORATE_BACKUP_INTERVAL", value_name = "DURATION", default_value = "24h", value_parser = duration, requires = "backup_dir")]
+    #[arg(long, env = "QUORATE_BACKUP_INTERVAL", value_name = "DURATION", default_value = "24h", value_parser = parse_duration, requires = "backup_dir")]
     pub backup_interval: Duration,
     /// Number of backups to keep
     #[arg(long, env = "QUORATE_BACKUP_KEEP", value_name = "N", default_value = "7", value_parser = clap::value_parser!(u16).range(1..), requires = "backup_dir")]
@@ -246,16 +246,16 @@ pub struct Args {
     pub initial_corrupt_check: bool,
     /// Interval at which the leader compares the data of all members; one that differs gets the
     /// CORRUPT alarm; 0 for never
-    #[arg(long, alias = "experimental-corrupt-check-time", env = "QUORATE_CORRUPT_CHECK_TIME", value_name = "DURATION", default_value = "1h", value_parser = duration_or_zero)]
+    #[arg(long, alias = "experimental-corrupt-check-time", env = "QUORATE_CORRUPT_CHECK_TIME", value_name = "DURATION", default_value = "1h", value_parser = parse_duration_or_zero)]
     pub corrupt_check_time: Duration,
     /// Maximum size of a request; more than 32 MiB is never accepted
-    #[arg(long, env = "QUORATE_MAX_REQUEST_BYTES", value_name = "BYTES", default_value = "1572864", value_parser = request_limits::request_bytes)]
+    #[arg(long, env = "QUORATE_MAX_REQUEST_BYTES", value_name = "BYTES", default_value = "1572864", value_parser = request_limits::parse_request_bytes)]
     pub max_request_bytes: u32,
     // Before `max_txn_ops`, which takes the value out of the matches.
     #[command(flatten)]
-    pub(super) txn_ops: TxnOps,
+    pub(super) txn_ops: RawTxnOps,
     /// Maximum number of operations in a transaction
-    #[arg(long, env = "QUORATE_MAX_TXN_OPS", value_name = "N", default_value = "128", value_parser = request_limits::txn_ops)]
+    #[arg(long, env = "QUORATE_MAX_TXN_OPS", value_name = "N", default_value = "128", value_parser = request_limits::parse_txn_ops)]
     pub max_txn_ops: u16,
     /// Time between heartbeats
     #[arg(long, env = "QUORATE_HEARTBEAT_INTERVAL", value_name = "MS", default_value = "100", value_parser = clap::value_parser!(u64).range(5..=10_000))]
@@ -275,7 +275,7 @@ pub struct Args {
     #[arg(long, env = "QUORATE_REQUEST_TIMEOUT", value_name = "MS", default_value = "5000", value_parser = clap::value_parser!(u64).range(100..=600_000))]
     pub request_timeout: u64,
     /// Interval of progress notifications on idle watches that requested them, such as 10m or 5s
-    #[arg(long, alias = "experimental-watch-progress-notify-interval", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL", value_name = "DURATION", default_value = "10m", value_parser = duration)]
+    #[arg(long, alias = "experimental-watch-progress-notify-interval", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL", value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub watch_progress_notify_interval: Duration,
     /// Type of authentication tokens: simple, or
     /// jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m; the same on all members

@@ -22,7 +22,7 @@ impl AuditFlags {
         let path = self.audit_log.as_ref().filter(|path| !path.is_empty())?;
         Some(AuditOptions {
             path: PathBuf::from(path),
-            with_reads: self.audit_reads,
+            logs_reads: self.audit_reads,
         })
     }
 }

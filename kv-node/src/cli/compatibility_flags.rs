@@ -36,12 +36,13 @@ impl CompatibilityFlags {
         let Some(release) = self.release() else {
             return Ok(Formats::NEWEST);
         };
+
         let formats =
-            Formats::for_release(release).map_err(|why| ConfigError::Invalid(FLAG, why))?;
+            Formats::for_release(release).map_err(|reason| ConfigError::Invalid(FLAG, reason))?;
         if copies.upstream.is_some() && formats.protocol < Feature::Standby.min_protocol() {
-            let why =
+            let reason =
                 format!("release {release} cannot read the log of a cluster with --standby-of");
-            return Err(ConfigError::Invalid(FLAG, why));
+            return Err(ConfigError::Invalid(FLAG, reason));
         }
         Ok(formats)
     }

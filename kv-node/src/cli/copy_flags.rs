@@ -23,7 +23,7 @@ pub(crate) struct CopyFlags {
     #[arg(long, env = "QUORATE_ARCHIVE", value_name = "URL")]
     archive: Option<String>,
     /// How far back the archive can restore
-    #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = retention)]
+    #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = parse_retention)]
     archive_retention: Duration,
     /// Encrypt the archive and scheduled backups to these age public keys. `none` makes a cluster
     /// stop encrypting them
@@ -79,23 +79,24 @@ pub(crate) struct CopyFlags {
     standby_identity: Option<PathBuf>,
 }
 
-fn retention(text: &str) -> Result<Duration, &'static str> {
+fn parse_retention(text: &str) -> Result<Duration, &'static str> {
     let retention = with_days(text.trim()).filter(|retention| *retention >= RETENTION_MIN);
     retention.ok_or("expected a duration of at least 10s, such as 36h or 7d")
 }
 
-fn of(flag: &'static str) -> impl Fn(ArchiveError) -> ConfigError {
+/// Returns a function that attributes an archive error to `flag`.
+fn invalid_flag(flag: &'static str) -> impl Fn(ArchiveError) -> ConfigError {
     move |error| ConfigError::Invalid(flag, error.to_string())
 }
 
 impl CopyFlags {
     /// The first of these flags that is given. An empty value is none.
-    pub(crate) fn first_given(&self) -> Option<&'static str> {
-        let any = |values: &[String]| values.iter().any(|value| !value.trim().is_empty());
+    pub(crate) fn first_given_flag(&self) -> Option<&'static str> {
+        let has_value = |values: &[String]| values.iter().any(|value| !value.trim().is_empty());
         let flags = [
-            ("--archive", any(self.archive.as_slice())),
-            ("--encrypt-to", any(&self.encrypt_to)),
-            ("--standby-of", any(&self.standby_of)),
+            ("--archive", has_value(self.archive.as_slice())),
+            ("--encrypt-to", has_value(&self.encrypt_to)),
+            ("--standby-of", has_value(&self.standby_of)),
         ];
         flags
             .into_iter()
@@ -104,10 +105,15 @@ impl CopyFlags {
 
     /// Checks the flags and reads their files. Sends nothing.
     pub(crate) fn options(&self) -> Result<CopyOptions, ConfigError> {
-        let is_none = |value: &String| value.trim().eq_ignore_ascii_case("none");
-        let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none(only));
-        let keys = self.encrypt_to.iter().filter(|_| !stops_encrypting);
-        let recipients = Recipients::parse(keys.map(String::as_str)).map_err(of("--encrypt-to"))?;
+        let is_none_keyword = |value: &String| value.trim().eq_ignore_ascii_case("none");
+        let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none_keyword(only));
+        let keys: &[String] = if stops_encrypting {
+            &[]
+        } else {
+            &self.encrypt_to
+        };
+        let recipients = Recipients::parse(keys.iter().map(String::as_str))
+            .map_err(invalid_flag("--encrypt-to"))?;
         // A shell expands "$ONE,$OTHER" to a lone comma if neither variable is set.
         if recipients.is_empty() && self.encrypt_to.len() > 1 {
             return Err(ConfigError::Invalid(
@@ -115,7 +121,8 @@ impl CopyFlags {
                 "the list has commas, but no key".to_owned(),
             ));
         }
-        let stops_archiving = self.archive.as_ref().is_some_and(is_none);
+
+        let stops_archiving = self.archive.as_ref().is_some_and(is_none_keyword);
         let url = self
             .archive
             .as_deref()
@@ -123,7 +130,8 @@ impl CopyFlags {
         let archive = url
             .map(Archive::open)
             .transpose()
-            .map_err(of("--archive"))?;
+            .map_err(invalid_flag("--archive"))?;
+
         Ok(CopyOptions {
             archive: archive.map(|archive| archive.encrypting(recipients.clone())),
             retention: self.archive_retention,
@@ -141,7 +149,7 @@ impl CopyFlags {
             return Ok(user.map(|user| Credentials::new(user, None)));
         };
 
-        let why = match (user, read_password(file)) {
+        let reason = match (user, read_password(file)) {
             (_, Err(error)) => format!("{} cannot be read: {error}", file.display()),
             (_, Ok(password)) if password.is_empty() => format!("{} is empty", file.display()),
             (Some(user), Ok(password)) if !user.contains(':') => {
@@ -149,9 +157,10 @@ impl CopyFlags {
             }
             _ => "it needs --standby-user with only a name".to_owned(),
         };
-        Err(ConfigError::Invalid("--standby-password-file", why))
+        Err(ConfigError::Invalid("--standby-password-file", reason))
     }
 
+    /// The cluster or the archive that `--standby-of` names.
     fn upstream(&self) -> Result<Option<Upstream>, ConfigError> {
         let urls: Vec<&str> = self
             .standby_of
@@ -159,7 +168,8 @@ impl CopyFlags {
             .map(|url| url.trim())
             .filter(|url| !url.is_empty())
             .collect();
-        let invalid = |why: String| ConfigError::Invalid("--standby-of", why);
+
+        let invalid = |reason: String| ConfigError::Invalid("--standby-of", reason);
         match urls[..] {
             [] => Ok(None),
             [url] if kv_archive::is_archive_url(url) => {
@@ -169,9 +179,9 @@ impl CopyFlags {
                     .map(Identities::load)
                     .transpose();
                 let identities = identities
-                    .map_err(of("--standby-identity"))?
+                    .map_err(invalid_flag("--standby-identity"))?
                     .unwrap_or_default();
-                let archive = Archive::open(url).map_err(of("--standby-of"))?;
+                let archive = Archive::open(url).map_err(invalid_flag("--standby-of"))?;
                 Ok(Some(Upstream::Archive(archive.decrypting(identities))))
             }
             _ if urls.iter().any(|url| kv_archive::is_archive_url(url)) => {
@@ -184,6 +194,7 @@ impl CopyFlags {
                 config.tls.cert = self.standby_cert.clone();
                 config.tls.key = self.standby_key.clone();
                 config.request_timeout = Upstream::REQUEST_TIMEOUT;
+
                 let endpoints = config.endpoints.clone();
                 let client = Client::new(config).map_err(|error| invalid(error.to_string()))?;
                 set_password_file(

@@ -9,7 +9,7 @@ use clap::{Arg, ArgMatches, Command, error::Error};
 
 use super::error::ConfigError;
 
-/// What happens if a flag has a value that is not in [`Flag::fine`].
+/// What happens if a flag has a value that is not in [`EtcdFlag::supported_values`].
 #[derive(Clone, Copy, Debug)]
 enum Unsupported {
     /// The value is accepted. The text says why it has no effect.
@@ -20,68 +20,75 @@ enum Unsupported {
 
 /// An etcd flag.
 #[derive(Debug)]
-struct Flag {
+struct EtcdFlag {
     name: &'static str,
     /// Whether it can be given without a value, which means `true`.
     is_switch: bool,
     /// Values that match what a node does anyway.
-    fine: &'static [&'static str],
-    otherwise: Unsupported,
+    supported_values: &'static [&'static str],
+    on_other_value: Unsupported,
 }
 
-const fn flag(name: &'static str, fine: &'static [&'static str], otherwise: Unsupported) -> Flag {
-    let is_switch = false;
-    Flag {
+/// A flag that takes a value.
+const fn flag(
+    name: &'static str,
+    supported_values: &'static [&'static str],
+    on_other_value: Unsupported,
+) -> EtcdFlag {
+    EtcdFlag {
         name,
-        is_switch,
-        fine,
-        otherwise,
+        is_switch: false,
+        supported_values,
+        on_other_value,
     }
 }
 
 /// A flag that is on or off.
-const fn switch(name: &'static str, fine: &'static [&'static str], otherwise: Unsupported) -> Flag {
-    let is_switch = true;
-    Flag {
+const fn switch(
+    name: &'static str,
+    supported_values: &'static [&'static str],
+    on_other_value: Unsupported,
+) -> EtcdFlag {
+    EtcdFlag {
         name,
-        is_switch,
-        fine,
-        otherwise,
+        is_switch: true,
+        supported_values,
+        on_other_value,
     }
 }
 
 const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
-const ENGINE: Unsupported = Unsupported::NoEffect("the store has no such setting");
+const STORAGE_ENGINE: Unsupported = Unsupported::NoEffect("the store has no such setting");
 const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probed after 30 s");
 const DISCOVERY: Unsupported =
     Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
-const V2: Unsupported = Unsupported::Refused("there is no v2 API");
+const V2_REJECTED: Unsupported = Unsupported::Refused("there is no v2 API");
 const V2_API: Unsupported =
     Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
 const V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
 const TRACING: Unsupported = Unsupported::NoEffect(
     "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the URL of the collector",
 );
-const DURATIONS: Unsupported = Unsupported::NoEffect("/metrics shows durations");
-const HASHES: Unsupported =
+const DURATION_WARNINGS: Unsupported = Unsupported::NoEffect("/metrics shows durations");
+const HASH_CHECKS: Unsupported =
     Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
 const PEER_CONNECTIONS: Unsupported =
     Unsupported::NoEffect("members notice broken connections by their heartbeats");
 const CLIENT_FILES: Unsupported =
     Unsupported::NoEffect("the JSON gateway needs no certificate, because it makes no connections");
-const CHECKPOINTS: Unsupported = Unsupported::NoEffect(
+const LEASE_CHECKPOINTS: Unsupported = Unsupported::NoEffect(
     "a new leader restarts all leases with their full TTL, so a lease does not expire while leaders change more often than that",
 );
-const ANY_ADDRESS: Unsupported = Unsupported::NoEffect(
+const SAN_VERIFICATION: Unsupported = Unsupported::NoEffect(
     "a member's certificate is accepted from any address; --peer-cert-allowed-hostname restricts the certificates",
 );
-const ONLY_DISCOVERY: Unsupported = Unsupported::NoEffect("there is no discovery service");
-const WHOLE_LOG: Unsupported =
+const DISCOVERY_OPTION: Unsupported = Unsupported::NoEffect("there is no discovery service");
+const CATCHUP_ENTRIES: Unsupported =
     Unsupported::NoEffect("the log keeps what a slow member needs, if there is space");
 
 /// All flags of etcd 3.5 and 3.6 that are not in [`crate::cli::Args`].
-const FLAGS: &[Flag] = &[
+const FLAGS: &[EtcdFlag] = &[
     switch(
         "initial-election-tick-advance",
         ON,
@@ -99,9 +106,9 @@ const FLAGS: &[Flag] = &[
             "the log is limited by --snapshot-count and by the size of the store",
         ),
     ),
-    flag("backend-bbolt-freelist-type", &[], ENGINE),
-    flag("backend-batch-interval", &[], ENGINE),
-    flag("backend-batch-limit", &[], ENGINE),
+    flag("backend-bbolt-freelist-type", &[], STORAGE_ENGINE),
+    flag("backend-batch-interval", &[], STORAGE_ENGINE),
+    flag("backend-batch-limit", &[], STORAGE_ENGINE),
     flag("grpc-keepalive-min-time", &[], KEEPALIVE),
     flag("grpc-keepalive-interval", &[], KEEPALIVE),
     flag("grpc-keepalive-timeout", &[], KEEPALIVE),
@@ -117,7 +124,7 @@ const FLAGS: &[Flag] = &[
     ),
     flag("discovery", &[""], DISCOVERY),
     flag("discovery-fallback", &["proxy", "exit"], DISCOVERY),
-    flag("discovery-proxy", &[""], ONLY_DISCOVERY),
+    flag("discovery-proxy", &[""], DISCOVERY_OPTION),
     switch(
         "strict-reconfig-check",
         ON,
@@ -150,39 +157,55 @@ const FLAGS: &[Flag] = &[
         TRACING,
     ),
     flag("experimental-distributed-tracing-instance-id", &[], TRACING),
-    flag("proxy", &["off"], V2),
+    flag("proxy", &["off"], V2_REJECTED),
     flag("proxy-failure-wait", &[], V2_PROXY),
     flag("proxy-refresh-interval", &[], V2_PROXY),
     flag("proxy-dial-timeout", &[], V2_PROXY),
     flag("proxy-write-timeout", &[], V2_PROXY),
     flag("proxy-read-timeout", &[], V2_PROXY),
     flag("experimental-enable-v2v3", &[""], V2_API),
-    switch("experimental-enable-lease-checkpoint", OFF, CHECKPOINTS),
-    flag("experimental-compaction-batch-limit", &[], ENGINE),
+    switch(
+        "experimental-enable-lease-checkpoint",
+        OFF,
+        LEASE_CHECKPOINTS,
+    ),
+    flag("experimental-compaction-batch-limit", &[], STORAGE_ENGINE),
     switch(
         "experimental-peer-skip-client-san-verification",
         ON,
-        ANY_ADDRESS,
+        SAN_VERIFICATION,
     ),
-    flag("experimental-warning-apply-duration", &[], DURATIONS),
+    flag(
+        "experimental-warning-apply-duration",
+        &[],
+        DURATION_WARNINGS,
+    ),
     flag(
         "experimental-warning-unary-request-duration",
         &[],
-        DURATIONS,
+        DURATION_WARNINGS,
     ),
-    flag("warning-apply-duration", &[], DURATIONS),
-    flag("warning-unary-request-duration", &[], DURATIONS),
-    switch("experimental-compact-hash-check-enabled", OFF, HASHES),
-    flag("experimental-compact-hash-check-time", &[], HASHES),
-    switch("compact-hash-check-enabled", OFF, HASHES),
-    flag("compact-hash-check-time", &[], HASHES),
-    flag("experimental-snapshot-catchup-entries", &[], WHOLE_LOG),
-    flag("snapshot-catchup-entries", &[], WHOLE_LOG),
-    flag("compaction-batch-limit", &[], ENGINE),
-    flag("compaction-sleep-interval", &[], ENGINE),
-    flag("experimental-compaction-sleep-interval", &[], ENGINE),
-    switch("experimental-memory-mlock", OFF, ENGINE),
-    switch("memory-mlock", OFF, ENGINE),
+    flag("warning-apply-duration", &[], DURATION_WARNINGS),
+    flag("warning-unary-request-duration", &[], DURATION_WARNINGS),
+    switch("experimental-compact-hash-check-enabled", OFF, HASH_CHECKS),
+    flag("experimental-compact-hash-check-time", &[], HASH_CHECKS),
+    switch("compact-hash-check-enabled", OFF, HASH_CHECKS),
+    flag("compact-hash-check-time", &[], HASH_CHECKS),
+    flag(
+        "experimental-snapshot-catchup-entries",
+        &[],
+        CATCHUP_ENTRIES,
+    ),
+    flag("snapshot-catchup-entries", &[], CATCHUP_ENTRIES),
+    flag("compaction-batch-limit", &[], STORAGE_ENGINE),
+    flag("compaction-sleep-interval", &[], STORAGE_ENGINE),
+    flag(
+        "experimental-compaction-sleep-interval",
+        &[],
+        STORAGE_ENGINE,
+    ),
+    switch("experimental-memory-mlock", OFF, STORAGE_ENGINE),
+    switch("memory-mlock", OFF, STORAGE_ENGINE),
     switch("enable-distributed-tracing", OFF, TRACING),
     flag("distributed-tracing-address", &[], TRACING),
     flag("distributed-tracing-service-name", &[], TRACING),
@@ -223,14 +246,14 @@ const FLAGS: &[Flag] = &[
     switch(
         "experimental-enable-lease-checkpoint-persist",
         OFF,
-        CHECKPOINTS,
+        LEASE_CHECKPOINTS,
     ),
     switch(
         "experimental-stop-grpc-service-on-defrag",
         OFF,
         Unsupported::NoEffect("a defragmentation does not block other requests"),
     ),
-    switch("peer-skip-client-san-verification", ON, ANY_ADDRESS),
+    switch("peer-skip-client-san-verification", ON, SAN_VERIFICATION),
     flag(
         "experimental-downgrade-check-time",
         &[],
@@ -252,20 +275,24 @@ const FLAGS: &[Flag] = &[
     flag("raft-write-timeout", &[], PEER_CONNECTIONS),
     flag("client-cert-file", &[""], CLIENT_FILES),
     flag("client-key-file", &[""], CLIENT_FILES),
-    flag("discovery-dial-timeout", &[], ONLY_DISCOVERY),
-    flag("discovery-request-timeout", &[], ONLY_DISCOVERY),
-    flag("discovery-keepalive-time", &[], ONLY_DISCOVERY),
-    flag("discovery-keepalive-timeout", &[], ONLY_DISCOVERY),
-    switch("discovery-insecure-transport", ON, ONLY_DISCOVERY),
-    switch("discovery-insecure-skip-tls-verify", OFF, ONLY_DISCOVERY),
-    flag("discovery-cert", &[""], ONLY_DISCOVERY),
-    flag("discovery-key", &[""], ONLY_DISCOVERY),
-    flag("discovery-cacert", &[""], ONLY_DISCOVERY),
-    flag("discovery-user", &[""], ONLY_DISCOVERY),
-    flag("discovery-password", &[""], ONLY_DISCOVERY),
+    flag("discovery-dial-timeout", &[], DISCOVERY_OPTION),
+    flag("discovery-request-timeout", &[], DISCOVERY_OPTION),
+    flag("discovery-keepalive-time", &[], DISCOVERY_OPTION),
+    flag("discovery-keepalive-timeout", &[], DISCOVERY_OPTION),
+    switch("discovery-insecure-transport", ON, DISCOVERY_OPTION),
+    switch("discovery-insecure-skip-tls-verify", OFF, DISCOVERY_OPTION),
+    flag("discovery-cert", &[""], DISCOVERY_OPTION),
+    flag("discovery-key", &[""], DISCOVERY_OPTION),
+    flag("discovery-cacert", &[""], DISCOVERY_OPTION),
+    flag("discovery-user", &[""], DISCOVERY_OPTION),
+    flag("discovery-password", &[""], DISCOVERY_OPTION),
     flag("discovery-token", &[""], DISCOVERY),
     flag("discovery-endpoints", &[""], DISCOVERY),
-    switch("experimental-txn-mode-write-with-shared-buffer", ON, ENGINE),
+    switch(
+        "experimental-txn-mode-write-with-shared-buffer",
+        ON,
+        STORAGE_ENGINE,
+    ),
     flag(
         "experimental-bootstrap-defrag-threshold-megabytes",
         &[],
@@ -285,10 +312,9 @@ const FLAGS: &[Flag] = &[
 
 /// Whether no value of this flag has an effect.
 pub(super) fn is_ignored(name: &str) -> bool {
-    let has_no_effect = |flag: &Flag| matches!(flag.otherwise, Unsupported::NoEffect(_));
     FLAGS
         .iter()
-        .any(|flag| flag.name == name && has_no_effect(flag))
+        .any(|flag| flag.name == name && matches!(flag.on_other_value, Unsupported::NoEffect(_)))
 }
 
 /// The etcd flags that were given, with their values.
@@ -304,10 +330,12 @@ impl EtcdFlags {
         let mut warnings = Vec::new();
         for (name, value) in &self.0 {
             let flag = FLAGS.iter().find(|flag| flag.name == *name);
-            let Some(flag) = flag.filter(|flag| !flag.fine.contains(&value.as_str())) else {
+            let Some(flag) = flag.filter(|flag| !flag.supported_values.contains(&value.as_str()))
+            else {
                 continue;
             };
-            match flag.otherwise {
+
+            match flag.on_other_value {
                 // Omit the value, which can be a password.
                 Unsupported::NoEffect(why) => {
                     warnings.push(format!("--{name} has no effect: {why}"))
@@ -320,6 +348,7 @@ impl EtcdFlags {
                 }
             }
         }
+
         if !warnings.is_empty() {
             // Log a single line, because repeated warnings are rate-limited.
             tracing::warn!("{}", warnings.join(". "));

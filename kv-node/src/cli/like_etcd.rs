@@ -13,7 +13,7 @@ use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be
 /// repeated.
-const OWN: &[&str] = &[
+const QUORATE_ONLY_FLAGS: &[&str] = &[
     "archive",
     "archive-retention",
     "audit-log",
@@ -54,21 +54,21 @@ const CONFIG_FILE: &str = "config-file";
 #[error("--config-file {file}: {problem}")]
 pub struct ConfigFileError {
     file: String,
-    problem: file::Problem,
+    problem: file::FileError,
 }
 
 /// A flag with its value, or any other word.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Word {
+enum Argument {
     Flag(String, Option<String>),
     Other(OsString),
 }
 
 /// What `etcd --version` prints, and scripts read.
 pub fn version() -> String {
-    let own = env!("CARGO_PKG_VERSION");
+    let quorate_version = env!("CARGO_PKG_VERSION");
     format!(
-        "etcd Version: {}\nQuorate Version: {own}\n",
+        "etcd Version: {}\nQuorate Version: {quorate_version}\n",
         crate::api::EtcdVersion::default().server_version()
     )
 }
@@ -78,12 +78,12 @@ pub fn version() -> String {
 /// # Errors
 /// When the configuration file cannot be read.
 pub fn rewrite(
-    node: &Command,
+    command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
-    variable: impl Fn(&str) -> Option<String>,
+    env_var: impl Fn(&str) -> Option<String>,
     read: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Vec<OsString>, ConfigFileError> {
-    translate(node, arguments, variable, read, &mut |warning| {
+    translate(command, arguments, env_var, read, &mut |warning| {
         kv_process::errln!("{warning}")
     })
 }
@@ -95,200 +95,251 @@ pub fn rewrite(
 /// # Errors
 /// When the configuration file cannot be read.
 pub fn translate(
-    node: &Command,
+    command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
-    variable: impl Fn(&str) -> Option<String>,
+    env_var: impl Fn(&str) -> Option<String>,
     read: impl Fn(&Path) -> io::Result<String>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<OsString>, ConfigFileError> {
-    let mut words = words(node, arguments);
-    let file = match words.iter().rfind(|word| word.is(CONFIG_FILE)) {
-        Some(Word::Flag(_, file)) => file.clone(),
-        _ => variable(&variable_of(CONFIG_FILE)),
+    let mut args = parse_arguments(command, arguments);
+    let file = match args.iter().rfind(|argument| argument.is_flag(CONFIG_FILE)) {
+        Some(Argument::Flag(_, file)) => file.clone(),
+        _ => env_var(&etcd_variable_name(CONFIG_FILE)),
     };
-    words.retain(|word| !word.is(CONFIG_FILE));
+    args.retain(|argument| !argument.is_flag(CONFIG_FILE));
     let file = file.filter(|file| !settings::is_blank(file));
+
     if let Some(file) = &file {
-        let in_file = read_file(node, file, read, warn)?;
-        words.retain(|word| match word {
-            Word::Flag(name, _) if !OWN.contains(&name.as_str()) => {
-                warn(no_effect(&format!("--{name}")));
+        let file_args = read_config_file(command, file, read, warn)?;
+        args.retain(|argument| match argument {
+            Argument::Flag(name, _) if !QUORATE_ONLY_FLAGS.contains(&name.as_str()) => {
+                warn(no_effect_warning(&format!("--{name}")));
                 false
             }
             _ => true,
         });
-        words.extend(in_file);
+        args.extend(file_args);
     }
-    for arg in node.get_arguments() {
-        let Some(name) = arg.get_long().filter(|name| !OWN.contains(name)) else {
+
+    // Environment variables supply the flags that are still missing.
+    for arg in command.get_arguments() {
+        let Some(name) = arg
+            .get_long()
+            .filter(|name| !QUORATE_ONLY_FLAGS.contains(name))
+        else {
             continue;
         };
-        if words.iter().any(|word| word.is(name)) {
+        if args.iter().any(|argument| argument.is_flag(name)) {
             continue;
         }
-        let own = arg.get_env().and_then(|name| variable(name.to_str()?));
-        let of_etcd = || {
-            names(arg)
-                .map(variable_of)
-                .find_map(|name| Some((variable(&name)?, name)))
+
+        let quorate_value = arg.get_env().and_then(|name| env_var(name.to_str()?));
+        let find_etcd_variable = || {
+            flag_names(arg)
+                .map(etcd_variable_name)
+                .find_map(|name| Some((env_var(&name)?, name)))
         };
-        let value = match (own, &file) {
+        let value = match (quorate_value, &file) {
             // clap reads it, unless it needs a replacement.
-            (Some(own), _) => Some(own).filter(|own| bounds::replacement(arg, own).is_some()),
-            (None, None) => of_etcd().map(|(value, _)| value),
+            (Some(quorate_value), _) => Some(quorate_value)
+                .filter(|quorate_value| bounds::replacement_value(arg, quorate_value).is_some()),
+            (None, None) => find_etcd_variable().map(|(value, _)| value),
             (None, Some(_)) => {
-                of_etcd().inspect(|(_, variable)| warn(no_effect(variable)));
+                if let Some((_, variable_name)) = find_etcd_variable() {
+                    warn(no_effect_warning(&variable_name));
+                }
                 None
             }
         };
-        words.extend(value.map(|value| Word::Flag(name.to_owned(), Some(value))));
+        args.extend(value.map(|value| Argument::Flag(name.to_owned(), Some(value))));
     }
-    let kept = without_repetitions(words).filter(|word| !word.is_blank());
+
+    let kept = dedup_flags(args).filter(|argument| !argument.is_blank());
     Ok(kept
-        .map(|word| word.within_bounds(node, warn).into_argument(node))
+        .map(|argument| {
+            argument
+                .replace_out_of_range(command, warn)
+                .into_os_string(command)
+        })
         .collect())
 }
 
-fn read_file(
-    node: &Command,
-    written: &str,
+fn read_config_file(
+    command: &Command,
+    raw_path: &str,
     read: impl Fn(&Path) -> io::Result<String>,
     warn: &mut dyn FnMut(String),
-) -> Result<Vec<Word>, ConfigFileError> {
-    let file =
-        settings::path("--config-file", written, settings::clean(written), warn).unwrap_or(written);
-    let text = read(Path::new(file)).map_err(file::Problem::from);
-    let words = text.and_then(|text| file::flags(node, &text, warn));
-    words.map_err(|problem| ConfigFileError {
+) -> Result<Vec<Argument>, ConfigFileError> {
+    let file = settings::path("--config-file", raw_path, settings::clean(raw_path), warn)
+        .unwrap_or(raw_path);
+    let text = read(Path::new(file)).map_err(file::FileError::from);
+    let args = text.and_then(|text| file::parse_flags(command, &text, warn));
+    args.map_err(|problem| ConfigFileError {
         file: file.to_owned(),
         problem,
     })
 }
 
-fn no_effect(setting: &str) -> String {
+fn no_effect_warning(setting: &str) -> String {
     format!("{setting} has no effect together with --config-file, as in etcd: set it in the file")
 }
 
 /// Keeps only the last one of each flag, except for `--join`.
-fn without_repetitions(words: Vec<Word>) -> impl Iterator<Item = Word> {
+fn dedup_flags(args: Vec<Argument>) -> impl Iterator<Item = Argument> {
     let mut seen = BTreeSet::new();
-    let is_last = |word: &Word| match word {
-        Word::Flag(name, _) => name == "join" || seen.insert(name.clone()),
-        Word::Other(_) => true,
-    };
-    let reversed: Vec<_> = words.into_iter().rev().filter(is_last).collect();
+    let reversed: Vec<_> = args
+        .into_iter()
+        .rev()
+        .filter(|argument| match argument {
+            Argument::Flag(name, _) => name == "join" || seen.insert(name.clone()),
+            Argument::Other(_) => true,
+        })
+        .collect();
     reversed.into_iter().rev()
 }
 
 /// The variables among these that look like etcd's but set nothing, such as misspelled ones.
-pub fn unknown(node: &Command, variables: impl Iterator<Item = String>) -> Vec<String> {
-    let known = self::variables(node);
+pub fn unknown(command: &Command, variables: impl Iterator<Item = String>) -> Vec<String> {
+    let known = self::variables(command);
     variables
         .filter(|name| name.starts_with("ETCD_") && !known.contains(name))
         .collect()
 }
 
 /// The `ETCD_…` variables that set something.
-pub fn variables(node: &Command) -> Vec<String> {
-    let names = node.get_arguments().flat_map(names).chain([CONFIG_FILE]);
+pub fn variables(command: &Command) -> Vec<String> {
+    let names = command
+        .get_arguments()
+        .flat_map(flag_names)
+        .chain([CONFIG_FILE]);
     names
-        .filter(|name| !OWN.contains(name))
-        .map(variable_of)
+        .filter(|name| !QUORATE_ONLY_FLAGS.contains(name))
+        .map(etcd_variable_name)
         .collect()
 }
 
-impl Word {
-    fn is(&self, wanted: &str) -> bool {
-        matches!(self, Word::Flag(name, _) if name == wanted)
+impl Argument {
+    fn is_flag(&self, flag_name: &str) -> bool {
+        matches!(self, Argument::Flag(name, _) if name == flag_name)
     }
 
     /// The node cleans its name itself, because the default data directory is named after it.
     fn is_blank(&self) -> bool {
         match self {
-            Word::Flag(name, Some(value)) if name == "name" => value.is_empty(),
-            Word::Flag(_, Some(value)) => settings::is_blank(value),
+            Argument::Flag(name, Some(value)) if name == "name" => value.is_empty(),
+            Argument::Flag(_, Some(value)) => settings::is_blank(value),
             _ => false,
         }
     }
 
-    fn within_bounds(mut self, node: &Command, warn: &mut dyn FnMut(String)) -> Word {
-        if let Word::Flag(name, Some(value)) = &mut self
-            && let Some(other) = find(node, name).and_then(|arg| bounds::replacement(arg, value))
+    fn replace_out_of_range(mut self, command: &Command, warn: &mut dyn FnMut(String)) -> Argument {
+        if let Argument::Flag(name, Some(value)) = &mut self
+            && let Some(replacement) =
+                find_flag(command, name).and_then(|arg| bounds::replacement_value(arg, value))
         {
             warn(format!(
-                "--{name} {} is treated as {other}",
+                "--{name} {} is treated as {replacement}",
                 settings::clean(value)
             ));
-            *value = other;
+            *value = replacement;
         }
         self
     }
 
-    fn into_argument(self, node: &Command) -> OsString {
+    fn into_os_string(self, command: &Command) -> OsString {
         match self {
-            Word::Flag(name, None) => format!("--{name}").into(),
-            Word::Flag(name, Some(value)) => {
-                let is_switch = find(node, &name).is_some_and(Arg::is_require_equals_set);
+            Argument::Flag(name, None) => format!("--{name}").into(),
+            Argument::Flag(name, Some(value)) => {
+                let is_switch = find_flag(command, &name).is_some_and(Arg::is_require_equals_set);
                 match settings::boolean(&value).filter(|_| is_switch) {
                     Some(is_on) => format!("--{name}={is_on}").into(),
                     None => format!("--{name}={value}").into(),
                 }
             }
-            Word::Other(word) => word,
+            Argument::Other(argument) => argument,
         }
     }
 }
 
 /// All names of a flag.
-fn names(arg: &Arg) -> impl Iterator<Item = &str> {
+fn flag_names(arg: &Arg) -> impl Iterator<Item = &str> {
     let aliases = arg.get_all_aliases().unwrap_or_default();
     arg.get_long().into_iter().chain(aliases)
 }
 
-fn find<'a>(node: &'a Command, name: &str) -> Option<&'a Arg> {
-    node.get_arguments()
-        .find(|arg| names(arg).any(|known| known == name))
+fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command
+        .get_arguments()
+        .find(|arg| flag_names(arg).any(|known| known == name))
 }
 
 /// `--initial-cluster` is `ETCD_INITIAL_CLUSTER`.
-fn variable_of(name: &str) -> String {
+fn etcd_variable_name(name: &str) -> String {
     format!("ETCD_{}", name.replace('-', "_").to_uppercase())
+}
+
+/// A known flag, as one word of the command line gives it.
+struct ParsedFlag {
+    name: String,
+    /// The value after `=`.
+    value: Option<String>,
+    /// Whether the next word is the value, if there is no `=`.
+    takes_next: bool,
+}
+
+fn parse_flag(command: &Command, text: &str) -> Option<ParsedFlag> {
+    let text = text.strip_prefix("--").or(text.strip_prefix('-'))?;
+    let (name, value) = match text.split_once('=') {
+        Some((name, value)) => (name, Some(value.to_owned())),
+        None => (text, None),
+    };
+    if name == CONFIG_FILE {
+        return Some(ParsedFlag {
+            name: name.to_owned(),
+            value,
+            takes_next: true,
+        });
+    }
+
+    let arg = find_flag(command, name)?;
+    let takes_next =
+        !arg.is_require_equals_set() && !matches!(arg.get_action(), ArgAction::SetTrue);
+    Some(ParsedFlag {
+        name: arg.get_long()?.to_owned(),
+        value,
+        takes_next,
+    })
 }
 
 /// Finds the known flags, with one or two dashes. What is not known stays as it is, for clap to
 /// report.
-fn words(node: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<Word> {
+fn parse_arguments(
+    command: &Command,
+    arguments: impl IntoIterator<Item = OsString>,
+) -> Vec<Argument> {
     let mut arguments = arguments.into_iter();
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     while let Some(argument) = arguments.next() {
-        let flag = argument.to_str().and_then(|text| {
-            let text = text.strip_prefix("--").or(text.strip_prefix('-'))?;
-            let (name, value) = text
-                .split_once('=')
-                .map_or((text, None), |(name, value)| (name, Some(value.to_owned())));
-            if name == CONFIG_FILE {
-                return Some((name.to_owned(), value, true));
-            }
-            let arg = find(node, name)?;
-            let takes_next =
-                !arg.is_require_equals_set() && !matches!(arg.get_action(), ArgAction::SetTrue);
-            Some((arg.get_long()?.to_owned(), value, takes_next))
-        });
-        let word = match flag {
-            Some((name, None, true)) => match arguments.next().map(OsString::into_string) {
-                Some(Ok(value)) => Word::Flag(name, Some(value)),
+        let flag = argument.to_str().and_then(|text| parse_flag(command, text));
+        let parsed = match flag {
+            Some(ParsedFlag {
+                name,
+                value: None,
+                takes_next: true,
+            }) => match arguments.next().map(OsString::into_string) {
+                Some(Ok(value)) => Argument::Flag(name, Some(value)),
                 Some(Err(value)) => {
-                    words.push(Word::Other(format!("--{name}").into()));
-                    Word::Other(value)
+                    args.push(Argument::Other(format!("--{name}").into()));
+                    Argument::Other(value)
                 }
-                None => Word::Flag(name, None),
+                None => Argument::Flag(name, None),
             },
-            Some((name, value, _)) => Word::Flag(name, value),
-            None => Word::Other(argument),
+            Some(ParsedFlag { name, value, .. }) => Argument::Flag(name, value),
+            None => Argument::Other(argument),
         };
-        words.push(word);
+        args.push(parsed);
     }
-    words
+    args
 }
 
 #[cfg(test)]
@@ -297,23 +348,24 @@ mod tests {
 
     use super::*;
 
-    fn rewritten(line: &str, variables: &[(&str, &str)], file: &str) -> String {
-        let node = crate::cli::Args::augment_args(Command::new("node"));
-        let variable = |name: &str| {
+    fn rewrite_line(line: &str, variables: &[(&str, &str)], file: &str) -> String {
+        let command = crate::cli::Args::augment_args(Command::new("node"));
+        let env_var = |name: &str| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        let words = line.split_whitespace().map(OsString::from);
-        let words = rewrite(&node, words, variable, |_| Ok(file.to_owned())).unwrap();
-        let words: Vec<_> = words
+
+        let args = line.split_whitespace().map(OsString::from);
+        let args = rewrite(&command, args, env_var, |_| Ok(file.to_owned())).unwrap();
+        let args: Vec<_> = args
             .into_iter()
-            .map(|word| word.into_string().unwrap())
+            .map(|argument| argument.into_string().unwrap())
             .collect();
-        words.join(" ")
+        args.join(" ")
     }
 
     #[test]
-    fn flags_have_gos_forms() {
+    fn go_style_flags_are_normalized() {
         for (line, expected) in [
             ("-name n1 --data-dir=d", "--name=n1 --data-dir=d"),
             ("--name n1 --name n2", "--name=n2"),
@@ -332,7 +384,7 @@ mod tests {
             ),
             ("-h --no-such-flag x --name", "-h --no-such-flag x --name"),
         ] {
-            assert_eq!(rewritten(line, &[], ""), expected, "{line}");
+            assert_eq!(rewrite_line(line, &[], ""), expected, "{line}");
         }
     }
 
@@ -358,17 +410,18 @@ mod tests {
             ),
             ("--heartbeat-interval 0", "--heartbeat-interval=0"),
         ] {
-            assert_eq!(rewritten(line, &[], ""), expected);
+            assert_eq!(rewrite_line(line, &[], ""), expected);
         }
+
         let variables = [
             ("QUORATE_SNAPSHOT_COUNT", "0"),
             ("ETCD_SNAPSHOT_COUNT", "7"),
         ];
-        assert_eq!(rewritten("", &variables, ""), "--snapshot-count=500000");
+        assert_eq!(rewrite_line("", &variables, ""), "--snapshot-count=500000");
     }
 
     #[test]
-    fn variables_set_what_no_flag_sets() {
+    fn environment_variables_supply_missing_flags() {
         let variables = [
             ("ETCD_NAME", "n1"),
             ("ETCD_DATA_DIR", "d"),
@@ -377,30 +430,33 @@ mod tests {
             // Kubernetes sets such variables for a service with the name etcd.
             ("ETCD_SERVICE_HOST", "10.0.0.1"),
         ];
+
         assert_eq!(
-            rewritten("", &variables, ""),
+            rewrite_line("", &variables, ""),
             "--name=n1 --initial-corrupt-check=true"
         );
         assert_eq!(
-            rewritten("--name n2 --initial-corrupt-check", &variables, ""),
+            rewrite_line("--name n2 --initial-corrupt-check", &variables, ""),
             "--name=n2 --initial-corrupt-check"
         );
-        let node = crate::cli::Args::augment_args(Command::new("node"));
+
+        let command = crate::cli::Args::augment_args(Command::new("node"));
         let names = variables.iter().map(|(name, _)| (*name).to_owned());
-        assert_eq!(unknown(&node, names), ["ETCD_SERVICE_HOST"]);
+        assert_eq!(unknown(&command, names), ["ETCD_SERVICE_HOST"]);
     }
 
     #[test]
     fn a_restriction_that_is_not_supported_is_an_error() {
-        let node = crate::cli::Args::augment_args(Command::new("node"));
+        let command = crate::cli::Args::augment_args(Command::new("node"));
         let file = "client-transport-security: {allowed-cn: [a]}";
-        let found = rewrite(
-            &node,
+        let result = rewrite(
+            &command,
             ["--config-file=f".into()],
             |_| None,
             |_| Ok(file.to_owned()),
         );
-        let error = found.unwrap_err().to_string();
+
+        let error = result.unwrap_err().to_string();
         assert_eq!(error, "--config-file f: allowed-cn is not supported there");
     }
 
@@ -423,12 +479,13 @@ mod tests {
                         --corrupt-check-time=60000000000ns --cert-file=c \
                         --client-cert-auth=true --peer-key-file=k --peer-cert-allowed-cn=n";
         let variables = [("ETCD_DATA_DIR", "d")];
+
         assert_eq!(
-            rewritten("--name n2 --config-file f --zone z", &variables, file),
+            rewrite_line("--name n2 --config-file f --zone z", &variables, file),
             expected
         );
         assert_eq!(
-            rewritten("--zone z", &[("ETCD_CONFIG_FILE", "f")], file),
+            rewrite_line("--zone z", &[("ETCD_CONFIG_FILE", "f")], file),
             expected
         );
     }

@@ -8,7 +8,7 @@ use std::{
 use kv_process::settings::{clean, doubts};
 use kv_tls::address::Address;
 
-use super::{Args, ClusterState, ConfigError, remembered, stray};
+use super::{Args, ClusterState, ConfigError, persisted, similar_dirs};
 use crate::{
     cluster::bootstrap::Bootstrap,
     data_dir::last_start::{Advertised, LastStart},
@@ -16,26 +16,26 @@ use crate::{
 };
 
 impl Args {
-    pub(super) fn data_dir(&self, flags: &LastStart) -> Result<PathBuf, ConfigError> {
+    pub(super) fn resolve_data_dir(&self, flags: &LastStart) -> Result<PathBuf, ConfigError> {
         let dir = match &self.data_dir {
             Some(dir) => dir.clone(),
             None => {
-                let dir = remembered::default_data_dir(Path::new(""), flags)?;
-                stray::default_dir(dir, self.name.as_deref())?
+                let dir = persisted::default_data_dir(Path::new(""), flags)?;
+                similar_dirs::resolve_default_dir(dir, self.name.as_deref())?
             }
         };
-        stray::check(&dir)?;
+        similar_dirs::ensure_no_misplaced_data(&dir)?;
         Ok(dir)
     }
 
     /// The member that the flags and their defaults describe.
-    pub(super) fn describe(
+    pub(super) fn describe_member(
         &self,
         listen_client: &[Listen],
         listen_peer: &[Listen],
     ) -> Result<LastStart, UrlError> {
         let host = host_name();
-        let advertised = |given: &[String], listen: &[Listen], flag| {
+        let advertise = |given: &[String], listen: &[Listen], flag| {
             Ok::<_, UrlError>(Advertised {
                 urls: urls::urls_to_advertise(given, listen, &host, flag)?,
                 listen: listen.iter().flat_map(Listen::urls).collect(),
@@ -43,10 +43,11 @@ impl Args {
                 stale: Vec::new(),
             })
         };
+
         let default_name = if self.initial_cluster.is_empty() {
             &host
         } else {
-            remembered::DEFAULT_NAME
+            persisted::DEFAULT_NAME
         };
         let name = self
             .name
@@ -56,16 +57,17 @@ impl Args {
         if let Some(warning) = name.and_then(|name| doubts("--name", name)) {
             tracing::warn!("{warning}");
         }
+
         Ok(LastStart {
             name: name.unwrap_or(default_name).to_owned(),
             is_unnamed: name.is_none(),
             zone: self.zone.clone(),
-            client: advertised(
+            client: advertise(
                 &self.advertise_client_urls,
                 listen_client,
                 "--advertise-client-urls",
             )?,
-            peer: advertised(
+            peer: advertise(
                 &self.initial_advertise_peer_urls,
                 listen_peer,
                 "--initial-advertise-peer-urls",
@@ -73,7 +75,7 @@ impl Args {
         })
     }
 
-    pub(super) fn bootstrap(
+    pub(super) fn bootstrap_method(
         &self,
         name: &str,
         peer_urls: &[String],
@@ -88,6 +90,7 @@ impl Args {
                 existing: self.initial_cluster_state == ClusterState::Existing,
             });
         }
+
         if !self.join.is_empty() {
             for host in self.join.iter().filter(|host| !host.is_empty()) {
                 host.parse::<Address>()
@@ -102,6 +105,7 @@ impl Args {
                 expect: self.bootstrap_expect.map(usize::from),
             });
         }
+
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         // Templates leave a comma after the last member.
         for pair in self.initial_cluster.iter().filter(|pair| !pair.is_empty()) {
@@ -111,6 +115,7 @@ impl Args {
             let Some((name, url)) = parts.filter(|(name, _)| !name.is_empty()) else {
                 return Err(ConfigError::InitialCluster(pair.clone()));
             };
+
             let url = urls::normalize(url, "--initial-cluster")?;
             if members
                 .iter()
@@ -124,6 +129,7 @@ impl Args {
             }
             members.entry(name.to_owned()).or_default().push(url);
         }
+
         if members.is_empty() {
             // As in etcd: without a list, the cluster consists of this node alone.
             members.insert(name.to_owned(), peer_urls.to_vec());

@@ -10,7 +10,7 @@
 //! | `values`, `request_limits` | parsers for flag values |
 //! | `resolve`, `settings` | validates the flags, and converts them into the node's `Settings` |
 //! | `member` | the member's data directory, name, URLs and bootstrap method |
-//! | `remembered`, `stray` | completes and checks the flags with what is on disk |
+//! | `persisted`, `similar_dirs` | completes and checks the flags with what is on disk |
 
 mod args;
 mod audit_flags;
@@ -21,11 +21,11 @@ mod etcd_flags;
 pub mod like_etcd;
 mod log_flags;
 mod member;
-mod remembered;
+mod persisted;
 mod request_limits;
 mod resolve;
 pub(crate) mod settings;
-mod stray;
+mod similar_dirs;
 #[cfg(test)]
 mod tests;
 mod values;

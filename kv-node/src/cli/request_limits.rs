@@ -10,7 +10,8 @@ use crate::format::MAX_ENTRY_BYTES;
 /// A smaller `--max-request-bytes` is probably meant in another unit.
 const REQUEST_BYTES_MIN: u64 = 1024;
 
-fn at_least(min: u64, text: &str) -> Result<u64, String> {
+/// Parses a number of at least `min`. One that overflows becomes `u64::MAX`.
+fn parse_at_least(min: u64, text: &str) -> Result<u64, String> {
     let number = text
         .parse()
         .or_else(|error: ParseIntError| match error.kind() {
@@ -22,13 +23,13 @@ fn at_least(min: u64, text: &str) -> Result<u64, String> {
 }
 
 /// Parses `--max-request-bytes`.
-pub(super) fn request_bytes(text: &str) -> Result<u32, String> {
-    at_least(REQUEST_BYTES_MIN, text).map(|bytes| bytes.try_into().unwrap_or(u32::MAX))
+pub(super) fn parse_request_bytes(text: &str) -> Result<u32, String> {
+    parse_at_least(REQUEST_BYTES_MIN, text).map(|bytes| bytes.try_into().unwrap_or(u32::MAX))
 }
 
 /// The limit that follows from `--max-request-bytes`. A write is one entry of the log, and no
 /// release can read larger ones.
-pub(super) fn request_bytes_in_effect(given: u32) -> usize {
+pub(super) fn effective_request_bytes(given: u32) -> usize {
     let given = given as usize;
     if given > MAX_ENTRY_BYTES {
         tracing::warn!(
@@ -39,18 +40,18 @@ pub(super) fn request_bytes_in_effect(given: u32) -> usize {
     given.min(MAX_ENTRY_BYTES)
 }
 
-/// Parses `--max-txn-ops`. [`TxnOps`] keeps what does not fit.
-pub(super) fn txn_ops(text: &str) -> Result<u16, String> {
-    at_least(1, text).map(|ops| ops.try_into().unwrap_or(u16::MAX))
+/// Parses `--max-txn-ops`. [`RawTxnOps`] keeps what does not fit.
+pub(super) fn parse_txn_ops(text: &str) -> Result<u16, String> {
+    parse_at_least(1, text).map(|ops| ops.try_into().unwrap_or(u16::MAX))
 }
 
 /// `--max-txn-ops` as it was given. It adds no flag of its own.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TxnOps(usize);
+pub(crate) struct RawTxnOps(usize);
 
-impl TxnOps {
+impl RawTxnOps {
     /// The limit. `field` is the public field, which a program may have changed.
-    pub(super) fn in_effect(self, field: u16) -> usize {
+    pub(super) fn effective_limit(self, field: u16) -> usize {
         match field {
             u16::MAX => self.0.max(field.into()),
             field => field.into(),
@@ -58,7 +59,7 @@ impl TxnOps {
     }
 }
 
-impl clap::Args for TxnOps {
+impl clap::Args for RawTxnOps {
     fn augment_args(command: Command) -> Command {
         command
     }
@@ -68,17 +69,17 @@ impl clap::Args for TxnOps {
     }
 }
 
-impl clap::FromArgMatches for TxnOps {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<TxnOps, Error> {
+impl clap::FromArgMatches for RawTxnOps {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<RawTxnOps, Error> {
         let given = matches.get_raw("max_txn_ops").into_iter().flatten().last();
-        let ops = given.and_then(|text| at_least(1, text.to_str()?).ok());
-        Ok(TxnOps(
+        let ops = given.and_then(|text| parse_at_least(1, text.to_str()?).ok());
+        Ok(RawTxnOps(
             ops.map_or(0, |ops| ops.try_into().unwrap_or(usize::MAX)),
         ))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
-        *self = TxnOps::from_arg_matches(matches)?;
+        *self = RawTxnOps::from_arg_matches(matches)?;
         Ok(())
     }
 }

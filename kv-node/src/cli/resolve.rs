@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use super::{
-    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, remembered, request_limits,
+    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, persisted, request_limits,
     settings::Settings,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         Limits,
         maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
     },
-    runtime::urls::{self, Listen},
+    runtime::urls,
     security::auth::{AuthOptions, TokenKind},
 };
 
@@ -30,11 +30,14 @@ const SNAPSHOT_COUNT_MIN: u64 = 10;
 impl Args {
     /// The settings that these arguments describe. What they leave open about the member is taken
     /// from its data directory.
-    pub(crate) fn settings(self) -> Result<Settings, ConfigError> {
+    pub(crate) fn into_settings(self) -> Result<Settings, ConfigError> {
         let copies = self.copies.options()?;
         let formats = self.compatibility.formats(&copies)?;
         self.etcd.check()?;
-        if let Some(dir) = self.wal_dir().filter(|_| self.shared_data_dir) {
+
+        if let Some(dir) = self.wal_dir()
+            && self.shared_data_dir
+        {
             let why = "with --shared-data-dir, any node must be able to continue as any member";
             return Err(unsupported_wal_dir(&dir, why));
         }
@@ -45,78 +48,87 @@ impl Args {
             ));
         }
         let retention = self.retention()?;
+
         let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
         let listen_client = urls::listen(&client_urls, "--listen-client-urls")?;
         let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
         let listen_peer = urls::listen(&self.listen_peer_urls, "--listen-peer-urls")?;
-        let is_loopback = |listen: &Listen| listen.address.starts_with("127.0.0.1:");
-        if self.demo && !listen_peer.iter().all(is_loopback) {
+        if self.demo
+            && !listen_peer
+                .iter()
+                .all(|listen| listen.address.starts_with("127.0.0.1:"))
+        {
             return Err(ConfigError::DemoIsPublic);
         }
-        let flags = self.describe(&listen_client, &listen_peer)?;
-        let data_dir = self.data_dir(&flags)?;
+
+        let flags = self.describe_member(&listen_client, &listen_peer)?;
+        let data_dir = self.resolve_data_dir(&flags)?;
         // Replicas that share a directory have no identity: any of them continues as any member,
         // under its own name.
-        let member = remembered::member_in(&data_dir).filter(|_| !self.shared_data_dir);
-        let founder = remembered::founder_in(&data_dir)?;
-        let own = match (&founder, &member) {
-            (Some(founder), _) => remembered::restored(founder, flags)?,
-            (None, Some(member)) => remembered::restarted(member, flags, !self.join.is_empty()),
+        let member = persisted::read_member_identity(&data_dir).filter(|_| !self.shared_data_dir);
+        let restored_member = persisted::read_restored_member(&data_dir)?;
+        let local = match (&restored_member, &member) {
+            (Some(restored_member), _) => {
+                persisted::describe_restored_member(restored_member, flags)?
+            }
+            (None, Some(member)) => {
+                persisted::describe_restarted_member(member, flags, !self.join.is_empty())
+            }
             (None, None) => flags,
         };
-        let client_urls = own.client.urls.clone();
-        let peer_urls = own.peer.urls.clone();
+
+        let client_urls = local.client.urls.clone();
+        let peer_urls = local.peer.urls.clone();
         if peer_urls.iter().any(|url| url.starts_with("unix"))
-            || listen_peer.iter().any(|place| place.is_socket)
+            || listen_peer.iter().any(|listen| listen.is_socket)
         {
             return Err(ConfigError::PeerSocket);
         }
-        let bootstrap = self.bootstrap(&own.name, &peer_urls)?;
+
+        let bootstrap = self.bootstrap_method(&local.name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
-        let bootstrap = founder.map_or(bootstrap, |founder| Bootstrap::Static {
-            members: founder.members,
-            token: founder.token,
-            existing: false,
-        });
-        let own_urls = [&client_urls[..], &peer_urls].concat();
-        let known = member.iter().flat_map(|identity| identity.members.values());
-        let mut dialed = bootstrap.urls();
-        dialed.extend(
-            known
+        let bootstrap = match restored_member {
+            Some(restored_member) => Bootstrap::Static {
+                members: restored_member.members,
+                token: restored_member.token,
+                existing: false,
+            },
+            None => bootstrap,
+        };
+
+        let local_urls = [&client_urls[..], &peer_urls].concat();
+        let known_members = member.iter().flat_map(|identity| identity.members.values());
+        let mut dial_urls = bootstrap.urls();
+        dial_urls.extend(
+            known_members
                 .flat_map(|member| &member.peer_urls)
                 .map(String::as_str),
         );
         let tls = self
             .tls
-            .config(&listen_client, &listen_peer, &own_urls, &dialed)?;
-        let browsers = Browsers::new(&self.cors, &self.host_whitelist, &own_urls)?;
+            .config(&listen_client, &listen_peer, &local_urls, &dial_urls)?;
+
+        let browsers = Browsers::new(&self.cors, &self.host_whitelist, &local_urls)?;
         let auth = AuthOptions {
             kind: TokenKind::parse(&self.auth_token)?,
             simple_ttl: Duration::from_secs(self.auth_token_ttl.into()),
             client_certificates: self.tls.client_cert_auth,
             bcrypt_cost: self.bcrypt_cost,
         };
+
         Ok(Settings {
             data_dir,
             wal_dir: self.wal_dir(),
             shares_data_dir: self.shared_data_dir,
-            name: own.name.clone(),
+            name: local.name.clone(),
             listen_client,
             listen_metrics,
             client_urls,
             listen_peer,
             peer_urls,
             tls,
-            zone: own.zone.clone(),
-            autopilot: Policy {
-                min_voters: self.min_voters.into(),
-                max_voters: self.max_voters.into(),
-                // etcd never removes a member automatically, and its administrators rely on that.
-                reap_after: match self.reap_after {
-                    Some(after) => Some(after).filter(|after| !after.is_zero()),
-                    None => Policy::default().reap_after.filter(|_| !is_static),
-                },
-            },
+            zone: local.zone.clone(),
+            autopilot: self.autopilot_policy(is_static),
             bootstrap,
             leave_on_terminate: self.leave_on_terminate,
             max_learners: self.max_learners.into(),
@@ -144,8 +156,8 @@ impl Args {
             log_bytes_max: LOG_BYTES_MAX,
             watch_progress_interval: self.watch_progress_notify_interval,
             limits: Limits {
-                max_request_bytes: request_limits::request_bytes_in_effect(self.max_request_bytes),
-                max_txn_ops: self.txn_ops.in_effect(self.max_txn_ops),
+                max_request_bytes: request_limits::effective_request_bytes(self.max_request_bytes),
+                max_txn_ops: self.txn_ops.effective_limit(self.max_txn_ops),
                 request_timeout: Duration::from_millis(self.request_timeout),
             },
             auth,
@@ -161,23 +173,38 @@ impl Args {
             resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
             diagnoses: true,
-            to_remember: Some(own),
+            flags_to_persist: Some(local),
         })
+    }
+
+    fn autopilot_policy(&self, is_static: bool) -> Policy {
+        let reap_after = match self.reap_after {
+            Some(Duration::ZERO) => None,
+            Some(after) => Some(after),
+            // etcd never removes a member automatically, and its administrators rely on that.
+            None if is_static => None,
+            None => Policy::default().reap_after,
+        };
+        Policy {
+            min_voters: self.min_voters.into(),
+            max_voters: self.max_voters.into(),
+            reap_after,
+        }
     }
 
     fn retention(&self) -> Result<Option<Retention>, ConfigError> {
         let mode = &self.auto_compaction_mode;
-        let kept = &self.auto_compaction_retention;
-        Retention::parse(mode, kept).or_else(|error| {
+        let retention = &self.auto_compaction_retention;
+        Retention::parse(mode, retention).or_else(|error| {
             // etcd takes the nanoseconds as the number of revisions, which no cluster reaches.
-            if mode == "revision" && kv_process::duration::parse(kept).is_some() {
+            if mode == "revision" && kv_process::duration::parse(retention).is_some() {
                 tracing::warn!(
-                    "--auto-compaction-retention {kept} is not a number of revisions, so nothing is compacted, as in etcd: use \
+                    "--auto-compaction-retention {retention} is not a number of revisions, so nothing is compacted, as in etcd: use \
                      --auto-compaction-mode periodic"
                 );
                 return Ok(None);
             }
-            Err(ConfigError::Retention(kept.clone(), error))
+            Err(ConfigError::Retention(retention.clone(), error))
         })
     }
 }

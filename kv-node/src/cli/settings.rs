@@ -112,7 +112,7 @@ pub struct Settings {
     /// Whether the node probes its links and logs findings. Only simulations do without.
     pub diagnoses: bool,
     /// The flags to persist in the data directory.
-    pub(crate) to_remember: Option<LastStart>,
+    pub(crate) flags_to_persist: Option<LastStart>,
 }
 
 impl Settings {
@@ -133,11 +133,11 @@ impl Settings {
 
     /// The flags that must be the same on all members, because any of them can lead or get a
     /// request. Paths are left out, and so is whatever may be secret.
-    pub(crate) fn shared(&self) -> BTreeMap<String, String> {
-        let seconds = |time: Duration| format!("{}s", time.as_secs());
-        let off = || "not set".to_owned();
+    pub(crate) fn cluster_wide_flags(&self) -> BTreeMap<String, String> {
+        let format_seconds = |time: Duration| format!("{}s", time.as_secs());
+        let not_set = || "not set".to_owned();
         let retention = self.retention.map(|retention| match retention {
-            Retention::Period(period) => seconds(period),
+            Retention::Period(period) => format_seconds(period),
             Retention::Revisions(revisions) => format!("{revisions} revisions"),
         });
         let tokens = match &self.auth.kind {
@@ -145,6 +145,7 @@ impl Settings {
             TokenKind::Jwt { sign_method, .. } => format!("jwt with {sign_method}"),
         };
         let backups = self.backups.as_ref();
+
         let flags = [
             (
                 "--heartbeat-interval",
@@ -157,24 +158,27 @@ impl Settings {
                 self.limits.max_request_bytes.to_string(),
             ),
             ("--max-txn-ops", self.limits.max_txn_ops.to_string()),
-            ("--auto-compaction-retention", retention.unwrap_or_else(off)),
+            (
+                "--auto-compaction-retention",
+                retention.unwrap_or_else(not_set),
+            ),
             ("--auth-token", tokens),
             (
                 "--backup-dir",
-                backups.map_or_else(off, |_| "set".to_owned()),
+                backups.map_or_else(not_set, |_| "set".to_owned()),
             ),
             ("--min-voters", self.autopilot.min_voters.to_string()),
             ("--max-voters", self.autopilot.max_voters.to_string()),
             (
                 "--reap-after",
-                seconds(self.autopilot.reap_after.unwrap_or_default()),
+                format_seconds(self.autopilot.reap_after.unwrap_or_default()),
             ),
         ];
         flags.map(|(flag, value)| (flag.to_owned(), value)).into()
     }
 
     /// The time between heartbeats, and the election timeout.
-    pub(crate) fn timing(&self) -> (Duration, Duration) {
+    pub(crate) fn raft_timing(&self) -> (Duration, Duration) {
         (
             Duration::from_millis(self.heartbeat_interval_ms),
             Duration::from_millis(self.election_timeout_ms),

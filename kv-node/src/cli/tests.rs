@@ -9,25 +9,26 @@ use crate::{
 };
 
 #[derive(Parser)]
-struct Line {
+struct CommandLine {
     #[command(flatten)]
     args: Args,
 }
 
-fn config(line: &str) -> Result<crate::Config, Box<dyn std::error::Error>> {
+fn parse_config(line: &str) -> Result<crate::Config, Box<dyn std::error::Error>> {
     let words = std::iter::once("kv-node").chain(line.split_whitespace());
-    Ok(Line::try_parse_from(words)?.args.config()?)
+    Ok(CommandLine::try_parse_from(words)?.args.config()?)
 }
 
 #[test]
-fn a_release_to_stay_compatible_with_limits_the_formats() {
+fn compatible_with_limits_the_formats() {
     let store_format = |words: &[&str]| {
-        let line = Line::parse_from([&["kv-node", "--compatible-with"], words].concat());
-        let settings = line.args.settings().map_err(|error| error.to_string());
+        let line = CommandLine::parse_from([&["kv-node", "--compatible-with"], words].concat());
+        let settings = line.args.into_settings().map_err(|error| error.to_string());
         settings.map(|settings| settings.formats.store)
     };
-    for typed in ["0.1.1", "v0.1.1", " 0.1.1\r"] {
-        assert_eq!(store_format(&[typed]), Ok(3), "{typed:?}");
+
+    for release in ["0.1.1", "v0.1.1", " 0.1.1\r"] {
+        assert_eq!(store_format(&[release]), Ok(3), "{release:?}");
     }
     assert_eq!(
         store_format(&[""]),
@@ -38,27 +39,29 @@ fn a_release_to_stay_compatible_with_limits_the_formats() {
             .unwrap_err()
             .contains("--compatible-with")
     );
+
     let standby = store_format(&["0.1.1", "--standby-of", "file:///"]);
     assert!(standby.unwrap_err().contains("cannot read the log"));
 }
 
 #[test]
-fn takes_a_quota_of_any_size() {
+fn accepts_a_quota_of_any_size() {
     for bytes in [32u64 << 30, 4 << 40] {
-        let config = config(&format!("--quota-backend-bytes {bytes}")).unwrap();
+        let config = parse_config(&format!("--quota-backend-bytes {bytes}")).unwrap();
         assert_eq!(config.quota_bytes, bytes);
     }
 }
 
 #[test]
-fn takes_a_start_line_of_etcd() {
-    let config = config(
+fn accepts_an_etcd_command_line() {
+    let config = parse_config(
         "--name n1 --data-dir d --listen-client-urls http://127.0.0.1:12379 \
          --advertise-client-urls http://127.0.0.1:12379 --listen-peer-urls http://127.0.0.1:12380 \
          --initial-advertise-peer-urls http://127.0.0.1:12380 --initial-cluster-token t \
          --initial-cluster n1=http://127.0.0.1:12380,n2=http://127.0.0.1:22380, --initial-cluster-state new",
     )
     .unwrap();
+
     assert_eq!(
         (config.name.as_str(), config.listen_client.as_slice()),
         ("n1", &["127.0.0.1:12379".to_owned().into()][..])
@@ -75,7 +78,7 @@ fn takes_a_start_line_of_etcd() {
 }
 
 #[test]
-fn limits_of_requests_may_be_as_large_as_in_etcd() {
+fn request_limits_may_be_as_large_as_in_etcd() {
     for (bytes, ops, expected) in [
         ("1024", "1", (1024, 1)),
         ("33554432", "65535", (32 << 20, 65_535)),
@@ -87,23 +90,25 @@ fn limits_of_requests_may_be_as_large_as_in_etcd() {
         ),
     ] {
         let line = format!("--max-request-bytes {bytes} --max-txn-ops {ops}");
-        let limits = config(&line).unwrap().limits;
+        let limits = parse_config(&line).unwrap().limits;
         assert_eq!((limits.max_request_bytes, limits.max_txn_ops), expected);
     }
 }
 
 #[test]
-fn takes_etcds_flags_that_change_nothing() {
-    config("--bcrypt-cost 12 --enable-v2=false --pre-vote --strict-reconfig-check=true --logger=zap --log-outputs stdout").unwrap();
-    config("--max-wals 3 --cors * --host-whitelist * --wal-dir= --auto-tls=false --experimental-enable-lease-checkpoint")
+fn accepts_etcd_flags_that_have_no_effect() {
+    parse_config("--bcrypt-cost 12 --enable-v2=false --pre-vote --strict-reconfig-check=true --logger=zap --log-outputs stdout").unwrap();
+    parse_config("--max-wals 3 --cors * --host-whitelist * --wal-dir= --auto-tls=false --experimental-enable-lease-checkpoint")
         .unwrap();
 }
 
 #[test]
-fn advertises_the_host_name_for_all_addresses() {
-    let config =
-        config("--listen-client-urls http://0.0.0.0:2379 --join kv-node --bootstrap-expect 3")
-            .unwrap();
+fn wildcard_address_is_advertised_as_the_host_name() {
+    let config = parse_config(
+        "--listen-client-urls http://0.0.0.0:2379 --join kv-node --bootstrap-expect 3",
+    )
+    .unwrap();
+
     assert_eq!(config.client_urls, [format!("http://{}:2379", host_name())]);
     assert_eq!(
         config.bootstrap,
@@ -115,8 +120,8 @@ fn advertises_the_host_name_for_all_addresses() {
 }
 
 #[test]
-fn finds_members_through_dns() {
-    let config = config("--discovery-srv example.com --discovery-srv-name=blue").unwrap();
+fn discovery_srv_selects_dns_bootstrap() {
+    let config = parse_config("--discovery-srv example.com --discovery-srv-name=blue").unwrap();
     let expected = Bootstrap::Srv {
         domain: "example.com".into(),
         suffix: "blue".into(),
@@ -126,13 +131,14 @@ fn finds_members_through_dns() {
 }
 
 #[test]
-fn takes_http_and_https() {
-    let config = config(
+fn accepts_http_and_https_urls() {
+    let config = parse_config(
         "--listen-client-urls http://127.0.0.1:1,https://127.0.0.1:1,https://127.0.0.1:2 --cert-file c --key-file k \
          --listen-peer-urls https://0.0.0.0:3 --peer-cert-file pc --peer-key-file pk --peer-trusted-ca-file ca \
          --peer-client-cert-auth --join kv-node",
     )
     .unwrap();
+
     let client_urls = [
         "http://127.0.0.1:1",
         "https://127.0.0.1:1",
@@ -141,6 +147,7 @@ fn takes_http_and_https() {
     assert_eq!(config.client_urls, client_urls);
     assert_eq!(config.listen_client.len(), 2);
     assert_eq!(config.peer_urls, [format!("https://{}:3", host_name())]);
+
     assert!(
         config
             .tls
@@ -153,6 +160,7 @@ fn takes_http_and_https() {
             .dial
             .is_some_and(|files| files.ca.is_some() && files.cert.is_some())
     );
+
     let Bootstrap::Dynamic { join, .. } = config.bootstrap else {
         panic!("dynamic")
     };
@@ -160,43 +168,51 @@ fn takes_http_and_https() {
 }
 
 #[test]
-fn takes_unix_sockets() {
-    let both = config(
+fn accepts_unix_sockets() {
+    let socket_and_tcp = parse_config(
         "--listen-client-urls unix:///run/q.sock,unixs:///run/q.sock,http://127.0.0.1:1 --auto-tls",
     )
     .unwrap();
+
     let Listen {
         address,
         is_socket,
         http,
         https,
-    } = &both.listen_client[0];
+    } = &socket_and_tcp.listen_client[0];
     assert_eq!(
         (address.as_str(), is_socket, http, https),
         ("/run/q.sock", &true, &true, &true)
     );
-    assert_eq!(both.client_urls, ["http://127.0.0.1:1"]);
+    assert_eq!(socket_and_tcp.client_urls, ["http://127.0.0.1:1"]);
+
     // Without a URL, a member would count as one that has never started.
-    let only = config("--listen-client-urls unix://localhost:2379").unwrap();
-    assert_eq!(only.client_urls, ["unix://localhost:2379"]);
+    let socket_only = parse_config("--listen-client-urls unix://localhost:2379").unwrap();
+    assert_eq!(socket_only.client_urls, ["unix://localhost:2379"]);
 }
 
 #[test]
-fn members_are_given_up_after_a_while_or_never() {
-    assert_eq!(config("--join a").unwrap().autopilot, Policy::default());
-    let like_etcd = config("--name n1 --initial-cluster n1=http://localhost:2380").unwrap();
-    assert_eq!(like_etcd.autopilot.reap_after, None);
-    let never = config("--reap-after 0 --min-voters 1 --max-voters 7")
+fn reaping_is_on_by_default_only_with_join_and_zero_disables_it() {
+    assert_eq!(
+        parse_config("--join a").unwrap().autopilot,
+        Policy::default()
+    );
+
+    let static_cluster =
+        parse_config("--name n1 --initial-cluster n1=http://localhost:2380").unwrap();
+    assert_eq!(static_cluster.autopilot.reap_after, None);
+
+    let policy = parse_config("--reap-after 0 --min-voters 1 --max-voters 7")
         .unwrap()
         .autopilot;
     assert_eq!(
-        (never.reap_after, never.min_voters, never.max_voters),
+        (policy.reap_after, policy.min_voters, policy.max_voters),
         (None, 1, 7)
     );
 }
 
 #[test]
-fn bad_values_name_the_flag() {
+fn errors_for_invalid_values_name_the_flag() {
     for (line, expected) in [
         (
             "--listen-client-urls 127.0.0.1:2379",
@@ -291,7 +307,7 @@ fn bad_values_name_the_flag() {
         ("--proxy=on", "there is no v2 API"),
         ("--pre-vote=maybe", "--pre-vote"),
     ] {
-        let error = config(line).unwrap_err().to_string();
+        let error = parse_config(line).unwrap_err().to_string();
         assert!(error.contains(expected), "{line}: {error}");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 const REAP_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// A number in one of the forms that etcd accepts: `8589934592`, `8_589_934_592` or `0x200000000`.
-pub(super) fn number(text: &str) -> Result<i64, &'static str> {
+pub(super) fn parse_number(text: &str) -> Result<i64, &'static str> {
     let digits = text.replace('_', "");
     let parsed = match digits.strip_prefix("0x").or(digits.strip_prefix("0X")) {
         Some(hexadecimal) => i64::from_str_radix(hexadecimal, 16),
@@ -16,7 +16,7 @@ pub(super) fn number(text: &str) -> Result<i64, &'static str> {
 }
 
 /// A duration in the format of etcd's flags: numbers with units, such as `1h30m` or `500ms`.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let total = kv_process::duration::parse(text)
         .ok_or_else(|| format!("{text:?} is not a duration such as 10m, 1.5h or 500ms"))?;
     if total.is_zero() {
@@ -26,11 +26,12 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// A duration of at least `REAP_AFTER_MIN`, or `0`.
-pub(super) fn duration_or_never(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_reap_after(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    let duration = duration(text)?;
+
+    let duration = parse_duration(text)?;
     if duration < REAP_AFTER_MIN {
         return Err(format!(
             "{text} is too short: a restarting member would be considered dead; use at least 5s, or 0 for never"
@@ -40,9 +41,9 @@ pub(super) fn duration_or_never(text: &str) -> Result<Duration, String> {
 }
 
 /// A duration, or `0` with or without a unit.
-pub(super) fn duration_or_zero(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(Duration::ZERO) => Ok(Duration::ZERO),
-        _ => duration(text),
+        _ => parse_duration(text),
     }
 }

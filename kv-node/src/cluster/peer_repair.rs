@@ -192,7 +192,7 @@ impl Peers {
                     .call(member, spans.clone(), with_values)
                     .await
                     .map_err(failed)?;
-                telemetry::damage::fetched(answer.page.len());
+                telemetry::damage::record_fetched_bytes(answer.page.len());
                 let page = STANDARD.decode(answer.page).map_err(failed)?;
                 copies.add(&page.into()).map_err(failed)?;
                 let Some(next) = answer.next.filter(|next| *next > start) else {

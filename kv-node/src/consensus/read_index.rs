@@ -139,7 +139,7 @@ impl ReadIndex {
             self.wait_for_confirmation(self.enqueue()?, deadline).await
         };
         if index.is_err() || started_at.elapsed() > SLOW_AFTER {
-            metrics::late_read_index(index.is_err());
+            metrics::record_late_read_index(index.is_err());
         }
 
         let index = index?;

@@ -66,7 +66,7 @@ use crate::{
     format::types::AppliedClusterConfig,
     runtime::shared::Shared,
     security::auth::Authenticator,
-    telemetry::{audit::Audit, instruments::Instruments},
+    telemetry::{audit::AuditLog, instruments::Instruments},
     watch::Hub,
 };
 
@@ -133,7 +133,7 @@ pub(crate) struct NodeInner {
     pub(crate) space: Space,
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
-    pub(crate) audit: Option<Audit>,
+    pub(crate) audit: Option<AuditLog>,
     pub(crate) copy_reports: change_stream::CopyReports,
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
@@ -400,7 +400,7 @@ impl Node {
     }
 
     /// The audit log, if there is one.
-    pub(crate) fn audit(&self) -> Option<&Audit> {
+    pub(crate) fn audit(&self) -> Option<&AuditLog> {
         self.inner.audit.as_ref()
     }
 

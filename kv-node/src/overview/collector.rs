@@ -12,9 +12,9 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     Overview,
-    asking::Memory,
-    merge::{Gathered, Merged, merge},
-    messages::Asker,
+    merge::{MergedReport, PollResults, merge},
+    messages::Requester,
+    poll::PollState,
     problems::Finding,
     recorder::await_quorum,
     units::millis,
@@ -27,19 +27,19 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Reports are made for this long after the last watcher has left, for programs that ask at
 /// intervals.
-const UNWATCHED_FOR: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The busiest keys are counted for at least this long.
-const COUNTED_FOR_MIN: Duration = Duration::from_millis(500);
+const COUNTING_WINDOW_MIN: Duration = Duration::from_millis(500);
 /// Number of key prefixes in a report.
-const PREFIXES: usize = 8;
+const BUSIEST_PREFIXES: usize = 8;
 
 /// A report as JSON. The same bytes go to every watcher.
 #[derive(Clone, Default)]
-pub(crate) struct Json {
+pub(crate) struct ReportJson {
     /// The report without the names of keys.
     pub(crate) public: Bytes,
     /// The full report, for administrators.
-    pub(crate) whole: Bytes,
+    pub(crate) full: Bytes,
     /// The evidence on which the findings are based.
     pub(crate) evidence: Bytes,
     /// The busiest clients, for administrators; `None` in the first report, when the members have
@@ -48,56 +48,64 @@ pub(crate) struct Json {
 }
 
 /// The latest report, for all watchers.
-pub(super) struct Collector {
-    latest: watch::Sender<Option<Json>>,
-    state: Mutex<State>,
+pub(super) struct ReportCollector {
+    latest: watch::Sender<Option<ReportJson>>,
+    state: Mutex<CollectorState>,
 }
 
-struct State {
+struct CollectorState {
     is_running: bool,
     /// When somebody last began to watch.
-    asked_at: Instant,
+    subscribed_at: Instant,
 }
 
-impl Default for Collector {
-    fn default() -> Collector {
-        Collector {
+impl Default for ReportCollector {
+    fn default() -> ReportCollector {
+        ReportCollector {
             latest: watch::Sender::new(None),
-            state: Mutex::new(State {
+            state: Mutex::new(CollectorState {
                 is_running: false,
-                asked_at: Instant::now(),
+                subscribed_at: Instant::now(),
             }),
         }
     }
 }
 
-impl Json {
-    fn of(gathered: &Gathered, busiest: &[Busy], usage: Option<Usage>) -> Json {
-        let Merged {
+impl ReportJson {
+    fn new(results: &PollResults, busiest: &[Busy], usage: Option<Usage>) -> ReportJson {
+        let MergedReport {
             cluster,
             findings,
             copies,
-        } = merge(gathered);
+        } = merge(results);
+
         // The types of a report cannot get new fields, because programs construct them.
         let mut report = json!(cluster);
-        let mut more = json!(copies);
-        if let (Some(report), Some(more)) = (report.as_object_mut(), more.as_object_mut()) {
-            report.append(more);
+        let mut copy_fields = json!(copies);
+        if let (Some(report), Some(copy_fields)) =
+            (report.as_object_mut(), copy_fields.as_object_mut())
+        {
+            report.append(copy_fields);
         }
-        report["problems"] = json!(findings.iter().map(Finding::public).collect::<Vec<_>>());
+        report["problems"] = json!(findings.iter().map(Finding::to_public).collect::<Vec<_>>());
+
         report["hides_busiest"] = json!(true);
         let public = report.to_string().into();
+
         report["hides_busiest"] = json!(false);
         report["busiest"] = json!(busiest);
-        let evidence = gathered.members.iter().filter_map(|known| {
-            let seen = known.latest.as_ref()?.evidence.as_ref()?;
-            let entry = json!({"name": known.name, "age_ms": millis(known.age), "seen": seen});
-            Some((format!("{:x}", known.id), entry))
+
+        let evidence_by_member = results.members.iter().filter_map(|member| {
+            let observed = member.latest.as_ref()?.evidence.as_ref()?;
+            let entry =
+                json!({"name": member.name, "age_ms": millis(member.age), "seen": observed});
+            Some((format!("{:x}", member.id), entry))
         });
-        Json {
+
+        ReportJson {
             public,
-            whole: report.to_string().into(),
-            evidence: json!({"evidence": evidence.collect::<BTreeMap<_, _>>()})
+            full: report.to_string().into(),
+            evidence: json!({"evidence": evidence_by_member.collect::<BTreeMap<_, _>>()})
                 .to_string()
                 .into(),
             usage: usage.map(Arc::new),
@@ -108,21 +116,23 @@ impl Json {
 impl Overview {
     /// Reports about the cluster, about once a second, as long as the receiver exists. The first
     /// value may be `None`.
-    pub(crate) fn watch(&self) -> watch::Receiver<Option<Json>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<ReportJson>> {
         let collector = &self.0.collector;
         let receiver = collector.latest.subscribe();
         let mut state = collector.state.lock();
-        state.asked_at = Instant::now();
+        state.subscribed_at = Instant::now();
+
         if !state.is_running {
             state.is_running = true;
             let overview = self.clone();
             kv_process::spawn(async move {
                 let stopping = overview.0.node.shutdown_token();
-                while overview.is_watched() {
+                while overview.should_keep_collecting() {
                     // A panic while building a report must not stop the node.
-                    let reporting = AssertUnwindSafe(contained(overview.collect())).catch_unwind();
+                    let reporting =
+                        AssertUnwindSafe(contained(overview.collect_reports())).catch_unwind();
                     tokio::select! {
-                        reported = reporting => match reported {
+                        result = reporting => match result {
                             // There are no subscribers. The next one may already have started
                             // another collector.
                             Ok(()) => return,
@@ -133,15 +143,16 @@ impl Overview {
                 }
             });
         }
+
         receiver
     }
 
     /// Whether somebody watches. If not, the collector must end, and the next watcher starts it
     /// again.
-    fn is_watched(&self) -> bool {
+    fn should_keep_collecting(&self) -> bool {
         let collector = &self.0.collector;
         let mut state = collector.state.lock();
-        if collector.latest.receiver_count() == 0 && state.asked_at.elapsed() > UNWATCHED_FOR {
+        if collector.latest.receiver_count() == 0 && state.subscribed_at.elapsed() > IDLE_TIMEOUT {
             state.is_running = false;
             collector.latest.send_replace(None);
         }
@@ -149,45 +160,50 @@ impl Overview {
     }
 
     /// Reports as long as there are subscribers.
-    async fn collect(&self) {
-        let mut metrics = RoleWatcher::new(&self.0.node.inner.raft);
-        let mut memory = Memory::default();
-        let began = Instant::now();
-        let mut counted_since = Instant::now();
+    async fn collect_reports(&self) {
+        let mut roles = RoleWatcher::new(&self.0.node.inner.raft);
+        let mut poll_state = PollState::default();
+        let started_at = Instant::now();
+        let mut window_start = Instant::now();
         let mut busiest = Vec::new();
         let mut leader = None;
         // A leader that has lost its quorum must not delay the first report.
-        let mut won = self.0.node.inner.leadership.leading_term();
+        let mut won_term = self.0.node.inner.leadership.leading_term();
+
         // Writes are counted from now on, not since someone last watched.
-        self.0.node.instruments().keys().take(0);
+        self.0.node.instruments().busy_keys().take_busiest(0);
+
         loop {
-            metrics.borrow_and_update();
-            await_quorum(&self.0.node, &mut won).await;
-            let before =
+            roles.borrow_and_update();
+            await_quorum(&self.0.node, &mut won_term).await;
+            let previous_leader =
                 std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
-            if before != leader {
+            if previous_leader != leader {
                 // The old leader may hang, which must not delay the report of the new one.
-                memory.mark_silent(before);
+                poll_state.mark_unresponsive(previous_leader);
             }
+
             tokio::select! {
-                () = self.ask_all(&mut memory, Asker::Watcher) => {}
+                () = self.poll_members(&mut poll_state, Requester::Watcher) => {}
                 // What the members have just said is about the old leader.
-                () = self.replaced(leader) => continue,
+                () = self.wait_until_replaced(leader) => continue,
             }
-            if counted_since.elapsed() >= COUNTED_FOR_MIN {
-                busiest =
-                    self.busiest(std::mem::replace(&mut counted_since, Instant::now()).elapsed());
+
+            if window_start.elapsed() >= COUNTING_WINDOW_MIN {
+                let window = std::mem::replace(&mut window_start, Instant::now()).elapsed();
+                busiest = self.take_busiest_prefixes(window);
             }
-            let gathered = self.gather(&memory).await;
-            let usage = (began.elapsed() >= INTERVAL).then(|| memory.usage());
-            let report = Json::of(&gathered, &busiest, usage);
+            let results = self.poll_results_with_report(&poll_state).await;
+            let usage = (started_at.elapsed() >= INTERVAL).then(|| poll_state.usage());
+            let report = ReportJson::new(&results, &busiest, usage);
             self.0.collector.latest.send_replace(Some(report));
+
             let changed = async {
                 tokio::time::sleep(INTERVAL_MIN).await;
-                let _ = metrics.changed().await;
+                let _ = roles.changed().await;
             };
             let _ = tokio::time::timeout(INTERVAL, changed).await;
-            if !self.is_watched() {
+            if !self.should_keep_collecting() {
                 return;
             }
         }
@@ -195,9 +211,9 @@ impl Overview {
 
     /// Resolves when another node has replaced this leader. Never if it is this node, for which no
     /// round has to wait.
-    async fn replaced(&self, leader: Option<u64>) {
-        let own = self.0.node.identity().member_id;
-        match leader.filter(|leader| *leader != own) {
+    async fn wait_until_replaced(&self, leader: Option<u64>) {
+        let local_id = self.0.node.identity().member_id;
+        match leader.filter(|leader| *leader != local_id) {
             Some(leader) => {
                 let leadership = &self.0.node.inner.leadership;
                 leadership.wait_until_replaced(leader, Duration::ZERO).await;
@@ -206,19 +222,18 @@ impl Overview {
         }
     }
 
-    /// The prefixes with the most writes in the last `counted_for`.
-    fn busiest(&self, counted_for: Duration) -> Vec<Busy> {
-        let busy = |(prefix, writes)| Busy {
-            prefix,
-            writes_per_s: writes as f64 / counted_for.as_secs_f64(),
-        };
+    /// The prefixes with the most writes in the last `window`.
+    fn take_busiest_prefixes(&self, window: Duration) -> Vec<Busy> {
         self.0
             .node
             .instruments()
-            .keys()
-            .take(PREFIXES)
+            .busy_keys()
+            .take_busiest(BUSIEST_PREFIXES)
             .into_iter()
-            .map(busy)
+            .map(|(prefix, writes)| Busy {
+                prefix,
+                writes_per_s: writes as f64 / window.as_secs_f64(),
+            })
             .collect()
     }
 }

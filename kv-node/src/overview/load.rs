@@ -7,8 +7,8 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{
-    LOAD, Overview,
-    evidence::{BUCKET, Rates},
+    LOAD_RPC, Overview,
+    evidence::{BUCKET_DURATION, RequestRates},
     units::millis,
 };
 
@@ -17,7 +17,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An item of `GET /v1/cluster/load`.
 #[derive(Serialize)]
-pub(crate) struct Period {
+pub(crate) struct LoadPeriod {
     /// How long ago the period ended.
     age_ms: u64,
     writes_per_s: f64,
@@ -27,37 +27,42 @@ pub(crate) struct Period {
 impl Overview {
     /// The request rates, oldest period first. Omits periods in which none of the responding
     /// members was running.
-    pub(crate) async fn load(&self) -> Vec<Period> {
-        let ids = self.0.node.identity();
-        let mut others = self.members();
-        others.remove(&ids.member_id);
-        let asked = others.iter().map(|(id, (member, _))| async move {
+    pub(crate) async fn load_history(&self) -> Vec<LoadPeriod> {
+        let identity = self.0.node.identity();
+        let mut peers = self.members();
+        peers.remove(&identity.member_id);
+
+        let requests = peers.iter().map(|(id, (member, _))| async move {
             let url = member.address()?;
-            let to = (ids.cluster_id, id);
-            let call = self
-                .0
-                .client
-                .call::<Rates>(url, LOAD, &to, RESPONSE_TIMEOUT);
+            let recipient = (identity.cluster_id, id);
+            let call =
+                self.0
+                    .client
+                    .call::<RequestRates>(url, LOAD_RPC, &recipient, RESPONSE_TIMEOUT);
             timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()
         });
-        let answers = join_all(asked).await;
-        let own = self.own_load();
-        let period = |bucket: usize| {
-            let all = answers.iter().flatten().chain([&own]);
-            let rates = all.filter_map(|rates| *rates.get(bucket)?);
-            let (writes_per_s, reads_per_s) =
-                rates.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1))?;
-            Some(Period {
-                age_ms: millis(BUCKET) * bucket as u64,
-                writes_per_s,
-                reads_per_s,
-            })
-        };
-        (0..own.len()).rev().filter_map(period).collect()
+        let responses = join_all(requests).await;
+        let local_rates = self.local_request_rates();
+
+        let mut periods = Vec::new();
+        for bucket in (0..local_rates.len()).rev() {
+            let member_rates = responses.iter().flatten().chain([&local_rates]);
+            let total = member_rates
+                .filter_map(|rates| *rates.get(bucket)?)
+                .reduce(|sum, rate| (sum.0 + rate.0, sum.1 + rate.1));
+            if let Some((writes_per_s, reads_per_s)) = total {
+                periods.push(LoadPeriod {
+                    age_ms: millis(BUCKET_DURATION) * bucket as u64,
+                    writes_per_s,
+                    reads_per_s,
+                });
+            }
+        }
+        periods
     }
 
-    pub(super) fn own_load(&self) -> Rates {
-        let now = self.sample();
+    pub(super) fn local_request_rates(&self) -> RequestRates {
+        let now = self.take_sample();
         self.0.trend.lock().rates(&now)
     }
 }

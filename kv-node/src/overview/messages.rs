@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::evidence::Evidence;
 use crate::{
     cluster::membership::report::Report,
-    telemetry::instruments::{Durations, LastVote},
+    telemetry::instruments::{BucketCounts, LastVote},
 };
 
 /// Who wants the state of a member. Release 0.1.2 sends `null`, for a watcher.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Asker {
+pub(super) enum Requester {
     /// A member that keeps its log and metrics up to date. It needs no figures about requests,
     /// which cost time to measure.
     Routine,
@@ -33,8 +33,8 @@ pub(super) struct StateResponse {
     pub(super) cluster_id: u64,
     pub(super) node: NodeReport,
     /// Durations of requests from clients since the node began to measure.
-    pub(super) writes: Durations,
-    pub(super) reads: Durations,
+    pub(super) writes: BucketCounts,
+    pub(super) reads: BucketCounts,
     /// The clients that have recently sent requests.
     pub(super) usage: Usage,
     /// Empty unless the member leads; `None` before release 0.1.2.

@@ -8,34 +8,34 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `own_status`, `evidence` | what this node says about itself, its links and its machine |
-//! | `asking`, `messages` | asks the members |
+//! | `local_status`, `evidence` | what this node says about itself, its links and its machine |
+//! | `poll`, `messages` | polls the members |
 //! | `merge`, `problems` | combine the responses, and make the diagnosis (no I/O) |
 //! | `collector` | passes reports to all watchers |
-//! | `routine` | passes the findings to the log and the metrics |
+//! | `periodic` | passes the findings to the log and the metrics |
 //! | `load` | the requests of the last hour |
 //! | `releases` | which release a member runs |
 //! | `recorder` | notes elections, changes of members and alarms in the timeline |
-//! | `sharing` | passes on the events that only one member notices |
-//! | `trace`, `order` | follow one write through the cluster |
+//! | `event_exchange` | passes on the events that only one member notices |
+//! | `trace`, `causal_order` | follow one write through the cluster |
 //! | `usage` | the busiest clients and the largest prefixes |
-//! | `lead` | transfers leadership, from any member |
+//! | `transfer` | transfers leadership, from any member |
 
-mod asking;
+mod causal_order;
 mod collector;
+mod event_exchange;
 mod evidence;
-mod lead;
 mod load;
+mod local_status;
 mod merge;
 mod messages;
-mod order;
-mod own_status;
+mod periodic;
+mod poll;
 mod problems;
 mod recorder;
 mod releases;
-mod routine;
-mod sharing;
 mod trace;
+mod transfer;
 mod units;
 mod usage;
 
@@ -52,29 +52,29 @@ use crate::{
     node::Node,
     runtime::resources::Resources,
     security::tls::LoadedTls,
-    telemetry::instruments::Ago,
+    telemetry::instruments::StageAges,
 };
-use collector::Collector;
-use evidence::{Links, Rates, Trend};
-use messages::{Asker, SharedEvents, StateResponse};
+use collector::ReportCollector;
+use evidence::{LinkMonitor, RequestRates, Trend};
+use messages::{Requester, SharedEvents, StateResponse};
 
-pub(crate) use collector::Json as ReportJson;
-pub(crate) use recorder::record;
-pub(crate) use trace::Write;
+pub(crate) use collector::ReportJson;
+pub(crate) use recorder::record_events;
+pub(crate) use trace::WriteTimes;
 
 /// The call for the state of a member.
-const STATE: &str = "state";
+const STATE_RPC: &str = "state";
 /// The call for the stages of a log entry.
-const STAGES: &str = "stages";
+const STAGES_RPC: &str = "stages";
 /// The call that transfers leadership, for the leader.
-const LEAD: &str = "lead";
+const TRANSFER_RPC: &str = "lead";
 /// The call that exchanges the events that only one member notices.
-const EVENTS: &str = "events";
+const EVENTS_RPC: &str = "events";
 /// The call for the requests of the last hour.
-const LOAD: &str = "load";
+const LOAD_RPC: &str = "load";
 
 /// What a node runs on, and with which flags.
-pub(crate) struct Machine {
+pub(crate) struct NodeEnvironment {
     pub(crate) data_dir: PathBuf,
     /// `--shared-data-dir`.
     pub(crate) shares_data_dir: bool,
@@ -88,7 +88,7 @@ pub(crate) struct Machine {
     /// The flags that must be the same on all members.
     pub(crate) settings: BTreeMap<String, String>,
     /// Whether auto-compaction is enabled.
-    pub(crate) compacts: bool,
+    pub(crate) has_auto_compaction: bool,
 }
 
 /// Watches the cluster from this node. Clones share the result.
@@ -99,11 +99,11 @@ struct OverviewInner {
     node: Node,
     network: Network,
     client: ControlClient,
-    machine: Machine,
-    links: Links,
+    environment: NodeEnvironment,
+    links: LinkMonitor,
     trend: Mutex<Trend>,
-    collector: Collector,
-    largest: usage::Largest,
+    collector: ReportCollector,
+    largest_prefixes: usage::PrefixSizeCache,
 }
 
 impl Overview {
@@ -112,63 +112,70 @@ impl Overview {
         node: Node,
         network: Network,
         client: ControlClient,
-        machine: Machine,
+        environment: NodeEnvironment,
     ) -> Overview {
         Overview(Arc::new(OverviewInner {
-            links: Links::new(
+            links: LinkMonitor::new(
                 node.clone(),
                 network.clone(),
                 client.clone(),
-                machine.names.clone(),
-                machine.resources,
+                environment.names.clone(),
+                environment.resources,
             ),
             node,
             network,
             client,
-            machine,
+            environment,
             trend: Mutex::default(),
-            collector: Collector::default(),
-            largest: usage::Largest::default(),
+            collector: ReportCollector::default(),
+            largest_prefixes: usage::PrefixSizeCache::default(),
         }))
     }
 
     /// The prefixes with the most data.
-    pub(crate) async fn largest(&self) -> Vec<Size> {
-        self.0.largest.of(self.0.node.store()).await
+    pub(crate) async fn largest_prefixes(&self) -> Vec<Size> {
+        self.0
+            .largest_prefixes
+            .get_or_scan(self.0.node.store())
+            .await
     }
 
     /// Adds the calls that other members send.
-    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        (self.0.links.add_to(calls))
-            .with(STATE, self, state)
-            .with(LOAD, self, load)
-            .with(STAGES, self, stages)
-            .with(LEAD, self, lead)
-            .with(EVENTS, self, events)
+    pub(crate) fn register_handlers(&self, calls: Calls) -> Calls {
+        (self.0.links.register_handlers(calls))
+            .with(STATE_RPC, self, handle_state)
+            .with(LOAD_RPC, self, handle_load)
+            .with(STAGES_RPC, self, handle_stages)
+            .with(TRANSFER_RPC, self, handle_transfer)
+            .with(EVENTS_RPC, self, handle_events)
     }
 }
 
-async fn state(overview: Overview, asker: Option<Asker>) -> Result<StateResponse, Status> {
-    overview.0.links.hurry();
-    Ok(overview.own(asker.unwrap_or_default()))
+async fn handle_state(
+    overview: Overview,
+    requester: Option<Requester>,
+) -> Result<StateResponse, Status> {
+    overview.0.links.request_refresh();
+    Ok(overview.local_state(requester.unwrap_or_default()))
 }
 
-async fn load(overview: Overview, to: (u64, u64)) -> Result<Rates, Status> {
-    let ids = overview.0.node.identity();
-    let is_own = to == (ids.cluster_id, ids.member_id);
-    is_own
-        .then(|| overview.own_load())
-        .ok_or_else(for_another_member)
+/// `recipient` is the cluster ID and the member ID that the caller expects at this address.
+async fn handle_load(overview: Overview, recipient: (u64, u64)) -> Result<RequestRates, Status> {
+    let identity = overview.0.node.identity();
+    if recipient != (identity.cluster_id, identity.member_id) {
+        return Err(for_another_member());
+    }
+    Ok(overview.local_request_rates())
 }
 
-async fn stages(overview: Overview, index: u64) -> Result<Ago, Status> {
-    Ok(overview.0.node.instruments().stages().ago(index))
+async fn handle_stages(overview: Overview, index: u64) -> Result<StageAges, Status> {
+    Ok(overview.0.node.instruments().stages().ages(index))
 }
 
-async fn lead(overview: Overview, member: u64) -> Result<bool, Status> {
-    Ok(lead::transfer(&overview.0.node, member).await)
+async fn handle_transfer(overview: Overview, member: u64) -> Result<bool, Status> {
+    Ok(transfer::transfer_local_leadership(&overview.0.node, member).await)
 }
 
-async fn events(overview: Overview, theirs: SharedEvents) -> Result<Vec<Event>, Status> {
-    Ok(overview.add_events(theirs))
+async fn handle_events(overview: Overview, remote: SharedEvents) -> Result<Vec<Event>, Status> {
+    Ok(overview.merge_remote_events(remote))
 }

@@ -14,17 +14,17 @@ use crate::{
     consensus::raft::leader::Leader,
     consensus::raft::roles::RoleWatcher,
     node::Node,
-    telemetry::audit::Line,
-    telemetry::instruments::{Kind, outage_since},
+    telemetry::audit::AuditRecord,
+    telemetry::instruments::{TimelineEventKind, outage_since},
 };
 
 /// Interval of comparisons. Changes of the leader and the members are noticed at once.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A leader that is missing for less time has only been replaced.
-const MISSING_MIN: Duration = Duration::from_secs(1);
+const LEADERLESS_MIN: Duration = Duration::from_secs(1);
 /// A node that has just found the leader still receives the changes that it missed, and must not
 /// note them as new.
-const CATCHING_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_PERIOD: Duration = Duration::from_secs(5);
 
 /// What a node knows about its cluster at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,11 +32,11 @@ struct Observation {
     /// The term and the name of the leader.
     leader: Option<(u64, String)>,
     /// The last leader, while there is none.
-    lost: Option<(u64, String)>,
+    last_leader: Option<(u64, String)>,
     /// The name of each member that has been started, and whether it votes.
     members: BTreeMap<u64, (String, bool)>,
     /// Whether each member responds, if this is known. Only the leader knows.
-    responds: Option<BTreeMap<u64, bool>>,
+    responsiveness: Option<BTreeMap<u64, bool>>,
     /// The members with an outage in the timeline, which an earlier leader may have noted.
     silent: BTreeSet<u64>,
     /// The raised alarms, as text.
@@ -44,90 +44,101 @@ struct Observation {
 }
 
 /// Records changes until the node stops. `name` is its own.
-pub(crate) async fn record(node: Node, name: String) {
+pub(crate) async fn record_events(node: Node, name: String) {
     let timeline = node.instruments().timeline();
-    let mut metrics = RoleWatcher::new(&node.inner.raft);
+    let mut roles = RoleWatcher::new(&node.inner.raft);
     let mut before = observe(&node);
-    let mut led_since = None;
-    let mut missing_since = None;
+    let mut leader_known_since: Option<Instant> = None;
+    let mut leaderless_since = None;
     let mut committed = None;
-    let mut won = None;
-    timeline.note(Kind::Start, format!("{name} was started"));
+    let mut won_term = None;
+    timeline.record(TimelineEventKind::Start, format!("{name} was started"));
+
     loop {
         // Raft's metrics end when the node stops.
-        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, metrics.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, roles.changed()).await {
             return;
         }
-        metrics.borrow_and_update();
-        await_quorum(&node, &mut won).await;
-        node.instruments().stop_if_unused();
+        roles.borrow_and_update();
+        await_quorum(&node, &mut won_term).await;
+        node.instruments().disable_if_idle();
+
         // A node that is behind gets revisions late, which would make them look newer. So it must
         // have applied what the cluster had committed at the previous sample.
         let is_ready = node.checks().iter().all(|check| check.failure.is_none());
-        let (now_committed, applied) = progress(&node);
+        let (now_committed, applied) = committed_and_applied(&node);
         if is_ready && committed.is_some() && applied >= committed {
             node.instruments()
-                .ages()
-                .see(Instant::now(), node.store().revision());
+                .revision_ages()
+                .record(Instant::now(), node.store().revision());
         }
-        committed = now_committed.filter(|_| is_ready);
+        committed = if is_ready { now_committed } else { None };
+
         let mut after = observe(&node);
         match after.leader {
-            Some(_) => missing_since = None,
-            None if missing_since.get_or_insert_with(Instant::now).elapsed() < MISSING_MIN => {
+            Some(_) => leaderless_since = None,
+            None if leaderless_since.get_or_insert_with(Instant::now).elapsed()
+                < LEADERLESS_MIN =>
+            {
                 after.leader.clone_from(&before.leader);
             }
             None => {}
         }
-        after.remember(&before);
-        led_since = after
-            .leader
-            .as_ref()
-            .and(led_since.or_else(|| Some(Instant::now())));
-        let is_current = after.responds.is_some()
-            || led_since.is_some_and(|since| since.elapsed() >= CATCHING_UP);
-        for (kind, text) in changes(&name, &before, &after) {
-            if let Some(audit) = node.audit().filter(|_| is_current && kind == Kind::Member) {
+        after.carry_over_last_leader(&before);
+
+        if after.leader.is_none() {
+            leader_known_since = None;
+        } else if leader_known_since.is_none() {
+            leader_known_since = Some(Instant::now());
+        }
+        let is_caught_up = after.responsiveness.is_some()
+            || leader_known_since.is_some_and(|since| since.elapsed() >= CATCH_UP_PERIOD);
+
+        for (kind, text) in describe_changes(&name, &before, &after) {
+            if let Some(audit) = node.audit()
+                && is_caught_up
+                && kind == TimelineEventKind::Member
+            {
                 // Audit all membership changes, including those that no client requested, such as a
                 // join or a replacement.
-                let line = Line {
+                let line = AuditRecord {
                     action: "membership",
                     detail: Some(text.clone()),
                     outcome: "ok",
-                    ..Line::default()
+                    ..AuditRecord::default()
                 };
                 audit.log(node.unix_ms(), line);
             }
-            if is_current || kind != Kind::Member {
-                timeline.note(kind, text);
+            if is_caught_up || kind != TimelineEventKind::Member {
+                timeline.record(kind, text);
             }
         }
         before = after;
     }
 }
 
-/// If this node has won an election since the term in `won`, waits until a quorum has answered it.
-/// Only then does it count as the leader, but that changes none of the metrics that wake the
+/// If this node has won an election since the term in `won_term`, waits until a quorum has answered
+/// it. Only then does it count as the leader, but that changes none of the metrics that wake the
 /// callers.
-pub(super) async fn await_quorum(node: &Node, won: &mut Option<u64>) {
+pub(super) async fn await_quorum(node: &Node, won_term: &mut Option<u64>) {
     let term = node.inner.leadership.leading_term();
-    if std::mem::replace(won, term) != term && term.is_some() {
+    if std::mem::replace(won_term, term) != term && term.is_some() {
         node.wait_for_leader().await;
     }
 }
 
 impl Observation {
     /// Keeps the last leader.
-    fn remember(&mut self, before: &Observation) {
+    fn carry_over_last_leader(&mut self, before: &Observation) {
         if self.leader.is_none() {
-            self.lost = before.leader.clone().or_else(|| before.lost.clone());
+            self.last_leader = before.leader.clone().or_else(|| before.last_leader.clone());
         }
     }
 }
 
 /// The last entry that the cluster has committed, as far as this node knows since its start, and
 /// the last one that it has applied.
-fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
+fn committed_and_applied(node: &Node) -> (Option<u64>, Option<u64>) {
     let metrics = node.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
     let committed = metrics.cluster_committed.map(|id| id.index);
@@ -137,11 +148,13 @@ fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
 fn observe(node: &Node) -> Observation {
     // These calls borrow the metrics too. They must precede the borrow below, or a writer that
     // arrives in between would cause a deadlock.
-    let responds =
+    let responsiveness =
         (node.inner.leadership.current() == Leader::Local).then(|| node.membership().responds());
     let leader = node.leader();
     let raised = node.alarms();
-    let is_heard = |term| responds.is_some() || node.inner.leadership.has_contact_in_term(term);
+    let has_leader_contact =
+        |term| responsiveness.is_some() || node.inner.leadership.has_contact_in_term(term);
+
     let metrics = node.inner.raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let term = metrics.vote.leader_id.term;
@@ -152,13 +165,14 @@ fn observe(node: &Node) -> Observation {
         .filter(|(_, member)| member.is_started())
         .map(|(id, member)| (*id, (member.name.clone(), voters.contains(id))))
         .collect();
-    let name_of = |id: u64| {
+
+    let member_name = |id: u64| {
         members
             .get(&id)
             .map_or_else(|| format!("{id:x}"), |(name, _)| name.clone())
     };
     let alarms = raised.into_iter().map(|alarm| {
-        let name = name_of(alarm.member_id);
+        let name = member_name(alarm.member_id);
         match alarm.kind {
             AlarmKind::NoSpace => format!("{name} has no space left"),
             AlarmKind::Corrupt => {
@@ -166,206 +180,249 @@ fn observe(node: &Node) -> Observation {
             }
         }
     });
-    let events = node.instruments().timeline().shared();
-    let is_silent = |id: &u64| outage_since(&events, *id).is_some();
+
+    let events = node.instruments().timeline().shared_events();
     Observation {
         // A new node hears the leader before it knows the names.
         leader: leader
-            .filter(|_| is_heard(term))
+            .filter(|_| has_leader_contact(term))
             .and_then(|id| Some((term, members.get(&id)?.0.clone()))),
-        lost: None,
-        responds,
-        silent: members.keys().copied().filter(is_silent).collect(),
+        last_leader: None,
+        responsiveness,
+        silent: members
+            .keys()
+            .copied()
+            .filter(|id| outage_since(&events, *id).is_some())
+            .collect(),
         alarms: alarms.collect(),
         members,
     }
 }
 
-/// What happened between two moments, as the member `own` sees it.
-fn changes(own: &str, before: &Observation, after: &Observation) -> Vec<(Kind, String)> {
+/// What happened between two moments, as the member `local_name` sees it.
+fn describe_changes(
+    local_name: &str,
+    before: &Observation,
+    after: &Observation,
+) -> Vec<(TimelineEventKind, String)> {
     let mut changes = Vec::new();
     match (&before.leader, &after.leader) {
         (Some((_, name)), None) => changes.push((
-            Kind::Health,
-            if name == own {
-                format!("{own} stopped leading")
+            TimelineEventKind::Health,
+            if name == local_name {
+                format!("{local_name} stopped leading")
             } else {
-                format!("{own} lost contact with the leader, {name}")
+                format!("{local_name} lost contact with the leader, {name}")
             },
         )),
-        (None, Some(found)) if before.lost.as_ref() == Some(found) => changes.push((
-            Kind::Health,
-            if found.1 == own {
-                format!("{own} leads again")
+        (None, Some(leader)) if before.last_leader.as_ref() == Some(leader) => changes.push((
+            TimelineEventKind::Health,
+            if leader.1 == local_name {
+                format!("{local_name} leads again")
             } else {
-                format!("{own} is in contact with {} again", found.1)
+                format!("{local_name} is in contact with {} again", leader.1)
             },
         )),
         // Only the winner knows when the election was: others may have been paused or down.
-        (old, Some(found @ (term, name))) if name == own && old.as_ref() != Some(found) => {
+        (old, Some(leader @ (term, name)))
+            if name == local_name && old.as_ref() != Some(leader) =>
+        {
             changes.push((
-                Kind::Election,
+                TimelineEventKind::Election,
                 format!("{name} became the leader of term {term}"),
             ));
         }
         _ => {}
     }
+
     if !before.members.is_empty() {
-        changes.extend(of_members(before, after).map(|text| (Kind::Member, text)));
+        changes.extend(
+            membership_changes(before, after).map(|text| (TimelineEventKind::Member, text)),
+        );
     }
-    changes.extend(outages(before, after));
+    changes.extend(outage_changes(before, after));
+
     let raised = after.alarms.difference(&before.alarms);
-    changes.extend(raised.map(|alarm| (Kind::Alarm, format!("Alarm: {alarm}"))));
+    changes.extend(raised.map(|alarm| (TimelineEventKind::Alarm, format!("Alarm: {alarm}"))));
     let ended = before.alarms.difference(&after.alarms);
-    changes.extend(ended.map(|alarm| (Kind::Alarm, format!("Alarm ended: {alarm}"))));
+    changes.extend(ended.map(|alarm| (TimelineEventKind::Alarm, format!("Alarm ended: {alarm}"))));
     changes
 }
 
 /// The outages that began or ended, if this node leads.
-fn outages(before: &Observation, after: &Observation) -> impl Iterator<Item = (Kind, String)> {
+fn outage_changes(
+    before: &Observation,
+    after: &Observation,
+) -> impl Iterator<Item = (TimelineEventKind, String)> {
     after
-        .responds
+        .responsiveness
         .iter()
         .flatten()
         .filter_map(|(id, responds)| {
             let (name, _) = after.members.get(id)?;
-            let has_responded =
-                before.responds.as_ref().and_then(|before| before.get(id)) == Some(&true);
+            let has_responded = before
+                .responsiveness
+                .as_ref()
+                .and_then(|before| before.get(id))
+                == Some(&true);
             match (after.silent.contains(id), responds) {
-                (false, false) if has_responded => {
-                    Some((Kind::Outage(*id), format!("{name} stopped responding")))
-                }
+                (false, false) if has_responded => Some((
+                    TimelineEventKind::Outage(*id),
+                    format!("{name} stopped responding"),
+                )),
                 // The outage may have caused this leader's election, which is already in the
                 // timeline.
-                (false, false) => Some((Kind::Outage(*id), format!("{name} does not respond"))),
-                (true, true) => Some((Kind::Recovery(*id), format!("{name} responds again"))),
+                (false, false) => Some((
+                    TimelineEventKind::Outage(*id),
+                    format!("{name} does not respond"),
+                )),
+                (true, true) => Some((
+                    TimelineEventKind::Recovery(*id),
+                    format!("{name} responds again"),
+                )),
                 _ => None,
             }
         })
 }
 
-fn of_members(before: &Observation, after: &Observation) -> impl Iterator<Item = String> {
-    let arrived =
-        after
-            .members
-            .iter()
-            .filter_map(|(id, (name, votes))| match before.members.get(id) {
-                None => Some(format!("{name} joined")),
-                Some((_, voted)) if votes != voted => Some(if *votes {
-                    format!("{name} became a voter")
-                } else {
-                    format!("{name} is no longer a voter")
-                }),
-                Some(_) => None,
-            });
-    let left = before
+fn membership_changes(before: &Observation, after: &Observation) -> impl Iterator<Item = String> {
+    let joined_or_changed = after
+        .members
+        .iter()
+        .filter_map(|(id, (name, is_voter))| match before.members.get(id) {
+            None => Some(format!("{name} joined")),
+            Some((_, was_voter)) if is_voter != was_voter => Some(if *is_voter {
+                format!("{name} became a voter")
+            } else {
+                format!("{name} is no longer a voter")
+            }),
+            Some(_) => None,
+        });
+
+    let removed = before
         .members
         .iter()
         .filter(|(id, _)| !after.members.contains_key(id));
-    arrived.chain(left.map(|(_, (name, _))| format!("{name} is no longer a member")))
+    joined_or_changed.chain(removed.map(|(_, (name, _))| format!("{name} is no longer a member")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn seen(
+    fn observation(
         leader: Option<(u64, &str)>,
         members: &[(u64, bool)],
         responds: Option<&[(u64, bool)]>,
     ) -> Observation {
         Observation {
             leader: leader.map(|(term, name)| (term, name.to_owned())),
-            lost: None,
+            last_leader: None,
             members: members
                 .iter()
-                .map(|(id, votes)| (*id, (format!("n{id}"), *votes)))
+                .map(|(id, is_voter)| (*id, (format!("n{id}"), *is_voter)))
                 .collect(),
-            responds: responds.map(|all| all.iter().copied().collect()),
+            responsiveness: responds.map(|all| all.iter().copied().collect()),
             silent: BTreeSet::new(),
             alarms: BTreeSet::new(),
         }
     }
 
-    fn texts(before: &Observation, after: &Observation) -> Vec<String> {
-        changes("n2", before, after)
+    fn change_texts(before: &Observation, after: &Observation) -> Vec<String> {
+        describe_changes("n2", before, after)
             .into_iter()
             .map(|(_, text)| text)
             .collect()
     }
 
     #[test]
-    fn each_change_is_noted_once() {
-        let calm = seen(Some((3, "n1")), &[(1, true), (2, true)], Some(&[]));
-        assert!(texts(&calm, &calm).is_empty());
-        let mut lost = seen(None, &[(1, true), (2, true)], None);
-        lost.remember(&calm);
-        assert_eq!(texts(&calm, &lost), ["n2 lost contact with the leader, n1"]);
-        assert_eq!(texts(&lost, &calm), ["n2 is in contact with n1 again"]);
-        let elected = seen(
+    fn each_change_is_recorded_once() {
+        let healthy = observation(Some((3, "n1")), &[(1, true), (2, true)], Some(&[]));
+        assert!(change_texts(&healthy, &healthy).is_empty());
+
+        let mut lost = observation(None, &[(1, true), (2, true)], None);
+        lost.carry_over_last_leader(&healthy);
+        assert_eq!(
+            change_texts(&healthy, &lost),
+            ["n2 lost contact with the leader, n1"]
+        );
+        assert_eq!(
+            change_texts(&lost, &healthy),
+            ["n2 is in contact with n1 again"]
+        );
+
+        let elected = observation(
             Some((4, "n2")),
             &[(1, true), (2, true)],
             Some(&[(1, false)]),
         );
         assert_eq!(
-            texts(&lost, &elected),
+            change_texts(&lost, &elected),
             ["n2 became the leader of term 4", "n1 does not respond"]
         );
-        let other = seen(Some((5, "n1")), &[(1, true), (2, true)], None);
-        assert!(texts(&elected, &other).is_empty());
-        let replaced = seen(Some((4, "n2")), &[(2, true), (3, false)], Some(&[]));
+
+        let other = observation(Some((5, "n1")), &[(1, true), (2, true)], None);
+        assert!(change_texts(&elected, &other).is_empty());
+
+        let replaced = observation(Some((4, "n2")), &[(2, true), (3, false)], Some(&[]));
         assert_eq!(
-            texts(&elected, &replaced),
+            change_texts(&elected, &replaced),
             ["n3 joined", "n1 is no longer a member"]
         );
-        let promoted = seen(Some((4, "n2")), &[(2, true), (3, true)], None);
-        assert_eq!(texts(&replaced, &promoted), ["n3 became a voter"]);
+
+        let promoted = observation(Some((4, "n2")), &[(2, true), (3, true)], None);
+        assert_eq!(change_texts(&replaced, &promoted), ["n3 became a voter"]);
     }
 
     #[test]
-    fn the_members_at_the_start_are_not_noted() {
-        let started = seen(None, &[], None);
-        let joined = seen(Some((3, "n1")), &[(1, true), (2, true)], None);
-        assert!(texts(&started, &joined).is_empty());
-        let elected = seen(Some((1, "n2")), &[(1, true), (2, true)], None);
+    fn initial_members_are_not_recorded_as_joining() {
+        let started = observation(None, &[], None);
+        let joined = observation(Some((3, "n1")), &[(1, true), (2, true)], None);
+        assert!(change_texts(&started, &joined).is_empty());
+
+        let elected = observation(Some((1, "n2")), &[(1, true), (2, true)], None);
         assert_eq!(
-            texts(&started, &elected),
+            change_texts(&started, &elected),
             ["n2 became the leader of term 1"]
         );
     }
 
     #[test]
-    fn an_outage_is_noted_once_even_if_the_leader_changes() {
+    fn outage_is_recorded_once_across_leader_changes() {
         let members = [(1, true), (2, true), (3, true)];
-        let calm = seen(Some((3, "n2")), &members, Some(&[(3, true)]));
-        let failed = seen(Some((3, "n2")), &members, Some(&[(3, false)]));
-        assert_eq!(texts(&calm, &failed), ["n3 stopped responding"]);
+        let healthy = observation(Some((3, "n2")), &members, Some(&[(3, true)]));
+        let failed = observation(Some((3, "n2")), &members, Some(&[(3, false)]));
+        assert_eq!(change_texts(&healthy, &failed), ["n3 stopped responding"]);
 
-        let noted = |responds| Observation {
+        let with_recorded_outage = |responds| Observation {
             silent: [3].into(),
-            ..seen(Some((4, "n2")), &members, responds)
+            ..observation(Some((4, "n2")), &members, responds)
         };
-        let following = noted(None);
-        let leading = noted(Some(&[(3, false)]));
-        assert!(texts(&following, &leading).is_empty());
+        let following = with_recorded_outage(None);
+        let leading = with_recorded_outage(Some(&[(3, false)]));
+        assert!(change_texts(&following, &leading).is_empty());
         // A leader without a quorum does not know who responds.
-        assert!(texts(&leading, &noted(Some(&[]))).is_empty());
+        assert!(change_texts(&leading, &with_recorded_outage(Some(&[]))).is_empty());
         assert_eq!(
-            texts(&following, &noted(Some(&[(3, true)]))),
+            change_texts(&following, &with_recorded_outage(Some(&[(3, true)]))),
             ["n3 responds again"]
         );
     }
 
     #[test]
-    fn alarms_come_and_go() {
-        let calm = seen(Some((3, "n1")), &[(1, true)], None);
+    fn raised_and_cleared_alarms_are_recorded() {
+        let healthy = observation(Some((3, "n1")), &[(1, true)], None);
         let alarmed = Observation {
             alarms: ["n1 has no space left".to_owned()].into(),
-            ..calm.clone()
+            ..healthy.clone()
         };
-        assert_eq!(texts(&calm, &alarmed), ["Alarm: n1 has no space left"]);
+
         assert_eq!(
-            texts(&alarmed, &calm),
+            change_texts(&healthy, &alarmed),
+            ["Alarm: n1 has no space left"]
+        );
+        assert_eq!(
+            change_texts(&alarmed, &healthy),
             ["Alarm ended: n1 has no space left"]
         );
     }

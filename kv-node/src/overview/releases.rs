@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_without_a_number_of_their_own_are_told_apart() {
+    fn releases_that_report_the_same_version_are_distinguished() {
         for (response, release) in [
             (json!({"node": {"version": "0.1.0"}}), "0.1.1"),
             (json!({"node": {"version": "0.1.0"}, "copies": {}}), "0.1.2"),

@@ -3,7 +3,7 @@
 //! Clocks of different machines cannot be compared. So each member says how long ago something
 //! happened, and half of the round trip is added. Of several responses, the fastest one is the most
 //! accurate. What remains wrong with these estimates is corrected as far as the order of the steps
-//! is known (`order`).
+//! is known (`causal_order`).
 
 use std::time::Duration;
 
@@ -12,126 +12,150 @@ use kv_proto::cluster::{Trace, TraceStep};
 use tokio::time::Instant;
 
 use super::{
-    Overview, STAGES,
-    order::{Roles, correct},
+    Overview, STAGES_RPC,
+    causal_order::{WriteParticipants, enforce_causal_order},
     units::micros,
 };
-use crate::{format::types::Member, telemetry::instruments::Ago};
+use crate::{format::types::Member, telemetry::instruments::StageAges};
 
 /// Followers learn with the next heartbeat that an entry is committed.
-const SETTLED_AFTER: Duration = Duration::from_millis(250);
+const COMMIT_PROPAGATION_DELAY: Duration = Duration::from_millis(250);
 /// Number of times each member is asked.
-const TRIES: usize = 3;
+const SAMPLES_PER_MEMBER: usize = 3;
 /// Timeout for all responses of a member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The moments of a write that the API has measured.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Write {
+pub(crate) struct WriteTimes {
     /// When the request arrived.
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     /// When it was passed on to the leader; `None` if this node leads.
-    pub(crate) forwarded: Option<Instant>,
+    pub(crate) forwarded_at: Option<Instant>,
     /// When watches on this node got the event.
-    pub(crate) watched: Option<Instant>,
+    pub(crate) watch_notified_at: Option<Instant>,
     /// When the response was ready.
-    pub(crate) answered: Instant,
+    pub(crate) responded_at: Instant,
     /// The revision of the write.
     pub(crate) revision: i64,
 }
 
 impl Overview {
     /// Builds the trace of a write that has just been answered.
-    pub(crate) async fn trace(&self, key: String, write: Write) -> Trace {
-        tokio::time::sleep(SETTLED_AFTER).await;
+    pub(crate) async fn trace_write(&self, key: String, write: WriteTimes) -> Trace {
+        tokio::time::sleep(COMMIT_PROPAGATION_DELAY).await;
         let index = self
             .0
             .node
             .instruments()
             .stages()
-            .index_of(write.revision)
+            .index_for_revision(write.revision)
             .unwrap_or(0);
+
         let members = self.members();
-        let moments = members
+        let stage_times = members
             .iter()
-            .map(|(id, (member, _))| self.moments(*id, member, index));
-        let moments = join_all(moments).await;
-        let since = |moment: Instant| micros(moment.saturating_duration_since(write.received));
-        let name = |id: u64| members.get(&id).map_or("", |(member, _)| &*member.name);
-        let own = name(self.0.node.identity().member_id);
+            .map(|(id, (member, _))| self.fetch_stage_times(*id, member, index));
+        let stage_times = join_all(stage_times).await;
+
+        let offset_us =
+            |moment: Instant| micros(moment.saturating_duration_since(write.received_at));
+        let member_name = |id: u64| members.get(&id).map_or("", |(member, _)| &*member.name);
+        let local_name = member_name(self.0.node.identity().member_id);
         let step = |member: &str, stage: &str, at: Instant| TraceStep {
-            at_us: since(at),
+            at_us: offset_us(at),
             member: member.to_owned(),
             stage: stage.to_owned(),
         };
+
         let mut steps = vec![
-            step(own, "received", write.received),
-            step(own, "answered", write.answered),
+            step(local_name, "received", write.received_at),
+            step(local_name, "answered", write.responded_at),
         ];
-        steps.extend(write.forwarded.map(|at| step(own, "forwarded", at)));
-        steps.extend(write.watched.map(|at| step(own, "watched", at)));
-        for ((member, _), moments) in members.values().zip(moments) {
+        steps.extend(
+            write
+                .forwarded_at
+                .map(|at| step(local_name, "forwarded", at)),
+        );
+        steps.extend(
+            write
+                .watch_notified_at
+                .map(|at| step(local_name, "watched", at)),
+        );
+        for ((member, _), stage_times) in members.values().zip(stage_times) {
             steps.extend(
-                moments
+                stage_times
                     .into_iter()
                     .map(|(stage, at)| step(&member.name, stage, at)),
             );
         }
-        let voters = members.values().filter(|(_, votes)| *votes);
-        let roles = Roles {
-            receiver: own,
-            leader: self.0.node.leader().map_or("", name),
+
+        let voters = members.values().filter(|(_, is_voter)| *is_voter);
+        let participants = WriteParticipants {
+            receiver: local_name,
+            leader: self.0.node.leader().map_or("", member_name),
             voters: voters.map(|(member, _)| &*member.name).collect(),
         };
         Trace {
             key,
-            received_by: own.to_owned(),
+            received_by: local_name.to_owned(),
             revision: write.revision,
             index,
-            total_us: since(write.answered),
-            steps: correct(steps, &roles),
+            total_us: offset_us(write.responded_at),
+            steps: enforce_causal_order(steps, &participants),
         }
     }
 
     /// When the entry reached each stage on a member, by the clock of this node.
-    async fn moments(&self, id: u64, member: &Member, index: u64) -> Vec<(&'static str, Instant)> {
+    async fn fetch_stage_times(
+        &self,
+        id: u64,
+        member: &Member,
+        index: u64,
+    ) -> Vec<(&'static str, Instant)> {
         if id == self.0.node.identity().member_id {
-            let ago = self.0.node.instruments().stages().ago(index);
-            return stages(ago, Instant::now());
+            let ages = self.0.node.instruments().stages().ages(index);
+            return ages_to_instants(ages, Instant::now());
         }
         let Some(url) = member.address() else {
             return Vec::new();
         };
+
         let mut best: Option<(Duration, Vec<_>)> = None;
-        let give_up = Instant::now() + RESPONSE_TIMEOUT;
-        for _ in 0..TRIES {
-            let asked = Instant::now();
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        for _ in 0..SAMPLES_PER_MEMBER {
+            let sent_at = Instant::now();
             let call = self
                 .0
                 .client
-                .call::<Ago>(url, STAGES, &index, RESPONSE_TIMEOUT);
-            let Ok(Ok(ago)) = tokio::time::timeout_at(give_up, call).await else {
+                .call::<StageAges>(url, STAGES_RPC, &index, RESPONSE_TIMEOUT);
+            let Ok(Ok(ages)) = tokio::time::timeout_at(deadline, call).await else {
                 break;
             };
-            let took = asked.elapsed();
-            if best.as_ref().is_none_or(|(fastest, _)| took < *fastest) {
-                best = Some((took, stages(ago, asked + took / 2)));
+
+            let round_trip = sent_at.elapsed();
+            if best
+                .as_ref()
+                .is_none_or(|(fastest, _)| round_trip < *fastest)
+            {
+                best = Some((round_trip, ages_to_instants(ages, sent_at + round_trip / 2)));
             }
         }
-        best.map(|(_, moments)| moments).unwrap_or_default()
+        best.map(|(_, stage_times)| stage_times).unwrap_or_default()
     }
 }
 
-fn stages(ago: Ago, now: Instant) -> Vec<(&'static str, Instant)> {
+fn ages_to_instants(ages: StageAges, now: Instant) -> Vec<(&'static str, Instant)> {
     let stages = [
-        ("appended", ago.appended_us),
-        ("synced", ago.synced_us),
-        ("committed", ago.committed_us),
-        ("applied", ago.applied_us),
+        ("appended", ages.appended_us),
+        ("synced", ages.synced_us),
+        ("committed", ages.committed_us),
+        ("applied", ages.applied_us),
     ];
-    let at = |us: u64| now.checked_sub(Duration::from_micros(us));
     stages
         .into_iter()
-        .filter_map(|(stage, us)| Some((stage, at(us?)?)))
+        .filter_map(|(stage, age_us)| {
+            Some((stage, now.checked_sub(Duration::from_micros(age_us?))?))
+        })
         .collect()
 }

@@ -11,7 +11,7 @@ pub(super) fn micros(duration: Duration) -> u64 {
 }
 
 /// Whole MiB, or KiB for less than one.
-pub(super) fn size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     match bytes >> 20 {
         0 => format!("{} KiB", bytes >> 10),
         mib => format!("{mib} MiB"),

@@ -36,13 +36,14 @@ pub(crate) fn describe() {
         STANDBY_LAG,
         "Time since this standby was last caught up with its source; 0 unless this node leads."
     );
-    archive(&Archive::default());
-    standby(&Standby::default());
+
+    record_archive(&Archive::default());
+    record_standby(&Standby::default());
     archive_failures().increment(0);
     archive_gaps().increment(0);
 }
 
-pub(crate) fn archive(report: &Archive) {
+pub(crate) fn record_archive(report: &Archive) {
     gauge!(ARCHIVE_LAG).set(report.lag_ms as f64 / 1000.0);
     gauge!(ARCHIVE_REVISION).set(report.revision.unwrap_or(0) as f64);
     gauge!(ARCHIVE_BACKUP).set((report.backup_unix_ms.unwrap_or(0) / 1000) as f64);
@@ -56,6 +57,6 @@ pub(crate) fn archive_gaps() -> Counter {
     counter!(ARCHIVE_GAPS)
 }
 
-pub(crate) fn standby(report: &Standby) {
+pub(crate) fn record_standby(report: &Standby) {
     gauge!(STANDBY_LAG).set(report.lag_ms as f64 / 1000.0);
 }

@@ -19,7 +19,7 @@ use kv_proto::rewrite::Data;
 use metrics::{counter, describe_counter};
 use serde::Serialize;
 
-const DROPPED: &str = "quorate_audit_dropped_lines_total";
+const DROPPED_LINES: &str = "quorate_audit_dropped_lines_total";
 /// Keys and names are truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 /// Initial buffer size, which suffices for most lines.
@@ -28,17 +28,17 @@ const LINE_BYTES: usize = 256;
 /// Registers the metric and its description for `/metrics`.
 pub(crate) fn describe() {
     describe_counter!(
-        DROPPED,
+        DROPPED_LINES,
         "Lines missing from the audit log, because its disk was slow or failed."
     );
-    counter!(DROPPED).increment(0);
+    counter!(DROPPED_LINES).increment(0);
 }
 
 /// `--audit-log` and `--audit-reads`.
 #[derive(Debug, Clone)]
 pub struct AuditOptions {
     pub(crate) path: PathBuf,
-    pub(crate) with_reads: bool,
+    pub(crate) logs_reads: bool,
 }
 
 impl AuditOptions {
@@ -46,45 +46,47 @@ impl AuditOptions {
     ///
     /// # Errors
     /// If the file cannot be opened.
-    pub(crate) fn open(&self) -> io::Result<Audit> {
+    pub(crate) fn open(&self) -> io::Result<AuditLog> {
         let dropped = Arc::new(AtomicU64::new(0));
-        let lost = dropped.clone();
+        let drop_counter = dropped.clone();
         let lines = LineLog::open(&self.path, "audit log", move |lines| {
-            lost.fetch_add(lines, Ordering::Relaxed);
-            counter!(DROPPED).increment(lines);
+            drop_counter.fetch_add(lines, Ordering::Relaxed);
+            counter!(DROPPED_LINES).increment(lines);
         })?;
-        Ok(Audit {
+
+        Ok(AuditLog {
             lines: Arc::new(lines),
             dropped,
-            with_reads: self.with_reads,
+            logs_reads: self.logs_reads,
         })
     }
 }
 
 /// An open audit log. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Audit {
+pub(crate) struct AuditLog {
     lines: Arc<LineLog>,
     /// Lines lost since the start.
     dropped: Arc<AtomicU64>,
-    with_reads: bool,
+    logs_reads: bool,
 }
 
 /// The fields of an audit record. None of them can hold a value, a password or a token.
 #[derive(Default, Serialize)]
-pub(crate) struct Line<'a> {
+pub(crate) struct AuditRecord<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) address: Option<IpAddr>,
+    /// The proxy through which the request arrived.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) through: Option<IpAddr>,
     pub(crate) action: &'a str,
     #[serde(flatten)]
-    pub(crate) keys: Option<Keys>,
+    pub(crate) keys: Option<AuditKeys>,
     /// The first writes of a transaction, and how many more it has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) operations: Vec<Operation>,
+    pub(crate) operations: Vec<AuditOperation>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) more: u64,
     /// What was changed, in words, if it is not a key.
@@ -102,42 +104,42 @@ pub(crate) struct Line<'a> {
 
 /// A key or a range of keys.
 #[derive(Serialize)]
-pub(crate) struct Keys {
+pub(crate) struct AuditKeys {
     key: Data,
     #[serde(skip_serializing_if = "Option::is_none")]
     range_end: Option<Data>,
 }
 
-impl Keys {
-    pub(crate) fn new(key: &[u8], range_end: &[u8]) -> Keys {
-        let data = |bytes: &[u8]| {
+impl AuditKeys {
+    pub(crate) fn new(key: &[u8], range_end: &[u8]) -> AuditKeys {
+        let to_truncated_data = |bytes: &[u8]| {
             Data(Bytes::copy_from_slice(
                 &bytes[..bytes.len().min(TEXT_BYTES_MAX)],
             ))
         };
-        Keys {
-            key: data(key),
-            range_end: (!range_end.is_empty()).then(|| data(range_end)),
+        AuditKeys {
+            key: to_truncated_data(key),
+            range_end: (!range_end.is_empty()).then(|| to_truncated_data(range_end)),
         }
     }
 
     /// Extends `bounds` to a range that also contains these keys.
-    pub(crate) fn widen(bounds: &mut Option<Keys>, key: &[u8], range_end: &[u8]) {
+    pub(crate) fn widen(bounds: &mut Option<AuditKeys>, key: &[u8], range_end: &[u8]) {
         let start = &key[..key.len().min(TEXT_BYTES_MAX)];
         let last = key.max(range_end);
+        // As in etcd, the range end `\0` means that there is no upper bound.
         let end = match range_end {
             [0] => Bytes::from_static(&[0]),
             _ => kv_core::prefix_end(&last[..last.len().min(TEXT_BYTES_MAX)]),
         };
-        let bounds = bounds.get_or_insert_with(|| Keys::new(start, &end));
+
+        let bounds = bounds.get_or_insert_with(|| AuditKeys::new(start, &end));
         if start < bounds.key.0 {
             bounds.key = Data(Bytes::copy_from_slice(start));
         }
-        if bounds
-            .range_end
-            .as_ref()
-            .is_none_or(|known| known.0[..] != [0] && (end[..] == [0] || end > known.0))
-        {
+        if bounds.range_end.as_ref().is_none_or(|current_end| {
+            current_end.0[..] != [0] && (end[..] == [0] || end > current_end.0)
+        }) {
             bounds.range_end = Some(Data(end));
         }
     }
@@ -145,17 +147,17 @@ impl Keys {
 
 /// An operation of a transaction.
 #[derive(Serialize)]
-pub(crate) struct Operation {
+pub(crate) struct AuditOperation {
     pub(crate) action: &'static str,
     #[serde(flatten)]
-    pub(crate) keys: Keys,
+    pub(crate) keys: AuditKeys,
 }
 
 #[derive(Serialize)]
-struct Dated<'a> {
+struct TimestampedRecord<'a> {
     time: String,
     #[serde(flatten)]
-    line: Line<'a>,
+    line: AuditRecord<'a>,
     /// The number of lines lost so far. It is cumulative, so that losing this line does not matter.
     #[serde(skip_serializing_if = "is_zero")]
     dropped: u64,
@@ -166,30 +168,31 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// The beginning of a text that a client has chosen.
-pub(crate) fn shortened(text: &str) -> &str {
+pub(crate) fn truncate_text(text: &str) -> &str {
     let end = (0..=text.len().min(TEXT_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 
-impl Audit {
+impl AuditLog {
     /// Whether reads are logged, even if they succeed.
-    pub(crate) fn has_reads(&self) -> bool {
-        self.with_reads
+    pub(crate) fn should_log_reads(&self) -> bool {
+        self.logs_reads
     }
 
     /// Adds a line. Never waits for the disk.
-    pub(crate) fn log(&self, unix_ms: u64, mut line: Line<'_>) {
-        line.user = line.user.map(shortened);
+    pub(crate) fn log(&self, unix_ms: u64, mut line: AuditRecord<'_>) {
+        line.user = line.user.map(truncate_text);
         if let Some(detail) = &mut line.detail {
-            detail.truncate(shortened(detail).len());
+            detail.truncate(truncate_text(detail).len());
         }
-        let dated = Dated {
+
+        let record = TimestampedRecord {
             time: time::utc(unix_ms),
             line,
             dropped: self.dropped.load(Ordering::Relaxed),
         };
         let mut bytes = Vec::with_capacity(LINE_BYTES);
-        serde_json::to_writer(&mut bytes, &dated).expect("a line has only texts and numbers");
+        serde_json::to_writer(&mut bytes, &record).expect("a line has only texts and numbers");
         bytes.push(b'\n');
         self.lines.push(&bytes);
     }

@@ -10,11 +10,11 @@ use metrics::{Histogram, describe_histogram, histogram};
 
 const REQUEST: &str = "etcd_server_request_duration_seconds";
 pub(super) const RANGE: &str = "etcd_server_range_duration_seconds";
-const EVENTS: &str = "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
-pub(super) const PER_EVENT: &str =
+const WATCH_EVENTS: &str = "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
+pub(super) const WATCH_PER_EVENT: &str =
     "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds";
-const CONTROL: &str = "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
-const PROGRESS: &str = "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
+const WATCH_CONTROL: &str = "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
+const WATCH_PROGRESS: &str = "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
 
 /// Registers the descriptions for `/metrics`.
 pub(super) fn describe() {
@@ -27,32 +27,33 @@ pub(super) fn describe() {
         "Duration of reading a range from the store, without the wait for the leader."
     );
     describe_histogram!(
-        EVENTS,
+        WATCH_EVENTS,
         "Duration of converting a batch of events into watch responses, excluding encoding and sending."
     );
     describe_histogram!(
-        PER_EVENT,
+        WATCH_PER_EVENT,
         "Duration of converting a batch of events into watch responses, per event."
     );
     describe_histogram!(
-        CONTROL,
+        WATCH_CONTROL,
         "Duration of serving a batch of requests that create or cancel watches, or ask for progress."
     );
     describe_histogram!(
-        PROGRESS,
+        WATCH_PROGRESS,
         "Duration of creating the periodic progress notifications of a watch stream."
     );
 }
 
 /// The durations of one type of request. As in etcd, a series appears with its first sample.
-pub(crate) struct Requests {
+pub(crate) struct RequestDurations {
     name: String,
+    /// The series for failures, and the one for successes.
     by_success: [OnceLock<Histogram>; 2],
 }
 
-impl Requests {
+impl RequestDurations {
     /// `None` for methods that etcd does not measure.
-    pub(crate) fn of(method: Method) -> Option<Requests> {
+    pub(crate) fn for_method(method: Method) -> Option<RequestDurations> {
         let name = method.name();
         let name = match method {
             Method::Range | Method::Put | Method::DeleteRange | Method::Txn => name.to_owned(),
@@ -62,36 +63,36 @@ impl Requests {
             _ if name.starts_with("Auth") => name.to_owned(),
             _ => format!("Auth{name}"),
         };
-        Some(Requests::named(name))
+        Some(RequestDurations::new(name))
     }
 
-    pub(crate) fn read_only_txn() -> Requests {
-        Requests::named("ReadonlyTxn".to_owned())
+    pub(crate) fn read_only_txn() -> RequestDurations {
+        RequestDurations::new("ReadonlyTxn".to_owned())
     }
 
-    fn named(name: String) -> Requests {
+    fn new(name: String) -> RequestDurations {
         let by_success = Default::default();
-        Requests { name, by_success }
+        RequestDurations { name, by_success }
     }
 
-    pub(crate) fn record(&self, began: Instant, success: bool) {
-        let register =
-            || histogram!(REQUEST, "type" => self.name.clone(), "success" => success.to_string());
-        let series = self.by_success[usize::from(success)].get_or_init(register);
-        series.record(began.elapsed());
+    pub(crate) fn record(&self, started_at: Instant, success: bool) {
+        let series = self.by_success[usize::from(success)].get_or_init(
+            || histogram!(REQUEST, "type" => self.name.clone(), "success" => success.to_string()),
+        );
+        series.record(started_at.elapsed());
     }
 }
 
 /// Records a read of the store.
-pub(crate) fn range(began: Instant, success: bool) {
+pub(crate) fn record_range(started_at: Instant, success: bool) {
     static BY_SUCCESS: [OnceLock<Histogram>; 2] = [const { OnceLock::new() }; 2];
-    let register = || histogram!(RANGE, "success" => success.to_string());
-    let series = BY_SUCCESS[usize::from(success)].get_or_init(register);
-    series.record(began.elapsed());
+    let series = BY_SUCCESS[usize::from(success)]
+        .get_or_init(|| histogram!(RANGE, "success" => success.to_string()));
+    series.record(started_at.elapsed());
 }
 
 /// The durations of the work of watch streams.
-pub(crate) struct Watches {
+pub(crate) struct WatchDurations {
     events: Histogram,
     per_event: Histogram,
     pub(crate) control: Histogram,
@@ -99,18 +100,18 @@ pub(crate) struct Watches {
 }
 
 /// The recorder must be installed before the first use.
-pub(crate) static WATCHES: LazyLock<Watches> = LazyLock::new(|| Watches {
-    events: histogram!(EVENTS),
-    per_event: histogram!(PER_EVENT),
-    control: histogram!(CONTROL),
-    progress: histogram!(PROGRESS),
+pub(crate) static WATCHES: LazyLock<WatchDurations> = LazyLock::new(|| WatchDurations {
+    events: histogram!(WATCH_EVENTS),
+    per_event: histogram!(WATCH_PER_EVENT),
+    control: histogram!(WATCH_CONTROL),
+    progress: histogram!(WATCH_PROGRESS),
 });
 
-impl Watches {
+impl WatchDurations {
     /// Records a batch with this many events.
-    pub(crate) fn delivered(&self, began: Instant, events: usize) {
+    pub(crate) fn record_batch(&self, started_at: Instant, events: usize) {
         if events > 0 {
-            let seconds = began.elapsed().as_secs_f64();
+            let seconds = started_at.elapsed().as_secs_f64();
             self.events.record(seconds);
             self.per_event.record(seconds / events as f64);
         }

@@ -17,10 +17,10 @@ pub(crate) fn describe() {
     );
 }
 
-pub(crate) fn found(code: &'static str, culprit: &str, is_there: bool) {
-    gauge!(FINDINGS, "code" => code, "culprit" => culprit.to_owned()).set(f64::from(is_there));
+pub(crate) fn set_finding(code: &'static str, culprit: &str, is_active: bool) {
+    gauge!(FINDINGS, "code" => code, "culprit" => culprit.to_owned()).set(f64::from(is_active));
 }
 
-pub(crate) fn expiry(flag: &str, unix_s: i64) {
+pub(crate) fn set_certificate_expiry(flag: &str, unix_s: i64) {
     gauge!(EXPIRY, "flag" => flag.to_owned()).set(unix_s as f64);
 }

@@ -25,12 +25,12 @@ pub(crate) fn describe() {
 }
 
 /// Counts renewals that this node has kept in memory.
-pub(crate) fn renewed(leases: usize) {
+pub(crate) fn record_renewals(leases: usize) {
     counter!(RENEWED).increment(leases as u64);
 }
 
 /// Handles for the metrics. They must be created after the recorder is installed.
-pub(crate) struct Counts {
+pub(crate) struct LeaseMetrics {
     granted: Counter,
     revoked: Counter,
     renewed: Counter,
@@ -38,9 +38,9 @@ pub(crate) struct Counts {
     ttl: Histogram,
 }
 
-impl Counts {
-    pub(crate) fn new() -> Counts {
-        Counts {
+impl LeaseMetrics {
+    pub(crate) fn new() -> LeaseMetrics {
+        LeaseMetrics {
             granted: counter!(GRANTED),
             revoked: counter!(REVOKED),
             renewed: counter!(RENEWED),
@@ -50,7 +50,7 @@ impl Counts {
     }
 
     /// Counts the outcomes of applied commands.
-    pub(crate) fn see(&self, outcomes: &[Outcome]) {
+    pub(crate) fn record_outcomes(&self, outcomes: &[Outcome]) {
         for response in outcomes
             .iter()
             .filter_map(|outcome| outcome.result.as_ref().ok())
@@ -75,8 +75,8 @@ impl Counts {
     }
 }
 
-impl Default for Counts {
-    fn default() -> Counts {
-        Counts::new()
+impl Default for LeaseMetrics {
+    fn default() -> LeaseMetrics {
+        LeaseMetrics::new()
     }
 }

@@ -33,12 +33,12 @@ const DURATION_BUCKETS: [f64; 17] = [
 ];
 
 /// Upper bounds for the TTLs of leases, in seconds: etcd's, up to 97 days.
-const TTL_BUCKETS: [f64; 24] = doubled_from(1.0);
+const TTL_BUCKETS: [f64; 24] = exponential_buckets(1.0);
 /// Upper bounds for round trips between members, in seconds: etcd's, up to 3.3 s.
-const ROUND_TRIP_BUCKETS: [f64; 16] = doubled_from(0.000_1);
+const ROUND_TRIP_BUCKETS: [f64; 16] = exponential_buckets(0.000_1);
 
 /// Upper bounds for reads of the store, in seconds: etcd's, up to 52 s.
-const RANGE_BUCKETS: [f64; 20] = doubled_from(0.000_1);
+const RANGE_BUCKETS: [f64; 20] = exponential_buckets(0.000_1);
 
 /// Upper bounds for the duration of gRPC calls, in seconds: etcd's, which are the defaults of
 /// Prometheus' library for Go.
@@ -47,25 +47,25 @@ const CALL_BUCKETS: [f64; 11] = [
 ];
 
 /// Bounds that are each twice the one before.
-const fn doubled_from<const COUNT: usize>(first: f64) -> [f64; COUNT] {
+const fn exponential_buckets<const COUNT: usize>(first: f64) -> [f64; COUNT] {
     let mut bounds = [first; COUNT];
-    let mut at = 1;
-    while at < COUNT {
-        bounds[at] = bounds[at - 1] * 2.0;
-        at += 1;
+    let mut index = 1;
+    while index < COUNT {
+        bounds[index] = bounds[index - 1] * 2.0;
+        index += 1;
     }
     bounds
 }
 
-const BACKUPS: &str = "etcd_disk_backend_snapshot_duration_seconds";
-const CALLS: &str = "grpc_server_handling_seconds";
+const BACKUP_DURATION: &str = "etcd_disk_backend_snapshot_duration_seconds";
+const CALL_DURATION: &str = "grpc_server_handling_seconds";
 const HEARTBEAT_FAILURES: &str = "etcd_server_heartbeat_send_failures_total";
 const FAILED_READ_INDEXES: &str = "etcd_server_read_indexes_failed_total";
 const SLOW_READ_INDEXES: &str = "etcd_server_slow_read_indexes_total";
 const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
 const SEND_FAILURES: &str = "etcd_network_peer_sent_failures_total";
-const RECEIVED: &str = "etcd_network_client_grpc_received_bytes_total";
-const SENT: &str = "etcd_network_client_grpc_sent_bytes_total";
+const CLIENT_RECEIVED: &str = "etcd_network_client_grpc_received_bytes_total";
+const CLIENT_SENT: &str = "etcd_network_client_grpc_sent_bytes_total";
 const PEER_RECEIVED: &str = "etcd_network_peer_received_bytes_total";
 const PEER_SENT: &str = "etcd_network_peer_sent_bytes_total";
 const ACTIVE_PEERS: &str = "etcd_network_active_peers";
@@ -77,7 +77,7 @@ const WAL_SYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// Whether the duration of gRPC calls is measured.
 static MEASURES_CALLS: AtomicBool = AtomicBool::new(false);
-static PROCESS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+static RECORDER_HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
 /// Installs the process's recorder; further calls do nothing.
 ///
@@ -85,14 +85,14 @@ static PROCESS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 /// the program has installed its own recorder, that one stays, and `/metrics` does not show its
 /// metrics.
 pub(crate) fn install() {
-    PROCESS.get_or_init(|| {
+    RECORDER_HANDLE.get_or_init(|| {
         let buckets: [(_, &[f64]); 6] = [
             (Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS),
-            (Matcher::Full(durations::PER_EVENT.into()), &DURATION_BUCKETS),
+            (Matcher::Full(durations::WATCH_PER_EVENT.into()), &DURATION_BUCKETS),
             (Matcher::Full(durations::RANGE.into()), &RANGE_BUCKETS),
             (Matcher::Full(leases::TTL.into()), &TTL_BUCKETS),
             (Matcher::Full(ROUND_TRIP.into()), &ROUND_TRIP_BUCKETS),
-            (Matcher::Full(CALLS.into()), &CALL_BUCKETS),
+            (Matcher::Full(CALL_DURATION.into()), &CALL_BUCKETS),
         ];
         let mut buckets = buckets.into_iter();
         let recorder = buckets
@@ -101,17 +101,19 @@ pub(crate) fn install() {
             })
             .expect("there are buckets")
             .build_recorder();
+
         let handle = recorder.handle();
         metrics::set_global_recorder(recorder).ok()?;
-        describe_process();
+        describe_process_metrics();
+
         let upkeep = handle.clone();
-        let started = thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
+        let spawn_result = thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
             loop {
                 thread::sleep(UPKEEP_INTERVAL);
                 upkeep.run_upkeep();
             }
         });
-        if let Err(error) = started {
+        if let Err(error) = spawn_result {
             tracing::warn!(%error, "cannot start a thread for metrics; histograms are only processed when scraped");
         }
         Some(handle)
@@ -119,7 +121,7 @@ pub(crate) fn install() {
 }
 
 /// Describes the metrics of the layers below the API.
-fn describe_process() {
+fn describe_process_metrics() {
     describe_histogram!(WAL_SYNC, "Duration of syncing the log to disk.");
     describe_counter!(LEADER_CHANGES, "Number of leader changes seen.");
     describe_gauge!(LEADER_PRIORITY, "The leadership priority of this member.");
@@ -139,8 +141,11 @@ fn describe_process() {
         SEND_FAILURES,
         "Heartbeats that another member did not answer."
     );
-    describe_counter!(RECEIVED, "Bytes of gRPC messages received from clients.");
-    describe_counter!(SENT, "Bytes of gRPC messages sent to clients.");
+    describe_counter!(
+        CLIENT_RECEIVED,
+        "Bytes of gRPC messages received from clients."
+    );
+    describe_counter!(CLIENT_SENT, "Bytes of gRPC messages sent to clients.");
     describe_counter!(
         PEER_RECEIVED,
         "Bytes of gRPC messages received from another member."
@@ -154,8 +159,8 @@ fn describe_process() {
         SLOW_APPLIES,
         "Batches of log entries that took more than 100 ms to apply."
     );
-    describe_histogram!(BACKUPS, "Duration of sending or saving a backup.");
-    describe_histogram!(CALLS, "Duration of gRPC calls.");
+    describe_histogram!(BACKUP_DURATION, "Duration of sending or saving a backup.");
+    describe_histogram!(CALL_DURATION, "Duration of gRPC calls.");
     describe_counter!(
         HEARTBEAT_FAILURES,
         "Heartbeats of this leader that a member did not answer."
@@ -168,6 +173,7 @@ fn describe_process() {
         SLOW_READ_INDEXES,
         "Linearizable reads that waited for more than 500 ms before they could begin."
     );
+
     super::audit::describe();
     super::archive_status::describe();
     durations::describe();
@@ -177,6 +183,7 @@ fn describe_process() {
     scrub::describe();
     super::damage::describe();
     super::findings::describe();
+
     slow_applies().increment(0);
     for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {
         counter!(name).increment(0);
@@ -185,13 +192,14 @@ fn describe_process() {
 
 /// Records a heartbeat from the leader `from` to another member: its round trip, if it was
 /// answered.
-pub(crate) fn heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
+pub(crate) fn record_heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
     let from = format!("{from:x}");
     let to = format!("{to:x}");
     let is_active = if round_trip.is_some() { 1.0 } else { 0.0 };
     gauge!(ACTIVE_PEERS, "Local" => from, "Remote" => to.clone()).set(is_active);
+
     match round_trip {
-        Some(took) => histogram!(ROUND_TRIP, "To" => to).record(took),
+        Some(duration) => histogram!(ROUND_TRIP, "To" => to).record(duration),
         None => {
             counter!(SEND_FAILURES, "To" => to).increment(1);
             counter!(HEARTBEAT_FAILURES).increment(1);
@@ -200,7 +208,7 @@ pub(crate) fn heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
 }
 
 /// Counts a linearizable read that waited long, or failed.
-pub(crate) fn late_read_index(is_failed: bool) {
+pub(crate) fn record_late_read_index(is_failed: bool) {
     counter!(if is_failed {
         FAILED_READ_INDEXES
     } else {
@@ -210,21 +218,21 @@ pub(crate) fn late_read_index(is_failed: bool) {
 }
 
 /// Records how long a backup took.
-pub(crate) fn backup_took(took: Duration) {
-    histogram!(BACKUPS).record(took);
+pub(crate) fn record_backup_duration(duration: Duration) {
+    histogram!(BACKUP_DURATION).record(duration);
 }
 
 /// Measures how long the gRPC calls of this process take, as etcd does with `--metrics extensive`.
-pub(crate) fn measure_calls() {
+pub(crate) fn enable_call_durations() {
     MEASURES_CALLS.store(true, Ordering::Relaxed);
 }
 
 /// The histogram for the calls of a method, if they are measured.
-pub(crate) fn calls(method: Method) -> Option<Histogram> {
+pub(crate) fn call_histogram(method: Method) -> Option<Histogram> {
     install();
     MEASURES_CALLS.load(Ordering::Relaxed).then(|| {
         histogram!(
-            CALLS,
+            CALL_DURATION,
             "grpc_method" => method.name(), "grpc_service" => method.service(), "grpc_type" => method.kind().name()
         )
     })
@@ -240,27 +248,29 @@ const MEMBERS_MAX: usize = 256;
 
 /// Counts the bytes of gRPC messages from and to clients, or another member.
 #[derive(Debug)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficCounters {
     /// Bytes received.
     pub(crate) received: Counter,
     /// Bytes sent.
     pub(crate) sent: Counter,
 }
 
-impl Traffic {
+impl TrafficCounters {
     /// The counters for another member; `None` if there are too many.
-    pub(crate) fn with_member(id: u64) -> Option<&'static Traffic> {
-        static MEMBERS: Mutex<BTreeMap<u64, &'static Traffic>> = Mutex::new(BTreeMap::new());
+    pub(crate) fn for_member(id: u64) -> Option<&'static TrafficCounters> {
+        static MEMBERS: Mutex<BTreeMap<u64, &'static TrafficCounters>> =
+            Mutex::new(BTreeMap::new());
         let mut members = MEMBERS.lock();
-        if let Some(known) = members.get(&id) {
-            return Some(known);
+        if let Some(existing) = members.get(&id) {
+            return Some(existing);
         }
         if members.len() >= MEMBERS_MAX {
             return None;
         }
+
         install();
         let name = format!("{id:x}");
-        let traffic: &Traffic = Box::leak(Box::new(Traffic {
+        let traffic: &TrafficCounters = Box::leak(Box::new(TrafficCounters {
             received: counter!(PEER_RECEIVED, "From" => name.clone()),
             sent: counter!(PEER_SENT, "To" => name),
         }));
@@ -269,13 +279,13 @@ impl Traffic {
     }
 
     /// The counters for clients.
-    pub(crate) fn get() -> &'static Traffic {
-        static ALL: OnceLock<Traffic> = OnceLock::new();
-        ALL.get_or_init(|| {
+    pub(crate) fn for_clients() -> &'static TrafficCounters {
+        static CLIENTS: OnceLock<TrafficCounters> = OnceLock::new();
+        CLIENTS.get_or_init(|| {
             install();
-            Traffic {
-                received: counter!(RECEIVED),
-                sent: counter!(SENT),
+            TrafficCounters {
+                received: counter!(CLIENT_RECEIVED),
+                sent: counter!(CLIENT_SENT),
             }
         })
     }
@@ -285,7 +295,7 @@ impl Traffic {
 pub(crate) fn wal_sync_observer() -> kv_wal::SyncObserver {
     install();
     let syncs = histogram!(WAL_SYNC);
-    Arc::new(move |took| syncs.record(took))
+    Arc::new(move |duration| syncs.record(duration))
 }
 
 /// Counts leader changes seen by this process.
@@ -294,7 +304,7 @@ pub(crate) fn leader_changes() -> Counter {
     counter!(LEADER_CHANGES)
 }
 
-pub(crate) fn leader_priority(priority: u8) {
+pub(crate) fn set_leader_priority(priority: u8) {
     install();
     gauge!(LEADER_PRIORITY).set(priority);
 }
@@ -308,7 +318,7 @@ pub(crate) fn autopilot_actions(action: &'static str) -> Counter {
 /// The recorded metrics in Prometheus' text format. Empty if the program has installed its own
 /// recorder.
 pub(crate) fn render() -> String {
-    PROCESS
+    RECORDER_HANDLE
         .get()
         .and_then(Option::as_ref)
         .map(PrometheusHandle::render)
@@ -320,14 +330,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_program_counts_is_shown() {
+    fn recorded_metrics_are_rendered_with_their_buckets() {
         install();
         install();
         metrics::counter!("quorate_test_total").increment(3);
         metrics::histogram!("quorate_test_duration_seconds").record(0.0003);
-        measure_calls();
-        calls(Method::ALL[0]).unwrap().record(0.003);
-        let page = PROCESS
+        enable_call_durations();
+        call_histogram(Method::ALL[0]).unwrap().record(0.003);
+
+        let page = RECORDER_HANDLE
             .get()
             .and_then(Option::as_ref)
             .map(PrometheusHandle::render)
@@ -341,11 +352,12 @@ mod tests {
             page.contains("quorate_test_duration_seconds_bucket{le=\"0.00025\"} 0"),
             "{page}"
         );
-        let of_calls = page
+
+        let call_bucket = page
             .lines()
             .find(|line| line.starts_with("grpc_server_handling_seconds_bucket"));
         assert!(
-            of_calls.is_some_and(|line| line.ends_with("le=\"0.005\"} 1")),
+            call_bucket.is_some_and(|line| line.ends_with("le=\"0.005\"} 1")),
             "{page}"
         );
     }

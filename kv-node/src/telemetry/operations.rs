@@ -23,7 +23,7 @@ pub(crate) fn describe() {
 }
 
 /// Handles for the metrics.
-pub(crate) struct Operations {
+pub(crate) struct OperationCounters {
     put: Counter,
     delete: Counter,
     range: Counter,
@@ -31,15 +31,20 @@ pub(crate) struct Operations {
 }
 
 /// The numbers of puts, deletions and ranges that were executed.
-type Tally = [u64; 3];
+#[derive(Default)]
+struct OperationCounts {
+    puts: u64,
+    deletes: u64,
+    ranges: u64,
+}
 
-impl Operations {
+impl OperationCounters {
     /// The counters of this process.
-    pub(crate) fn get() -> &'static Operations {
-        static ALL: OnceLock<Operations> = OnceLock::new();
-        ALL.get_or_init(|| {
+    pub(crate) fn global() -> &'static OperationCounters {
+        static COUNTERS: OnceLock<OperationCounters> = OnceLock::new();
+        COUNTERS.get_or_init(|| {
             crate::telemetry::metrics::install();
-            Operations {
+            OperationCounters {
                 put: counter!(PUT),
                 delete: counter!(DELETE),
                 range: counter!(RANGE),
@@ -49,36 +54,46 @@ impl Operations {
     }
 
     /// Counts a range that was not part of a command.
-    pub(crate) fn ranged(&self) {
+    pub(crate) fn record_range(&self) {
         self.range.increment(1);
     }
 
     /// Counts the outcomes of applied commands.
-    pub(crate) fn see(&self, outcomes: &[Outcome]) {
-        let mut all = Tally::default();
+    pub(crate) fn record_outcomes(&self, outcomes: &[Outcome]) {
+        let mut counts = OperationCounts::default();
         for response in outcomes
             .iter()
             .filter_map(|outcome| outcome.result.as_ref().ok())
         {
-            let mut own = Tally::default();
-            tally(response, &mut own);
-            self.txn.increment(u64::from(own.iter().sum::<u64>() > 1));
-            all = std::array::from_fn(|kind| all[kind] + own[kind]);
+            let total_before = counts.total();
+            counts.add_response(response);
+            if counts.total() - total_before > 1 {
+                self.txn.increment(1);
+            }
         }
-        for (counter, count) in [&self.put, &self.delete, &self.range].into_iter().zip(all) {
-            counter.increment(count);
-        }
+
+        self.put.increment(counts.puts);
+        self.delete.increment(counts.deletes);
+        self.range.increment(counts.ranges);
     }
 }
 
-fn tally(response: &Response, counts: &mut Tally) {
-    match response {
-        Response::Put { .. } => counts[0] += 1,
-        Response::DeleteRange { .. } => counts[1] += 1,
-        Response::Range(_) => counts[2] += 1,
-        Response::Txn { responses, .. } => responses
-            .iter()
-            .for_each(|(_, response)| tally(response, counts)),
-        _ => {}
+impl OperationCounts {
+    fn add_response(&mut self, response: &Response) {
+        match response {
+            Response::Put { .. } => self.puts += 1,
+            Response::DeleteRange { .. } => self.deletes += 1,
+            Response::Range(_) => self.ranges += 1,
+            Response::Txn { responses, .. } => {
+                for (_, response) in responses {
+                    self.add_response(response);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn total(&self) -> u64 {
+        self.puts + self.deletes + self.ranges
     }
 }

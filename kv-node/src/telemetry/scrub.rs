@@ -4,37 +4,38 @@ use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 
-const VERIFIED: &str = "quorate_store_scrub_bytes_total";
+const VERIFIED_BYTES: &str = "quorate_store_scrub_bytes_total";
 const FAILURES: &str = "quorate_store_scrub_failures_total";
-const COMPLETED: &str = "quorate_store_scrub_last_success_timestamp_seconds";
+const LAST_SUCCESS: &str = "quorate_store_scrub_last_success_timestamp_seconds";
 
 /// Registers the metrics and their descriptions for `/metrics`.
 pub(crate) fn describe() {
     describe_counter!(
-        VERIFIED,
+        VERIFIED_BYTES,
         "Bytes of the store whose checksums the scrub has verified."
     );
     describe_counter!(FAILURES, "Scrubs that found a damaged or unreadable value.");
     describe_gauge!(
-        COMPLETED,
+        LAST_SUCCESS,
         "When a scrub last found the whole store intact; 0 if none has since the start."
     );
-    verified(0);
+
+    record_verified_bytes(0);
     counter!(FAILURES).increment(0);
-    completed(Duration::ZERO);
+    record_success(Duration::ZERO);
 }
 
-/// Counts a slice.
-pub(crate) fn verified(bytes: u64) {
-    counter!(VERIFIED).increment(bytes);
+/// Counts the bytes that one step of the scrub has verified.
+pub(crate) fn record_verified_bytes(bytes: u64) {
+    counter!(VERIFIED_BYTES).increment(bytes);
 }
 
 /// Counts a pass that has failed.
-pub(crate) fn failed() {
+pub(crate) fn record_failure() {
     counter!(FAILURES).increment(1);
 }
 
 /// Records the end of a pass, as time since 1970.
-pub(crate) fn completed(at: Duration) {
-    gauge!(COMPLETED).set(at.as_secs() as f64);
+pub(crate) fn record_success(unix_time: Duration) {
+    gauge!(LAST_SUCCESS).set(unix_time.as_secs() as f64);
 }

@@ -40,7 +40,7 @@ use crate::{
     },
     consensus::write::forward::track_forwarding,
     format::types::ProposeError,
-    overview::{Overview, ReportJson, Write},
+    overview::{Overview, ReportJson, WriteTimes},
     watch::Interest,
 };
 
@@ -128,7 +128,7 @@ async fn transfer_leader(
             line.detail = Some(format!("member {member_id:x}"));
         });
 
-    if state.overview.lead(member_id).await {
+    if state.overview.transfer_leadership(member_id).await {
         StatusCode::NO_CONTENT.into_response()
     } else {
         Problem::new(
@@ -212,7 +212,7 @@ async fn get_evidence(State(state): State<HandlerState>, request: Request<Body>)
 async fn get_load(State(state): State<HandlerState>, request: Request<Body>) -> Response {
     let session = state.session(&request);
     match authorize_viewer(session).await {
-        Ok(_) => Json(state.overview.load().await).into_response(),
+        Ok(_) => Json(state.overview.load_history().await).into_response(),
         Err(rejection) => rejection,
     }
 }
@@ -222,7 +222,7 @@ async fn respond_with_latest_report(
     overview: &Overview,
     select_part: fn(ReportJson) -> Bytes,
 ) -> Response {
-    let mut reports = overview.watch();
+    let mut reports = overview.subscribe();
     let first_report = reports.wait_for(Option::is_some);
     let report = match tokio::time::timeout(REPORT_TIMEOUT, first_report).await {
         Ok(Ok(report)) => select_part(report.clone().unwrap_or_default()),
@@ -248,7 +248,7 @@ async fn get_usage(State(state): State<HandlerState>, request: Request<Body>) ->
         return Problem::from(rejection).into_response();
     }
 
-    let mut reports = state.overview.watch();
+    let mut reports = state.overview.subscribe();
     let first_usage = async {
         loop {
             let latest = reports.borrow_and_update().clone();
@@ -259,7 +259,8 @@ async fn get_usage(State(state): State<HandlerState>, request: Request<Body>) ->
         }
     };
     let first_usage = tokio::time::timeout(REPORT_TIMEOUT, first_usage);
-    let (Ok(Some(usage)), largest) = tokio::join!(first_usage, state.overview.largest()) else {
+    let (Ok(Some(usage)), largest) = tokio::join!(first_usage, state.overview.largest_prefixes())
+    else {
         return no_report_response();
     };
 
@@ -275,7 +276,7 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
         Err(rejection) => return rejection,
     };
 
-    let mut reports = state.overview.watch();
+    let mut reports = state.overview.subscribe();
     reports.mark_changed();
     let stopping = state.api.node().shutdown_token();
     let events = stream::unfold((session, reports), |(session, mut reports)| async move {
@@ -302,7 +303,15 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
 async fn get_revision_ages(State(state): State<HandlerState>, request: Request<Body>) -> Response {
     let session = state.session(&request);
     match authorize_viewer(session).await {
-        Ok(_) => Json(state.api.node().instruments().ages().at(Instant::now())).into_response(),
+        Ok(_) => Json(
+            state
+                .api
+                .node()
+                .instruments()
+                .revision_ages()
+                .ages_at(Instant::now()),
+        )
+        .into_response(),
         Err(rejection) => rejection,
     }
 }
@@ -325,7 +334,7 @@ async fn trace_write(State(state): State<HandlerState>, request: Request<Body>) 
         .await
         .unwrap_or(Err(ApiError::Propose(ProposeError::TimedOut)));
     match result {
-        Ok(write) => Json(state.overview.trace(key, write).await).into_response(),
+        Ok(write) => Json(state.overview.trace_write(key, write).await).into_response(),
         Err(error) => Problem::from(error).into_response(),
     }
 }
@@ -337,10 +346,10 @@ impl HandlerState {
     }
 
     /// Writes a key that does not exist yet, and deletes it again.
-    async fn put_and_delete(&self, session: &Session, key: &str) -> Result<Write, ApiError> {
+    async fn put_and_delete(&self, session: &Session, key: &str) -> Result<WriteTimes, ApiError> {
         // Wait for the first report, after which all members record timings. They stop a few
         // seconds after the last report.
-        let mut reports = self.overview.watch();
+        let mut reports = self.overview.subscribe();
         let first_report = reports.wait_for(Option::is_some);
         let _ = tokio::time::timeout(REPORT_TIMEOUT, first_report).await;
 
@@ -354,7 +363,7 @@ impl HandlerState {
             ..Put::default()
         });
         // In a box, because the future is large.
-        let (put_result, forwarded) = track_forwarding(Box::pin(session.propose(put))).await;
+        let (put_result, forwarded_at) = track_forwarding(Box::pin(session.propose(put))).await;
         let put_result = match put_result {
             Err(error) if error.row().executed == Executed::No => return Err(error),
             // After any other error, the key may exist all the same.
@@ -378,11 +387,11 @@ impl HandlerState {
 
         let (revision, _) = put_result?;
         delete_result?;
-        Ok(Write {
-            received: received_at,
-            forwarded,
-            watched: event_at,
-            answered: responded_at,
+        Ok(WriteTimes {
+            received_at,
+            forwarded_at,
+            watch_notified_at: event_at,
+            responded_at,
             revision,
         })
     }

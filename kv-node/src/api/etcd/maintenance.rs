@@ -31,7 +31,7 @@ use crate::{
     format::types::ProposeError,
     node::maintenance::backup,
     runtime::blocking::spawn_blocking,
-    telemetry::instruments::Kind,
+    telemetry::instruments::TimelineEventKind,
 };
 
 /// A defragmentation waits three seconds for open snapshots.
@@ -294,7 +294,9 @@ impl MaintenanceService {
             if remaining_bytes == 0 {
                 complete_flag.store(true, Ordering::Relaxed);
                 let text = format!("A backup of revision {} was taken", header.revision);
-                node.instruments().timeline().note(Kind::Backup, text);
+                node.instruments()
+                    .timeline()
+                    .record(TimelineEventKind::Backup, text);
             }
 
             Ok(pb::SnapshotResponse {

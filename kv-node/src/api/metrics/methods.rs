@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use crate::{
     api::{errors::ApiError, request::calls::Api},
-    telemetry::durations::Requests,
+    telemetry::durations::RequestDurations,
 };
 
 /// The names of the gRPC codes in the Go implementation, ordered by number.
@@ -41,7 +41,7 @@ pub(in crate::api) fn code_name(code: Code) -> &'static str {
 /// The counters of all methods.
 pub(super) struct GrpcMetrics {
     counters: Vec<MethodCounters>,
-    read_only_txns: Requests,
+    read_only_txns: RequestDurations,
 }
 
 impl GrpcMetrics {
@@ -53,7 +53,7 @@ impl GrpcMetrics {
             counters: methods
                 .map(|method| MethodCounters::new(method, durations(method)))
                 .collect(),
-            read_only_txns: Requests::read_only_txn(),
+            read_only_txns: RequestDurations::read_only_txn(),
         }
     }
 
@@ -79,12 +79,12 @@ struct MethodCounters {
     started: Counter,
     handled: [Counter; CODE_NAMES.len()],
     durations: Option<Histogram>,
-    request_durations: Option<Requests>,
+    request_durations: Option<RequestDurations>,
 }
 
 impl MethodCounters {
     fn new(method: Method, durations: Option<Histogram>) -> MethodCounters {
-        let request_durations = Requests::of(method);
+        let request_durations = RequestDurations::for_method(method);
         let service = method.service();
         let kind = method.kind().name();
         let method = method.name();
@@ -127,7 +127,7 @@ impl MethodCounters {
 pub(in crate::api) struct UnaryCall<'a> {
     methods: &'a GrpcMetrics,
     method: &'a MethodCounters,
-    request_durations: Option<&'a Requests>,
+    request_durations: Option<&'a RequestDurations>,
     code: Code,
     started_at: Instant,
 }

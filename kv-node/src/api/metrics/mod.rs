@@ -56,7 +56,7 @@ impl Metrics {
         let durations: Vec<_> = Method::ALL
             .iter()
             .copied()
-            .map(process_metrics::calls)
+            .map(process_metrics::call_histogram)
             .collect();
 
         let recorder = Arc::new(PrometheusBuilder::new().build_recorder());

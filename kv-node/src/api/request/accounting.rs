@@ -7,7 +7,7 @@ use crate::{
     api::errors::{ApiError, Executed},
     node::Node,
     security::auth::Source,
-    telemetry::audit::{Keys, Line, Operation},
+    telemetry::audit::{AuditKeys, AuditOperation, AuditRecord},
 };
 
 /// A line lists this many operations of a transaction: all, with the default of `--max-txn-ops`.
@@ -41,12 +41,14 @@ pub(in crate::api) fn user_name(caller: &Caller) -> Option<&str> {
 impl<'a> AuditContext<'a> {
     fn count_request(&self, key: Option<&[u8]>, is_write: bool) {
         let instruments = self.node.instruments();
-        if instruments.are_on() {
+        if instruments.is_enabled() {
             let (client, _proxy) = self.source.client_and_proxy();
             let address = client.map(|client| client.to_string());
             let user = self.user.unwrap_or_default();
             let address = address.unwrap_or_default();
-            instruments.clients().count(user, &address, key, is_write);
+            instruments
+                .busy_clients()
+                .record_request(user, &address, key, is_write);
         }
     }
 
@@ -55,7 +57,7 @@ impl<'a> AuditContext<'a> {
         &self,
         action: &str,
         error: Option<&ApiError>,
-        describe: impl FnOnce(&mut Line<'_>),
+        describe: impl FnOnce(&mut AuditRecord<'_>),
     ) {
         let Some(audit) = self.node.audit() else {
             return;
@@ -63,7 +65,7 @@ impl<'a> AuditContext<'a> {
 
         let (address, proxy) = self.source.client_and_proxy();
         let row = error.map(ApiError::row);
-        let mut line = Line {
+        let mut line = AuditRecord {
             user: self.user,
             address,
             through: proxy,
@@ -74,7 +76,7 @@ impl<'a> AuditContext<'a> {
                 Some(Executed::Unknown) => "unknown",
             },
             error: row.map(|row| row.name),
-            ..Line::default()
+            ..AuditRecord::default()
         };
 
         describe(&mut line);
@@ -98,7 +100,7 @@ impl<'a> AuditContext<'a> {
         self.count_request(Some(key).filter(|key| !key.is_empty()), false);
         if self.should_log_read(error) {
             self.log(action, error, |line| {
-                line.keys = (!key.is_empty()).then(|| Keys::new(key, range_end))
+                line.keys = (!key.is_empty()).then(|| AuditKeys::new(key, range_end))
             });
         }
     }
@@ -122,9 +124,9 @@ impl<'a> AuditContext<'a> {
         if self.should_log_read(None) {
             self.log(action, None, |line| {
                 line.detail = Some(detail.to_owned());
-                line.operations.extend(keys.map(|key| Operation {
+                line.operations.extend(keys.map(|key| AuditOperation {
                     action: "get",
-                    keys: Keys::new(key, &[]),
+                    keys: AuditKeys::new(key, &[]),
                 }));
             });
         }
@@ -134,7 +136,7 @@ impl<'a> AuditContext<'a> {
         let is_denied = matches!(error, Some(ApiError::Refused(Error::Auth(_))));
         self.node
             .audit()
-            .is_some_and(|audit| audit.has_reads() || is_denied)
+            .is_some_and(|audit| audit.should_log_reads() || is_denied)
     }
 
     /// Notes a write that is about to be proposed.
@@ -197,7 +199,7 @@ impl PendingWrite<'_> {
         &mut self,
         error: Option<&ApiError>,
         response: Option<&Response>,
-        set_outcome: impl FnOnce(&mut Line<'_>),
+        set_outcome: impl FnOnce(&mut AuditRecord<'_>),
     ) {
         let Some(UnloggedWrite {
             context,
@@ -257,10 +259,12 @@ fn action_name(command: &Command) -> &'static str {
     }
 }
 
-fn describe_command(command: &Command, response: Option<&Response>, line: &mut Line<'_>) {
+fn describe_command(command: &Command, response: Option<&Response>, line: &mut AuditRecord<'_>) {
     match command.bare() {
-        Command::Put(put) => line.keys = Some(Keys::new(&put.key, &[])),
-        Command::DeleteRange(delete) => line.keys = Some(Keys::new(&delete.key, &delete.range_end)),
+        Command::Put(put) => line.keys = Some(AuditKeys::new(&put.key, &[])),
+        Command::DeleteRange(delete) => {
+            line.keys = Some(AuditKeys::new(&delete.key, &delete.range_end))
+        }
         Command::Txn(txn) => list_operations(txn, response, line),
         Command::Compact(compact) => line.detail = Some(format!("revision {}", compact.revision)),
         Command::Auth(change) => line.detail = Some(change.to_string()),
@@ -288,7 +292,7 @@ fn describe_command(command: &Command, response: Option<&Response>, line: &mut L
 }
 
 /// Lists the operations that a transaction has run; without a response, those of both branches.
-fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) {
+fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut AuditRecord<'_>) {
     let (branches, responses) = match response {
         Some(Response::Txn {
             succeeded,
@@ -320,11 +324,11 @@ fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) 
         };
 
         if line.operations.len() < OPERATIONS_MAX {
-            let keys = Keys::new(key, range_end);
-            line.operations.push(Operation { action, keys });
+            let keys = AuditKeys::new(key, range_end);
+            line.operations.push(AuditOperation { action, keys });
         } else {
             line.more += 1;
-            Keys::widen(&mut line.keys, key, range_end);
+            AuditKeys::widen(&mut line.keys, key, range_end);
         }
     }
 }

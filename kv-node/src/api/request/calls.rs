@@ -37,7 +37,7 @@ use crate::{
         blocking::{block_in_place, spawn_blocking},
         shared::Shared,
     },
-    telemetry::{durations, operations::Operations},
+    telemetry::{durations, operations::OperationCounters},
 };
 
 /// The node as seen by the services. Clones share it.
@@ -362,7 +362,7 @@ impl Api {
         range: &Range,
     ) -> Result<(i64, RangeResult), ApiError> {
         let store = self.0.node.store();
-        Operations::get().ranged();
+        OperationCounters::global().record_range();
 
         // Even with a limit, a filter or sort order can require scanning all keys.
         let is_scan = !range.range_end.is_empty();
@@ -372,7 +372,7 @@ impl Api {
                 let read = store.range_if(caller, range, admit);
                 // A read that lacks memory is retried, and only the retry is measured.
                 if !matches!(read, Err(ApiError::NoMemory)) {
-                    durations::range(started_at, read.is_ok());
+                    durations::record_range(started_at, read.is_ok());
                 }
                 read
             })

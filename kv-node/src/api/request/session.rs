@@ -44,7 +44,7 @@ use crate::{
     consensus::read_index::ReadBarrierError,
     format::types::{AppliedClusterConfig, ProposeError},
     security::auth::{Source, TokenStatus, is_diagnosis_token},
-    telemetry::instruments::Meter,
+    telemetry::instruments::LatencyHistogram,
 };
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients,
@@ -101,7 +101,7 @@ impl PresentedToken {
 
 /// Measures a request while the cluster overview has a subscriber.
 struct RequestTimer<'a> {
-    meter: &'a Meter,
+    meter: &'a LatencyHistogram,
     started_at: Option<Instant>,
 }
 
@@ -110,7 +110,7 @@ impl RequestTimer<'_> {
         let instruments = session.api.node().instruments();
         RequestTimer {
             meter: instruments.reads(),
-            started_at: instruments.start(),
+            started_at: instruments.start_timer(),
         }
     }
 
@@ -118,14 +118,14 @@ impl RequestTimer<'_> {
         let instruments = session.api.node().instruments();
         RequestTimer {
             meter: instruments.writes(),
-            started_at: instruments.start(),
+            started_at: instruments.start_timer(),
         }
     }
 
     /// Counts the request, unless it has failed.
     fn end<T, E>(self, result: &Result<T, E>) {
         if result.is_ok() {
-            self.meter.ended(self.started_at);
+            self.meter.record(self.started_at);
         }
     }
 }

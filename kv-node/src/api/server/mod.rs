@@ -43,7 +43,7 @@ use crate::{
     consensus::peer::network::caller_id,
     runtime::urls::Listen,
     security::auth::ConnectionInfo,
-    telemetry::metrics::Traffic,
+    telemetry::metrics::TrafficCounters,
 };
 pub use kv_serve::Security;
 pub(crate) use request_body::{PREFIX_BYTES, RequestBody};
@@ -88,7 +88,7 @@ pub struct Bounds {
     /// Memory for incomplete requests and unread responses.
     memory: Room,
     /// The counters for the bytes of a gRPC call with these headers.
-    traffic: fn(&HeaderMap) -> Option<&'static Traffic>,
+    traffic: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
 }
 
 impl Bounds {
@@ -104,7 +104,7 @@ impl Bounds {
             clients: Clients::new(budget.connection_limit(files_max), REQUESTS_MAX),
             window_bytes: WINDOW_BYTES,
             memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
-            traffic: |_| Some(Traffic::get()),
+            traffic: |_| Some(TrafficCounters::for_clients()),
         }
     }
 
@@ -132,7 +132,7 @@ impl Bounds {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
             memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
-            traffic: |headers| Traffic::with_member(caller_id(headers)?),
+            traffic: |headers| TrafficCounters::for_member(caller_id(headers)?),
         }
     }
 }

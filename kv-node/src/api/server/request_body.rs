@@ -24,7 +24,7 @@ use tonic::Status;
 
 use super::{SMALL_MESSAGE_BYTES, out_of_memory};
 use crate::api::errors::transport;
-use crate::telemetry::metrics::Traffic;
+use crate::telemetry::metrics::TrafficCounters;
 
 /// How long a client may pause in the middle of a message.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ pub struct RequestBody {
     body: Incoming,
     is_http2: bool,
     message: PartialMessage,
-    traffic: Option<&'static Traffic>,
+    traffic: Option<&'static TrafficCounters>,
 }
 
 /// The message that is being received.
@@ -68,7 +68,7 @@ impl RequestBody {
         is_grpc: bool,
         client: IpAddr,
         memory: &Room,
-        traffic: Option<&'static Traffic>,
+        traffic: Option<&'static TrafficCounters>,
     ) -> Request<RequestBody> {
         let framing = if is_grpc {
             Framing::default()

@@ -26,7 +26,7 @@ use tonic::Status;
 
 use super::{SMALL_MESSAGE_BYTES, memory::Reservation, out_of_memory};
 use crate::api::errors::transport;
-use crate::telemetry::metrics::Traffic;
+use crate::telemetry::metrics::TrafficCounters;
 
 /// In the extensions of a response whose body divides large messages into frames itself. Such a
 /// message counts towards the limit like any other, because the body holds what it is made from.
@@ -63,7 +63,7 @@ pub(super) struct ResponseBody {
     /// Memory for each message in turn, instead of `allocation`.
     reservation: Option<Reservation>,
     is_aborted: bool,
-    traffic: Option<&'static Traffic>,
+    traffic: Option<&'static TrafficCounters>,
 }
 
 impl ResponseBody {
@@ -73,7 +73,7 @@ impl ResponseBody {
         is_grpc: bool,
         client: IpAddr,
         memory: Room,
-        traffic: Option<&'static Traffic>,
+        traffic: Option<&'static TrafficCounters>,
         version: Version,
     ) -> Response<ResponseBody> {
         let has_length = http_body::Body::size_hint(response.body())

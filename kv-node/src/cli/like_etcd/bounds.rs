@@ -6,15 +6,16 @@ use clap::Arg;
 use kv_process::{duration, settings};
 
 /// What etcd uses instead of an invalid `--bcrypt-cost`.
-const BCRYPT_COST: &str = "10";
+const DEFAULT_BCRYPT_COST: &str = "10";
 /// etcd's shortest interval of progress notifications.
 const PROGRESS_INTERVAL_MIN: &str = "100ms";
 
 /// The value to use instead of `value`, if there is one. Programs that write etcd's configuration
 /// leave 0 where they want the default.
-pub(super) fn replacement(arg: &Arg, value: &str) -> Option<String> {
+pub(super) fn replacement_value(arg: &Arg, value: &str) -> Option<String> {
     let default = || arg.get_default_values().first()?.to_str();
     let value = settings::clean(value);
+
     let replacement = match (arg.get_long()?, settings::integer(value)) {
         (
             "snapshot-count"
@@ -24,7 +25,8 @@ pub(super) fn replacement(arg: &Arg, value: &str) -> Option<String> {
             | "max-request-bytes",
             Some(0),
         ) => default()?,
-        ("bcrypt-cost", Some(0..4 | 32..)) => BCRYPT_COST,
+        ("bcrypt-cost", Some(0..4 | 32..)) => DEFAULT_BCRYPT_COST,
+        // Raise these two to the minimum of their flags.
         ("heartbeat-interval", Some(1..5)) => "5",
         ("election-timeout", Some(5..20)) => "20",
         ("watch-progress-notify-interval", _) => {

@@ -9,10 +9,10 @@ use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
 use super::{
-    Word, find, names,
+    Argument, find_flag, flag_names,
     yaml::{self, Node, Value, YamlError},
 };
-use crate::cli::{etcd_flags, remembered::EXTENSION, stray};
+use crate::cli::{etcd_flags, persisted::DATA_DIR_EXTENSION, similar_dirs};
 
 /// Section names, and the prefixes of their flags.
 const SECTIONS: [(&str, &str); 3] = [
@@ -21,23 +21,23 @@ const SECTIONS: [(&str, &str); 3] = [
     ("socket-options", "socket-"),
 ];
 /// Settings in these sections whose flags have other names.
-const RENAMED: [(&str, &str); 3] = [
+const RENAMED_SETTINGS: [(&str, &str); 3] = [
     ("peer-allowed-cn", "peer-cert-allowed-cn"),
     ("peer-allowed-hostname", "peer-cert-allowed-hostname"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
 ];
 /// Settings in these sections that etcd 3.5 ignores, and that guides still have.
-const OBSOLETE: [&str; 2] = ["ca-file", "peer-client-cert-auth"];
+const OBSOLETE_SETTINGS: [&str; 2] = ["ca-file", "peer-client-cert-auth"];
 /// Durations, which a file gives in nanoseconds.
-const NANOSECONDS: [&str; 2] = ["corrupt-check-time", "watch-progress-notify-interval"];
+const NANOSECOND_SETTINGS: [&str; 2] = ["corrupt-check-time", "watch-progress-notify-interval"];
 /// Settings that decide which data a node opens.
-const IDENTITY: [&str; 3] = ["name", "data-dir", "wal-dir"];
+const IDENTITY_SETTINGS: [&str; 3] = ["name", "data-dir", "wal-dir"];
 /// More unknown settings than this are not listed: it is probably the file of another program.
 const UNKNOWN_MAX: usize = 50;
 
 /// Why a file cannot be used. Only names of settings are quoted, because values may be secret.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Problem {
+pub(super) enum FileError {
     #[error(transparent)]
     Read(#[from] io::Error),
     #[error(transparent)]
@@ -64,7 +64,7 @@ pub(super) enum Problem {
 
 /// The type of a setting.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum SettingType {
     Switch,
     Integer,
     /// A duration, or another amount that can have a unit.
@@ -73,9 +73,9 @@ enum Kind {
     Text,
 }
 
-impl Kind {
-    fn of(arg: &Arg) -> Kind {
-        let is = |kind: TypeId| arg.get_value_parser().type_id() == kind;
+impl SettingType {
+    fn from_arg(arg: &Arg) -> SettingType {
+        let parses_to = |kind: TypeId| arg.get_value_parser().type_id() == kind;
         let integers = [
             TypeId::of::<u16>(),
             TypeId::of::<u32>(),
@@ -83,56 +83,58 @@ impl Kind {
             TypeId::of::<usize>(),
             TypeId::of::<i64>(),
         ];
+
         if arg.is_require_equals_set() || matches!(arg.get_action(), ArgAction::SetTrue) {
-            Kind::Switch
-        } else if integers.into_iter().any(is) {
-            Kind::Integer
-        } else if is(TypeId::of::<Duration>())
+            SettingType::Switch
+        } else if integers.into_iter().any(parses_to) {
+            SettingType::Integer
+        } else if parses_to(TypeId::of::<Duration>())
             || arg.get_long() == Some("auto-compaction-retention")
         {
-            Kind::Amount
+            SettingType::Amount
         } else if arg.get_value_delimiter().is_some() || arg.get_long() == Some("auth-token") {
-            Kind::List
+            SettingType::List
         } else {
-            Kind::Text
+            SettingType::Text
         }
     }
 
-    fn expected(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
-            Kind::Switch => "true or false",
-            Kind::Integer => "a whole number",
-            Kind::Amount => "a number or a duration",
-            Kind::List => "text with commas, or a list of texts",
-            Kind::Text => "text",
+            SettingType::Switch => "true or false",
+            SettingType::Integer => "a whole number",
+            SettingType::Amount => "a number or a duration",
+            SettingType::List => "text with commas, or a list of texts",
+            SettingType::Text => "text",
         }
     }
 }
 
 /// The flags that the file with this text stands for. As in etcd, it may contain settings that do
 /// not exist.
-pub(super) fn flags(
-    node: &Command,
+pub(super) fn parse_flags(
+    command: &Command,
     text: &str,
     warn: &mut dyn FnMut(String),
-) -> Result<Vec<Word>, Problem> {
-    let documents = yaml::documents(text)?;
-    let mut reader = Reader {
-        node,
+) -> Result<Vec<Argument>, FileError> {
+    let documents = yaml::parse_documents(text)?;
+    let mut reader = ConfigReader {
+        command,
         text,
         warn: &mut |warning| warn(format!("--config-file: {warning}")),
-        words: Vec::new(),
-        unknown: 0,
-        once_ignored: Vec::new(),
+        flags: Vec::new(),
+        unknown_count: 0,
+        previously_ignored: Vec::new(),
     };
+
     match documents.first().map(|first| &first.value) {
-        Some(Value::Map(entries)) => reader.read(entries, None)?,
+        Some(Value::Map(entries)) => reader.read_map(entries, None)?,
         // Packages install a file in which every setting is a comment. An empty one is what a
         // failed write leaves.
         None if text.contains('#') => {
             (reader.warn)("it has no settings, so the defaults apply".to_owned())
         }
-        _ => return Err(Problem::NoSettings),
+        _ => return Err(FileError::NoSettings),
     }
     if let Some(second) = documents.get(1) {
         let line = second.referenced.line();
@@ -140,8 +142,9 @@ pub(super) fn flags(
             "nothing from line {line} on has an effect, because --- begins another document"
         ));
     }
+
     reader.check_data_dir()?;
-    Ok(reader.words)
+    Ok(reader.flags)
 }
 
 /// A key in lower case, which is how etcd compares it, with its value.
@@ -164,7 +167,7 @@ impl Entry<'_> {
         }
     }
 
-    fn mismatch(&self, expected: &'static str) -> Problem {
+    fn type_error(&self, expected: &'static str) -> FileError {
         let found = match &self.value.value {
             Value::Null => "empty",
             Value::Boolean(_) => "true or false",
@@ -177,7 +180,8 @@ impl Entry<'_> {
             }
             Value::Map(_) => "a map",
         };
-        Problem::Shape {
+
+        FileError::Shape {
             line: self.line,
             key: self.key.clone(),
             expected,
@@ -190,22 +194,23 @@ fn is_nested(node: &Node) -> bool {
     matches!(node.value, Value::List(_) | Value::Map(_))
 }
 
+fn is_valid_key(key: &str) -> bool {
+    key.len() <= 64
+        && key
+            .bytes()
+            .all(|c| c.is_ascii_alphanumeric() || b"-_<".contains(&c))
+}
+
 /// All entries of a map in their order, with those that `<<` merges in its place.
-fn merged<'a>(
+fn flatten_merges<'a>(
     map: &'a [(Node, Node)],
     is_merged: bool,
-    all: &mut Vec<Entry<'a>>,
-) -> Result<(), Problem> {
+    entries: &mut Vec<Entry<'a>>,
+) -> Result<(), FileError> {
     for (key, value) in map {
-        let is_name = |key: &str| {
-            key.len() <= 64
-                && key
-                    .bytes()
-                    .all(|c| c.is_ascii_alphanumeric() || b"-_<".contains(&c))
-        };
         let entry = Entry {
             key: match &key.value {
-                Value::Text(key) if is_name(key.trim()) => key.trim().to_ascii_lowercase(),
+                Value::Text(key) if is_valid_key(key.trim()) => key.trim().to_ascii_lowercase(),
                 // Never quote a malformed key: it may be a secret, such as a password.
                 _ => format!("the key in line {}", key.referenced.line()),
             },
@@ -215,9 +220,10 @@ fn merged<'a>(
                 || matches!(&key.value, Value::Text(key) if key.contains(char::is_uppercase)),
         };
         if entry.key != "<<" {
-            all.push(entry);
+            entries.push(entry);
             continue;
         }
+
         let sources = match &value.value {
             Value::List(sources) => sources,
             _ => std::slice::from_ref(value),
@@ -225,97 +231,114 @@ fn merged<'a>(
         // The first one in a list takes precedence.
         for source in sources.iter().rev() {
             match &source.value {
-                Value::Map(map) => merged(map, true, all)?,
-                _ => return Err(entry.mismatch("a map or a list of maps")),
+                Value::Map(map) => flatten_merges(map, true, entries)?,
+                _ => return Err(entry.type_error("a map or a list of maps")),
             }
         }
     }
     Ok(())
 }
 
-struct Reader<'a> {
-    node: &'a Command,
+struct ConfigReader<'a> {
+    command: &'a Command,
     text: &'a str,
     warn: &'a mut dyn FnMut(String),
-    words: Vec<Word>,
-    unknown: usize,
-    /// The flags among `words` that earlier releases missed.
-    once_ignored: Vec<String>,
+    flags: Vec<Argument>,
+    unknown_count: usize,
+    /// The flags among `flags` that earlier releases missed.
+    previously_ignored: Vec<String>,
 }
 
-impl Reader<'_> {
+impl ConfigReader<'_> {
     /// Reads the whole file, or the section whose flags have this prefix.
-    fn read(&mut self, map: &[(Node, Node)], prefix: Option<&str>) -> Result<(), Problem> {
+    fn read_map(&mut self, map: &[(Node, Node)], prefix: Option<&str>) -> Result<(), FileError> {
         let mut entries = Vec::new();
-        merged(map, false, &mut entries)?;
+        flatten_merges(map, false, &mut entries)?;
         let positions = entries.iter().enumerate();
-        let last: BTreeMap<&str, usize> = positions.map(|(at, entry)| (&*entry.key, at)).collect();
-        for (at, entry) in entries.iter().enumerate() {
+        let last_index: BTreeMap<&str, usize> = positions
+            .map(|(index, entry)| (&*entry.key, index))
+            .collect();
+
+        for (index, entry) in entries.iter().enumerate() {
             let section = SECTIONS.iter().find(|(section, _)| *section == entry.key);
             match (section.filter(|_| prefix.is_none()), &entry.value.value) {
-                _ if last.get(&*entry.key) != Some(&at) => {}
-                (Some((_, prefix)), Value::Map(map)) => self.read(map, Some(prefix))?,
+                // Only the last occurrence of a key counts.
+                _ if last_index.get(&*entry.key) != Some(&index) => {}
+                (Some((_, prefix)), Value::Map(map)) => self.read_map(map, Some(prefix))?,
                 (Some(_), _) if entry.is_empty() => {}
-                (Some(_), _) => return Err(entry.mismatch("a map of settings")),
-                (None, _) => self.setting(entry, prefix)?,
+                (Some(_), _) => return Err(entry.type_error("a map of settings")),
+                (None, _) => self.read_setting(entry, prefix)?,
             }
         }
         Ok(())
     }
 
-    fn setting(&mut self, entry: &Entry<'_>, prefix: Option<&str>) -> Result<(), Problem> {
+    fn read_setting(&mut self, entry: &Entry<'_>, prefix: Option<&str>) -> Result<(), FileError> {
         let name = format!("{}{}", prefix.unwrap_or_default(), entry.key);
-        let renamed = RENAMED.iter().find(|(old, _)| *old == name);
-        let arg = find(self.node, renamed.map_or(&name, |(_, new)| new));
+        let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| *old == name);
+        let arg = find_flag(self.command, renamed.map_or(&name, |(_, new)| new));
+
         match arg.and_then(|arg| Some((arg, arg.get_long()?))) {
             Some(_) if entry.is_empty() => {}
             Some((arg, name)) => {
-                let value = self.value(entry, name, Kind::of(arg))?;
-                self.words.push(Word::Flag(name.to_owned(), Some(value)));
-                self.once_ignored
-                    .extend(entry.was_ignored.then(|| name.to_owned()));
+                let value = self.flag_value(entry, name, SettingType::from_arg(arg))?;
+                self.flags
+                    .push(Argument::Flag(name.to_owned(), Some(value)));
+                if entry.was_ignored {
+                    self.previously_ignored.push(name.to_owned());
+                }
             }
             // An unknown key in this section may restrict who can connect, so ignoring it is
             // unsafe.
-            None if prefix.is_some() && !entry.is_empty() && !OBSOLETE.contains(&&*entry.key) => {
-                return Err(Problem::Unsupported(entry.key.clone()));
+            None if prefix.is_some()
+                && !entry.is_empty()
+                && !OBSOLETE_SETTINGS.contains(&&*entry.key) =>
+            {
+                return Err(FileError::Unsupported(entry.key.clone()));
             }
             None if prefix.is_some() => (self.warn)(format!(
                 "line {}: {} has no effect, as in etcd",
                 entry.line, entry.key
             )),
-            None => self.ignore(&name),
+            None => self.warn_unknown_setting(&name),
         }
         Ok(())
     }
 
     /// Fails if the node would start empty, because an earlier release has used a default directory
     /// with the same file.
-    fn check_data_dir(&self) -> Result<(), Problem> {
+    fn check_data_dir(&self) -> Result<(), FileError> {
         let chosen = ["data-dir", "name"].into_iter().find_map(|key| {
-            self.words.iter().find_map(|word| match word {
-                Word::Flag(name, Some(value)) if name == key => Some((key, value)),
+            self.flags.iter().find_map(|flag| match flag {
+                Argument::Flag(name, Some(value)) if name == key => Some((key, value)),
                 _ => None,
             })
         });
         let Some((key, value)) =
-            chosen.filter(|(key, _)| self.once_ignored.iter().any(|name| name == key))
+            chosen.filter(|(key, _)| self.previously_ignored.iter().any(|name| name == key))
         else {
             return Ok(());
         };
+
         let dir = match key {
-            "name" => format!("{value}.{EXTENSION}"),
+            "name" => format!("{value}.{DATA_DIR_EXTENSION}"),
             _ => value.clone(),
         };
-        stray::default_instead_of(dir.as_ref())
-            .map_or(Ok(()), |earlier| Err(Problem::LeftBehind { key, earlier }))
+        match similar_dirs::find_abandoned_default_dir(dir.as_ref()) {
+            Some(earlier) => Err(FileError::LeftBehind { key, earlier }),
+            None => Ok(()),
+        }
     }
 
-    fn ignore(&mut self, name: &str) {
-        self.unknown += 1;
-        if self.unknown <= UNKNOWN_MAX {
+    fn warn_unknown_setting(&mut self, name: &str) {
+        self.unknown_count += 1;
+        if self.unknown_count <= UNKNOWN_MAX {
             let sections = SECTIONS.map(|(section, _)| section);
-            let known = self.node.get_arguments().flat_map(names).chain(sections);
+            let known = self
+                .command
+                .get_arguments()
+                .flat_map(flag_names)
+                .chain(sections);
             let hint =
                 settings::similar(name, known).map(|known| format!(" (did you mean {known}?)"));
             let hint = hint.unwrap_or_default();
@@ -326,40 +349,49 @@ impl Reader<'_> {
     }
 
     /// The value as it would be on a command line.
-    fn value(&self, entry: &Entry<'_>, name: &str, kind: Kind) -> Result<String, Problem> {
+    fn flag_value(
+        &self,
+        entry: &Entry<'_>,
+        name: &str,
+        kind: SettingType,
+    ) -> Result<String, FileError> {
         let value = match (kind, &entry.value.value) {
-            (Kind::Switch, Value::Boolean(is_on)) => Some(is_on.to_string()),
-            (Kind::Switch, Value::Number(text) | Value::Text(text)) => {
+            (SettingType::Switch, Value::Boolean(is_on)) => Some(is_on.to_string()),
+            (SettingType::Switch, Value::Number(text) | Value::Text(text)) => {
                 settings::boolean(text).map(|is_on| is_on.to_string())
             }
-            (Kind::Integer, Value::Number(text) | Value::Text(text)) => {
+            (SettingType::Integer, Value::Number(text) | Value::Text(text)) => {
                 settings::integer(text).map(|number| number.to_string())
             }
-            (Kind::Amount, Value::Number(text) | Value::Text(text)) => {
-                let has_no_unit = NANOSECONDS.contains(&name) && text.parse::<i64>().is_ok();
+            (SettingType::Amount, Value::Number(text) | Value::Text(text)) => {
+                let has_no_unit =
+                    NANOSECOND_SETTINGS.contains(&name) && text.parse::<i64>().is_ok();
                 Some(format!("{text}{}", if has_no_unit { "ns" } else { "" }))
             }
-            (Kind::List, Value::List(items)) => {
-                let items: Option<Vec<_>> = items.iter().map(|item| self.as_text(item)).collect();
+            (SettingType::List, Value::List(items)) => {
+                let items: Option<Vec<_>> =
+                    items.iter().map(|item| self.scalar_text(item)).collect();
                 items.map(|items| items.join(","))
             }
-            (Kind::Text, Value::List(_) | Value::Map(_)) if etcd_flags::is_ignored(name) => {
+            (SettingType::Text, Value::List(_) | Value::Map(_)) if etcd_flags::is_ignored(name) => {
                 Some("…".to_owned())
             }
-            (Kind::Text, _) if IDENTITY.contains(&name) => self.identity(entry)?,
-            (Kind::List | Kind::Text, _) => self.as_text(entry.value),
+            (SettingType::Text, _) if IDENTITY_SETTINGS.contains(&name) => {
+                self.identity_value(entry)?
+            }
+            (SettingType::List | SettingType::Text, _) => self.scalar_text(entry.value),
             _ => None,
         };
-        value.ok_or_else(|| entry.mismatch(kind.expected()))
+        value.ok_or_else(|| entry.type_error(kind.description()))
     }
 
     /// A single value as it is written, also if it looks like a number or a boolean, such as `off`.
-    fn as_text(&self, node: &Node) -> Option<String> {
+    fn scalar_text(&self, node: &Node) -> Option<String> {
         match &node.value {
             Value::Null => Some(String::new()),
             Value::Text(text) => Some(text.clone()),
             Value::Boolean(_) | Value::Number(_) => {
-                yaml::written(node, self.text).map(str::to_owned)
+                yaml::source_text(node, self.text).map(str::to_owned)
             }
             Value::List(_) | Value::Map(_) => None,
         }
@@ -367,19 +399,19 @@ impl Reader<'_> {
 
     /// etcd rejects `name: 01`. Earlier releases read it as `1`, so with either reading a node
     /// might miss its data.
-    fn identity(&self, entry: &Entry<'_>) -> Result<Option<String>, Problem> {
-        let written = self.as_text(entry.value);
-        match (&entry.value.value, &written) {
-            (Value::Number(number), Some(written))
-                if number != written && !written.contains('_') =>
+    fn identity_value(&self, entry: &Entry<'_>) -> Result<Option<String>, FileError> {
+        let source_text = self.scalar_text(entry.value);
+        match (&entry.value.value, &source_text) {
+            (Value::Number(number), Some(source_text))
+                if number != source_text && !source_text.contains('_') =>
             {
-                Err(Problem::NotText(
+                Err(FileError::NotText(
                     entry.line,
                     entry.key.clone(),
                     number.clone(),
                 ))
             }
-            _ => Ok(written),
+            _ => Ok(source_text),
         }
     }
 }
@@ -392,16 +424,20 @@ mod tests {
 
     /// The flags or the error, and the warnings.
     fn read(text: &str) -> (Result<String, String>, String) {
-        let node = crate::cli::Args::augment_args(Command::new("node"));
+        let command = crate::cli::Args::augment_args(Command::new("node"));
         let mut warnings = Vec::new();
-        let words = flags(&node, text, &mut |warning| warnings.push(warning));
-        let word = |word: Word| word.into_argument(&node).into_string().unwrap();
-        let line = words.map(|words| words.into_iter().map(word).collect::<Vec<_>>().join(" "));
+        let words = parse_flags(&command, text, &mut |warning| warnings.push(warning));
+        let line = words.map(|words| {
+            let words = words
+                .into_iter()
+                .map(|word| word.into_os_string(&command).into_string().unwrap());
+            words.collect::<Vec<_>>().join(" ")
+        });
         (line.map_err(|error| error.to_string()), warnings.join("\n"))
     }
 
     #[test]
-    fn values_mean_what_they_mean_to_etcd() {
+    fn values_are_interpreted_as_in_etcd() {
         for (text, expected) in [
             (
                 "enable-v2: off\npre-vote: Yes",
@@ -445,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_the_wrong_shape_is_an_error() {
+    fn value_of_the_wrong_type_is_an_error() {
         for (text, expected) in [
             (
                 "name: a\ninitial-cluster: {a: b}",
@@ -479,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_named() {
+    fn unknown_settings_and_extra_documents_cause_warnings() {
         let warnings = read("data_dir: d\n---\nname: a").1;
         assert!(warnings.contains("(did you mean data-dir?)"), "{warnings}");
         assert!(warnings.contains("nothing from line 3 on"), "{warnings}");
@@ -500,8 +536,8 @@ mod tests {
             "auto-tls: CANARY",
             "name: {CANARY: CANARY}",
         ] {
-            let said = format!("{:?}", read(text)).to_uppercase();
-            assert!(!said.contains("CANARY"), "{text}: {said}");
+            let output = format!("{:?}", read(text)).to_uppercase();
+            assert!(!output.contains("CANARY"), "{text}: {output}");
         }
     }
 

@@ -44,7 +44,7 @@ pub(super) enum YamlError {
 }
 
 /// The documents in a text, without empty ones.
-pub(super) fn documents(text: &str) -> Result<Vec<Node>, YamlError> {
+pub(super) fn parse_documents(text: &str) -> Result<Vec<Node>, YamlError> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_MAX,
@@ -59,18 +59,19 @@ pub(super) fn documents(text: &str) -> Result<Vec<Node>, YamlError> {
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         with_snippet: false,
     };
-    serde_saphyr::from_str_multiple_with_options(text, options).map_err(|error| explain(&error))
+    serde_saphyr::from_str_multiple_with_options(text, options)
+        .map_err(|error| convert_error(&error))
 }
 
 /// A value without quotes, as it is in `text`.
-pub(super) fn written<'a>(node: &Node, text: &'a str) -> Option<&'a str> {
+pub(super) fn source_text<'a>(node: &Node, text: &'a str) -> Option<&'a str> {
     let span = node.defined.span();
-    let from = usize::try_from(span.byte_offset()?).ok()?;
-    text.get(from..from + usize::try_from(span.byte_len()?).ok()?)
+    let start = usize::try_from(span.byte_offset()?).ok()?;
+    text.get(start..start + usize::try_from(span.byte_len()?).ok()?)
 }
 
-fn explain(error: &Error) -> YamlError {
-    let why = match error.original_error() {
+fn convert_error(error: &Error) -> YamlError {
+    let reason = match error.original_error() {
         Error::Budget {
             breach: BudgetBreach::Depth { .. },
             ..
@@ -87,18 +88,21 @@ fn explain(error: &Error) -> YamlError {
         Error::RecursiveReferencesRequireWeakTypes { .. } => "an alias within its own anchor",
         _ => "not valid YAML, or a value that does not fit its tag",
     };
-    let place = error.location().map(|place| (place.line(), place.column()));
-    let (line, column) = place.unwrap_or((1, 1));
-    YamlError::Syntax(line, column, why.to_owned())
+
+    let location = error
+        .location()
+        .map(|location| (location.line(), location.column()));
+    let (line, column) = location.unwrap_or((1, 1));
+    YamlError::Syntax(line, column, reason.to_owned())
 }
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(AnyValue)
+        deserializer.deserialize_any(ValueVisitor)
     }
 }
 
-struct AnyValue;
+struct ValueVisitor;
 
 /// Methods of the visitor for each type of number.
 macro_rules! numbers {
@@ -109,7 +113,7 @@ macro_rules! numbers {
     )*};
 }
 
-impl<'de> Visitor<'de> for AnyValue {
+impl<'de> Visitor<'de> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

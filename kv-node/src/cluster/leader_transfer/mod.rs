@@ -146,7 +146,7 @@ impl LeaderTransfer {
         heartbeat: Duration,
         priority: u8,
     ) -> LeaderTransfer {
-        metrics::leader_priority(priority);
+        metrics::set_leader_priority(priority);
         LeaderTransfer(Arc::new(Inner {
             cluster_id,
             raft: raft.clone(),
@@ -192,7 +192,7 @@ impl LeaderTransfer {
 
     fn set_own_priority(&self, priority: u8) {
         tracing::info!(priority, "changing this member's leadership priority");
-        metrics::leader_priority(priority);
+        metrics::set_leader_priority(priority);
         self.0
             .health
             .send_modify(|health| health.priority = priority);

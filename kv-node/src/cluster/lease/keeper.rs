@@ -138,7 +138,9 @@ impl Keeper {
         });
         let values = values.ok_or(ReadBarrierError::NoLeader)?;
         if question == Question::Renew {
-            telemetry::leases::renewed(values.iter().flatten().filter(|ttl_s| **ttl_s > 0).count());
+            telemetry::leases::record_renewals(
+                values.iter().flatten().filter(|ttl_s| **ttl_s > 0).count(),
+            );
         }
         let are_renewed =
             question == Question::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));

@@ -48,7 +48,7 @@ use crate::{
         self,
         types::{Member, TypeConfig},
     },
-    telemetry::metrics::{self, Traffic},
+    telemetry::metrics::{self, TrafficCounters},
 };
 
 /// Header with the ID of the cluster that a call is for, in decimal.
@@ -156,7 +156,7 @@ pub(crate) fn caller_id(headers: &HeaderMap) -> Option<u64> {
 
 /// Counts the bytes that are sent to a member in calls, and those received in the responses.
 fn with_traffic_metrics(service: Transport, member: u64) -> Transport {
-    let Some(Traffic { received, sent }) = Traffic::with_member(member) else {
+    let Some(TrafficCounters { received, sent }) = TrafficCounters::for_member(member) else {
         return service;
     };
     let service = service
@@ -307,7 +307,7 @@ impl Network {
 
     /// Records a heartbeat: its round trip, if it was answered.
     pub(super) fn record_heartbeat(&self, target: u64, round_trip: Option<Duration>) {
-        metrics::heartbeat(self.node_id, target, round_trip);
+        metrics::record_heartbeat(self.node_id, target, round_trip);
         if let Some(round_trip) = round_trip {
             self.round_trips.lock().insert(target, round_trip);
         }

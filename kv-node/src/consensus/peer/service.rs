@@ -463,7 +463,7 @@ impl Peer for PeerService {
         if elections::record_vote_response(&self.leader_contact, candidate_last, &response) {
             elections::abandon_leader(&self.raft, &self.leader_contact, candidate.term);
         }
-        self.instruments.voted(LastVote {
+        self.instruments.record_vote(LastVote {
             term: candidate.term,
             candidate: candidate.voted_for,
             granted: response.vote_granted,

@@ -315,10 +315,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
         planted!("flushed-early" => return append_with_early_ack(&self.wal, entries, callback));
         let last = entries.last().map_or(0, |entry| entry.position.index);
-        self.instruments.reached(Stage::Appended, last);
+        self.instruments.record_stage(Stage::Appended, last);
         let instruments = self.instruments.clone();
         self.wal.append(entries, move |result| {
-            instruments.reached(Stage::Synced, last);
+            instruments.record_stage(Stage::Synced, last);
             callback.io_completed(result);
         });
         self.extent.send_modify(|extent| extent.appended = last);

@@ -35,9 +35,9 @@ use crate::{
     runtime::blocking::{block_in_place, spawn_blocking},
     telemetry::{
         instruments::{Instruments, Stage},
-        leases::Counts,
+        leases::LeaseMetrics,
         metrics,
-        operations::Operations,
+        operations::OperationCounters,
     },
     watch::Hub,
 };
@@ -91,8 +91,8 @@ pub(crate) struct StateMachine {
     source: watch::Sender<Option<Source>>,
     cluster_config: watch::Sender<AppliedClusterConfig>,
     clock: ClusterClock,
-    lease_metrics: Counts,
-    operation_metrics: &'static Operations,
+    lease_metrics: LeaseMetrics,
+    operation_metrics: &'static OperationCounters,
     transfers: SnapshotTransfers,
     history: TermHistory,
     instruments: Instruments,
@@ -132,8 +132,8 @@ impl StateMachine {
             applied,
             source: watch::Sender::new(None),
             clock,
-            lease_metrics: Counts::new(),
-            operation_metrics: Operations::get(),
+            lease_metrics: LeaseMetrics::new(),
+            operation_metrics: OperationCounters::global(),
             transfers,
             history,
             instruments,
@@ -307,7 +307,7 @@ impl StateMachine {
             has_amendment,
         } = self.decode_batch(&batch)?;
         let last = self.point.last_applied.map_or(0, |id| id.index);
-        self.instruments.reached(Stage::Committed, last);
+        self.instruments.record_stage(Stage::Committed, last);
         if has_amendment {
             self.set_cluster_config(&self.point.cluster_config)?;
         }
@@ -326,8 +326,8 @@ impl StateMachine {
                 .apply_timestamp(term, self.store.with_state(State::clock_ms));
         }
         self.clock.set_applied_term(self.applied_term());
-        self.lease_metrics.see(&outcomes);
-        self.operation_metrics.see(&outcomes);
+        self.lease_metrics.record_outcomes(&outcomes);
+        self.operation_metrics.record_outcomes(&outcomes);
 
         // Publish the events before the writers get their responses, so that a client that knows
         // about a write can rely on its event.
@@ -343,11 +343,13 @@ impl StateMachine {
         self.applied
             .send_replace(self.point.last_applied.map(|id| id.index));
 
-        if self.instruments.are_on() {
-            self.instruments.reached(Stage::Applied, last);
-            self.instruments.stages().is_at(self.store.revision(), last);
+        if self.instruments.is_enabled() {
+            self.instruments.record_stage(Stage::Applied, last);
+            self.instruments
+                .stages()
+                .record_revision(self.store.revision(), last);
             let keys = records.iter().map(|(_, record)| record.key().as_ref());
-            self.instruments.keys().written(keys);
+            self.instruments.busy_keys().record_writes(keys);
         }
 
         let early_results = early_results.into_iter().map(|(index, result)| {

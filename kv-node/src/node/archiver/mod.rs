@@ -35,7 +35,7 @@ use super::change_stream::{CopyOptions, LastFailure};
 use crate::{
     consensus::raft::snapshot_transfer::write_stats::WriteStats,
     node::Node,
-    telemetry::{archive_status as metrics, instruments::Kind},
+    telemetry::{archive_status as metrics, instruments::TimelineEventKind},
 };
 
 /// Interval between segment uploads. Providers charge for each request.
@@ -73,7 +73,7 @@ pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writ
 }
 
 fn publish_report(node: &Node, report: Option<copies::Archive>) {
-    metrics::archive(report.as_ref().unwrap_or(&copies::Archive::default()));
+    metrics::record_archive(report.as_ref().unwrap_or(&copies::Archive::default()));
     node.inner.copy_reports.lock().archive = report;
 }
 
@@ -281,7 +281,10 @@ impl Archiver<'_> {
     /// Reports a loss in the log and in the console's timeline.
     fn report_loss(&self, text: String) {
         tracing::warn!("{text}");
-        self.node.instruments().timeline().note(Kind::Backup, text);
+        self.node
+            .instruments()
+            .timeline()
+            .record(TimelineEventKind::Backup, text);
     }
 }
 

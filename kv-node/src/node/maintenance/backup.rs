@@ -153,7 +153,7 @@ async fn start_stream(
             })
         });
         match result {
-            Ok(()) => metrics::backup_took(started.elapsed()),
+            Ok(()) => metrics::record_backup_duration(started.elapsed()),
             Err(fault) => {
                 send(Err(fault));
             }

@@ -129,7 +129,7 @@ impl RepairRound {
         let copies = copies.clone();
         let progress = run_blocking(store, move |store| repair::step(store, from, &copies)).await?;
         self.repaired_pieces += progress.repaired_count;
-        metrics::repaired(progress.repaired_count);
+        metrics::record_repaired_pieces(progress.repaired_count);
         Ok(progress)
     }
 }
@@ -173,12 +173,12 @@ impl Repairer {
     async fn run_repairs(&self) {
         let store = self.node.store();
         loop {
-            metrics::pieces(repair::damaged_piece_count(store));
+            metrics::set_damaged_pieces(repair::damaged_piece_count(store));
             let incident = self.node.inner.last_error.take_incident();
             if let Some(error) = repair::take_absorbed_error(store).or(incident) {
                 self.node.record_disk_error(error);
             }
-            metrics::last_error(self.node.inner.last_error.unix_s());
+            metrics::set_last_error_time(self.node.inner.last_error.unix_s());
 
             if repair::damaged_piece_count(store) > 0
                 && let Some(reason) = store.damage()
@@ -242,7 +242,7 @@ impl Repairer {
     async fn wait_before_retry(&self, duration: Duration) {
         let damaged_count = || repair::damaged_piece_count(self.node.store());
         let initial_count = damaged_count();
-        metrics::pieces(initial_count);
+        metrics::set_damaged_pieces(initial_count);
 
         let deadline = Instant::now() + duration;
         sleep(POLL_INTERVAL).await;
@@ -306,6 +306,6 @@ impl Node {
     fn record_disk_error(&self, error: String) {
         let now = Duration::from_millis(self.unix_ms());
         self.inner.last_error.note(error, now);
-        metrics::last_error(now.as_secs());
+        metrics::set_last_error_time(now.as_secs());
     }
 }

@@ -45,7 +45,7 @@ use crate::{
     data_dir::quota,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
-    telemetry::instruments::Kind,
+    telemetry::instruments::TimelineEventKind,
 };
 
 /// Maximum interval between checks of whether a backup is due.
@@ -274,7 +274,10 @@ impl BackupScheduler {
         self.run_blocking(backups, move |backups| Ok(backups.preserve(&diverged)?))
             .await?;
         tracing::warn!(dir = %backups.dir.display(), "{text}");
-        self.node.instruments().timeline().note(Kind::Backup, text);
+        self.node
+            .instruments()
+            .timeline()
+            .record(TimelineEventKind::Backup, text);
         Ok(true)
     }
 
@@ -390,7 +393,10 @@ impl BackupScheduler {
             "A scheduled backup of revision {} was saved",
             point.revision
         );
-        self.node.instruments().timeline().note(Kind::Backup, text);
+        self.node
+            .instruments()
+            .timeline()
+            .record(TimelineEventKind::Backup, text);
         Ok(())
     }
 

@@ -27,12 +27,12 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
         match result {
             Ok(bytes) => {
                 tracing::debug!(bytes, "verified the store");
-                metrics::completed(unix_time());
+                metrics::record_success(unix_time());
                 sleep(SCRUB_INTERVAL).await;
             }
             Err(fault) => {
                 tracing::error!(%fault, "the scrub of the store has failed: check the disk");
-                metrics::failed();
+                metrics::record_failure();
                 sleep(SCRUB_RETRY_INTERVAL).await;
             }
         }
@@ -53,7 +53,7 @@ async fn scrub_store(store: &Store) -> Result<Result<u64, StoreFault>, JoinError
         (has_more, scrub) =
             spawn_blocking(move || (store.scrub_step(&mut scrub, SCRUB_SLICE_BYTES), scrub))
                 .await?;
-        metrics::verified(scrub.bytes() - bytes_before);
+        metrics::record_verified_bytes(scrub.bytes() - bytes_before);
 
         match has_more {
             Ok(true) => {}

@@ -67,7 +67,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
         }
 
         node.inner.copy_reports.lock().standby = None;
-        metrics::standby(&copies::Standby::default());
+        metrics::record_standby(&copies::Standby::default());
     }
 }
 
@@ -160,7 +160,7 @@ impl FailoverDriver<'_> {
             }
         }
 
-        metrics::standby(&report);
+        metrics::record_standby(&report);
         // Keep reporting after a forced promotion, because the command that requested it still
         // needs the reason.
         let published = (state.is_some() || report.forced_because.is_some()).then_some(report);

@@ -9,7 +9,7 @@ use crate::consensus::health::link::{LinkState, ProbeFault};
 /// A link in the evidence of the member that opens its connections.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::overview) struct Link {
+pub(in crate::overview) struct LinkReport {
     /// The ID of the other member.
     pub to: String,
     pub url: String,
@@ -36,7 +36,7 @@ pub(in crate::overview) struct Link {
     pub addresses: Vec<IpAddr>,
 }
 
-impl Link {
+impl LinkReport {
     pub(in crate::overview) fn fault(&self) -> Option<ProbeFault> {
         match self.state {
             LinkState::Faulty(fault) => Some(fault),
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_of_other_releases_are_read() {
+    fn link_states_from_other_releases_deserialize() {
         for (state, expected) in [
             (r#""sound""#, LinkState::Healthy),
             (
@@ -59,7 +59,8 @@ mod tests {
             ),
             (r#"{"faulty": "new"}"#, LinkState::Faulty(ProbeFault::Other)),
         ] {
-            let link: Link = serde_json::from_str(&format!(r#"{{"state": {state}}}"#)).unwrap();
+            let link: LinkReport =
+                serde_json::from_str(&format!(r#"{{"state": {state}}}"#)).unwrap();
             assert_eq!(link.state, expected);
         }
     }

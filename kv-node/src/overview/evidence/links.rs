@@ -12,8 +12,8 @@ use tokio::{
 };
 
 use super::{
-    link::Link,
-    probe::{PING, Ping, Prober, Target},
+    link::LinkReport,
+    probe::{LinkProber, PING_RPC, Ping, ProbeTarget},
 };
 use crate::{
     cluster::control::{Calls, ControlClient, Members, for_another_member},
@@ -34,31 +34,31 @@ use crate::{
 
 /// The probe results for this node's links. Clones share them.
 #[derive(Clone)]
-pub(in crate::overview) struct Links(Arc<Inner>);
+pub(in crate::overview) struct LinkMonitor(Arc<LinkMonitorInner>);
 
-struct Inner {
-    prober: Prober,
+struct LinkMonitorInner {
+    prober: LinkProber,
     /// By the ID and the URL of a member.
-    peers: Mutex<BTreeMap<(u64, String), Peer>>,
-    hurry: Notify,
+    peers: Mutex<BTreeMap<(u64, String), PeerLink>>,
+    refresh_requested: Notify,
 }
 
 /// Another member at one address.
 #[derive(Default)]
-struct Peer {
+struct PeerLink {
     /// Whether the member has started, and is called at this address. Members use only one of each
     /// other's URLs.
     is_used: bool,
     is_probing: bool,
     /// When a probe of that member last arrived here.
-    called_at: Option<Instant>,
+    ping_received_at: Option<Instant>,
     link: LinkProgress,
 }
 
-impl Peer {
+impl PeerLink {
     /// Nothing needs to listen at an address that is not used, so only a wrong response from there
     /// is a fault.
-    fn is_reported(&self) -> bool {
+    fn should_report(&self) -> bool {
         let is_misaddressed = matches!(
             self.link.state(),
             LinkState::Faulty(ProbeFault::Foreign | ProbeFault::OtherCluster | ProbeFault::Tls)
@@ -67,16 +67,16 @@ impl Peer {
     }
 }
 
-impl Links {
+impl LinkMonitor {
     pub(in crate::overview) fn new(
         node: Node,
         network: Network,
         client: ControlClient,
         names: Arc<CachingResolver>,
         resources: fn() -> Resources,
-    ) -> Links {
-        Links(Arc::new(Inner {
-            prober: Prober {
+    ) -> LinkMonitor {
+        LinkMonitor(Arc::new(LinkMonitorInner {
+            prober: LinkProber {
                 node,
                 network,
                 client,
@@ -84,83 +84,93 @@ impl Links {
                 resources,
             },
             peers: Mutex::default(),
-            hurry: Notify::new(),
+            refresh_requested: Notify::new(),
         }))
     }
 
     /// Answers the probes of other members.
-    pub(in crate::overview) fn add_to(&self, calls: Calls) -> Calls {
-        calls.with(PING, self, async |links: Links, ping: Ping| {
+    pub(in crate::overview) fn register_handlers(&self, calls: Calls) -> Calls {
+        calls.with(PING_RPC, self, async |links: LinkMonitor, ping: Ping| {
             let node = &links.0.prober.node;
-            let ids = node.identity();
-            if (ping.cluster_id, ping.to) != (ids.cluster_id, ids.member_id) {
+            let identity = node.identity();
+            if (ping.cluster_id, ping.to) != (identity.cluster_id, identity.member_id) {
                 return Err(for_another_member());
             }
+
             let mut peers = links.0.peers.lock();
             for (_, peer) in peers.iter_mut().filter(|((id, _), _)| *id == ping.from) {
-                peer.called_at = Some(Instant::now());
+                peer.ping_received_at = Some(Instant::now());
             }
             Ok(node.unix_ms())
         })
     }
 
     /// Repeats the probes that are not recent, because somebody waits for them.
-    pub(in crate::overview) fn hurry(&self) {
-        self.0.hurry.notify_one();
+    pub(in crate::overview) fn request_refresh(&self) {
+        self.0.refresh_requested.notify_one();
     }
 
-    pub(in crate::overview) fn evidence(&self) -> Vec<Link> {
+    pub(in crate::overview) fn reports(&self) -> Vec<LinkReport> {
         let now = Instant::now();
-        let ago = |at: Option<Instant>| at.map(|at| millis(now - at));
-        let link = |((id, address), peer): (&(u64, String), &Peer)| {
+        let elapsed_ms = |at: Option<Instant>| at.map(|at| millis(now - at));
+
+        let peers = self.0.peers.lock();
+        let mut reports = Vec::new();
+        for ((id, address), peer) in peers.iter().filter(|(_, peer)| peer.should_report()) {
             let url = address.parse::<Uri>().unwrap_or_default();
             let names = &self.0.prober.names;
-            Link {
+            reports.push(LinkReport {
                 to: format!("{id:x}"),
                 url: address.clone(),
                 is_unused: !peer.is_used,
                 state: peer.link.state(),
                 why: peer.link.error_message(),
                 is_blocked: peer.link.latest.is_blocked,
-                changed_ms_ago: ago(peer.link.changed_at),
-                probed_ms_ago: ago(peer.link.probed_at).unwrap_or(0),
-                called_ms_ago: ago(peer.called_at),
+                changed_ms_ago: elapsed_ms(peer.link.changed_at),
+                probed_ms_ago: elapsed_ms(peer.link.probed_at).unwrap_or(0),
+                called_ms_ago: elapsed_ms(peer.ping_received_at),
                 round_trip_us: peer.link.latest.round_trip.map(micros),
                 clock_offset_ms: peer.link.latest.clock_offset_ms,
                 lookup_error: names.fault(url_host(&url)).map(|fault| fault.reason),
                 addresses: names.last_addresses(url_host(&url)),
-            }
-        };
-        let peers = self.0.peers.lock();
-        let reported = peers.iter().filter(|(_, peer)| peer.is_reported());
-        reported.map(link).collect()
+            });
+        }
+        reports
     }
 
     /// Runs until it is dropped.
     pub(in crate::overview) async fn run(&self) {
-        let mut running = FuturesUnordered::new();
-        let mut is_hurried = false;
+        let mut probes = FuturesUnordered::new();
+        let mut is_refresh_requested = false;
+
         loop {
-            let began = Instant::now();
-            for target in self.begin_due(began, std::mem::take(&mut is_hurried)) {
-                running.push(async move { (self.0.prober.probe(&target).await, target, began) });
+            let started_at = Instant::now();
+            for target in
+                self.claim_due_targets(started_at, std::mem::take(&mut is_refresh_requested))
+            {
+                probes
+                    .push(async move { (self.0.prober.probe(&target).await, target, started_at) });
             }
+
             tokio::select! {
                 biased;
-                Some((probed, target, began)) = running.next() => {
+                Some((result, target, started_at)) = probes.next() => {
                     let mut peers = self.0.peers.lock();
-                    if let Some(peer) = peers.get_mut(&(target.id, target.url)).filter(|peer| peer.is_used == target.is_used) {
+                    if let Some(peer) = peers.get_mut(&(target.id, target.url))
+                        && peer.is_used == target.is_used
+                    {
                         peer.is_probing = false;
-                        peer.link.record(began, Instant::now(), probed);
+                        peer.link.record(started_at, Instant::now(), result);
                     }
                 }
-                () = self.0.hurry.notified() => is_hurried = true,
-                () = sleep_until(self.next_due(began)) => {}
+                () = self.0.refresh_requested.notified() => is_refresh_requested = true,
+                () = sleep_until(self.next_probe_at(started_at)) => {}
             }
         }
     }
 
-    fn begin_due(&self, now: Instant, is_hurried: bool) -> Vec<Target> {
+    /// Updates the list of peers, and returns those whose probe is due, marked as being probed.
+    fn claim_due_targets(&self, now: Instant, is_refresh_requested: bool) -> Vec<ProbeTarget> {
         let addresses = self.addresses();
         let mut peers = self.0.peers.lock();
         peers.retain(|key, peer| {
@@ -168,6 +178,7 @@ impl Links {
                 .get(key)
                 .is_some_and(|(_, is_used)| *is_used == peer.is_used)
         });
+
         let mut due = Vec::new();
         for ((id, url), (name, is_used)) in addresses {
             let peer = peers.entry((id, url.clone())).or_default();
@@ -175,11 +186,11 @@ impl Links {
             if !peer.is_probing
                 && peer
                     .link
-                    .next_probe_at(is_hurried)
+                    .next_probe_at(is_refresh_requested)
                     .is_none_or(|due| due <= now)
             {
                 peer.is_probing = true;
-                due.push(Target {
+                due.push(ProbeTarget {
                     id,
                     name,
                     url,
@@ -194,23 +205,24 @@ impl Links {
 
     /// All addresses of the other members, each with the member's name, and whether it is used.
     fn addresses(&self) -> BTreeMap<(u64, String), (String, bool)> {
-        let Prober { node, network, .. } = &self.0.prober;
+        let LinkProber { node, network, .. } = &self.0.prober;
         let mut members = node.membership().listed();
         members.remove(&node.identity().member_id);
+
         let mut addresses = BTreeMap::new();
         for (id, member) in members {
-            let used = network
+            let used_url = network
                 .peer_url(id, &member)
                 .filter(|_| member.is_started());
-            for url in member.peer_urls.iter().chain(&used) {
-                let is_used = Some(url) == used.as_ref();
+            for url in member.peer_urls.iter().chain(&used_url) {
+                let is_used = Some(url) == used_url.as_ref();
                 addresses.insert((id, url.clone()), (member.name.clone(), is_used));
             }
         }
         addresses
     }
 
-    fn next_due(&self, now: Instant) -> Instant {
+    fn next_probe_at(&self, now: Instant) -> Instant {
         let peers = self.0.peers.lock();
         let idle = peers.values().filter(|peer| !peer.is_probing);
         let due = idle.filter_map(|peer| peer.link.next_probe_at(false));

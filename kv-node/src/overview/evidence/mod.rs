@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use crate::consensus::health::link::{LinkState, ProbeFault};
 use crate::consensus::{health::disk::DiskWaits, raft::forks::LogReport};
-pub(super) use link::Link;
-pub(super) use links::Links;
-pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
+pub(super) use link::LinkReport;
+pub(super) use links::LinkMonitor;
+pub(super) use trend::{BUCKET_DURATION, GrowthRates, RequestRates, Trend, TrendSample};
 
 /// One member's observations. They contain no keys, values or secrets, because users attach them to
 /// bug reports.
@@ -31,7 +31,7 @@ pub(super) struct Evidence {
     /// Another node may have the address of the member that was asked.
     pub(super) member_id: String,
     pub(super) unix_ms: u64,
-    pub(super) links: Vec<Link>,
+    pub(super) links: Vec<LinkReport>,
     pub(super) log_disk: DiskWaits,
     pub(super) store_disk: DiskWaits,
     /// `None` before release 0.1.4.
@@ -53,7 +53,7 @@ pub(super) struct Evidence {
     pub(super) client_certificate_expiry: Option<i64>,
     /// The flags that must be the same on all members.
     pub(super) settings: BTreeMap<String, String>,
-    pub(super) growth: Growth,
+    pub(super) growth: GrowthRates,
     /// The revisions of history, if nothing compacts them.
     pub(super) uncompacted_revisions: u64,
     /// `None` before release 0.1.4.
@@ -77,11 +77,11 @@ pub(super) struct StorageFaults {
 
 impl StorageFaults {
     /// Releases up to 0.1.3 report these faults only in the texts of their failing checks.
-    pub(super) fn of_earlier_release(failing: &[String]) -> StorageFaults {
-        let has = |beginning| failing.iter().any(|check| check.starts_with(beginning));
+    pub(super) fn from_failing_checks(failing: &[String]) -> StorageFaults {
+        let has_failure = |prefix| failing.iter().any(|check| check.starts_with(prefix));
         StorageFaults {
-            is_log_full: has("log: the disk has been full"),
-            is_apply_stalled: has("caught_up: it has applied no entry"),
+            is_log_full: has_failure("log: the disk has been full"),
+            is_apply_stalled: has_failure("caught_up: it has applied no entry"),
         }
     }
 }

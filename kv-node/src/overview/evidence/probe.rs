@@ -38,14 +38,15 @@ use crate::{
 };
 
 /// The call that is answered with the time of day.
-pub(super) const PING: &str = "look";
+pub(super) const PING_RPC: &str = "look";
 /// The round trips that TCP needs until it sends a large probe and its echo at full speed.
 const SLOW_START_ROUND_TRIPS: u32 = 14;
 
 /// The round trips of a probe without its large message, with TLS and a reserve.
 const ROUND_TRIPS: u32 = 8;
 
-type Failure = (ProbeFault, String);
+/// The kind of fault, and its description.
+type ProbeFailure = (ProbeFault, String);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Ping {
@@ -55,7 +56,7 @@ pub(super) struct Ping {
 }
 
 /// The other end of a link.
-pub(super) struct Target {
+pub(super) struct ProbeTarget {
     pub id: u64,
     /// Empty if the member has never started.
     pub name: String,
@@ -65,7 +66,7 @@ pub(super) struct Target {
     pub may_lose_packets: bool,
 }
 
-pub(super) struct Prober {
+pub(super) struct LinkProber {
     pub node: Node,
     pub network: Network,
     pub client: ControlClient,
@@ -73,202 +74,247 @@ pub(super) struct Prober {
     pub resources: fn() -> Resources,
 }
 
-impl Prober {
-    pub(super) async fn probe(&self, target: &Target) -> ProbeResult {
-        let mut probed = ProbeResult::default();
-        let before = target.may_lose_packets.then(self.resources);
-        probed.failure = self.take_steps(target, &mut probed).await.err();
-        if let Some(before) = before.filter(|_| probed.is_delayed) {
-            probed.resent_percent = resent_percent(&before, &(self.resources)());
+impl LinkProber {
+    pub(super) async fn probe(&self, target: &ProbeTarget) -> ProbeResult {
+        let mut result = ProbeResult::default();
+        let resources_before = target.may_lose_packets.then(self.resources);
+        result.failure = self.run_probe_steps(target, &mut result).await.err();
+        if let Some(resources_before) = resources_before
+            && result.is_delayed
+        {
+            result.resent_percent = resent_percent(&resources_before, &(self.resources)());
         }
-        probed
+        result
     }
 
-    async fn take_steps(&self, target: &Target, probed: &mut ProbeResult) -> Result<(), Failure> {
+    async fn run_probe_steps(
+        &self,
+        target: &ProbeTarget,
+        result: &mut ProbeResult,
+    ) -> Result<(), ProbeFailure> {
         let deadlines = self.network.timeouts();
         let transport = self.network.transport_to(&target.url, MessageSize::Any);
         let transport =
             transport.map_err(|status| (ProbeFault::Foreign, status.message().to_owned()))?;
-        let began = Instant::now();
-        probed.clock_offset_ms = self.ping(target, transport.clone()).await?;
+
+        let started_at = Instant::now();
+        result.clock_offset_ms = self.ping(target, transport.clone()).await?;
         // Connecting is a round trip, too.
-        let first = began.elapsed() / 2;
-        let second = self
-            .echo(
+        let ping_round_trip = started_at.elapsed() / 2;
+        let echo_round_trip = self
+            .measure_echo(
                 target,
                 transport.clone(),
                 SMALL_PROBE_BYTES,
                 deadlines.call(),
             )
             .await;
-        let round_trip = second.map_or(first, |second| second.min(first));
-        let usual = target
+
+        let round_trip = echo_round_trip.map_or(ping_round_trip, |echo_round_trip| {
+            echo_round_trip.min(ping_round_trip)
+        });
+        let usual_round_trip = target
             .usual_round_trip
-            .map_or(round_trip, |usual| usual.min(round_trip));
-        probed.round_trip = Some(round_trip);
-        probed.is_blocked = second.is_none() || round_trip > deadlines.base();
-        probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + limits::RETRANSMISSION_DELAY;
+            .map_or(round_trip, |usual_round_trip| {
+                usual_round_trip.min(round_trip)
+            });
+        result.round_trip = Some(round_trip);
+        result.is_blocked = echo_round_trip.is_none() || round_trip > deadlines.base();
+        result.is_delayed =
+            started_at.elapsed() > usual_round_trip * ROUND_TRIPS + limits::RETRANSMISSION_DELAY;
+
         if round_trip > deadlines.tick() * limits::ROUND_TRIP {
-            let mut why = format!("a round trip takes {} ms", round_trip.as_millis());
-            if second.is_none() {
-                why += &format!(
+            let mut reason = format!("a round trip takes {} ms", round_trip.as_millis());
+            if echo_round_trip.is_none() {
+                reason += &format!(
                     ", and a message of {} KiB does not pass",
                     SMALL_PROBE_BYTES >> 10
                 );
             }
-            return Err((ProbeFault::Slow, why));
+            return Err((ProbeFault::Slow, reason));
         }
-        let Some(second) = second else {
-            let why = format!(
+        let Some(echo_round_trip) = echo_round_trip else {
+            let reason = format!(
                 "small messages pass, but not one of {} KiB",
                 SMALL_PROBE_BYTES >> 10
             );
-            return Err((ProbeFault::DropsLarge, why));
+            return Err((ProbeFault::DropsLarge, reason));
         };
-        if second > 2 * usual + limits::BANDWIDTH_DELAY {
-            self.send_large(target, transport, round_trip).await?;
-            probed.carries_large_values = true;
+
+        if echo_round_trip > 2 * usual_round_trip + limits::BANDWIDTH_DELAY {
+            self.probe_bandwidth(target, transport, round_trip).await?;
+            result.carries_large_values = true;
         }
         Ok(())
     }
 
-    async fn send_large(
+    async fn probe_bandwidth(
         &self,
-        target: &Target,
+        target: &ProbeTarget,
         transport: Transport,
         round_trip: Duration,
-    ) -> Result<(), Failure> {
-        let limit =
+    ) -> Result<(), ProbeFailure> {
+        let time_limit =
             self.network.timeouts().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
-        let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
+        let echoed = self
+            .measure_echo(target, transport, LARGE_PROBE_BYTES, time_limit)
+            .await;
+        if echoed.is_some() {
+            return Ok(());
+        }
+
         let kib = LARGE_PROBE_BYTES >> 10;
-        let ms = limit.as_millis();
-        echoed.map(drop).ok_or_else(|| {
-            (
-                ProbeFault::LowBandwidth,
-                format!("{kib} KiB do not get there and back in {ms} ms"),
-            )
-        })
+        let ms = time_limit.as_millis();
+        Err((
+            ProbeFault::LowBandwidth,
+            format!("{kib} KiB do not get there and back in {ms} ms"),
+        ))
     }
 
-    async fn echo(
+    /// The round trip of a message of this size, or `None` if it fails or times out.
+    async fn measure_echo(
         &self,
-        target: &Target,
+        target: &ProbeTarget,
         transport: Transport,
         bytes: usize,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Option<Duration> {
         let receiver = probe::Receiver {
             cluster_id: self.node.identity().cluster_id,
             member_id: target.id,
         };
-        timeout(limit, receiver.probe(transport, bytes))
+        timeout(time_limit, receiver.probe(transport, bytes))
             .await
             .ok()?
             .ok()
     }
 
     /// Returns the offset of the member's clock, unless it runs an earlier release.
-    async fn ping(&self, target: &Target, transport: Transport) -> Result<Option<i64>, Failure> {
-        let ids = self.node.identity();
+    async fn ping(
+        &self,
+        target: &ProbeTarget,
+        transport: Transport,
+    ) -> Result<Option<i64>, ProbeFailure> {
+        let identity = self.node.identity();
         let ping = Ping {
-            cluster_id: ids.cluster_id,
-            from: ids.member_id,
+            cluster_id: identity.cluster_id,
+            from: identity.member_id,
             to: target.id,
         };
         let json = Bytes::from(serde_json::to_vec(&ping).expect("three numbers"));
-        let limit = self.network.timeouts().call();
-        let began = Instant::now();
+
+        let time_limit = self.network.timeouts().call();
+        let started_at = Instant::now();
         let sent_ms = self.node.unix_ms();
-        let failure = match timeout(limit, Box::pin(send(transport, PING, json))).await {
+        let failure = match timeout(time_limit, Box::pin(send(transport, PING_RPC, json))).await {
             Ok(Ok(json)) => {
-                let theirs = serde_json::from_slice(&json).ok();
-                return Ok(theirs.map(|ms| least_offset(ms, sent_ms, self.node.unix_ms())));
+                let remote_ms = serde_json::from_slice(&json).ok();
+                return Ok(
+                    remote_ms.map(|ms| min_clock_offset_ms(ms, sent_ms, self.node.unix_ms()))
+                );
             }
             Ok(Err(status)) if status.source().is_none() => {
-                return self.of_refusal(target, &status).await;
+                return self.classify_rejection(target, &status).await;
             }
-            Ok(Err(status)) => of_connection(&status, began.elapsed() < limit / 3),
-            Err(_) => unanswered(),
+            Ok(Err(status)) => {
+                classify_connection_error(&status, started_at.elapsed() < time_limit / 3)
+            }
+            Err(_) => no_response_failure(),
         };
-        Err(self.refined(target, failure).await)
+        Err(self.refine_failure(target, failure).await)
     }
 
     /// Finds out who has refused the call.
-    async fn of_refusal(&self, target: &Target, status: &Status) -> Result<Option<i64>, Failure> {
-        let foreign = |why: String| Err((ProbeFault::Foreign, why));
+    async fn classify_rejection(
+        &self,
+        target: &ProbeTarget,
+        status: &Status,
+    ) -> Result<Option<i64>, ProbeFailure> {
+        let wrong_endpoint = |reason: String| Err((ProbeFault::Foreign, reason));
         match status.code() {
             _ if status.message() == CLIENT_PORT => {
-                return foreign("that is a port for clients".to_owned());
+                return wrong_endpoint("that is a port for clients".to_owned());
             }
             Code::Unimplemented => return Ok(None),
             _ => {}
         }
+
         let Ok(hello) = self.client.hello(&target.url).await else {
-            return foreign(status.message().to_owned());
+            return wrong_endpoint(status.message().to_owned());
         };
-        let node = hello.seen.node_id;
+        let node_id = hello.seen.node_id;
         let name = hello.seen.member.name;
         // The node of a new member has an ID of its own until it has joined.
         let is_joining =
-            target.name.is_empty() && !self.node.membership().listed().contains_key(&node);
+            target.name.is_empty() && !self.node.membership().listed().contains_key(&node_id);
+
         match hello.seen.cluster_id {
             Some(other) if other != self.node.identity().cluster_id => Err((
                 ProbeFault::OtherCluster,
                 format!("the node {name:?} of the cluster {other:x} answers"),
             )),
-            _ if node == target.id || is_joining => {
+            _ if node_id == target.id || is_joining => {
                 Err((ProbeFault::Starting, "it is starting".to_owned()))
             }
             _ if name == target.name => Err((
                 ProbeFault::Replaced,
-                format!("a node with its name answers, but with the ID {node:x}"),
+                format!("a node with its name answers, but with the ID {node_id:x}"),
             )),
-            _ => foreign(format!("the node {name:?} answers")),
+            _ => wrong_endpoint(format!("the node {name:?} answers")),
         }
     }
 
     /// Tells failures of lookups and of TLS from those of the network.
-    async fn refined(&self, target: &Target, failure: Failure) -> Failure {
+    async fn refine_failure(&self, target: &ProbeTarget, failure: ProbeFailure) -> ProbeFailure {
         let Ok(url) = target.url.parse::<Uri>() else {
             return failure;
         };
+
         if let Some(fault) = self
             .names
             .fault(url_host(&url))
-            .filter(|it| !it.has_addresses)
+            .filter(|fault| !fault.has_addresses)
         {
             return (ProbeFault::NoAddress, fault.reason);
         }
+
         if failure.0 == ProbeFault::Refused || url.scheme_str() != Some("https") {
             return failure;
         }
-        Box::pin(self.handshake(&url)).await.unwrap_or(failure)
+        Box::pin(self.diagnose_tls_handshake(&url))
+            .await
+            .unwrap_or(failure)
     }
 
     /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine
     /// that is down, and a rejected certificate like a broken connection.
-    async fn handshake(&self, url: &Uri) -> Option<Failure> {
+    async fn diagnose_tls_handshake(&self, url: &Uri) -> Option<ProbeFailure> {
         let tls = self.network.tls()?;
-        let limit = self.network.timeouts().connect();
+        let time_limit = self.network.timeouts().connect();
+
         let connect = async {
             let mut addresses = self.names.clone().resolve(url_host(url).to_owned()).await?;
-            addresses
-                .iter_mut()
-                .for_each(|address| address.set_port(url.port_u16().unwrap_or(443)));
+            for address in addresses.iter_mut() {
+                address.set_port(url.port_u16().unwrap_or(443));
+            }
             TcpStream::connect(&addresses[..]).await
         };
-        let stream = timeout(limit, connect).await.ok()?.ok()?;
-        let mut stream = match timeout(limit, tls.connect(stream, url_host(url), Alpn::Http2)).await
-        {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Some((ProbeFault::Tls, error.to_string())),
-            Err(_) => {
-                let why = "it accepts the connection, but the TLS handshake does not end";
-                return Some((ProbeFault::Unanswered, why.to_owned()));
-            }
-        };
-        let error = timeout(limit / 2, stream.read_u8()).await.ok()?.err()?;
+        let stream = timeout(time_limit, connect).await.ok()?.ok()?;
+
+        let mut stream =
+            match timeout(time_limit, tls.connect(stream, url_host(url), Alpn::Http2)).await {
+                Ok(Ok(stream)) => stream,
+                Ok(Err(error)) => return Some((ProbeFault::Tls, error.to_string())),
+                Err(_) => {
+                    let reason = "it accepts the connection, but the TLS handshake does not end";
+                    return Some((ProbeFault::Unanswered, reason.to_owned()));
+                }
+            };
+
+        let error = timeout(time_limit / 2, stream.read_u8())
+            .await
+            .ok()?
+            .err()?;
         Some((ProbeFault::Tls, format!("TLS: {}", explain(&error))))
     }
 }
@@ -282,16 +328,17 @@ fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
         .filter(|percent| *percent >= limits::RESENT_PERCENT_MIN)
 }
 
-fn of_connection(status: &Status, is_prompt: bool) -> Failure {
-    let why = innermost_cause(status);
+fn classify_connection_error(status: &Status, failed_quickly: bool) -> ProbeFailure {
+    let reason = innermost_cause(status);
     if !was_never_accepted(status) {
-        let foreign = format!("it does not speak the protocol of members ({why})");
-        return if is_prompt {
-            (ProbeFault::Foreign, foreign)
+        let description = format!("it does not speak the protocol of members ({reason})");
+        return if failed_quickly {
+            (ProbeFault::Foreign, description)
         } else {
-            unanswered()
+            no_response_failure()
         };
     }
+
     let causes = std::iter::successors(status.source(), |&error| error.source());
     let io_errors = causes.filter_map(|error| error.downcast_ref::<io::Error>());
     match io_errors.last().map(io::Error::kind) {
@@ -301,11 +348,11 @@ fn of_connection(status: &Status, is_prompt: bool) -> Failure {
         Some(io::ErrorKind::TimedOut) => {
             (ProbeFault::Unreachable, "connecting times out".to_owned())
         }
-        _ => (ProbeFault::Unreachable, why),
+        _ => (ProbeFault::Unreachable, reason),
     }
 }
 
-fn unanswered() -> Failure {
+fn no_response_failure() -> ProbeFailure {
     (
         ProbeFault::Unanswered,
         "it accepts the connection, but does not answer".to_owned(),
@@ -314,9 +361,9 @@ fn unanswered() -> Failure {
 
 /// The other clock was read at some time between `sent_ms` and `received_ms`. Delays must not count
 /// as an offset.
-fn least_offset(theirs_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
-    let nearest = theirs_ms.clamp(sent_ms.min(received_ms), sent_ms.max(received_ms));
-    theirs_ms.wrapping_sub(nearest).cast_signed()
+fn min_clock_offset_ms(remote_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
+    let nearest = remote_ms.clamp(sent_ms.min(received_ms), sent_ms.max(received_ms));
+    remote_ms.wrapping_sub(nearest).cast_signed()
 }
 
 #[cfg(test)]
@@ -324,9 +371,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_delay_is_no_offset_of_the_clock() {
-        let offsets =
-            [1_000, 5_000, 7_000, 9_000, 9_500].map(|theirs| least_offset(theirs, 5_000, 9_000));
+    fn network_delay_does_not_count_as_clock_offset() {
+        let offsets = [1_000, 5_000, 7_000, 9_000, 9_500]
+            .map(|remote_ms| min_clock_offset_ms(remote_ms, 5_000, 9_000));
         assert_eq!(offsets, [-4_000, 0, 0, 0, 500]);
     }
 }

@@ -8,8 +8,8 @@ use crate::{
     telemetry::instruments::LastVote,
 };
 
-fn merge(gathered: &Gathered) -> Cluster {
-    super::merge(gathered).cluster
+fn merge(results: &PollResults) -> Cluster {
+    super::merge(results).cluster
 }
 
 fn event(at_unix_ms: u64, text: &str) -> Event {
@@ -21,28 +21,28 @@ fn event(at_unix_ms: u64, text: &str) -> Event {
     }
 }
 
-fn known(id: u64, last: u64) -> Known {
-    Known {
+fn polled_member(id: u64, last_index: u64) -> PolledMember {
+    PolledMember {
         id,
         name: format!("n{id}"),
-        votes: true,
+        is_voter: true,
         latest: Some(StateResponse {
             node: NodeReport {
                 term: 5,
                 uptime_ms: 11_000,
                 log: Log {
-                    last,
+                    last: last_index,
                     ..Log::default()
                 },
                 ..NodeReport::default()
             },
             ..StateResponse::default()
         }),
-        ..Known::default()
+        ..PolledMember::default()
     }
 }
 
-fn seen(id: u64, role: Role, health: MemberHealth) -> MemberReport {
+fn member_report(id: u64, role: Role, health: MemberHealth) -> MemberReport {
     MemberReport {
         id: format!("{id:x}"),
         name: format!("n{id}"),
@@ -57,8 +57,12 @@ fn seen(id: u64, role: Role, health: MemberHealth) -> MemberReport {
 }
 
 /// n2 leads three voters; n3 was last heard some time ago.
-fn cluster() -> Gathered {
-    let mut members = vec![known(1, 90), known(2, 100), known(3, 50)];
+fn three_voters() -> PollResults {
+    let mut members = vec![
+        polled_member(1, 90),
+        polled_member(2, 100),
+        polled_member(3, 50),
+    ];
     members[2].age = Duration::from_secs(60);
     let leader = members[1].latest.as_mut().unwrap();
     leader.round_trips_us = BTreeMap::from([(1, 210)]);
@@ -72,29 +76,32 @@ fn cluster() -> Gathered {
         max_voters: 5,
         reap_after_ms: 600_000,
         members: vec![
-            seen(1, Role::Voter, MemberHealth::Healthy),
-            seen(2, Role::Leader, MemberHealth::Healthy),
-            seen(3, Role::Voter, MemberHealth::Silent),
+            member_report(1, Role::Voter, MemberHealth::Healthy),
+            member_report(2, Role::Leader, MemberHealth::Healthy),
+            member_report(3, Role::Voter, MemberHealth::Silent),
         ],
         decisions: Vec::new(),
     });
-    Gathered {
+
+    PollResults {
         cluster_id: 12,
-        own: 1,
+        local_id: 1,
         at_unix_ms: 1_000_000,
         members,
-        ..Gathered::default()
+        ..PollResults::default()
     }
 }
 
 #[test]
-fn the_leader_says_how_the_members_are() {
-    let merged = merge(&cluster());
+fn member_health_comes_from_the_leader_report() {
+    let merged = merge(&three_voters());
+
     assert_eq!((merged.leader.as_deref(), merged.term), (Some("2"), 5));
     assert_eq!(
         merged.summary,
         "Reads and writes work. 2 of 3 voters respond: cannot lose another node"
     );
+
     let [n1, n2, n3] = &merged.members[..] else {
         panic!()
     };
@@ -113,6 +120,7 @@ fn the_leader_says_how_the_members_are() {
         ),
         ("silent", Some(60_000), false, None)
     );
+
     let texts: Vec<&str> = merged
         .problems
         .iter()
@@ -123,7 +131,7 @@ fn the_leader_says_how_the_members_are() {
 }
 
 #[test]
-fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
+fn stalled_member_is_reported_and_leader_is_still_shown() {
     for (stalled, summary, severity) in [
         (
             &[2][..],
@@ -136,16 +144,17 @@ fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
             "error",
         ),
     ] {
-        let mut gathered = cluster();
-        gathered.members[2].age = Duration::ZERO;
-        let leader = gathered.members[1].latest.as_mut().unwrap();
+        let mut results = three_voters();
+        results.members[2].age = Duration::ZERO;
+        let leader = results.members[1].latest.as_mut().unwrap();
         let report = leader.report.as_mut().unwrap();
         report.failure_tolerance = 1 - stalled.len() as i64;
-        for &at in stalled {
-            report.members[at].health = MemberHealth::CatchingUp;
-            report.members[at].is_stalled = true;
+        for &index in stalled {
+            report.members[index].health = MemberHealth::CatchingUp;
+            report.members[index].is_stalled = true;
         }
-        let merged = merge(&gathered);
+
+        let merged = merge(&results);
         assert_eq!(
             (merged.leader.as_deref(), &*merged.summary),
             (Some("2"), summary)
@@ -158,7 +167,7 @@ fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
 }
 
 #[test]
-fn the_summary_says_what_the_cluster_can_lose() {
+fn summary_states_the_failure_tolerance() {
     // `-` does not respond, `~` is catching up, `l` is a learner.
     for (members, expected) in [
         ("+", "1 voter: without it, nothing works"),
@@ -170,8 +179,8 @@ fn the_summary_says_what_the_cluster_can_lose() {
         ("+++++", "5 voters: can lose 2 nodes"),
         ("++++-", "4 of 5 voters respond: can lose 1 more node"),
     ] {
-        let member = |(at, state): (usize, char)| Member {
-            name: format!("n{}", at + 1),
+        let statuses = members.chars().enumerate().map(|(index, state)| Member {
+            name: format!("n{}", index + 1),
             role: if state == 'l' { "learner" } else { "voter" }.to_owned(),
             health: match state {
                 '-' => "silent",
@@ -180,27 +189,33 @@ fn the_summary_says_what_the_cluster_can_lose() {
             }
             .to_owned(),
             ..Member::default()
-        };
+        });
         let voters = members.replace('l', "").len();
         let responding = voters - members.matches('-').count();
         let cluster = Cluster {
             leader: Some("1".to_owned()),
             voters,
             failure_tolerance: Some(responding as i64 - (voters as i64 / 2 + 1)),
-            members: members.chars().enumerate().map(member).collect(),
+            members: statuses.collect(),
             ..Cluster::default()
         };
-        assert_eq!(problems::summary(&cluster), expected, "{members}");
+
+        assert_eq!(
+            problems::describe_tolerance(&cluster),
+            expected,
+            "{members}"
+        );
     }
 }
 
 /// A leader that was elected after a member had died does not know when that was.
 #[test]
-fn a_silence_of_unknown_length_is_a_minimum() {
-    let mut gathered = cluster();
-    gathered.members[2].latest = None;
-    gathered.members[2].age = Duration::from_secs(2);
-    let merged = merge(&gathered);
+fn silence_of_unknown_length_is_shown_as_lower_bound() {
+    let mut results = three_voters();
+    results.members[2].latest = None;
+    results.members[2].age = Duration::from_secs(2);
+
+    let merged = merge(&results);
     let n3 = &merged.members[2];
     assert_eq!(
         (n3.silent_for_ms, n3.silent_for_at_least),
@@ -212,18 +227,18 @@ fn a_silence_of_unknown_length_is_a_minimum() {
     );
 
     // The duration is known if an earlier leader has recorded the outage.
-    gathered.members[0].latest.as_mut().unwrap().events = vec![Event {
+    results.members[0].latest.as_mut().unwrap().events = vec![Event {
         kind: "outage".to_owned(),
         member: Some("3".to_owned()),
-        ..event(gathered.at_unix_ms - 89_000, "n3 stopped responding")
+        ..event(results.at_unix_ms - 89_000, "n3 stopped responding")
     }];
-    let problems = merge(&gathered).problems;
+    let problems = merge(&results).problems;
     assert_eq!(problems[0].text, "n3 has not responded for at least 89 s");
 
     // Without a leader, the reporting member at least knows for how long it has been asking.
-    gathered.members[1].latest = None;
-    gathered.members[1].age = Duration::from_secs(2);
-    let silences: Vec<_> = merge(&gathered)
+    results.members[1].latest = None;
+    results.members[1].age = Duration::from_secs(2);
+    let silences: Vec<_> = merge(&results)
         .members
         .iter()
         .map(|member| member.silent_for_ms)
@@ -233,8 +248,8 @@ fn a_silence_of_unknown_length_is_a_minimum() {
 
 #[test]
 fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
-    let mut gathered = cluster();
-    let report = gathered.members[1]
+    let mut results = three_voters();
+    let report = results.members[1]
         .latest
         .as_mut()
         .unwrap()
@@ -243,9 +258,10 @@ fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
         .unwrap();
     report.failure_tolerance = 1;
     report.members[2].health = MemberHealth::Healthy;
-    gathered.members.pop();
+    results.members.pop();
+
     assert_eq!(
-        merge(&gathered).summary,
+        merge(&results).summary,
         "Reads and writes work. 2 voters: cannot lose a node"
     );
 }
@@ -253,17 +269,18 @@ fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
 /// After an election, the latest report may still be that of the old leader.
 #[test]
 fn a_leader_is_shown_with_its_own_term() {
-    let mut gathered = cluster();
-    gathered.members[0].latest.as_mut().unwrap().node.term = 6;
-    let merged = merge(&gathered);
+    let mut results = three_voters();
+    results.members[0].latest.as_mut().unwrap().node.term = 6;
+    let merged = merge(&results);
     assert_eq!((merged.leader.as_deref(), merged.term), (Some("2"), 5));
 }
 
 #[test]
-fn a_member_in_a_minority_says_so() {
-    let mut gathered = cluster();
-    gathered.members[1].age = Duration::from_secs(9);
-    let merged = merge(&gathered);
+fn member_in_a_minority_reports_no_leader() {
+    let mut results = three_voters();
+    results.members[1].age = Duration::from_secs(9);
+
+    let merged = merge(&results);
     assert_eq!((merged.leader, merged.failure_tolerance), (None, None));
     assert_eq!(
         merged.summary,
@@ -274,6 +291,7 @@ fn a_member_in_a_minority_says_so() {
         ("error", 1)
     );
     assert_eq!(merged.problems[0].unreachable, ["2", "3"]);
+
     let health: Vec<&str> = merged
         .members
         .iter()
@@ -286,36 +304,42 @@ fn a_member_in_a_minority_says_so() {
 }
 
 #[test]
-fn a_leader_without_a_quorum_does_not_count() {
-    let mut gathered = cluster();
-    let answer = gathered.members[1].latest.as_mut().unwrap();
-    answer.report.as_mut().unwrap().failure_tolerance = -1;
-    assert_eq!(merge(&gathered).leader, None);
+fn leader_without_quorum_is_not_shown() {
+    let mut results = three_voters();
+    let response = results.members[1].latest.as_mut().unwrap();
+    response.report.as_mut().unwrap().failure_tolerance = -1;
+    assert_eq!(merge(&results).leader, None);
 }
 
 /// Three voters and a learner, each with the leader that it names, or `None` if it does not
 /// respond. The last one reports.
-fn naming(leaders: [Option<Option<&str>>; 4]) -> Gathered {
-    let member = |(id, named): (u64, Option<Option<&str>>)| {
-        let mut member = known(id, 100);
-        member.votes = id != 4;
-        match named {
+fn with_reported_leaders(leaders: [Option<Option<&str>>; 4]) -> PollResults {
+    let members = (1..).zip(leaders).map(|(id, reported_leader)| {
+        let mut member = polled_member(id, 100);
+        member.is_voter = id != 4;
+        match reported_leader {
             Some(leader) => member.latest.as_mut().unwrap().node.leader = leader.map(str::to_owned),
             None => member.age = Duration::from_secs(9),
         }
         member
-    };
-    Gathered {
-        own: 4,
-        members: (1..).zip(leaders).map(member).collect(),
-        ..Gathered::default()
+    });
+
+    PollResults {
+        local_id: 4,
+        members: members.collect(),
+        ..PollResults::default()
     }
 }
 
 /// A learner hears the heartbeats of a leader that has lost its quorum.
 #[test]
 fn a_learner_does_not_decide_who_leads() {
-    let merged = merge(&naming([None, None, Some(None), Some(Some("3"))]));
+    let merged = merge(&with_reported_leaders([
+        None,
+        None,
+        Some(None),
+        Some(Some("3")),
+    ]));
     assert_eq!(merged.leader, None);
     assert_eq!(
         merged.summary,
@@ -327,28 +351,36 @@ fn a_learner_does_not_decide_who_leads() {
 }
 
 #[test]
-fn a_paused_leader_leads_until_a_majority_has_given_it_up() {
-    let leader = |named| merge(&naming(named)).leader;
+fn paused_leader_is_shown_while_a_majority_follows_it() {
+    let leader = |reported_leader| merge(&with_reported_leaders(reported_leader)).leader;
     let follows = Some(Some("1"));
-    let waits = Some(None);
+    let leaderless = Some(None);
+
     assert_eq!(
-        leader([None, follows, waits, follows]).as_deref(),
+        leader([None, follows, leaderless, follows]).as_deref(),
         Some("1")
     );
-    assert_eq!(leader([None, waits, waits, follows]), None);
+    assert_eq!(leader([None, leaderless, leaderless, follows]), None);
     // The other voter's view is unknown.
-    assert_eq!(leader([None, None, waits, follows]), None);
+    assert_eq!(leader([None, None, leaderless, follows]), None);
 }
 
 #[test]
 fn late_heartbeats_do_not_hide_a_leader_that_a_majority_follows() {
-    let leader = |named| {
-        let mut report = cluster().members.remove(1).latest.unwrap().report.unwrap();
+    let leader = |reported_leader| {
+        let mut report = three_voters()
+            .members
+            .remove(1)
+            .latest
+            .unwrap()
+            .report
+            .unwrap();
         report.failure_tolerance = -1;
-        let mut gathered = naming(named);
-        gathered.members[1].latest.as_mut().unwrap().report = Some(report);
-        merge(&gathered).leader
+        let mut results = with_reported_leaders(reported_leader);
+        results.members[1].latest.as_mut().unwrap().report = Some(report);
+        merge(&results).leader
     };
+
     let follows = Some(Some("2"));
     assert_eq!(leader([follows; 4]).as_deref(), Some("2"));
     assert_eq!(leader([None, follows, None, follows]), None);
@@ -357,10 +389,11 @@ fn late_heartbeats_do_not_hide_a_leader_that_a_majority_follows() {
 
 /// The leader reaches a quorum, but not the member that reports.
 #[test]
-fn in_an_asymmetric_partition_the_other_voters_say_who_leads() {
-    let mut gathered = naming([Some(None), None, Some(Some("2")), Some(Some("2"))]);
-    gathered.own = 1;
-    let merged = merge(&gathered);
+fn leader_is_inferred_from_other_voters_in_asymmetric_partition() {
+    let mut results = with_reported_leaders([Some(None), None, Some(Some("2")), Some(Some("2"))]);
+    results.local_id = 1;
+
+    let merged = merge(&results);
     assert_eq!(merged.leader.as_deref(), Some("2"));
     assert_eq!(
         merged.summary,
@@ -376,14 +409,15 @@ fn in_an_asymmetric_partition_the_other_voters_say_who_leads() {
 
 #[test]
 fn members_of_an_older_release_are_not_silent() {
-    let mut gathered = cluster();
-    let old = &mut gathered.members[0];
+    let mut results = three_voters();
+    let old = &mut results.members[0];
     old.latest = None;
-    old.is_older = true;
-    gathered.members[1].latest.as_mut().unwrap().report = None;
-    gathered.members[1].latest.as_mut().unwrap().node.leader = Some("2".to_owned());
-    gathered.own = 2;
-    let merged = merge(&gathered);
+    old.runs_older_release = true;
+    results.members[1].latest.as_mut().unwrap().report = None;
+    results.members[1].latest.as_mut().unwrap().node.leader = Some("2".to_owned());
+    results.local_id = 2;
+
+    let merged = merge(&results);
     assert_eq!(
         (&*merged.members[0].health, merged.leader.as_deref()),
         ("healthy", Some("2"))
@@ -394,23 +428,24 @@ fn members_of_an_older_release_are_not_silent() {
 
 #[test]
 fn an_alarm_is_shown_even_if_its_member_is_gone() {
-    let mut gathered = cluster();
-    gathered.alarms = vec![Alarm {
+    let mut results = three_voters();
+    results.alarms = vec![Alarm {
         member: "9".to_owned(),
         kind: "CORRUPT".to_owned(),
     }];
-    let problem = &merge(&gathered).problems[0];
+
+    let problem = &merge(&results).problems[0];
     assert_eq!(problem.command.as_deref(), Some("quorate alarm disarm"));
 }
 
 #[test]
 fn urgent_problems_come_with_a_command_if_one_helps() {
-    let mut gathered = cluster();
-    gathered.alarms = vec![Alarm {
+    let mut results = three_voters();
+    results.alarms = vec![Alarm {
         member: "1".to_owned(),
         kind: "NOSPACE".to_owned(),
     }];
-    let node = &mut gathered.members[0].latest.as_mut().unwrap().node;
+    let node = &mut results.members[0].latest.as_mut().unwrap().node;
     node.free_bytes = Some(5 << 20);
     node.revision = 70;
     node.db_bytes = 1 << 30;
@@ -421,8 +456,9 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
         "stopping: the node is stopping",
     ];
     node.failing = checks.map(str::to_owned).to_vec();
-    let merged = merge(&gathered);
-    let shown: Vec<_> = merged
+
+    let merged = merge(&results);
+    let actual: Vec<_> = merged
         .problems
         .iter()
         .filter(|problem| problem.severity == "error")
@@ -433,8 +469,9 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
             )
         })
         .collect();
+
     assert_eq!(
-        shown,
+        actual,
         [
             (
                 "The disk of n1 is nearly full: 5 MiB left. Writes are rejected.",
@@ -451,64 +488,67 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
 
 #[test]
 fn a_full_quota_needs_no_defragmentation() {
-    let mut gathered = cluster();
-    gathered.alarms = vec![Alarm {
+    let mut results = three_voters();
+    results.alarms = vec![Alarm {
         member: "1".to_owned(),
         kind: "NOSPACE".to_owned(),
     }];
-    let node = &mut gathered.members[0].latest.as_mut().unwrap().node;
+    let node = &mut results.members[0].latest.as_mut().unwrap().node;
     node.free_bytes = Some(5 << 30);
     node.revision = 70;
-    let problem = &merge(&gathered).problems[0];
+
+    let problem = &merge(&results).problems[0];
     assert_eq!(problem.command.as_deref(), Some("quorate compact 70"));
 }
 
 #[test]
 fn the_summary_begins_with_rejected_writes() {
-    let alarm = |kind: &str| {
-        let mut gathered = cluster();
-        gathered.alarms = vec![Alarm {
+    let with_alarm = |kind: &str| {
+        let mut results = three_voters();
+        results.alarms = vec![Alarm {
             member: "1".to_owned(),
             kind: kind.to_owned(),
         }];
-        gathered
+        results
     };
-    let failing = |at: usize, check: &str| {
-        let mut gathered = cluster();
-        gathered.members[at].latest.as_mut().unwrap().node.failing = vec![check.to_owned()];
-        gathered
+    let with_failing_check = |index: usize, check: &str| {
+        let mut results = three_voters();
+        results.members[index].latest.as_mut().unwrap().node.failing = vec![check.to_owned()];
+        results
     };
+
     let full = "log: the disk has been full for 9 s";
-    for (case, gathered, expected) in [
-        ("no space", alarm("NOSPACE"), "Writes are rejected. "),
-        ("corrupt", alarm("CORRUPT"), "Writes are rejected. "),
+    for (case, results, expected) in [
+        ("no space", with_alarm("NOSPACE"), "Writes are rejected. "),
+        ("corrupt", with_alarm("CORRUPT"), "Writes are rejected. "),
         (
             "standby",
-            failing(0, "standby: not promoted"),
+            with_failing_check(0, "standby: not promoted"),
             "Reads and writes are rejected. ",
         ),
         (
             "the leader's disk",
-            failing(1, full),
+            with_failing_check(1, full),
             "Writes are rejected. ",
         ),
         (
             "the disk of a member that is down",
-            failing(2, full),
+            with_failing_check(2, full),
             "Reads and writes work. ",
         ),
     ] {
-        let summary = merge(&gathered).summary;
+        let summary = merge(&results).summary;
         assert!(summary.starts_with(expected), "{case}: {summary}");
     }
 }
 
 #[test]
 fn a_damaged_store_is_a_problem() {
-    let mut gathered = cluster();
-    gathered.members[1].latest.as_mut().unwrap().node.failing =
+    let mut results = three_voters();
+    results.members[1].latest.as_mut().unwrap().node.failing =
         vec!["damage: a wrong checksum".to_owned()];
-    let merged = merge(&gathered);
+
+    let merged = merge(&results);
     assert_eq!(merged.members[1].health, "impaired");
     let problem = &merged.problems[0];
     assert_eq!(problem.severity, "error");
@@ -522,14 +562,15 @@ fn a_damaged_store_is_a_problem() {
 
 #[test]
 fn failing_backups_are_a_problem() {
-    let mut gathered = cluster();
-    gathered.members[1]
+    let mut results = three_voters();
+    results.members[1]
         .latest
         .as_mut()
         .unwrap()
         .node
         .backup_failure = Some("no space left".to_owned());
-    let problem = &merge(&gathered).problems[0];
+
+    let problem = &merge(&results).problems[0];
     assert_eq!(
         problem.text,
         "n2 cannot save scheduled backups: no space left"
@@ -537,8 +578,8 @@ fn failing_backups_are_a_problem() {
 }
 
 #[test]
-fn votes_of_the_last_election() {
-    let mut gathered = cluster();
+fn only_votes_of_the_current_term_are_shown() {
+    let mut results = three_voters();
     let ballot = |term, candidate, granted| {
         Some(LastVote {
             term,
@@ -546,39 +587,42 @@ fn votes_of_the_last_election() {
             granted,
         })
     };
-    let votes = |gathered: &Gathered| -> Vec<Option<bool>> {
-        merge(gathered)
+    let votes = |results: &PollResults| -> Vec<Option<bool>> {
+        merge(results)
             .members
             .iter()
             .map(|member| member.voted_for_leader)
             .collect()
     };
-    gathered.members[0].latest.as_mut().unwrap().ballot = ballot(5, 2, true);
-    gathered.members[2].latest.as_mut().unwrap().ballot = ballot(4, 2, true);
-    assert_eq!(votes(&gathered), [Some(true), Some(true), None]);
-    gathered.members[0].latest.as_mut().unwrap().ballot = ballot(5, 3, true);
-    assert_eq!(votes(&gathered)[0], Some(false));
+
+    results.members[0].latest.as_mut().unwrap().ballot = ballot(5, 2, true);
+    results.members[2].latest.as_mut().unwrap().ballot = ballot(4, 2, true);
+    assert_eq!(votes(&results), [Some(true), Some(true), None]);
+
+    results.members[0].latest.as_mut().unwrap().ballot = ballot(5, 3, true);
+    assert_eq!(votes(&results)[0], Some(false));
 }
 
 #[test]
 fn an_event_that_several_members_noticed_is_shown_once() {
-    let mut gathered = cluster();
+    let mut results = three_voters();
     let elected = "n2 was elected leader (term 5)";
     let events = [
         vec![event(7_000, elected), event(9_000, "n4 joined")],
         vec![event(6_900, elected), event(70_000, "n3 does not respond")],
         vec![event(1_000, "n3 does not respond")],
     ];
-    for (member, events) in gathered.members.iter_mut().zip(events) {
+    for (member, events) in results.members.iter_mut().zip(events) {
         member.latest.as_mut().unwrap().events = events;
     }
-    let timeline = merge(&gathered).timeline;
-    let shown: Vec<(u64, &str)> = timeline
+
+    let timeline = merge(&results).timeline;
+    let actual: Vec<(u64, &str)> = timeline
         .iter()
         .map(|event| (event.at_unix_ms, &*event.text))
         .collect();
     assert_eq!(
-        shown,
+        actual,
         [
             (70_000, "n3 does not respond"),
             (9_000, "n4 joined"),
@@ -590,17 +634,19 @@ fn an_event_that_several_members_noticed_is_shown_once() {
 
 #[test]
 fn load_is_counted_between_two_responses() {
-    let mut gathered = cluster();
-    let member = &mut gathered.members[0];
+    let mut results = three_voters();
+    let member = &mut results.members[0];
     let mut before = member.latest.clone().unwrap();
     before.node.uptime_ms = 9_000;
     before.writes = vec![0, 10];
     member.latest.as_mut().unwrap().writes = vec![0, 10, 0, 0, 8];
-    member.before = Some(before);
-    let load = merge(&gathered).members[0].load.unwrap();
+    member.previous = Some(before);
+
+    let load = merge(&results).members[0].load.unwrap();
     assert_eq!((load.writes_per_s, load.reads_per_s), (4.0, 0.0));
     assert_eq!((load.write_p50_us, load.read_p50_us), (Some(5), None));
+
     // The member has restarted between the two responses.
-    gathered.members[0].before.as_mut().unwrap().node.uptime_ms = 12_000;
-    assert_eq!(merge(&gathered).members[0].load, None);
+    results.members[0].previous.as_mut().unwrap().node.uptime_ms = 12_000;
+    assert_eq!(merge(&results).members[0].load, None);
 }

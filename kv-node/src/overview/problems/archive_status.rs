@@ -6,21 +6,24 @@ use kv_proto::{
 };
 
 use super::{
-    case::Case,
     finding::{Code, Finding},
+    input::DiagnosisInput,
     summary::{is_in_standby, needs_archive_access, needs_restore},
 };
 use crate::consensus::health::limits;
 
-pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
-    if needs_restore(case.cluster) {
+/// The text of a finding, and its remedy.
+type TextAndFix = (String, &'static str);
+
+pub(super) fn diagnose(input: &DiagnosisInput<'_>, copies: &Copies) -> Vec<Finding> {
+    if needs_restore(input.cluster) {
         return vec![Finding::error(
             Code::Archive,
             "This cluster is empty, but its archive has data, so it serves no clients.",
             "Stop all members, move their data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another --archive URL.",
         )];
     }
-    if needs_archive_access(case.cluster) {
+    if needs_archive_access(input.cluster) {
         return vec![Finding::error(
             Code::Archive,
             "This cluster is empty, and serves no clients until it can read its archive.",
@@ -30,14 +33,14 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
 
     let standby = match &copies.standby {
         Some(standby) => {
-            of_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix))
+            check_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix))
         }
-        None => of_migration(case),
+        None => check_migration(input),
     };
     let archive = copies
         .archive
         .iter()
-        .flat_map(|archive| [of_archive(archive), of_rivals(archive)]);
+        .flat_map(|archive| [check_archive(archive), check_competing_timelines(archive)]);
     let archive = archive
         .flatten()
         .map(|(text, fix)| Finding::warning(Code::Archive, text, fix));
@@ -45,44 +48,48 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
 }
 
 /// The finding for a migration in progress, which the leader's standby status does not cover.
-fn of_migration(case: &Case<'_>) -> Option<Finding> {
-    case.cluster
-        .members
-        .iter()
-        .find(|member| is_in_standby(member))?;
+fn check_migration(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    if !input.cluster.members.iter().any(is_in_standby) {
+        return None;
+    }
+
     let finding = Finding::warning(
         Code::Standby,
         "This cluster is a standby: it copies another one, and rejects all other writes. Its copy is incomplete if `quorate migrate` has only just begun, or was interrupted.",
         "When its clients can move, promote it: with `quorate standby promote` if it has --standby-of, and otherwise with:",
     );
-    Some(finding.command("quorate migrate --from ETCD --endpoints THIS --cutover"))
+    Some(finding.with_command("quorate migrate --from ETCD --endpoints THIS --cutover"))
 }
 
-fn of_rivals(archive: &Archive) -> Option<(String, &'static str)> {
-    let own = archive
+fn check_competing_timelines(archive: &Archive) -> Option<TextAndFix> {
+    let local = archive
         .timelines
         .iter()
         .find(|timeline| Some(timeline.number) == archive.timeline)?;
-    let rival = own.rivals.first()?;
-    let own = own.number;
+    let competing = local.rivals.first()?;
+    let local = local.number;
+
     Some((
         format!(
-            "Another lineage has continued in the archive, in timeline {rival}, alongside this cluster's timeline {own}. A restore needs --timeline."
+            "Another lineage has continued in the archive, in timeline {competing}, alongside this cluster's timeline {local}. A restore needs --timeline."
         ),
         "Stop the cluster that should not write there, such as a test restore, and move the directory of its timeline out of the archive.",
     ))
 }
 
-fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
+fn check_archive(archive: &Archive) -> Option<TextAndFix> {
     let fix = "Writes continue. The leader keeps trying, and the members keep compacted revisions for it while they have room.";
     let lag = duration(archive.lag_ms);
-    if let Some(loss) = archive.loss.as_ref().filter(|_| archive.error.is_none()) {
+    if let Some(loss) = &archive.loss
+        && archive.error.is_none()
+    {
         let fix = "The leader uploads a new full backup. Find out what deletes objects, such as a bucket lifecycle rule.";
         return Some((
             format!("The archive cannot restore its newest point: {loss}"),
             fix,
         ));
     }
+
     match (&archive.error, archive.gap) {
         (Some(error), _)
             if archive.is_refused || *error == kv_archive::ArchiveError::Foreign.to_string() =>
@@ -109,7 +116,7 @@ fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
     }
 }
 
-fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
+fn check_standby(standby: &Standby) -> Option<TextAndFix> {
     match (standby.state()?, &standby.error) {
         (StandbyState::Diverged, _) => Some((
             "Another cluster has replaced this one by force, so it rejects writes. It may have writes that the other cluster is missing.".to_owned(),

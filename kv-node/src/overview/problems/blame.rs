@@ -4,50 +4,57 @@
 
 use std::collections::BTreeSet;
 
-use super::case::{Case, Edge};
+use super::input::{DiagnosisInput, LinkEdge};
 
 /// The members that are to blame for faulty links.
-pub(super) struct Blame<'a> {
+pub(super) struct LinkBlame<'a> {
     /// Members to which a majority cannot connect.
-    pub unreached: BTreeSet<&'a str>,
+    pub inbound_failing: BTreeSet<&'a str>,
     /// Members that cannot connect to a majority.
-    pub unreaching: BTreeSet<&'a str>,
+    pub outbound_failing: BTreeSet<&'a str>,
 }
 
-impl<'a> Blame<'a> {
+impl<'a> LinkBlame<'a> {
     /// Assigns blame from the working and the faulty links. A link may be in neither list.
-    pub(super) fn of(case: &Case<'a>, good: &[Edge<'a>], bad: &[Edge<'a>]) -> Blame<'a> {
-        let is_connected = |id: &&str| {
-            let reached = good
+    pub(super) fn new(
+        input: &DiagnosisInput<'a>,
+        healthy: &[LinkEdge<'a>],
+        faulty: &[LinkEdge<'a>],
+    ) -> LinkBlame<'a> {
+        let reaches_majority = |id: &&str| {
+            let reached = healthy
                 .iter()
                 .filter(|edge| edge.from == *id)
                 .map(|edge| edge.to);
-            case.evidence.contains_key(id) && case.is_majority(reached.chain([*id]))
+            input.evidence.contains_key(id) && input.is_majority(reached.chain([*id]))
         };
-        let blamed = |ends: fn(&Edge<'a>) -> (&'a str, &'a str)| {
-            let is_blamed = |id: &&str| {
-                let others = bad.iter().map(ends).filter(|(one, _)| one == id);
-                case.is_majority(others.map(|(_, other)| other).filter(is_connected))
-            };
-            bad.iter()
+
+        // `ends` returns the end of a link that is under suspicion, and then the opposite one.
+        let find_blamed = |ends: fn(&LinkEdge<'a>) -> (&'a str, &'a str)| {
+            faulty
+                .iter()
                 .map(|edge| ends(edge).0)
-                .filter(is_blamed)
+                .filter(|id| {
+                    let links = faulty.iter().map(ends).filter(|(suspect, _)| suspect == id);
+                    input.is_majority(links.map(|(_, peer)| peer).filter(reaches_majority))
+                })
                 .collect()
         };
-        Blame {
-            unreached: blamed(|edge| (edge.to, edge.from)),
-            unreaching: blamed(|edge| (edge.from, edge.to)),
+
+        LinkBlame {
+            inbound_failing: find_blamed(|edge| (edge.to, edge.from)),
+            outbound_failing: find_blamed(|edge| (edge.from, edge.to)),
         }
     }
 
-    pub(super) fn culprit(&self, edge: &Edge<'a>) -> Option<&'a str> {
-        let is_blamed = |id: &&str| self.unreached.contains(id) || self.unreaching.contains(id);
+    /// The blamed end of a link, preferably one that is blamed for this direction.
+    pub(super) fn culprit(&self, edge: &LinkEdge<'a>) -> Option<&'a str> {
         let direct = self
-            .unreached
+            .inbound_failing
             .get(edge.to)
-            .or(self.unreaching.get(edge.from));
-        direct
-            .copied()
-            .or([edge.to, edge.from].into_iter().find(is_blamed))
+            .or(self.outbound_failing.get(edge.from));
+        direct.copied().or([edge.to, edge.from]
+            .into_iter()
+            .find(|id| self.inbound_failing.contains(id) || self.outbound_failing.contains(id)))
     }
 }

@@ -7,51 +7,61 @@ use kv_proto::cluster::duration;
 use kv_tls::internals::DateProblem;
 
 use super::{
-    case::{Case, Reporter},
     finding::{Code, Finding},
+    input::{DiagnosisInput, ReportingMember},
 };
 use crate::overview::evidence::Certificate;
 
-const RENEW: &str = "Replace the files with renewed ones: nodes use them without a restart. If `quorate certs DIR` made them, run it again on the same directory.";
+const RENEWAL_ADVICE: &str = "Replace the files with renewed ones: nodes use them without a restart. If `quorate certs DIR` made them, run it again on the same directory.";
 
-/// A certificate that needs attention, and the seconds between now and the date in question.
-type Due<'a> = (Reporter<'a>, &'a Certificate, u64);
+/// A certificate that expires soon, has expired, or is not valid yet.
+struct AffectedCertificate<'a> {
+    reporter: ReportingMember<'a>,
+    certificate: &'a Certificate,
+    /// The time between now and the date in question.
+    seconds: u64,
+}
 
-pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let mut groups: BTreeMap<DateProblem, Vec<Due<'_>>> = BTreeMap::new();
-    for reporter in case.reporters() {
+pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    let mut groups: BTreeMap<DateProblem, Vec<AffectedCertificate<'_>>> = BTreeMap::new();
+    for reporter in input.reporters() {
         let now_s = (reporter.evidence.unix_ms / 1000).cast_signed();
         for certificate in &reporter.evidence.certificates {
-            if let Some((state, seconds)) =
+            if let Some((problem, seconds)) =
                 DateProblem::find(certificate.not_before, certificate.not_after, now_s)
             {
                 groups
-                    .entry(state)
+                    .entry(problem)
                     .or_default()
-                    .push((reporter, certificate, seconds));
+                    .push(AffectedCertificate {
+                        reporter,
+                        certificate,
+                        seconds,
+                    });
             }
         }
     }
-    let dates = groups
+
+    let validity_findings = groups
         .iter()
-        .map(|(state, due)| of_dates(case, *state, due));
-    dates
-        .chain(case.reporters().filter_map(of_failure))
-        .chain(expiring_clients(case))
+        .map(|(problem, affected)| validity_finding(input, *problem, affected));
+    validity_findings
+        .chain(input.reporters().filter_map(check_reload_failure))
+        .chain(check_client_expiry(input))
         .collect()
 }
 
 /// Only the logs name the clients, because every user may read the findings.
-fn expiring_clients(case: &Case<'_>) -> Option<Finding> {
-    let mut left_ms = BTreeMap::new();
-    for Reporter { name, evidence, .. } in case.reporters() {
+fn check_client_expiry(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let mut remaining_ms = BTreeMap::new();
+    for ReportingMember { name, evidence, .. } in input.reporters() {
         if let Some(expiry_s) = evidence.client_certificate_expiry {
             let expiry_ms = u64::try_from(expiry_s).unwrap_or(0).saturating_mul(1000);
-            left_ms.insert(name, expiry_ms.saturating_sub(evidence.unix_ms));
+            remaining_ms.insert(name, expiry_ms.saturating_sub(evidence.unix_ms));
         }
     }
 
-    let nearest = duration(*left_ms.values().min()?);
+    let nearest = duration(*remaining_ms.values().min()?);
     let finding = Finding::warning(
         Code::ClientCertificateExpires,
         format!(
@@ -59,56 +69,75 @@ fn expiring_clients(case: &Case<'_>) -> Option<Finding> {
         ),
         "Renew it. To find its subject and address, search the member's log for \"client's certificate\".",
     );
-    let lines = left_ms
+    let lines = remaining_ms
         .iter()
         .map(|(name, ms)| format!("a client of {name}: expires in {}", duration(*ms)));
-    Some(finding.evidence(lines))
+    Some(finding.with_evidence(lines))
 }
 
-fn of_dates(case: &Case<'_>, state: DateProblem, due: &[Due<'_>]) -> Finding {
-    let when = |seconds: u64| state.describe(&duration(seconds.saturating_mul(1000)));
-    let ids: BTreeSet<&str> = due.iter().map(|(reporter, ..)| reporter.id).collect();
-    let nearest_s = due.iter().map(|(.., seconds)| *seconds).min().unwrap_or(0);
+fn validity_finding(
+    input: &DiagnosisInput<'_>,
+    problem: DateProblem,
+    affected: &[AffectedCertificate<'_>],
+) -> Finding {
+    let describe_validity =
+        |seconds: u64| problem.describe(&duration(seconds.saturating_mul(1000)));
+    let ids: BTreeSet<&str> = affected.iter().map(|entry| entry.reporter.id).collect();
+    let nearest_s = affected
+        .iter()
+        .map(|entry| entry.seconds)
+        .min()
+        .unwrap_or(0);
     let text = format!(
         "A certificate of {} {}",
-        case.names(ids.clone()),
-        when(nearest_s)
+        input.format_names(ids.clone()),
+        describe_validity(nearest_s)
     );
+
     let mut flags: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for (reporter, certificate, seconds) in due {
+    for AffectedCertificate {
+        reporter,
+        certificate,
+        seconds,
+    } in affected
+    {
         flags
-            .entry((reporter.name, when(*seconds)))
+            .entry((reporter.name, describe_validity(*seconds)))
             .or_default()
             .push(&certificate.flag);
     }
-    let finding = match state {
+
+    let finding = match problem {
         DateProblem::Expiring => Finding::warning(
             Code::CertificateExpires,
             text + ". New connections fail from then on.",
-            RENEW,
+            RENEWAL_ADVICE,
         ),
         _ => Finding::error(
             Code::CertificateInvalid,
             text + ", so new connections fail",
-            format!("Check the clock. {RENEW}"),
+            format!("Check the clock. {RENEWAL_ADVICE}"),
         ),
     };
-    let line = |((name, when), flags): ((&str, String), Vec<&str>)| {
-        format!("{name}, {}: {when}", list(&flags))
-    };
-    finding.culprits(ids).evidence(flags.into_iter().map(line))
+
+    let lines = flags
+        .into_iter()
+        .map(|((name, validity), flags)| format!("{name}, {}: {validity}", list(&flags)));
+    finding.with_culprits(ids).with_evidence(lines)
 }
 
-fn of_failure(
-    Reporter {
+fn check_reload_failure(
+    ReportingMember {
         id, name, evidence, ..
-    }: Reporter<'_>,
+    }: ReportingMember<'_>,
 ) -> Option<Finding> {
-    let why = evidence.certificate_failure.as_ref()?;
+    let reason = evidence.certificate_failure.as_ref()?;
     let finding = Finding::warning(
         Code::CertificateUnusable,
-        format!("{name} cannot use its changed certificate files, and keeps the old ones: {why}"),
+        format!(
+            "{name} cannot use its changed certificate files, and keeps the old ones: {reason}"
+        ),
         "Correct the files before it restarts: it would not start with them.",
     );
-    Some(finding.culprits([id]))
+    Some(finding.with_culprits([id]))
 }

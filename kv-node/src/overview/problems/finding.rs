@@ -76,7 +76,7 @@ codes! {
 impl Code {
     /// Whether the finding's culprit must not be called healthy. A forecast is no fault yet, and
     /// flags differ during any rolling restart that changes them, which waits for healthy members.
-    pub(in crate::overview) fn impairs(self) -> bool {
+    pub(in crate::overview) fn impairs_health(self) -> bool {
         !matches!(
             self,
             Code::DiskFillsUp | Code::CertificateExpires | Code::SettingsDiffer
@@ -140,29 +140,29 @@ impl Finding {
         Finding::warning(code, text, fix).error_if(true)
     }
 
-    pub(super) fn error_if(mut self, do_requests_fail: bool) -> Finding {
-        if do_requests_fail {
+    pub(super) fn error_if(mut self, requests_fail: bool) -> Finding {
+        if requests_fail {
             "error".clone_into(&mut self.problem.severity);
         }
         self
     }
 
-    pub(super) fn command(mut self, command: impl Into<String>) -> Finding {
+    pub(super) fn with_command(mut self, command: impl Into<String>) -> Finding {
         self.problem.command = Some(command.into());
         self
     }
 
-    pub(super) fn culprits<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
+    pub(super) fn with_culprits<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
         self.culprits.extend(ids.into_iter().map(str::to_owned));
         self
     }
 
-    pub(super) fn suspects<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
+    pub(super) fn with_suspects<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
         self.suspects.extend(ids.into_iter().map(str::to_owned));
         self
     }
 
-    pub(super) fn evidence(mut self, lines: impl IntoIterator<Item = String>) -> Finding {
+    pub(super) fn with_evidence(mut self, lines: impl IntoIterator<Item = String>) -> Finding {
         self.evidence.extend(lines);
         self
     }
@@ -171,10 +171,10 @@ impl Finding {
         self.culprits
             .iter()
             .chain(&self.suspects)
-            .any(|one| one == id)
+            .any(|involved| involved == id)
     }
 
-    pub(in crate::overview) fn public(&self) -> diagnosis::Finding {
+    pub(in crate::overview) fn to_public(&self) -> diagnosis::Finding {
         let mut public = diagnosis::Finding::default();
         public.problem = self.problem.clone();
         public.code = self.code.name().to_owned();
@@ -191,13 +191,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manual_has_exactly_these_codes() {
+    fn manual_lists_exactly_the_defined_codes() {
         let page = include_str!("../../../../docs/operating/findings.md");
         let rows = page
             .lines()
             .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
         let mut listed: Vec<&str> = rows.map(|(code, _)| code).collect();
         let mut codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
+
         listed.sort_unstable();
         codes.sort_unstable();
         assert_eq!(listed, codes);

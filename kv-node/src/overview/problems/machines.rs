@@ -5,33 +5,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_proto::cluster::duration;
 
 use super::{
-    blame::Blame,
-    case::{Case, Edge, Reporter},
+    blame::LinkBlame,
     finding::{Code, Finding},
+    input::{DiagnosisInput, LinkEdge, ReportingMember},
 };
-use crate::{consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::size};
+use crate::{
+    consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::format_size,
+};
 
-pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let of_one = |reporter: Reporter<'_>| {
-        let findings = [
-            of_inodes(reporter),
-            of_disks(case, reporter),
-            of_memory(reporter),
-            of_cpu(reporter),
-            of_connections(reporter),
+pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for reporter in input.reporters() {
+        let results = [
+            check_inodes(reporter),
+            check_disks(input, reporter),
+            check_memory(reporter),
+            check_cpu(reporter),
+            check_connections(reporter),
         ];
-        let findings = findings.into_iter().flatten();
-        findings
-            .map(|finding| finding.culprits([reporter.id]))
-            .collect::<Vec<_>>()
-    };
-    case.reporters()
-        .flat_map(of_one)
-        .chain(of_clocks(case))
-        .collect()
+        for finding in results.into_iter().flatten() {
+            findings.push(finding.with_culprits([reporter.id]));
+        }
+    }
+
+    findings.extend(check_clocks(input));
+    findings
 }
 
-fn of_inodes(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
+fn check_inodes(ReportingMember { name, evidence, .. }: ReportingMember<'_>) -> Option<Finding> {
     let free = evidence
         .free_inodes
         .filter(|free| *free < limits::FREE_INODES_MIN)?;
@@ -44,7 +45,9 @@ fn of_inodes(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
     ))
 }
 
-fn of_connections(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
+fn check_connections(
+    ReportingMember { name, evidence, .. }: ReportingMember<'_>,
+) -> Option<Finding> {
     (evidence.rejected_connections > 0).then(|| {
         Finding::warning(
             Code::ConnectionsRejected,
@@ -54,63 +57,64 @@ fn of_connections(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Findi
     })
 }
 
-fn of_disks(
-    case: &Case<'_>,
-    Reporter {
+fn check_disks(
+    input: &DiagnosisInput<'_>,
+    ReportingMember {
         id,
         name,
         node,
         evidence,
-    }: Reporter<'_>,
+    }: ReportingMember<'_>,
 ) -> Option<Finding> {
     let disks = [("log", evidence.log_disk), ("store", evidence.store_disk)];
     let stalled = disks
         .iter()
-        .find_map(|(part, waits)| Some((part, waits.stalled_ms?)));
-    if let Some((part, ms)) = stalled {
+        .find_map(|(component, waits)| Some((component, waits.stalled_ms?)));
+    if let Some((component, ms)) = stalled {
         let is_full = node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)
             || evidence.free_inodes == Some(0)
-            || case.storage_faults(id, node).is_log_full;
+            || input.storage_faults(id, node).is_log_full;
         let text = format!(
-            "The disk of {name} is stalled: its {part} has waited for one write for {}",
+            "The disk of {name} is stalled: its {component} has waited for one write for {}",
             duration(ms)
         );
         let fix = "Look for I/O errors in `dmesg`, a frozen file system, or a volume that is detached. The node resumes automatically when the disk responds.";
         // A full disk has a finding of its own.
         return (!is_full).then(|| Finding::warning(Code::DiskStalled, text, fix));
     }
-    let (part, ms) = disks
+
+    let (component, ms) = disks
         .iter()
-        .find_map(|(part, waits)| Some((part, waits.slow_ms?)))?;
+        .find_map(|(component, waits)| Some((component, waits.slow_ms?)))?;
     Some(Finding::warning(
         Code::DiskSlow,
         format!(
-            "The disk of {name} is slow: writing and syncing its {part} takes {:.1} s or more",
+            "The disk of {name} is slow: writing and syncing its {component} takes {:.1} s or more",
             ms as f64 / 1000.0
         ),
         "See with `iostat -x 1` whether other processes use the disk, and check the volume's IOPS limit. Move those processes elsewhere, or use a faster disk.",
     ))
 }
 
-fn of_memory(
-    Reporter {
+fn check_memory(
+    ReportingMember {
         name,
         node,
         evidence,
         ..
-    }: Reporter<'_>,
+    }: ReportingMember<'_>,
 ) -> Option<Finding> {
     let (used, limit) = node.memory_bytes.zip(evidence.memory_limit_bytes)?;
     (used >= limit / 100 * limits::MEMORY_PERCENT_MAX).then(|| {
         Finding::warning(
             Code::MemoryLow,
-            format!("{name} uses {} of its {} memory limit, and will be killed if it exceeds the limit", size(used), size(limit)),
+            format!("{name} uses {} of its {} memory limit, and will be killed if it exceeds the limit", format_size(used), format_size(limit)),
             "Raise the memory limit of its container or unit, or use a larger machine. Compacting and deleting keys frees memory.",
         )
     })
 }
 
-fn of_cpu(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
+fn check_cpu(ReportingMember { name, evidence, .. }: ReportingMember<'_>) -> Option<Finding> {
     let percent = evidence.throttled_percent;
     (percent >= limits::THROTTLED_PERCENT_MAX).then(|| {
         Finding::warning(
@@ -121,38 +125,43 @@ fn of_cpu(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
     })
 }
 
-fn of_clocks(case: &Case<'_>) -> Vec<Finding> {
-    let offset_ms = |edge: &Edge<'_>| edge.link.clock_offset_ms.map(i64::unsigned_abs);
-    let measured = case
+fn check_clocks(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    let offset_ms = |edge: &LinkEdge<'_>| edge.link.clock_offset_ms.map(i64::unsigned_abs);
+    let measured = input
         .edges()
         .into_iter()
         .filter(|edge| offset_ms(edge).is_some());
-    let (good, bad): (Vec<_>, Vec<_>) =
+    let (in_sync, skewed): (Vec<_>, Vec<_>) =
         measured.partition(|edge| offset_ms(edge) <= Some(limits::CLOCK_OFFSET_MS_MAX));
-    let blame = Blame::of(case, &good, &bad);
-    let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
-    for edge in bad {
+
+    let blame = LinkBlame::new(input, &in_sync, &skewed);
+    let mut groups: BTreeMap<_, Vec<LinkEdge<'_>>> = BTreeMap::new();
+    for edge in skewed {
         groups.entry(blame.culprit(&edge)).or_default().push(edge);
     }
-    let finding = |(culprit, edges): (Option<&str>, Vec<Edge<'_>>)| {
+
+    let mut findings = Vec::new();
+    for (culprit, edges) in groups {
         let ends: BTreeSet<&str> = edges.iter().flat_map(|edge| [edge.from, edge.to]).collect();
+        // Add half a second to round to the nearest one.
         let offset = duration(edges.iter().filter_map(offset_ms).max().unwrap_or(0) + 500);
         let text = match culprit {
             Some(id) => format!(
                 "The clock of {} differs from the majority's by {offset}",
-                case.name(id)
+                input.member_name(id)
             ),
             None => format!(
                 "The clocks of {} differ by {offset}",
-                case.names(ends.clone())
+                input.format_names(ends.clone())
             ),
         };
+
         let fix = "Synchronize the clocks with NTP. Leases do not depend on them, but certificates, tokens and the times in the history do.";
         let finding = Finding::warning(Code::ClockSkew, text, fix);
-        match culprit {
-            Some(id) => finding.culprits([id]),
-            None => finding.suspects(ends),
-        }
-    };
-    groups.into_iter().map(finding).collect()
+        findings.push(match culprit {
+            Some(id) => finding.with_culprits([id]),
+            None => finding.with_suspects(ends),
+        });
+    }
+    findings
 }

@@ -8,9 +8,9 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `case`, `finding` | the input and the output |
+//! | `input`, `finding` | the input and the output |
 //! | `blame` | which member is to blame for a faulty link |
-//! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `archive_status` | findings from the evidence |
+//! | `network`, `dns`, `machines`, `space`, `certificates`, `settings`, `archive_status` | findings from the evidence |
 //! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
 //! | `replicas` | the advice to scale a service back up |
@@ -18,11 +18,11 @@
 
 mod archive_status;
 mod blame;
-mod case;
 mod certificates;
+mod dns;
 mod finding;
 mod forks;
-mod lookups;
+mod input;
 mod machines;
 mod members;
 mod network;
@@ -38,34 +38,36 @@ use std::collections::BTreeMap;
 
 use kv_proto::copies::Copies;
 
-pub(super) use case::Case;
 pub(super) use finding::{Code, Finding};
+pub(super) use input::DiagnosisInput;
 pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
-pub(super) use summary::{availability, responding, summary};
-pub(super) use tolerance::tolerance;
+pub(super) use summary::{describe_availability, describe_tolerance, responding_voters};
+pub(super) use tolerance::failure_tolerance;
 
-/// Everything that needs attention, the most urgent first. `held_back` has the members for each
-/// value of `--compatible-with`.
-pub(super) fn find(
-    case: &Case<'_>,
+/// Everything that needs attention, the most urgent first. `compatible_with` has the members for
+/// each value of `--compatible-with`.
+pub(super) fn diagnose(
+    input: &DiagnosisInput<'_>,
     copies: &Copies,
-    held_back: &BTreeMap<&str, Vec<&str>>,
+    compatible_with: &BTreeMap<&str, Vec<&str>>,
 ) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(forks::find(case));
-    findings.extend(members::no_leader(case, &findings));
-    findings.extend(members::of_alarms(case));
-    findings.extend(network::find(case));
-    findings.extend(machines::find(case));
-    findings.extend(space::find(case));
-    findings.extend(members::of_checks(case, &findings));
-    findings.extend(members::unexplained(case, &findings));
-    findings.extend(certificates::find(case));
-    findings.extend(settings::find(case, held_back));
-    findings.extend(archive_status::find(case, copies));
-    replicas::advise_scaling_up(case, &mut findings);
-    if summary::is_standby(case.cluster, copies) {
-        space::advise_standby(&mut findings);
+    let mut findings = Vec::from_iter(forks::diagnose(input));
+    findings.extend(members::check_leader(input, &findings));
+    findings.extend(members::check_corruption_alarms(input));
+    findings.extend(network::diagnose(input));
+    findings.extend(machines::diagnose(input));
+    findings.extend(space::diagnose(input));
+    findings.extend(members::check_readiness(input, &findings));
+    findings.extend(members::check_unexplained_failures(input, &findings));
+    findings.extend(certificates::diagnose(input));
+    findings.extend(settings::diagnose(input, compatible_with));
+    findings.extend(archive_status::diagnose(input, copies));
+
+    replicas::advise_scaling_up(input, &mut findings);
+    if summary::is_standby(input.cluster, copies) {
+        space::adapt_advice_for_standby(&mut findings);
     }
+
     // The sort is stable, so causes stay before their effects.
     findings.sort_by_key(|finding| finding.problem.severity != "error");
     findings

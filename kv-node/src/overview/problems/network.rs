@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_proto::cluster::duration;
 
 use super::{
-    blame::Blame,
-    case::{Case, Edge},
+    blame::LinkBlame,
+    dns,
     finding::{Code, Finding},
-    lookups,
-    members::{offer_removal, silence},
-    summary::responds,
+    input::{DiagnosisInput, LinkEdge},
+    members::{describe_silence, offer_removal},
+    summary::is_responding,
 };
 use crate::{
     consensus::health::limits,
@@ -18,60 +18,73 @@ use crate::{
 };
 
 /// The links that have one cause.
-struct Group<'a, 'c> {
-    case: &'c Case<'a>,
+struct FaultGroup<'a, 'c> {
+    input: &'c DiagnosisInput<'a>,
     culprit: Option<&'a str>,
-    edges: Vec<Edge<'a>>,
+    edges: Vec<LinkEdge<'a>>,
 }
 
-pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let edges = case.edges();
-    let healthy: Vec<Edge<'_>> = edges.iter().copied().filter(Edge::is_healthy).collect();
-    let is_faulty = |edge: &Edge<'_>| {
-        edge.link
-            .fault()
-            .is_some_and(|fault| fault != ProbeFault::NoAddress)
-    };
-    let faulty: Vec<Edge<'_>> = edges.iter().copied().filter(is_faulty).collect();
-    let blame = Blame::of(case, &healthy, &faulty);
-    let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
-    let mut misled = Vec::new();
+pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    let edges = input.edges();
+    let healthy: Vec<LinkEdge<'_>> = edges.iter().copied().filter(LinkEdge::is_healthy).collect();
+    let faulty: Vec<LinkEdge<'_>> = edges
+        .iter()
+        .copied()
+        .filter(|edge| {
+            edge.link
+                .fault()
+                .is_some_and(|fault| fault != ProbeFault::NoAddress)
+        })
+        .collect();
+    let blame = LinkBlame::new(input, &healthy, &faulty);
+
+    let mut groups: BTreeMap<_, Vec<LinkEdge<'_>>> = BTreeMap::new();
+    let mut dns_mismatches = Vec::new();
     for edge in faulty {
-        if let Some(finding) =
-            lookups::differing(case, &edge, &healthy).filter(|_| !is_pending(&edge, &edges))
+        if let Some(finding) = dns::check_address_mismatch(input, &edge, &healthy)
+            && !is_inconclusive(&edge, &edges)
         {
-            misled.push(finding);
+            dns_mismatches.push(finding);
             continue;
         }
-        let is_told = is_answer(&edge) && !healthy.iter().any(|other| other.to == edge.to);
+
+        let is_confirmed_by_host =
+            has_host_responded(&edge) && !healthy.iter().any(|other| other.to == edge.to);
         // Packet loss is random, so another link may only appear healthy so far.
-        let is_early = edge.link.fault() == Some(ProbeFault::Lossy)
+        let is_recent_loss = edge.link.fault() == Some(ProbeFault::Lossy)
             && edge.link.changed_ms_ago < Some(limits::LINK_PENDING_MS);
-        let culprit = is_told
-            .then_some(edge.to)
-            .or(blame.culprit(&edge).filter(|_| !is_early));
-        if culprit.is_some() || !is_pending(&edge, &edges) {
-            let code = code(case, &edge, culprit);
+        let culprit = if is_confirmed_by_host {
+            Some(edge.to)
+        } else if is_recent_loss {
+            None
+        } else {
+            blame.culprit(&edge)
+        };
+        if culprit.is_some() || !is_inconclusive(&edge, &edges) {
+            let code = classify_fault(input, &edge, culprit);
             groups.entry((code, culprit)).or_default().push(edge);
         }
     }
-    let finding = |((code, culprit), edges)| {
-        Group {
-            case,
+
+    let mut findings = Vec::new();
+    for ((code, culprit), edges) in groups {
+        let group = FaultGroup {
+            input,
             culprit,
             edges,
-        }
-        .finding(code)
-    };
-    let mut findings: Vec<Finding> = groups.into_iter().map(finding).collect();
-    findings.extend(misled);
-    findings.extend(lookups::failing(case, &edges, |edge| runs(case, edge)));
+        };
+        findings.push(group.to_finding(code));
+    }
+    findings.extend(dns_mismatches);
+    findings.extend(dns::check_lookup_failures(input, &edges, |edge| {
+        is_target_alive(input, edge)
+    }));
     findings
 }
 
 /// Whether the machine at the address has answered, which proves that the network path works.
-fn is_answer(edge: &Edge<'_>) -> bool {
-    let answers = [
+fn has_host_responded(edge: &LinkEdge<'_>) -> bool {
+    let host_responses = [
         ProbeFault::Refused,
         ProbeFault::Foreign,
         ProbeFault::OtherCluster,
@@ -80,16 +93,16 @@ fn is_answer(edge: &Edge<'_>) -> bool {
     ];
     edge.link
         .fault()
-        .is_some_and(|fault| answers.contains(&fault))
+        .is_some_and(|fault| host_responses.contains(&fault))
 }
 
 /// Whether another link of the same members may be about to fail as well, or has just recovered.
-fn is_pending(edge: &Edge<'_>, all: &[Edge<'_>]) -> bool {
+fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
     let failing_ms = edge.link.changed_ms_ago.unwrap_or(0);
-    let mut related = all
+    let mut related = edges
         .iter()
         .filter(|other| other.to == edge.to || other.from == edge.from);
-    related.any(|Edge { link, .. }| match link.state {
+    related.any(|LinkEdge { link, .. }| match link.state {
         LinkState::Healthy
             if link
                 .changed_ms_ago
@@ -104,24 +117,28 @@ fn is_pending(edge: &Edge<'_>, all: &[Edge<'_>]) -> bool {
 }
 
 /// Whether there is a sign of life from a member since this link to it began to fail.
-fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
+fn is_target_alive(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>) -> bool {
     let since_ms = limits::PROBE_RECEIVED_MS.min(
         edge.link
             .changed_ms_ago
             .unwrap_or(0)
             .saturating_sub(limits::REPORT_SKEW_MS),
     );
-    let links = case
+    let links = input
         .reporters()
         .flat_map(|reporter| &reporter.evidence.links);
-    let mut calls = links
+    let mut ping_ages_ms = links
         .filter(|link| link.to == edge.to)
         .filter_map(|link| link.called_ms_ago);
-    let is_heard = case.member(edge.to).is_some_and(responds) && !case.seen.is_empty();
-    is_heard || case.evidence.contains_key(edge.to) || calls.any(|ms| ms < since_ms)
+
+    let responds_to_leader =
+        input.member(edge.to).is_some_and(is_responding) && !input.leader_view.is_empty();
+    responds_to_leader
+        || input.evidence.contains_key(edge.to)
+        || ping_ages_ms.any(|ms| ms < since_ms)
 }
 
-fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
+fn classify_fault(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>, culprit: Option<&str>) -> Code {
     let fault = edge.link.fault().unwrap_or(ProbeFault::Other);
     match fault {
         ProbeFault::Tls => Code::TlsFails,
@@ -135,29 +152,32 @@ fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
         ProbeFault::Lossy => Code::LinkLosesPackets,
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
-        ProbeFault::Unanswered if !runs(case, edge) => Code::MemberHangs,
+        ProbeFault::Unanswered if !is_target_alive(input, edge) => Code::MemberHangs,
         // A ping fits into one packet, so the only large packet before its response is the one with
         // a certificate.
         ProbeFault::Unanswered if edge.link.url.starts_with("https:") => {
             Code::LinkDropsLargePackets
         }
         ProbeFault::Unanswered => Code::LinkSlow,
-        _ if runs(case, edge) => Code::PeerPortClosed,
+        _ if is_target_alive(input, edge) => Code::PeerPortClosed,
         ProbeFault::Refused => Code::MemberDown,
         _ => Code::MemberUnreachable,
     }
 }
 
-impl Group<'_, '_> {
-    fn finding(&self, code: Code) -> Finding {
-        let (text, fix) = self.of_member(code).unwrap_or_else(|| self.of_links(code));
+impl FaultGroup<'_, '_> {
+    fn to_finding(&self, code: Code) -> Finding {
+        let (text, fix) = self
+            .describe_member_fault(code)
+            .unwrap_or_else(|| self.describe_link_fault(code));
         let mut finding = Finding::warning(code, text, fix)
             .error_if(code == Code::OtherCluster)
-            .culprits(self.culprit)
-            .evidence(self.evidence());
+            .with_culprits(self.culprit)
+            .with_evidence(self.evidence_lines());
         if self.culprit.is_none() {
-            finding = finding.suspects(self.ends());
+            finding = finding.with_suspects(self.involved_members());
         }
+
         finding.links = self
             .edges
             .iter()
@@ -166,12 +186,13 @@ impl Group<'_, '_> {
         let silent = self
             .targets()
             .into_iter()
-            .filter_map(|id| self.case.member(id));
-        let silent = silent.filter(|member| !responds(member));
+            .filter_map(|id| self.input.member(id));
+        let silent = silent.filter(|member| !is_responding(member));
         finding.problem.unreachable = silent.map(|member| member.id.clone()).collect();
+
         match (code, self.culprit) {
             (Code::MemberDown | Code::MemberUnreachable, Some(id)) => {
-                offer_removal(self.case, id, finding)
+                offer_removal(self.input, id, finding)
             }
             _ => finding,
         }
@@ -185,52 +206,61 @@ impl Group<'_, '_> {
         self.edges.iter().map(|edge| edge.from).collect()
     }
 
-    fn ends(&self) -> BTreeSet<&str> {
+    fn involved_members(&self) -> BTreeSet<&str> {
         &self.sources() | &self.targets()
     }
 
     /// `n1 and n2 to n3 at URL: why, for 12 s`
-    fn evidence(&self) -> Vec<String> {
-        let mut lines: BTreeMap<_, Vec<&Edge<'_>>> = BTreeMap::new();
+    fn evidence_lines(&self) -> Vec<String> {
+        let mut groups: BTreeMap<_, Vec<&LinkEdge<'_>>> = BTreeMap::new();
         for edge in &self.edges {
-            let key = (self.case.name(edge.to), &edge.link.url, &edge.link.why);
-            lines.entry(key).or_default().push(edge);
+            let key = (
+                self.input.member_name(edge.to),
+                &edge.link.url,
+                &edge.link.why,
+            );
+            groups.entry(key).or_default().push(edge);
         }
-        let line = |((to, url, why), edges): (_, Vec<&Edge<'_>>)| {
-            let from = self.case.names(edges.iter().map(|edge| edge.from));
-            let since = edges
-                .iter()
-                .filter_map(|edge| edge.link.changed_ms_ago)
-                .max();
-            let lookup = edges
-                .iter()
-                .find_map(|edge| edge.link.lookup_error.as_ref());
-            let lookup = lookup.map_or(String::new(), |error| {
-                format!("; its name cannot be looked up: {error}")
-            });
-            format!(
-                "{from} to {to} at {url}, for {}: {why}{lookup}",
-                duration(since.unwrap_or(0))
-            )
-        };
-        lines.into_iter().map(line).collect()
+
+        groups
+            .into_iter()
+            .map(|((to, url, reason), edges)| {
+                let from = self.input.format_names(edges.iter().map(|edge| edge.from));
+                let failing_ms = edges
+                    .iter()
+                    .filter_map(|edge| edge.link.changed_ms_ago)
+                    .max();
+                let lookup = edges
+                    .iter()
+                    .find_map(|edge| edge.link.lookup_error.as_ref());
+                let lookup = lookup.map_or(String::new(), |error| {
+                    format!("; its name cannot be looked up: {error}")
+                });
+                format!(
+                    "{from} to {to} at {url}, for {}: {reason}{lookup}",
+                    duration(failing_ms.unwrap_or(0))
+                )
+            })
+            .collect()
     }
 
     /// The text and the remedy, for a fault that lies in a member or at its address.
-    fn of_member(&self, code: Code) -> Option<(String, String)> {
-        let name = self.case.names(self.targets());
-        let silent = |cause: &str| silence(self.case, self.culprit.unwrap_or_default(), cause);
+    fn describe_member_fault(&self, code: Code) -> Option<(String, String)> {
+        let name = self.input.format_names(self.targets());
+        let silence_text =
+            |cause: &str| describe_silence(self.input, self.culprit.unwrap_or_default(), cause);
+
         let (text, fix) = match code {
             Code::MemberDown => (
-                silent(": nothing listens on its peer port"),
+                silence_text(": nothing listens on its peer port"),
                 "Start it again: the end of its log says why it stopped. If it is running, check its --listen-peer-urls and its firewall.",
             ),
             Code::MemberUnreachable => (
-                silent(": its machine is down, or cut off"),
+                silence_text(": its machine is down, or cut off"),
                 "Start it again, or repair its network.",
             ),
             Code::MemberHangs => (
-                silent(": its machine accepts connections, but it does not answer"),
+                silence_text(": its machine accepts connections, but it does not answer"),
                 "Its process may be paused, have a CPU limit that is far too low, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Resume it, raise the limit, or restart it. If the process runs normally, its link may be extremely slow or, with TLS, drop large packets.",
             ),
             Code::MemberStarting => (
@@ -241,7 +271,7 @@ impl Group<'_, '_> {
                 format!(
                     "{name} has lost its data, or runs with another data directory: a new node has its name and address"
                 ),
-                match self.case.cluster.leader {
+                match self.input.cluster.leader {
                     Some(_) => {
                         "If its data directory still exists, start it with that. Otherwise a node with --join and an empty directory replaces it once it has caught up. With --initial-cluster, run `quorate member remove` and `quorate member add` first."
                     }
@@ -270,13 +300,13 @@ impl Group<'_, '_> {
     }
 
     /// The text and the remedy for a fault in the network between members.
-    fn of_links(&self, code: Code) -> (String, String) {
-        let links = self.links();
+    fn describe_link_fault(&self, code: Code) -> (String, String) {
+        let links = self.format_links();
         let (text, fix) = match code {
             Code::CannotConnect => (
                 format!(
                     "{} cannot open connections to the other members",
-                    self.case.names(self.sources())
+                    self.input.format_names(self.sources())
                 ),
                 "Check its firewall's rules for outgoing connections, and its routes.",
             ),
@@ -300,16 +330,19 @@ impl Group<'_, '_> {
                 format!("TLS fails on {links}"),
                 "In each line, \"our\" is the first member and \"the other side\" the second. Replace the --peer-cert-file that is faulty, or add the missing CA to the --peer-trusted-ca-file of the side that does not trust it: neither needs a restart. If a date is the reason, check the clocks too.",
             ),
-            _ => return self.of_broken_links(),
+            _ => return self.describe_broken_links(),
         };
         (text, fix.to_owned())
     }
 
-    fn of_broken_links(&self) -> (String, String) {
-        let is_gone = |edge: &Edge<'_>| !runs(self.case, edge);
-        if self.edges.iter().all(is_gone) {
-            let from = self.case.names(self.sources());
-            let to = self.case.names(self.targets());
+    fn describe_broken_links(&self) -> (String, String) {
+        if self
+            .edges
+            .iter()
+            .all(|edge| !is_target_alive(self.input, edge))
+        {
+            let from = self.input.format_names(self.sources());
+            let to = self.input.format_names(self.targets());
             return (
                 format!(
                     "{from} cannot reach {to}: either that side is down, or the network between the two sides has failed"
@@ -319,27 +352,35 @@ impl Group<'_, '_> {
                 ),
             );
         }
+
         let fix = "The members are running, so check the firewalls and routes at both ends, and between them.";
         (
-            format!("No connection can be opened on {}", self.links()),
+            format!("No connection can be opened on {}", self.format_links()),
             fix.to_owned(),
         )
     }
 
     /// `the links of n1`, or `the link between n1 and n2`
-    fn links(&self) -> String {
+    fn format_links(&self) -> String {
         if let Some(culprit) = self.culprit {
-            return format!("the links of {}", self.case.name(culprit));
+            return format!("the links of {}", self.input.member_name(culprit));
         }
+
         let pairs = self
             .edges
             .iter()
-            .map(|edge| self.case.names([edge.from, edge.to]));
+            .map(|edge| self.input.format_names([edge.from, edge.to]));
         let pairs: Vec<String> = BTreeSet::from_iter(pairs).into_iter().collect();
         match &pairs[..] {
             [pair] => format!("the link between {pair}"),
-            _ if pairs.len() * 2 == self.ends().len() * (self.ends().len() - 1) => {
-                format!("all links between {}", self.case.names(self.ends()))
+            // n members have n * (n - 1) / 2 links between them.
+            _ if pairs.len() * 2
+                == self.involved_members().len() * (self.involved_members().len() - 1) =>
+            {
+                format!(
+                    "all links between {}",
+                    self.input.format_names(self.involved_members())
+                )
             }
             _ => format!("the links between {}", pairs.join(", between ")),
         }

@@ -5,21 +5,26 @@
 //! continues with it.
 
 use super::{
-    case::Case,
     finding::{Code, Finding},
+    input::DiagnosisInput,
 };
 
 /// Puts scaling up before the other remedies for missing members, which include removal and
 /// recovery.
-pub(super) fn advise_scaling_up(case: &Case<'_>, findings: &mut [Finding]) {
-    let members = &case.cluster.members;
-    let are_replicas = case.reporters().any(|it| it.evidence.shares_data_dir);
+pub(super) fn advise_scaling_up(input: &DiagnosisInput<'_>, findings: &mut [Finding]) {
+    let members = &input.cluster.members;
+    let are_replicas = input
+        .reporters()
+        .any(|member| member.evidence.shares_data_dir);
     if !are_replicas || !members.iter().any(|member| member.health == "silent") {
         return;
     }
 
     // Learners count too, because a new replica may take the directory of any member.
-    let replicas = members.iter().filter(|it| it.health != "unstarted").count();
+    let replicas = members
+        .iter()
+        .filter(|member| member.health != "unstarted")
+        .count();
     let advice = format!(
         "If the service was scaled down, scale it back up (`docker compose scale SERVICE={replicas}`): new replicas continue with the \
          data on the shared volume. Otherwise: "

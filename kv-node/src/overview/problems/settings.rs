@@ -5,35 +5,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_process::words::list;
 
 use super::{
-    case::Case,
     finding::{Code, Finding},
+    input::DiagnosisInput,
 };
 
-/// `held_back` has the names of the members for each value of `--compatible-with`.
-pub(super) fn find(case: &Case<'_>, held_back: &BTreeMap<&str, Vec<&str>>) -> Vec<Finding> {
-    let flags: BTreeSet<&String> = case
+/// `compatible_with` has the names of the members for each value of `--compatible-with`.
+pub(super) fn diagnose(
+    input: &DiagnosisInput<'_>,
+    compatible_with: &BTreeMap<&str, Vec<&str>>,
+) -> Vec<Finding> {
+    let flags: BTreeSet<&String> = input
         .reporters()
-        .flat_map(|it| it.evidence.settings.keys())
+        .flat_map(|reporter| reporter.evidence.settings.keys())
         .collect();
-    let differing = flags.into_iter().filter_map(|flag| of_flag(case, flag));
+    let differing = flags.into_iter().filter_map(|flag| check_flag(input, flag));
+
     // Remind the operator, so that the flag is not forgotten.
-    let held_back = held_back.iter().map(|(release, ids)| {
-        let names = case.names(ids.iter().copied());
+    let reminders = compatible_with.iter().map(|(release, ids)| {
+        let names = input.format_names(ids.iter().copied());
         Finding::warning(
             Code::FormatsHeldBack,
             format!("--compatible-with {release} on {names} holds back later formats and features"),
             "Once you are sure that you will not roll back, restart each member without it.",
         )
     });
+
     differing
-        .chain(of_releases(case))
-        .chain(held_back)
+        .chain(check_releases(input))
+        .chain(reminders)
         .collect()
 }
 
-fn of_flag(case: &Case<'_>, flag: &str) -> Option<Finding> {
+fn check_flag(input: &DiagnosisInput<'_>, flag: &str) -> Option<Finding> {
     let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for reporter in case.reporters() {
+    for reporter in input.reporters() {
         if let Some(value) = reporter.evidence.settings.get(flag) {
             values.entry(value).or_default().push(reporter.id);
         }
@@ -41,35 +46,38 @@ fn of_flag(case: &Case<'_>, flag: &str) -> Option<Finding> {
     if values.len() < 2 {
         return None;
     }
-    let each = values
+
+    let descriptions = values
         .iter()
-        .map(|(value, ids)| format!("{value} on {}", case.names(ids.iter().copied())));
+        .map(|(value, ids)| format!("{value} on {}", input.format_names(ids.iter().copied())));
     let finding = Finding::warning(
         Code::SettingsDiffer,
         format!(
             "{flag} differs between the members: {}",
-            each.collect::<Vec<_>>().join("; ")
+            descriptions.collect::<Vec<_>>().join("; ")
         ),
         "The cluster's behaviour depends on which member leads or is asked. Give all members the same value, and restart them one at a time.",
     );
-    let (usual, others): (Vec<_>, Vec<_>) = values
+
+    let (majority, minority): (Vec<_>, Vec<_>) = values
         .values()
-        .partition(|ids| case.is_majority(ids.iter().copied()));
-    let others = others.into_iter().flatten().copied();
-    Some(if usual.is_empty() {
-        finding.suspects(others)
+        .partition(|ids| input.is_majority(ids.iter().copied()));
+    let minority = minority.into_iter().flatten().copied();
+    Some(if majority.is_empty() {
+        finding.with_suspects(minority)
     } else {
-        finding.culprits(others)
+        finding.with_culprits(minority)
     })
 }
 
-fn of_releases(case: &Case<'_>) -> Option<Finding> {
-    let nodes = case
+fn check_releases(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let nodes = input
         .cluster
         .members
         .iter()
         .filter_map(|member| member.node.as_ref());
     let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();
+
     (versions.len() > 1).then(|| {
         Finding::warning(
             Code::ReleasesDiffer,

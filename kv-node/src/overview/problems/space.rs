@@ -3,53 +3,59 @@
 use kv_proto::cluster::{Node, duration};
 
 use super::{
-    case::{Case, Reporter},
     finding::{Code, Finding},
+    input::{DiagnosisInput, ReportingMember},
 };
-use crate::{consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::size};
+use crate::{
+    consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::format_size,
+};
 
 /// Below this much free space, a disk is reported regardless of the forecast.
 const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast reaches this many times as far as the growth was observed.
 const FORECAST_FACTOR: u64 = 12;
 
-const FREE_THE_DISK: &str =
+const FREE_DISK_ADVICE: &str =
     "Free space on that disk, or use a larger one; it then continues automatically.";
 
-pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let alarms = case
+pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    let alarms = input
         .cluster
         .alarms
         .iter()
         .filter(|alarm| alarm.kind == "NOSPACE");
-    let mut findings: Vec<Finding> = alarms.map(|alarm| of_alarm(case, &alarm.member)).collect();
+    let mut findings: Vec<Finding> = alarms
+        .map(|alarm| space_alarm_finding(input, &alarm.member))
+        .collect();
     if !findings
         .iter()
         .any(|finding| finding.code == Code::QuotaFull)
     {
-        findings.extend(of_quota(case));
+        findings.extend(check_quota(input));
     }
-    for reporter in case.reporters() {
+
+    for reporter in input.reporters() {
         if !findings
             .iter()
-            .any(|it| it.code == Code::DiskFull && it.involves(reporter.id))
+            .any(|finding| finding.code == Code::DiskFull && finding.involves(reporter.id))
         {
-            findings.extend(of_disk(reporter));
+            findings.extend(check_free_space(reporter));
         }
     }
-    findings.extend(of_history(case));
+
+    findings.extend(check_compaction(input));
     findings
 }
 
 /// Replaces the remedies that a standby rejects: only its source can delete keys or discard
 /// revisions.
-pub(super) fn advise_standby(findings: &mut [Finding]) {
+pub(super) fn adapt_advice_for_standby(findings: &mut [Finding]) {
     for finding in findings {
         let fix = match finding.code {
             Code::QuotaFull | Code::QuotaFillsUp => {
                 "Raise --quota-backend-bytes on all members: a standby needs at least the quota of its source."
             }
-            Code::DiskFull => FREE_THE_DISK,
+            Code::DiskFull => FREE_DISK_ADVICE,
             _ => continue,
         };
         if finding.problem.command.take().is_some() {
@@ -58,16 +64,17 @@ pub(super) fn advise_standby(findings: &mut [Finding]) {
     }
 }
 
-fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
-    let name = case.name(id);
-    let node = case.member(id).and_then(|member| member.node.as_ref());
+fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
+    let name = input.member_name(id);
+    let node = input.member(id).and_then(|member| member.node.as_ref());
     if let Some(node) =
         node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN))
     {
-        return full_disk(id, name, node, "Writes are rejected").error_if(true);
+        return full_disk_finding(id, name, node, "Writes are rejected").error_if(true);
     }
+
     let quota = node.map_or(String::new(), |node| {
-        format!(" of {}", size(node.quota_bytes))
+        format!(" of {}", format_size(node.quota_bytes))
     });
     let mut finding = Finding::error(
         Code::QuotaFull,
@@ -76,127 +83,143 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
         ),
         "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
     );
-    let has_room = |other: Reporter<'_>| {
+
+    let is_quota_larger_elsewhere = input.reporters().any(|other| {
         node.is_some_and(|node| other.node.quota_bytes > node.quota_bytes.max(node.db_used_bytes))
-    };
-    if case.reporters().any(has_room) {
+    });
+    if is_quota_larger_elsewhere {
         finding.problem.fix = format!(
             "Other members have a larger quota: restart {name} with their --quota-backend-bytes. The alarm then ends automatically."
         )
     } else {
-        finding.problem.command = node.map(compact);
+        finding.problem.command = node.map(compact_command);
     }
-    finding.culprits([id])
+    finding.with_culprits([id])
 }
 
 /// The command that frees quota. Defragmentation is not suggested, because the quota does not count
 /// the space that it frees.
-fn compact(node: &Node) -> String {
+fn compact_command(node: &Node) -> String {
     format!("quorate compact {}", node.revision)
 }
 
-fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
-    let left = size(node.free_bytes.unwrap_or(0));
+fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
+    let left = format_size(node.free_bytes.unwrap_or(0));
     let text = format!("The disk of {name} is nearly full: {left} left. {effect}.");
-    let mut finding = Finding::warning(Code::DiskFull, text, FREE_THE_DISK)
-        .culprits([id])
-        .evidence([own_share(node)]);
+    let mut finding = Finding::warning(Code::DiskFull, text, FREE_DISK_ADVICE)
+        .with_culprits([id])
+        .with_evidence([describe_disk_usage(node)]);
+
     // History that is discarded is gone for good.
     if node.db_bytes >= FREE_BYTES_MIN.saturating_sub(node.free_bytes.unwrap_or(0)) {
         finding.problem.fix += " If the store fills it, discard old revisions, after which watches and undos that need them fail:";
-        finding = finding.command(format!("{} && quorate defrag --cluster", compact(node)));
+        finding = finding.with_command(format!(
+            "{} && quorate defrag --cluster",
+            compact_command(node)
+        ));
     }
     finding
 }
 
-fn own_share(node: &Node) -> String {
+fn describe_disk_usage(node: &Node) -> String {
     format!(
         "its store uses {}, and its log {}",
-        size(node.db_bytes),
-        size(node.log_bytes)
+        format_size(node.db_bytes),
+        format_size(node.log_bytes)
     )
 }
 
-/// `, and will be in about 3 h`, if that is soon enough to say.
-fn forecast(reporter: Reporter<'_>, left_bytes: u64, bytes_per_s: f64) -> Option<String> {
+/// A sentence that says when the space runs out, if that is within the horizon of the forecast.
+fn describe_forecast(
+    reporter: ReportingMember<'_>,
+    remaining_bytes: u64,
+    bytes_per_s: f64,
+) -> Option<String> {
     let horizon_ms = reporter
         .evidence
         .growth
         .observed_ms
         .saturating_mul(FORECAST_FACTOR);
-    let ms = 1000.0 * left_bytes as f64 / bytes_per_s;
-    (ms < horizon_ms as f64).then(|| {
+    let full_in_ms = 1000.0 * remaining_bytes as f64 / bytes_per_s;
+    (full_in_ms < horizon_ms as f64).then(|| {
         format!(
             ". At the present rate, it will be full in {}",
-            duration(ms as u64)
+            duration(full_in_ms as u64)
         )
     })
 }
 
 /// The quota yields at most one finding, because all members have the same data.
-fn of_quota(case: &Case<'_>) -> Option<Finding> {
-    let percent = |it: &Reporter<'_>| {
-        it.node
+fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let percent = |reporter: &ReportingMember<'_>| {
+        reporter
+            .node
             .db_used_bytes
             .saturating_mul(100)
-            .checked_div(it.node.quota_bytes)
+            .checked_div(reporter.node.quota_bytes)
     };
-    let fullest = case.reporters().max_by_key(percent)?;
+    let fullest = input.reporters().max_by_key(percent)?;
     let node = fullest.node;
     let percent = percent(&fullest)?;
-    let left_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
-    let forecast = forecast(
+
+    let remaining_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
+    let forecast = describe_forecast(
         fullest,
-        left_bytes,
+        remaining_bytes,
         fullest.evidence.growth.store_bytes_per_s,
     );
+
     let text = format!(
         "The store uses {percent} % of its quota of {}{}. Writes are rejected at 100 %.",
-        size(node.quota_bytes),
+        format_size(node.quota_bytes),
         forecast.as_deref().unwrap_or_default()
     );
     let fix = "Delete keys, raise --quota-backend-bytes on all members, or discard old revisions:";
-    (percent >= limits::QUOTA_PERCENT_MAX || forecast.is_some())
-        .then(|| Finding::warning(Code::QuotaFillsUp, text, fix).command(compact(node)))
+    (percent >= limits::QUOTA_PERCENT_MAX || forecast.is_some()).then(|| {
+        Finding::warning(Code::QuotaFillsUp, text, fix).with_command(compact_command(node))
+    })
 }
 
-fn of_disk(reporter: Reporter<'_>) -> Option<Finding> {
-    let Reporter { id, name, node, .. } = reporter;
+fn check_free_space(reporter: ReportingMember<'_>) -> Option<Finding> {
+    let ReportingMember { id, name, node, .. } = reporter;
     let free_bytes = node.free_bytes?;
     if free_bytes < FREE_BYTES_MIN {
-        return Some(full_disk(
+        return Some(full_disk_finding(
             id,
             name,
             node,
             "It stops storing data when none is left, and would reject writes as the leader",
         ));
     }
-    let forecast = forecast(
+
+    let forecast = describe_forecast(
         reporter,
         free_bytes - FREE_BYTES_MIN,
         reporter.evidence.growth.disk_bytes_per_s,
     );
+
     let text = format!(
         "The disk of {name} has {} left{}. Writes need {}.",
-        size(free_bytes),
+        format_size(free_bytes),
         forecast.as_deref().unwrap_or_default(),
-        size(FREE_BYTES_MIN)
+        format_size(FREE_BYTES_MIN)
     );
     let fix =
         "Find out what fills it, such as backups or logs, and free space or use a larger disk.";
     (free_bytes < FREE_BYTES_LOW || forecast.is_some()).then(|| {
         Finding::warning(Code::DiskFillsUp, text, fix)
-            .culprits([id])
-            .evidence([own_share(node)])
+            .with_culprits([id])
+            .with_evidence([describe_disk_usage(node)])
     })
 }
 
-fn of_history(case: &Case<'_>) -> Option<Finding> {
-    let least = case
+fn check_compaction(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let most_compacted = input
         .reporters()
         .min_by_key(|reporter| reporter.evidence.uncompacted_revisions)?;
-    let node = least.node;
-    let revisions = least.evidence.uncompacted_revisions;
+    let node = most_compacted.node;
+    let revisions = most_compacted.evidence.uncompacted_revisions;
+
     let is_large = revisions >= limits::REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;
     (is_large && revisions > node.keys.saturating_mul(2)).then(|| {
         Finding::warning(
@@ -204,6 +227,6 @@ fn of_history(case: &Case<'_>) -> Option<Finding> {
             format!("The history is not being compacted: {revisions} revisions are kept, and they count towards the quota"),
             "Start all members with --auto-compaction-retention, such as 1h, or discard old revisions now:",
         )
-        .command(compact(node))
+        .with_command(compact_command(node))
     })
 }

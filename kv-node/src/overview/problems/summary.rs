@@ -9,7 +9,7 @@ use kv_proto::{
 use super::finding::{Code, Finding};
 
 /// Whether clients can read and write, in a sentence without its full stop.
-pub(in crate::overview) fn availability(
+pub(in crate::overview) fn describe_availability(
     cluster: &Cluster,
     copies: &Copies,
     findings: &[Finding],
@@ -17,22 +17,26 @@ pub(in crate::overview) fn availability(
     let Some(leader) = &cluster.leader else {
         return "Reads and writes fail";
     };
-    let is_leader_full = |it: &Finding| it.code == Code::DiskFull && it.culprits.contains(leader);
-    // The leader rejects writes as soon as its quota is used up, which is before the alarm is
-    // committed.
-    let is_over_quota = |member: &Member| {
-        let node = member.node.as_ref().filter(|_| member.id == *leader);
-        node.is_some_and(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes)
-    };
+
     if is_standby(cluster, copies) || needs_restore(cluster) || needs_archive_access(cluster) {
         return "Reads and writes are rejected";
     }
-    if !cluster.alarms.is_empty()
-        || findings.iter().any(is_leader_full)
-        || cluster.members.iter().any(is_over_quota)
-    {
+
+    let is_leader_disk_full = findings
+        .iter()
+        .any(|finding| finding.code == Code::DiskFull && finding.culprits.contains(leader));
+    // The leader rejects writes as soon as its quota is used up, which is before the alarm is
+    // committed.
+    let is_leader_over_quota = cluster
+        .members
+        .iter()
+        .filter(|member| member.id == *leader)
+        .filter_map(|member| member.node.as_ref())
+        .any(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes);
+    if !cluster.alarms.is_empty() || is_leader_disk_full || is_leader_over_quota {
         return "Writes are rejected";
     }
+
     match cluster.failure_tolerance {
         None => "Reads and writes may fail",
         Some(..0) => "Writes fail",
@@ -44,21 +48,24 @@ pub(in crate::overview) fn availability(
 /// count as well.
 pub(super) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
-    let mut responding = cluster.members.iter().filter(|member| responds(member));
+    let mut responding = cluster
+        .members
+        .iter()
+        .filter(|member| is_responding(member));
     state.is_some_and(|state| state != StandbyState::Primary) || responding.any(is_in_standby)
 }
 
 /// Whether members refuse clients because the cluster is empty, and its archive has data.
 pub(super) fn needs_restore(cluster: &Cluster) -> bool {
-    any_member_fails(cluster, "archive")
+    any_member_fails_check(cluster, "archive")
 }
 
 /// Whether members refuse clients because the cluster is empty, and they cannot read its archive.
 pub(super) fn needs_archive_access(cluster: &Cluster) -> bool {
-    any_member_fails(cluster, "archive_access")
+    any_member_fails_check(cluster, "archive_access")
 }
 
-fn any_member_fails(cluster: &Cluster, check_name: &str) -> bool {
+fn any_member_fails_check(cluster: &Cluster, check_name: &str) -> bool {
     let nodes = cluster.members.iter().flat_map(|member| &member.node);
     nodes
         .flat_map(|node| &node.failing)
@@ -72,20 +79,24 @@ pub(super) fn is_in_standby(member: &Member) -> bool {
 }
 
 /// How many voters work, and how many the cluster can lose.
-pub(in crate::overview) fn summary(cluster: &Cluster) -> String {
+pub(in crate::overview) fn describe_tolerance(cluster: &Cluster) -> String {
     let voters = count(cluster.voters, "voter");
     let Some(tolerance) = cluster.failure_tolerance else {
         return match cluster.leader {
             Some(_) => format!("{voters}: no report from the leader"),
-            None => format!("No leader: {}", reached(cluster)),
+            None => format!("No leader: {}", describe_quorum(cluster)),
         };
     };
     if cluster.voters == 1 {
         return "1 voter: without it, nothing works".to_owned();
     }
-    let is_stalled = |member: &&Member| member.role == "voter" && member.health == "stalled";
-    let stalled = cluster.members.iter().filter(is_stalled).count();
-    let working = responding(cluster) - stalled;
+
+    let stalled = cluster
+        .members
+        .iter()
+        .filter(|member| member.role == "voter" && member.health == "stalled")
+        .count();
+    let working = responding_voters(cluster) - stalled;
     let verb = match (stalled, working) {
         (0, _) => "respond",
         (_, 1) => "makes progress",
@@ -94,33 +105,37 @@ pub(in crate::overview) fn summary(cluster: &Cluster) -> String {
     if tolerance < 0 {
         return format!("{working} of {voters} {verb}: nothing can be written");
     }
-    let is_whole = working >= cluster.voters;
+
+    let are_all_working = working >= cluster.voters;
     // The loss of a learner stops nothing.
     let has_learners = cluster
         .members
         .iter()
         .any(|member| member.role == "learner");
-    let node = if has_learners { "voter" } else { "node" };
-    let lost = match (usize::try_from(tolerance).unwrap_or(0), is_whole) {
-        (0, true) => format!("cannot lose a {node}"),
-        (0, false) => format!("cannot lose another {node}"),
-        (more, true) => format!("can lose {}", count(more, node)),
-        (more, false) => format!("can lose {}", count(more, &format!("more {node}"))),
+    let noun = if has_learners { "voter" } else { "node" };
+    let tolerance_text = match (usize::try_from(tolerance).unwrap_or(0), are_all_working) {
+        (0, true) => format!("cannot lose a {noun}"),
+        (0, false) => format!("cannot lose another {noun}"),
+        (spare, true) => format!("can lose {}", count(spare, noun)),
+        (spare, false) => format!("can lose {}", count(spare, &format!("more {noun}"))),
     };
-    let once = behind(cluster).filter(|_| tolerance > 0);
-    let once = once.map_or(String::new(), |names| format!(" once {names} caught up"));
-    if is_whole {
-        format!("{voters}: {lost}{once}")
+    let condition = match describe_lagging_voters(cluster) {
+        Some(names) if tolerance > 0 => format!(" once {names} caught up"),
+        _ => String::new(),
+    };
+
+    if are_all_working {
+        format!("{voters}: {tolerance_text}{condition}")
     } else {
-        format!("{working} of {voters} {verb}: {lost}{once}")
+        format!("{working} of {voters} {verb}: {tolerance_text}{condition}")
     }
 }
 
 /// `n3 has`: the voters that do not have the whole log yet.
-fn behind(cluster: &Cluster) -> Option<String> {
+fn describe_lagging_voters(cluster: &Cluster) -> Option<String> {
     let members = cluster.members.iter();
-    let behind = members.filter(|member| member.role == "voter" && member.health == "catching_up");
-    let names: Vec<&str> = behind.map(|member| &*member.name).collect();
+    let lagging = members.filter(|member| member.role == "voter" && member.health == "catching_up");
+    let names: Vec<&str> = lagging.map(|member| &*member.name).collect();
     match names[..] {
         [] => None,
         [name] => Some(format!("{name} has")),
@@ -128,22 +143,22 @@ fn behind(cluster: &Cluster) -> Option<String> {
     }
 }
 
-pub(super) fn responds(member: &Member) -> bool {
+pub(super) fn is_responding(member: &Member) -> bool {
     !matches!(member.health.as_str(), "silent" | "unstarted")
 }
 
 /// The number of voters that respond.
-pub(in crate::overview) fn responding(cluster: &Cluster) -> usize {
+pub(in crate::overview) fn responding_voters(cluster: &Cluster) -> usize {
     let voters = cluster
         .members
         .iter()
         .filter(|member| member.role != "learner");
-    voters.filter(|member| responds(member)).count()
+    voters.filter(|member| is_responding(member)).count()
 }
 
 /// `1 of 3 voters responds, but 2 are needed`.
-pub(super) fn reached(cluster: &Cluster) -> String {
-    let responding = responding(cluster);
+pub(super) fn describe_quorum(cluster: &Cluster) -> String {
+    let responding = responding_voters(cluster);
     let needed = cluster.voters / 2 + 1;
     if cluster.voters == 0 {
         return "this node is not a member yet".to_owned();
@@ -156,6 +171,7 @@ pub(super) fn reached(cluster: &Cluster) -> String {
             }
         };
     }
+
     let verb = if responding == 1 {
         "responds"
     } else {

@@ -1,78 +1,97 @@
 //! Computes how many arbitrary voters a cluster can lose. The leader only knows its own links, but
 //! a successor depends on the others.
 
-use super::{case::Case, summary::responds};
+use super::{input::DiagnosisInput, summary::is_responding};
 use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::ProbeFault};
 
 /// With more voters, trying all choices takes too long, and any broken link counts as the worst
 /// case.
 const VOTERS_MAX: usize = 12;
 
-/// The failure tolerance, which never exceeds the leader's own figure `by_leader`.
-pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
-    let members = case.cluster.members.iter();
-    let working = members
-        .filter(|member| case.votes(&member.id) && responds(member) && member.health != "stalled");
-    let is_unfit = |id: &str| {
-        case.reporters().any(|it| {
-            let is_stalled = it
-                .evidence
-                .log_disk
-                .stalled_ms
-                .or(it.evidence.store_disk.stalled_ms)
-                .is_some();
-            it.id == id
-                && (is_stalled || it.node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN))
-        })
-    };
-    let fit: Vec<&str> = working
+/// The failure tolerance, which never exceeds the leader's own figure `leader_tolerance`.
+pub(in crate::overview) fn failure_tolerance(
+    input: &DiagnosisInput<'_>,
+    leader_tolerance: i64,
+) -> i64 {
+    let members = input.cluster.members.iter();
+    let working = members.filter(|member| {
+        input.is_voter(&member.id) && is_responding(member) && member.health != "stalled"
+    });
+    let usable: Vec<&str> = working
         .map(|member| &*member.id)
-        .filter(|id| !is_unfit(id))
+        .filter(|id| !has_unusable_disk(input, id))
         .collect();
-    let mut broken = case.edges();
+
+    let mut broken = input.edges();
     broken.retain(|edge| !edge.link.is_unused);
-    let only_delays = |fault| {
-        matches!(
-            fault,
-            ProbeFault::Slow | ProbeFault::LowBandwidth | ProbeFault::Lossy
-        )
-    };
     broken.retain(|edge| {
         edge.link
             .fault()
-            .is_some_and(|fault| edge.link.is_blocked || !only_delays(fault))
+            .is_some_and(|fault| edge.link.is_blocked || !causes_only_delay(fault))
     });
-    let is_broken = |one: usize, other: usize| {
-        let one = fit[one];
-        let other = fit[other];
+    let is_broken = |voter: usize, peer: usize| {
+        let voter = usable[voter];
+        let peer = usable[peer];
         broken
             .iter()
-            .any(|edge| [(one, other), (other, one)].contains(&(edge.from, edge.to)))
+            .any(|edge| [(voter, peer), (peer, voter)].contains(&(edge.from, edge.to)))
     };
-    let quorum = case.cluster.voters / 2 + 1;
-    let by_links = match fit.len() {
-        _ if broken.is_empty() => fit.len().saturating_sub(quorum),
-        count @ ..=VOTERS_MAX => spare(count, quorum, is_broken),
+
+    let quorum = input.cluster.voters / 2 + 1;
+    let link_tolerance = match usable.len() {
+        _ if broken.is_empty() => usable.len().saturating_sub(quorum),
+        count @ ..=VOTERS_MAX => worst_case_tolerance(count, quorum, is_broken),
         _ => 0,
     };
+
     // Connections that are open may still work, so only the leader can say that there is no quorum.
-    by_leader.min(by_links as i64)
+    leader_tolerance.min(link_tolerance as i64)
+}
+
+/// Whether the member reports a stalled or full disk.
+fn has_unusable_disk(input: &DiagnosisInput<'_>, id: &str) -> bool {
+    input.reporters().any(|reporter| {
+        let evidence = reporter.evidence;
+        let is_stalled =
+            evidence.log_disk.stalled_ms.is_some() || evidence.store_disk.stalled_ms.is_some();
+        let is_full = reporter
+            .node
+            .free_bytes
+            .is_some_and(|free| free < FREE_BYTES_MIN);
+        reporter.id == id && (is_stalled || is_full)
+    })
+}
+
+fn causes_only_delay(fault: ProbeFault) -> bool {
+    matches!(
+        fault,
+        ProbeFault::Slow | ProbeFault::LowBandwidth | ProbeFault::Lossy
+    )
 }
 
 /// The largest number of these voters after whose loss one of the rest always reaches a quorum.
-fn spare(voters: usize, quorum: usize, is_broken: impl Fn(usize, usize) -> bool) -> usize {
-    let reach = |one| {
-        (0..voters)
-            .filter(|other| !is_broken(one, *other))
-            .map(|other| 1_u32 << other)
-            .sum()
+fn worst_case_tolerance(
+    voters: usize,
+    quorum: usize,
+    is_broken: impl Fn(usize, usize) -> bool,
+) -> usize {
+    // Sets of voters are bit masks. For each voter, this has the voters that it reaches.
+    let reachable: Vec<u32> = (0..voters)
+        .map(|voter| {
+            (0..voters)
+                .filter(|peer| !is_broken(voter, *peer))
+                .map(|peer| 1_u32 << peer)
+                .sum()
+        })
+        .collect();
+    let can_lead = |voter: usize, lost: u32| {
+        lost & (1 << voter) == 0 && (reachable[voter] & !lost).count_ones() as usize >= quorum
     };
-    let reaches: Vec<u32> = (0..voters).map(reach).collect();
-    let can_lead = |one: usize, lost: u32| {
-        lost & (1 << one) == 0 && (reaches[one] & !lost).count_ones() as usize >= quorum
-    };
-    let fatal = (0..1_u32 << voters).filter(|lost| !(0..voters).any(|one| can_lead(one, *lost)));
-    fatal
+
+    // Try every set of lost voters, and find the smallest that leaves no possible leader.
+    let fatal_losses =
+        (0..1_u32 << voters).filter(|lost| !(0..voters).any(|voter| can_lead(voter, *lost)));
+    fatal_losses
         .map(u32::count_ones)
         .min()
         .unwrap_or(0)
@@ -84,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_choice_of_voters_counts() {
+    fn tolerance_assumes_the_worst_case_loss() {
         for (voters, broken, expected) in [
             (3, &[][..], 1),
             (3, &[(0, 1)], 0),
@@ -97,7 +116,7 @@ mod tests {
         ] {
             let is_broken = |a: usize, b: usize| broken.contains(&(a.min(b), a.max(b)));
             assert_eq!(
-                spare(voters, voters / 2 + 1, is_broken),
+                worst_case_tolerance(voters, voters / 2 + 1, is_broken),
                 expected,
                 "{broken:?}"
             );

@@ -115,7 +115,7 @@ impl Running {
         let space = Space::new(wal.clone(), store.clone(), self.settings.quota_bytes);
         let request_timeout = self.settings.limits.request_timeout;
         let leader_contact = LeaderContact::new();
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         let leadership = Leadership::new(&raft, leader_contact.clone(), election_timeout);
         let read_index = ReadIndex::start(
             raft.clone(),
@@ -149,7 +149,7 @@ impl Running {
             releases.clone(),
         );
         let priority = self.settings.leader_priority;
-        let (heartbeat_interval, _) = self.settings.timing();
+        let (heartbeat_interval, _) = self.settings.raft_timing();
         let leader_transfer = LeaderTransfer::new(
             ids.cluster_id,
             &raft,
@@ -235,7 +235,7 @@ impl Running {
 }
 
 fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
-    let (_, election_timeout) = settings.timing();
+    let (_, election_timeout) = settings.raft_timing();
     let lease_ms = leader::leader_lease(election_timeout).as_millis() as u64;
 
     RaftConfig {

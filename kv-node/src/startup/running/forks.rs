@@ -99,7 +99,7 @@ impl Running {
     }
 
     async fn new_log_survey(&self, client: &ControlClient, network: &Network) -> LogSurvey {
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         // A start must not depend on name servers, nor on members that do not respond.
         let discovery_urls = timeout(
             election_timeout / 2,

@@ -25,7 +25,7 @@ pub(super) fn load_or_create(
     settings: &Settings,
     backup_hash: Option<String>,
 ) -> Result<Identity, RunError> {
-    let start_settings = settings.to_remember.clone();
+    let start_settings = settings.flags_to_persist.clone();
     let stored = match load(dir, settings)? {
         Some(identity) if is_outdated(&identity, settings)? => {
             // Only the identity: a log or a store beside it belongs to an earlier identity whose

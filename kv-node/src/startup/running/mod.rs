@@ -83,7 +83,7 @@ use crate::{
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::urls::Listen,
     security::{auth::Authenticator, tls::LoadedTls},
-    telemetry::{audit::Audit, metrics},
+    telemetry::{audit::AuditLog, metrics},
 };
 use consensus::RaftComponents;
 pub use error::RunError;
@@ -106,7 +106,7 @@ pub struct Running {
     tls: LoadedTls,
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
-    audit: Option<Audit>,
+    audit: Option<AuditLog>,
     local: Arc<Mutex<Local>>,
     control: Control,
     repair_server: RepairServer,
@@ -166,7 +166,7 @@ pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunErr
     Ok(running)
 }
 
-fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
+fn open_audit(settings: &Settings) -> Result<Option<AuditLog>, RunError> {
     let Some(options) = &settings.audit else {
         return Ok(None);
     };
@@ -320,13 +320,13 @@ impl Running {
     /// `backup_hash` identifies the backup from which the cluster is to be created.
     fn new(
         settings: Settings,
-        audit: Option<Audit>,
+        audit: Option<AuditLog>,
         dir: DataDir,
         backup_hash: Option<String>,
         tls: LoadedTls,
     ) -> Result<Running, RunError> {
         if settings.measures_calls {
-            metrics::measure_calls();
+            metrics::enable_call_durations();
         }
 
         let identity = identity::load_or_create(&dir, &settings, backup_hash)?;
@@ -344,7 +344,7 @@ impl Running {
             settings.formats.protocol,
         )));
 
-        let (_, election_timeout) = settings.timing();
+        let (_, election_timeout) = settings.raft_timing();
         let callers = Callers::new(election_timeout);
         let control = Control {
             callers: callers.clone(),
@@ -463,7 +463,7 @@ impl Running {
         let cluster_id = identity
             .cluster_id
             .expect("bootstrap stores the cluster ID");
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         let network = Network::new(
             cluster_id,
             identity.node_id,

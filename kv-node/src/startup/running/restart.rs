@@ -16,7 +16,7 @@ use crate::{
 
 impl Running {
     pub(super) fn duplicate_check(&self, client: &ControlClient) -> DuplicateCheck {
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         DuplicateCheck {
             client: client.clone(),
             local: self.local.clone(),
@@ -33,7 +33,7 @@ impl Running {
     /// already running.
     pub(super) async fn check_peers(&self, client: &ControlClient) -> Result<(), RunError> {
         let identity = self.local.lock().identity().clone();
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         let urls = self.settings.bootstrap.discovery_urls().await;
         let duplicate_check = self.duplicate_check(client);
         let (listed_peers, mut responses, duplicate_result) = tokio::join!(

@@ -103,7 +103,7 @@ impl Running {
             node_id: identity.node_id,
         };
         let request = &WithLog::of(&self.history, request);
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         let call_timeout = election_timeout / 2;
         let responses = join_all(
             self.other_members()
@@ -172,7 +172,7 @@ impl Running {
         }
 
         let uses_discovery = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
-        let (_, election_timeout) = self.settings.timing();
+        let (_, election_timeout) = self.settings.raft_timing();
         let quorum_timeout = election_timeout * QUORUM_WAIT_ELECTION_TIMEOUTS;
         if !uses_discovery
             || self.other_members().is_empty()
@@ -217,7 +217,7 @@ impl Running {
             env.dial.clone(),
             self.tls.dial.clone(),
         );
-        let (heartbeat_interval, election_timeout) = self.settings.timing();
+        let (heartbeat_interval, election_timeout) = self.settings.raft_timing();
 
         loop {
             let responses = join_all(self.other_members().into_iter().map(

@@ -35,7 +35,7 @@ use crate::{
         },
         replication, tokens,
     },
-    overview::{self, Machine, Overview},
+    overview::{self, NodeEnvironment, Overview},
     runtime::{blocking::block_in_place, wall_clock::UnixClock},
 };
 
@@ -135,7 +135,7 @@ impl Running {
         let calls = inner.lease_route.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
         let calls = self.repair_server.add_to(calls, &self.history);
-        let calls = overview.add_to(calls);
+        let calls = overview.register_handlers(calls);
         let calls = allowance::register_rpc(calls, cluster_id, &inner.space);
         let calls = archiver::unarchived::register_rpc(calls, node, &self.settings.copies);
         let calls = tokens::exchange::register_rpc(calls, node);
@@ -229,7 +229,7 @@ impl Running {
                 inner.raft.clone(),
                 inner.leader_contact.clone(),
                 inner.peer_logs.clone(),
-                self.settings.timing(),
+                self.settings.raft_timing(),
                 move || leader_transfer.campaign_delay(),
             ),
         );
@@ -429,7 +429,10 @@ impl Running {
         tasks::spawn(
             node,
             "event-recorder",
-            contained(overview::record(node.clone(), self.settings.name.clone())),
+            contained(overview::record_events(
+                node.clone(),
+                self.settings.name.clone(),
+            )),
         );
         tasks::spawn(
             node,
@@ -438,7 +441,11 @@ impl Running {
         );
 
         if self.settings.diagnoses {
-            tasks::spawn(node, "diagnosis", contained(overview.clone().diagnose()));
+            tasks::spawn(
+                node,
+                "diagnosis",
+                contained(overview.clone().run_diagnosis()),
+            );
         }
 
         tasks::spawn(
@@ -503,8 +510,8 @@ impl Running {
         tasks::spawn(node, "token-file", save_task);
     }
 
-    fn machine_info(&self, free_bytes: FreeBytes) -> Machine {
-        Machine {
+    fn machine_info(&self, free_bytes: FreeBytes) -> NodeEnvironment {
+        NodeEnvironment {
             data_dir: self.settings.data_dir.clone(),
             shares_data_dir: self.settings.shares_data_dir,
             free_bytes,
@@ -513,15 +520,15 @@ impl Running {
             clients: self.connections.clone(),
             names: self.settings.names.clone(),
             certificates: self.tls.clone(),
-            settings: self.settings.shared(),
-            compacts: self.settings.retention.is_some(),
+            settings: self.settings.cluster_wide_flags(),
+            has_auto_compaction: self.settings.retention.is_some(),
         }
     }
 
     /// Starts the tasks that compare the log with those of the other members, and adds the call
     /// with which they do the same.
     fn start_fork_detection(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
-        let (heartbeat_interval, _) = self.settings.timing();
+        let (heartbeat_interval, _) = self.settings.raft_timing();
         tasks::spawn(
             node,
             "fork-detection",

@@ -6,75 +6,106 @@ use kv_proto::usage::{Rate, Usage};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::keys::prefix;
+use super::keys::key_prefix;
 
-/// Names that are counted for each of the three. When there are more, the lighter half is
-/// forgotten.
+/// Names that are counted for users, addresses and prefixes each. When there are more, the lighter
+/// half is forgotten.
 const NAMES_MAX: usize = 1000;
 /// Longer names are cut off.
 const NAME_BYTES_MAX: usize = 128;
 /// Names that a member reports. More than are shown, because the members' counts are added up.
-const REPORTED: usize = 32;
+const REPORTED_NAMES: usize = 32;
 /// Requests are counted for at least this long. Several nodes may ask, each once a second.
 const WINDOW_MIN: Duration = Duration::from_millis(900);
 
 /// Who has sent requests to this node lately.
 #[derive(Default)]
-pub(crate) struct BusyClients(Mutex<Window>);
+pub(crate) struct BusyClients(Mutex<CountingWindow>);
 
 #[derive(Default)]
-struct Window {
-    began: Option<Instant>,
+struct CountingWindow {
+    started_at: Option<Instant>,
     /// Users, addresses and prefixes.
-    counts: [Counts; 3],
+    counts: [CountsByName; 3],
     previous: Usage,
 }
 
 /// Reads and writes by name.
 #[derive(Default)]
-struct Counts(HashMap<Vec<u8>, [u64; 2]>);
+struct CountsByName(HashMap<Vec<u8>, RequestCounts>);
 
-impl Counts {
+#[derive(Default)]
+struct RequestCounts {
+    reads: u64,
+    writes: u64,
+}
+
+impl RequestCounts {
+    fn increment(&mut self, is_write: bool) {
+        if is_write {
+            self.writes += 1;
+        } else {
+            self.reads += 1;
+        }
+    }
+
+    fn total(&self) -> u64 {
+        self.reads + self.writes
+    }
+}
+
+impl CountsByName {
     fn add(&mut self, name: &[u8], is_write: bool) {
         let name = &name[..name.len().min(NAME_BYTES_MAX)];
         if let Some(counts) = self.0.get_mut(name) {
-            return counts[usize::from(is_write)] += 1;
+            counts.increment(is_write);
+            return;
         }
+
         if self.0.len() == NAMES_MAX {
-            self.0 = self.take(NAMES_MAX / 2).collect();
+            self.0 = self.take_busiest(NAMES_MAX / 2).collect();
         }
-        self.0
-            .insert(name.to_vec(), [u64::from(!is_write), u64::from(is_write)]);
+        self.0.entry(name.to_vec()).or_default().increment(is_write);
     }
 
     /// Removes all names, and returns the heaviest.
-    fn take(&mut self, most: usize) -> impl Iterator<Item = (Vec<u8>, [u64; 2])> + use<> {
-        let mut all: Vec<_> = self.0.drain().collect();
-        all.sort_unstable_by(|(a, more), (b, fewer)| {
-            (fewer[0] + fewer[1], a).cmp(&(more[0] + more[1], b))
+    fn take_busiest(
+        &mut self,
+        limit: usize,
+    ) -> impl Iterator<Item = (Vec<u8>, RequestCounts)> + use<> {
+        let mut entries: Vec<_> = self.0.drain().collect();
+        entries.sort_unstable_by(|(a_name, a), (b_name, b)| {
+            b.total().cmp(&a.total()).then_with(|| a_name.cmp(b_name))
         });
-        all.into_iter().take(most)
+        entries.into_iter().take(limit)
     }
 
-    fn rates(&mut self, counted_for: Duration) -> Vec<Rate> {
-        let rate = |(name, counts): (Vec<u8>, [u64; 2])| {
-            let mut rate = Rate::default();
-            rate.name = String::from_utf8_lossy(&name).into_owned();
-            [rate.reads_per_s, rate.writes_per_s] =
-                counts.map(|count| count as f64 / counted_for.as_secs_f64());
-            rate
-        };
-        self.take(REPORTED).map(rate).collect()
+    fn take_rates(&mut self, elapsed: Duration) -> Vec<Rate> {
+        self.take_busiest(REPORTED_NAMES)
+            .map(|(name, counts)| {
+                let mut rate = Rate::default();
+                rate.name = String::from_utf8_lossy(&name).into_owned();
+                rate.reads_per_s = counts.reads as f64 / elapsed.as_secs_f64();
+                rate.writes_per_s = counts.writes as f64 / elapsed.as_secs_f64();
+                rate
+            })
+            .collect()
     }
 }
 
 impl BusyClients {
     /// Counts a request, and its first key if it has one.
-    pub(crate) fn count(&self, user: &str, address: &str, key: Option<&[u8]>, is_write: bool) {
+    pub(crate) fn record_request(
+        &self,
+        user: &str,
+        address: &str,
+        key: Option<&[u8]>,
+        is_write: bool,
+    ) {
         let names = [
             Some(user.as_bytes()),
             Some(address.as_bytes()),
-            key.map(prefix),
+            key.map(key_prefix),
         ];
         for (counts, name) in self.0.lock().counts.iter_mut().zip(names) {
             if let Some(name) = name {
@@ -85,22 +116,22 @@ impl BusyClients {
 
     /// Forgets everything, because counting is about to pause.
     pub(super) fn reset(&self) {
-        *self.0.lock() = Window::default();
+        *self.0.lock() = CountingWindow::default();
     }
 
     /// The rates of the last complete window. The first call begins one.
     pub(crate) fn usage(&self, now: Instant) -> Usage {
         let mut window = self.0.lock();
-        let counted_for = now - *window.began.get_or_insert(now);
-        if counted_for >= WINDOW_MIN {
-            let Window {
-                began,
+        let elapsed = now - *window.started_at.get_or_insert(now);
+        if elapsed >= WINDOW_MIN {
+            let CountingWindow {
+                started_at,
                 counts,
                 previous,
             } = &mut *window;
             [previous.users, previous.addresses, previous.prefixes] =
-                counts.each_mut().map(|counts| counts.rates(counted_for));
-            *began = Some(now);
+                counts.each_mut().map(|counts| counts.take_rates(elapsed));
+            *started_at = Some(now);
         }
         window.previous.clone()
     }
@@ -115,22 +146,28 @@ mod tests {
         let clients = BusyClients::default();
         let start = Instant::now();
         clients.usage(start);
+
         for light in 0..50_000 {
-            clients.count("", &format!("10.0.{light}"), None, false);
+            clients.record_request("", &format!("10.0.{light}"), None, false);
             if light >= 5_000 && light % 100 == 0 {
-                clients.count("ada", "10.9.9.9", Some(b"shop/orders/7"), true);
+                clients.record_request("ada", "10.9.9.9", Some(b"shop/orders/7"), true);
             }
             assert!(clients.0.lock().counts[1].0.len() <= NAMES_MAX);
         }
+
         assert_eq!(clients.usage(start + WINDOW_MIN / 2), Usage::default());
         let usage = clients.usage(start + Duration::from_secs(2));
-        let shown = |rate: &Rate| (rate.name.clone(), rate.reads_per_s, rate.writes_per_s);
-        assert_eq!(shown(&usage.addresses[0]), ("10.9.9.9".into(), 0.0, 225.0));
+        let as_tuple = |rate: &Rate| (rate.name.clone(), rate.reads_per_s, rate.writes_per_s);
         assert_eq!(
-            shown(&usage.prefixes[0]),
+            as_tuple(&usage.addresses[0]),
+            ("10.9.9.9".into(), 0.0, 225.0)
+        );
+        assert_eq!(
+            as_tuple(&usage.prefixes[0]),
             ("shop/orders/".into(), 0.0, 225.0)
         );
-        let users: Vec<_> = usage.users.iter().map(shown).collect();
+
+        let users: Vec<_> = usage.users.iter().map(as_tuple).collect();
         assert_eq!(
             users,
             [(String::new(), 25_000.0, 0.0), ("ada".into(), 0.0, 225.0)]

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 /// Maximum number of prefixes that are counted. Further ones are ignored.
 const PREFIXES_MAX: usize = 1000;
 /// Only one of this many writes that are applied together is counted, for all of them.
-const SAMPLED: usize = 16;
+const SAMPLE_STRIDE: usize = 16;
 /// A prefix has at most this many parts, as in `/registry/pods/`.
-const PARTS: usize = 2;
+const PREFIX_DEPTH: usize = 2;
 /// Longer prefixes are cut off.
 const PREFIX_BYTES_MAX: usize = 80;
 
@@ -19,42 +19,42 @@ pub(crate) struct BusyKeys(Mutex<HashMap<Vec<u8>, u64>>);
 
 impl BusyKeys {
     /// Counts keys that were written together.
-    pub(crate) fn written<'a>(&self, keys: impl ExactSizeIterator<Item = &'a [u8]>) {
-        let written = keys.len();
+    pub(crate) fn record_writes<'a>(&self, keys: impl ExactSizeIterator<Item = &'a [u8]>) {
+        let key_count = keys.len();
         let mut counts = self.0.lock();
-        for (at, key) in keys.enumerate().step_by(SAMPLED) {
-            let stands_for = SAMPLED.min(written - at) as u64;
-            let prefix = prefix(key);
+        for (index, key) in keys.enumerate().step_by(SAMPLE_STRIDE) {
+            let weight = SAMPLE_STRIDE.min(key_count - index) as u64;
+            let prefix = key_prefix(key);
             if let Some(count) = counts.get_mut(prefix) {
-                *count += stands_for;
+                *count += weight;
             } else if counts.len() < PREFIXES_MAX {
-                counts.insert(prefix.to_vec(), stands_for);
+                counts.insert(prefix.to_vec(), weight);
             }
         }
     }
 
     /// Returns the prefixes with the most writes since the last call, and how many there were.
-    pub(crate) fn take(&self, most: usize) -> Vec<(String, u64)> {
+    pub(crate) fn take_busiest(&self, limit: usize) -> Vec<(String, u64)> {
         let mut counts: Vec<_> = std::mem::take(&mut *self.0.lock()).into_iter().collect();
-        counts.sort_by(|(a, more), (b, fewer)| fewer.cmp(more).then_with(|| a.cmp(b)));
-        counts.truncate(most);
-        let text = |(prefix, count): (Vec<u8>, u64)| {
-            (String::from_utf8_lossy(&prefix).into_owned(), count)
-        };
-        counts.into_iter().map(text).collect()
+        counts.sort_by(|(a, a_count), (b, b_count)| b_count.cmp(a_count).then_with(|| a.cmp(b)));
+        counts.truncate(limit);
+        counts
+            .into_iter()
+            .map(|(prefix, count)| (String::from_utf8_lossy(&prefix).into_owned(), count))
+            .collect()
     }
 }
 
 /// The first parts of a key with their slashes, or all of it if it has none.
-pub(super) fn prefix(key: &[u8]) -> &[u8] {
+pub(super) fn key_prefix(key: &[u8]) -> &[u8] {
     let slashes = key
         .iter()
         .enumerate()
         .skip(1)
         .filter(|(_, byte)| **byte == b'/');
     let end = slashes
-        .map(|(at, _)| at + 1)
-        .take(PARTS)
+        .map(|(index, _)| index + 1)
+        .take(PREFIX_DEPTH)
         .last()
         .unwrap_or(key.len());
     &key[..end.min(PREFIX_BYTES_MAX)]
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes() {
+    fn key_prefix_keeps_at_most_two_segments() {
         for (key, expected) in [
             ("/registry/pods/default/web", "/registry/pods/"),
             ("shop/orders/7", "shop/orders/"),
@@ -73,21 +73,23 @@ mod tests {
             ("greeting", "greeting"),
             ("", ""),
         ] {
-            assert_eq!(prefix(key.as_bytes()), expected.as_bytes());
+            assert_eq!(key_prefix(key.as_bytes()), expected.as_bytes());
         }
     }
 
     #[test]
-    fn a_sample_stands_for_all_writes() {
+    fn sampled_counts_add_up_to_all_writes() {
         let keys = BusyKeys::default();
-        let written = |key: &'static [u8], times: usize| keys.written(vec![key; times].into_iter());
-        written(b"a/b/1", 100);
-        written(b"c", 3);
-        written(b"d", 3);
+        let write =
+            |key: &'static [u8], times: usize| keys.record_writes(vec![key; times].into_iter());
+        write(b"a/b/1", 100);
+        write(b"c", 3);
+        write(b"d", 3);
+
         assert_eq!(
-            keys.take(2),
+            keys.take_busiest(2),
             [("a/b/".to_owned(), 100), ("c".to_owned(), 3)]
         );
-        assert!(keys.take(2).is_empty());
+        assert!(keys.take_busiest(2).is_empty());
     }
 }

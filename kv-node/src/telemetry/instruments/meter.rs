@@ -8,30 +8,30 @@ use tokio::time::Instant;
 const BUCKETS: usize = 64;
 
 /// The number of requests in each bucket, without the empty ones at the end.
-pub(crate) type Durations = Vec<u64>;
+pub(crate) type BucketCounts = Vec<u64>;
 
 /// A histogram of durations.
-pub(crate) struct Meter {
+pub(crate) struct LatencyHistogram {
     buckets: [AtomicU64; BUCKETS],
     total: AtomicU64,
 }
 
-impl Default for Meter {
-    fn default() -> Meter {
-        Meter {
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
+        LatencyHistogram {
             buckets: [const { AtomicU64::new(0) }; BUCKETS],
             total: AtomicU64::new(0),
         }
     }
 }
 
-impl Meter {
+impl LatencyHistogram {
     /// Adds a request that ends now, with its duration if its start was measured.
-    pub(crate) fn ended(&self, started: Option<Instant>) {
+    pub(crate) fn record(&self, started: Option<Instant>) {
         self.total.fetch_add(1, Ordering::Relaxed);
         if let Some(started) = started {
             let us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-            self.buckets[bucket(us)].fetch_add(1, Ordering::Relaxed);
+            self.buckets[bucket_index(us)].fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -41,8 +41,8 @@ impl Meter {
     }
 
     /// All counts so far.
-    pub(crate) fn durations(&self) -> Durations {
-        let mut counts: Durations = self
+    pub(crate) fn bucket_counts(&self) -> BucketCounts {
+        let mut counts: BucketCounts = self
             .buckets
             .iter()
             .map(|count| count.load(Ordering::Relaxed))
@@ -56,7 +56,7 @@ impl Meter {
     }
 }
 
-fn bucket(us: u64) -> usize {
+fn bucket_index(us: u64) -> usize {
     let us = us.max(1);
     let doublings = us.ilog2();
     let is_upper_half = us >= (3 << doublings) / 2;
@@ -64,7 +64,7 @@ fn bucket(us: u64) -> usize {
 }
 
 /// The middle of a bucket, in microseconds.
-fn middle_us(bucket: usize) -> u64 {
+fn bucket_midpoint_us(bucket: usize) -> u64 {
     let low = 1_u64 << (bucket / 2);
     if bucket.is_multiple_of(2) {
         low * 5 / 4
@@ -77,13 +77,14 @@ fn middle_us(bucket: usize) -> u64 {
 /// without requests.
 pub(crate) fn quantile_us(counts: &[u64], q: f64) -> Option<u64> {
     let total: u64 = counts.iter().sum();
-    let wanted = ((total as f64 * q).ceil() as u64).max(1);
-    let mut seen = 0;
+    let rank = ((total as f64 * q).ceil() as u64).max(1);
+
+    let mut cumulative = 0;
     let bucket = counts.iter().position(|count| {
-        seen += count;
-        seen >= wanted
+        cumulative += count;
+        cumulative >= rank
     });
-    bucket.map(middle_us)
+    bucket.map(bucket_midpoint_us)
 }
 
 #[cfg(test)]
@@ -96,8 +97,9 @@ mod tests {
         #[test]
         fn a_quantile_is_in_the_right_bucket(mut all in prop::collection::vec(2..10_000_000_u64, 1..200), q in 0.01..1.0_f64) {
             let mut counts = vec![0; BUCKETS];
-            all.iter().for_each(|us| counts[bucket(*us)] += 1);
+            all.iter().for_each(|us| counts[bucket_index(*us)] += 1);
             all.sort_unstable();
+
             let exact = all[((all.len() as f64 * q).ceil() as usize).max(1) - 1] as f64;
             let found = quantile_us(&counts, q).unwrap() as f64;
             prop_assert!((found / exact - 1.0).abs() <= 0.5, "{found} instead of {exact}");
@@ -105,9 +107,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_no_median() {
+    fn empty_histogram_has_no_quantile() {
         assert_eq!(quantile_us(&[], 0.5), None);
         assert_eq!(quantile_us(&[0, 0], 0.5), None);
-        assert!(Meter::default().durations().is_empty());
+        assert!(LatencyHistogram::default().bucket_counts().is_empty());
     }
 }

@@ -24,15 +24,15 @@ use tokio::time::Instant;
 
 use crate::runtime::wall_clock::UnixClock;
 
-pub(crate) use ages::Ages;
+pub(crate) use ages::RevisionAges;
 pub(crate) use clients::BusyClients;
 pub(crate) use keys::BusyKeys;
-pub(crate) use meter::{Durations, Meter, quantile_us};
-pub(crate) use stages::{Ago, Stage, Stages};
-pub(crate) use timeline::{Kind, Timeline, outage_since};
+pub(crate) use meter::{BucketCounts, LatencyHistogram, quantile_us};
+pub(crate) use stages::{Stage, StageAges, StageTracker};
+pub(crate) use timeline::{Timeline, TimelineEventKind, outage_since};
 
 /// Measuring ends after this long without a request for results.
-const WATCHED_FOR: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The instruments of a node. Clones share them.
 #[derive(Clone, Default)]
@@ -40,16 +40,16 @@ pub(crate) struct Instruments(Arc<InstrumentsInner>);
 
 #[derive(Default)]
 struct InstrumentsInner {
-    is_on: AtomicBool,
-    asked_at: Mutex<Option<Instant>>,
-    writes: Meter,
-    reads: Meter,
-    stages: Stages,
+    is_enabled: AtomicBool,
+    last_requested_at: Mutex<Option<Instant>>,
+    writes: LatencyHistogram,
+    reads: LatencyHistogram,
+    stages: StageTracker,
     keys: BusyKeys,
     clients: BusyClients,
     timeline: Timeline,
-    ages: Ages,
-    ballot: Mutex<Option<LastVote>>,
+    ages: RevisionAges,
+    last_vote: Mutex<Option<LastVote>>,
     backup_failure: Mutex<Option<String>>,
 }
 
@@ -74,60 +74,60 @@ impl Instruments {
     }
 
     /// Whether anybody is watching. If not, nothing is measured.
-    pub(crate) fn are_on(&self) -> bool {
-        self.0.is_on.load(Ordering::Relaxed)
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.0.is_enabled.load(Ordering::Relaxed)
     }
 
     /// Measures for some seconds from now on.
-    pub(crate) fn watch(&self) {
-        *self.0.asked_at.lock() = Some(Instant::now());
-        self.0.is_on.store(true, Ordering::Relaxed);
+    pub(crate) fn enable_temporarily(&self) {
+        *self.0.last_requested_at.lock() = Some(Instant::now());
+        self.0.is_enabled.store(true, Ordering::Relaxed);
     }
 
     /// Stops measuring after some seconds without a request for results. Must be called at
     /// intervals.
-    pub(crate) fn stop_if_unused(&self) {
-        let asked_at = *self.0.asked_at.lock();
-        if self.are_on() && asked_at.is_none_or(|at| at.elapsed() > WATCHED_FOR) {
-            self.0.is_on.store(false, Ordering::Relaxed);
+    pub(crate) fn disable_if_idle(&self) {
+        let last_requested_at = *self.0.last_requested_at.lock();
+        if self.is_enabled() && last_requested_at.is_none_or(|at| at.elapsed() > IDLE_TIMEOUT) {
+            self.0.is_enabled.store(false, Ordering::Relaxed);
             self.0.clients.reset();
         }
     }
 
     /// The start of a request, if requests are being measured.
-    pub(crate) fn start(&self) -> Option<Instant> {
-        self.are_on().then(Instant::now)
+    pub(crate) fn start_timer(&self) -> Option<Instant> {
+        self.is_enabled().then(Instant::now)
     }
 
     /// Durations of the writes that clients sent to this node.
-    pub(crate) fn writes(&self) -> &Meter {
+    pub(crate) fn writes(&self) -> &LatencyHistogram {
         &self.0.writes
     }
 
     /// Durations of the reads that clients sent to this node.
-    pub(crate) fn reads(&self) -> &Meter {
+    pub(crate) fn reads(&self) -> &LatencyHistogram {
         &self.0.reads
     }
 
     /// Records that log entries up to `index` have reached a stage.
-    pub(crate) fn reached(&self, stage: Stage, index: u64) {
-        if self.are_on() {
-            self.0.stages.reached(stage, index);
+    pub(crate) fn record_stage(&self, stage: Stage, index: u64) {
+        if self.is_enabled() {
+            self.0.stages.record(stage, index);
         }
     }
 
     /// When log entries reached each stage.
-    pub(crate) fn stages(&self) -> &Stages {
+    pub(crate) fn stages(&self) -> &StageTracker {
         &self.0.stages
     }
 
     /// The keys that are written most.
-    pub(crate) fn keys(&self) -> &BusyKeys {
+    pub(crate) fn busy_keys(&self) -> &BusyKeys {
         &self.0.keys
     }
 
     /// The clients that send most requests to this node.
-    pub(crate) fn clients(&self) -> &BusyClients {
+    pub(crate) fn busy_clients(&self) -> &BusyClients {
         &self.0.clients
     }
 
@@ -137,29 +137,27 @@ impl Instruments {
     }
 
     /// How old revisions are.
-    pub(crate) fn ages(&self) -> &Ages {
+    pub(crate) fn revision_ages(&self) -> &RevisionAges {
         &self.0.ages
     }
 
     /// Records the answer to a candidate. A vote remains, although this node then rejects the other
     /// candidates of the term.
-    pub(crate) fn voted(&self, ballot: LastVote) {
-        let mut latest = self.0.ballot.lock();
-        if ballot.granted
-            || latest.is_none_or(|latest| !latest.granted || latest.term < ballot.term)
-        {
-            *latest = Some(ballot);
+    pub(crate) fn record_vote(&self, vote: LastVote) {
+        let mut latest = self.0.last_vote.lock();
+        if vote.granted || latest.is_none_or(|latest| !latest.granted || latest.term < vote.term) {
+            *latest = Some(vote);
         }
     }
 
     /// The latest vote since this node was started.
-    pub(crate) fn ballot(&self) -> Option<LastVote> {
-        *self.0.ballot.lock()
+    pub(crate) fn last_vote(&self) -> Option<LastVote> {
+        *self.0.last_vote.lock()
     }
 
     /// Records why the last attempt to save a scheduled backup has failed, or `None` if it has not.
-    pub(crate) fn set_backup_failure(&self, why: Option<String>) {
-        *self.0.backup_failure.lock() = why;
+    pub(crate) fn set_backup_failure(&self, reason: Option<String>) {
+        *self.0.backup_failure.lock() = reason;
     }
 
     /// Why this node cannot save scheduled backups.

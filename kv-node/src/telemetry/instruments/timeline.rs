@@ -15,7 +15,7 @@ const OUTAGE: &str = "outage";
 
 /// The kind of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum TimelineEventKind {
     /// This node was elected as leader.
     Election,
     /// A member was added, removed, or changed its role.
@@ -38,7 +38,7 @@ pub(crate) enum Kind {
 pub(crate) struct Timeline {
     clock: UnixClock,
     events: Mutex<Vec<Event>>,
-    more_to_share: Notify,
+    shared_event_recorded: Notify,
 }
 
 impl Default for Timeline {
@@ -53,7 +53,7 @@ impl Timeline {
         Timeline {
             clock,
             events: Mutex::default(),
-            more_to_share: Notify::new(),
+            shared_event_recorded: Notify::new(),
         }
     }
 
@@ -63,19 +63,21 @@ impl Timeline {
     }
 
     /// Adds an event that happens now.
-    pub(crate) fn note(&self, kind: Kind, text: String) {
+    pub(crate) fn record(&self, kind: TimelineEventKind, text: String) {
         let (name, member) = match kind {
-            Kind::Election => (ELECTION, None),
-            Kind::Member => ("member", None),
-            Kind::Health => ("health", None),
-            Kind::Outage(id) => (OUTAGE, Some(id)),
-            Kind::Recovery(id) => ("recovery", Some(id)),
-            Kind::Alarm => ("alarm", None),
-            Kind::Backup => (BACKUP, None),
-            Kind::Start => ("start", None),
+            TimelineEventKind::Election => (ELECTION, None),
+            TimelineEventKind::Member => ("member", None),
+            TimelineEventKind::Health => ("health", None),
+            TimelineEventKind::Outage(id) => (OUTAGE, Some(id)),
+            TimelineEventKind::Recovery(id) => ("recovery", Some(id)),
+            TimelineEventKind::Alarm => ("alarm", None),
+            TimelineEventKind::Backup => (BACKUP, None),
+            TimelineEventKind::Start => ("start", None),
         };
+
         // The previous leader's clock may be ahead, but a recovery must still follow its outage.
-        let previous = member.and_then(|id| Some(latest_of(&self.events.lock(), id)?.at_unix_ms));
+        let previous =
+            member.and_then(|id| Some(latest_member_event(&self.events.lock(), id)?.at_unix_ms));
         let event = Event {
             at_unix_ms: self
                 .now_ms()
@@ -84,19 +86,21 @@ impl Timeline {
             text,
             member: member.map(|id| format!("{id:x}")),
         };
+
         let is_shared = is_shared(&event);
-        self.add([event]);
+        self.merge([event]);
         if is_shared {
-            self.more_to_share.notify_one();
+            self.shared_event_recorded.notify_one();
         }
     }
 
     /// Adds events that may be old or already known.
-    pub(crate) fn add(&self, new: impl IntoIterator<Item = Event>) {
+    pub(crate) fn merge(&self, incoming: impl IntoIterator<Item = Event>) {
         let mut events = self.events.lock();
-        events.extend(new);
+        events.extend(incoming);
         events.sort_by(|a, b| (a.at_unix_ms, &a.text).cmp(&(b.at_unix_ms, &b.text)));
         events.dedup();
+
         let excess = events.len().saturating_sub(EVENTS_MAX);
         events.drain(..excess);
     }
@@ -107,7 +111,7 @@ impl Timeline {
     }
 
     /// The events that only one member notices, and passes on to the others.
-    pub(crate) fn shared(&self) -> Vec<Event> {
+    pub(crate) fn shared_events(&self) -> Vec<Event> {
         let events = self.events.lock();
         events
             .iter()
@@ -117,8 +121,8 @@ impl Timeline {
     }
 
     /// Waits until this node has recorded an event to share since the last call.
-    pub(crate) async fn has_more_to_share(&self) {
-        self.more_to_share.notified().await;
+    pub(crate) async fn wait_for_shared_event(&self) {
+        self.shared_event_recorded.notified().await;
     }
 }
 
@@ -129,12 +133,12 @@ fn is_shared(event: &Event) -> bool {
 /// When a leader noted that a member had stopped responding, in milliseconds since 1970. `None` if
 /// it has recovered since.
 pub(crate) fn outage_since(events: &[Event], member: u64) -> Option<u64> {
-    let outage = latest_of(events, member).filter(|event| event.kind == OUTAGE);
+    let outage = latest_member_event(events, member).filter(|event| event.kind == OUTAGE);
     outage.map(|event| event.at_unix_ms)
 }
 
 /// The latest outage or recovery of a member.
-fn latest_of(events: &[Event], member: u64) -> Option<&Event> {
+fn latest_member_event(events: &[Event], member: u64) -> Option<&Event> {
     let id = Some(format!("{member:x}"));
     let events = events.iter().filter(|event| event.member == id);
     events.max_by_key(|event| event.at_unix_ms)
@@ -144,7 +148,7 @@ fn latest_of(events: &[Event], member: u64) -> Option<&Event> {
 mod tests {
     use super::*;
 
-    fn backup(at_unix_ms: u64) -> Event {
+    fn backup_event(at_unix_ms: u64) -> Event {
         Event {
             at_unix_ms,
             kind: "backup".to_owned(),
@@ -157,7 +161,7 @@ mod tests {
     fn a_recovery_ends_an_outage_from_a_clock_that_is_ahead() {
         let timeline = Timeline::default();
         let in_an_hour = timeline.now_ms() + 3_600_000;
-        timeline.add([Event {
+        timeline.merge([Event {
             at_unix_ms: in_an_hour,
             kind: OUTAGE.to_owned(),
             text: "n3 stopped responding".to_owned(),
@@ -165,24 +169,28 @@ mod tests {
         }]);
         assert_eq!(outage_since(&timeline.events(), 3), Some(in_an_hour));
         assert_eq!(outage_since(&timeline.events(), 2), None);
-        timeline.note(Kind::Recovery(3), "n3 responds again".to_owned());
-        assert_eq!(outage_since(&timeline.shared(), 3), None);
+
+        timeline.record(
+            TimelineEventKind::Recovery(3),
+            "n3 responds again".to_owned(),
+        );
+        assert_eq!(outage_since(&timeline.shared_events(), 3), None);
     }
 
     #[test]
     fn old_events_are_added_once_and_never_replace_later_ones() {
         let timeline = Timeline::default();
-        timeline.note(Kind::Start, "n1 was started".to_owned());
-        timeline.add([backup(2), backup(1)]);
-        timeline.add([backup(2)]);
-        assert_eq!(timeline.shared(), [backup(1), backup(2)]);
+        timeline.record(TimelineEventKind::Start, "n1 was started".to_owned());
+        timeline.merge([backup_event(2), backup_event(1)]);
+        timeline.merge([backup_event(2)]);
+        assert_eq!(timeline.shared_events(), [backup_event(1), backup_event(2)]);
         assert_eq!(timeline.events().len(), 3);
 
-        timeline.add((3..EVENTS_MAX as u64 + 2).map(backup));
-        timeline.add([backup(1)]);
+        timeline.merge((3..EVENTS_MAX as u64 + 2).map(backup_event));
+        timeline.merge([backup_event(1)]);
         let events = timeline.events();
         assert_eq!(events.len(), EVENTS_MAX);
-        assert_eq!(events[0], backup(3));
+        assert_eq!(events[0], backup_event(3));
         assert_eq!(events[EVENTS_MAX - 1].kind, "start");
     }
 }

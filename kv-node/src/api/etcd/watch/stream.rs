@@ -183,7 +183,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     is_lagging = self.feed.is_late();
                     self.answer_progress_request();
                     let event_counts = self.responses.iter().map(|response| response.events.len());
-                    WATCHES.delivered(started_at, event_counts.sum());
+                    WATCHES.record_batch(started_at, event_counts.sum());
                 }
                 StreamEvent::ProgressDue => {
                     self.report_progress();

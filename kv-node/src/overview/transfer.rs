@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{LEAD, Overview};
+use super::{Overview, TRANSFER_RPC};
 use crate::{
     cluster::{
         control::Members,
@@ -20,9 +20,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 impl Overview {
     /// Makes a member the leader. Returns `false` if that failed: it must be a voter that has
     /// caught up, and there must be a leader that knows this call.
-    pub(crate) async fn lead(&self, member: u64) -> bool {
+    pub(crate) async fn transfer_leadership(&self, member: u64) -> bool {
         match self.0.node.inner.leadership.current() {
-            Leader::Local => transfer(&self.0.node, member).await,
+            Leader::Local => transfer_local_leadership(&self.0.node, member).await,
             Leader::Remote(_, leader) => {
                 let Some(url) = leader.address() else {
                     return false;
@@ -30,7 +30,7 @@ impl Overview {
                 let call = self
                     .0
                     .client
-                    .call::<bool>(url, LEAD, &member, TRANSFER_TIMEOUT);
+                    .call::<bool>(url, TRANSFER_RPC, &member, TRANSFER_TIMEOUT);
                 call.await.unwrap_or(false)
             }
             Leader::Unknown => false,
@@ -40,13 +40,14 @@ impl Overview {
 
 /// Transfers the leadership of this node. A leader steps down even if the other member cannot take
 /// over, and then nothing can be written for a while, so the member is checked first.
-pub(super) async fn transfer(node: &Node, member: u64) -> bool {
+pub(super) async fn transfer_local_leadership(node: &Node, member: u64) -> bool {
     let id = format!("{member:x}");
     let report = node.membership().autopilot();
     let mut members = report.iter().flat_map(|report| &report.members);
+
     match members.find(|member| member.id == id) {
-        Some(found) if found.role == Role::Leader => true,
-        Some(found) if found.role == Role::Voter && found.health == MemberHealth::Healthy => {
+        Some(target) if target.role == Role::Leader => true,
+        Some(target) if target.role == Role::Voter && target.health == MemberHealth::Healthy => {
             node.transfer_leader(member, Instant::now() + TRANSFER_TIMEOUT)
                 .await
         }

@@ -9,95 +9,99 @@ use std::{
 
 use kv_process::settings::{self, clean, has_contents};
 
-use super::{ConfigError, remembered::EXTENSION};
+use super::{ConfigError, persisted::DATA_DIR_EXTENSION};
 use crate::data_dir::identity::DataDir;
 
 /// The default data directory: `dir`, or the one that an earlier release has named after `--name`
-/// as it is `written`.
-pub(super) fn default_dir(dir: PathBuf, written: Option<&str>) -> Result<PathBuf, ConfigError> {
-    let Some(written) = written.filter(|written| clean(written) != *written) else {
+/// before it was cleaned (`raw_name`).
+pub(super) fn resolve_default_dir(
+    dir: PathBuf,
+    raw_name: Option<&str>,
+) -> Result<PathBuf, ConfigError> {
+    let Some(raw_name) = raw_name.filter(|raw_name| clean(raw_name) != *raw_name) else {
         return Ok(dir);
     };
-    let earlier = format!("{written}.{EXTENSION}");
+
+    let legacy_dir = format!("{raw_name}.{DATA_DIR_EXTENSION}");
     let dir = dir.to_string_lossy();
     let mut warn = |warning| tracing::warn!("{warning}");
-    Ok(settings::path("--name", &earlier, &dir, &mut warn)?.into())
+    Ok(settings::path("--name", &legacy_dir, &dir, &mut warn)?.into())
 }
 
 /// Fails if `dir` is new, and a directory of nearly the same name is not.
-pub(super) fn check(dir: &Path) -> Result<(), ConfigError> {
+pub(super) fn ensure_no_misplaced_data(dir: &Path) -> Result<(), ConfigError> {
     if DataDir::is_used(dir) {
         return Ok(());
     }
-    // What `data/` with a stray character after it names.
-    let mut others = vec![dir.join("\r"), dir.join(" ")];
+
+    // `data/` followed by a stray character names a subdirectory.
+    let mut candidates = vec![dir.join("\r"), dir.join(" ")];
     if !has_contents(dir) {
-        others.extend(similar_paths(dir));
+        candidates.extend(similar_paths(dir));
     }
-    match others
+
+    match candidates
         .into_iter()
-        .find(|other| other.is_dir() && has_contents(other))
+        .find(|candidate| candidate.is_dir() && has_contents(candidate))
     {
-        Some(other) => Err(ConfigError::DataElsewhere(dir.to_owned(), other)),
+        Some(candidate) => Err(ConfigError::DataElsewhere(dir.to_owned(), candidate)),
         None => Ok(()),
     }
 }
 
 /// A default data directory that has data and no running node, if `dir` is new.
-pub(super) fn default_instead_of(dir: &Path) -> Option<PathBuf> {
+pub(super) fn find_abandoned_default_dir(dir: &Path) -> Option<PathBuf> {
     if has_contents(dir) {
         return None;
     }
-    let others = fs::read_dir(".").ok()?.flatten().map(|entry| entry.path());
-    others
-        .filter(|other| {
-            other
+
+    let candidates = fs::read_dir(".").ok()?.flatten().map(|entry| entry.path());
+    candidates
+        .filter(|candidate| {
+            candidate
                 .extension()
-                .is_some_and(|extension| extension == EXTENSION)
+                .is_some_and(|extension| extension == DATA_DIR_EXTENSION)
         })
-        .filter(|other| DataDir::is_used(other) && !DataDir::is_locked(other))
+        .filter(|candidate| DataDir::is_used(candidate) && !DataDir::is_locked(candidate))
         .min()
 }
 
 /// The paths that differ from `dir` only by stray characters. They exclude `dir`, which a node that
 /// shares it may fill at any moment.
 fn similar_paths(dir: &Path) -> Vec<PathBuf> {
-    let mut paths = [spellings(dir), siblings(dir)].concat();
+    let mut paths = [alternative_spellings(dir), similar_siblings(dir)].concat();
     paths.retain(|path| path != dir);
     paths
 }
 
 /// The path with something in front of it, which makes it relative, and without a comment that an
 /// env file has left in it.
-fn spellings(dir: &Path) -> Vec<PathBuf> {
+fn alternative_spellings(dir: &Path) -> Vec<PathBuf> {
     let text = dir.to_string_lossy();
-    let around = [("\"", "\""), ("'", "'"), (" ", "")];
-    let padded = around.into_iter().flat_map(|(before, after)| {
+    let wrappers = [("\"", "\""), ("'", "'"), (" ", "")];
+    let padded = wrappers.into_iter().flat_map(|(before, after)| {
         ["", "\r", " "].map(|end| format!("{before}{text}{after}{end}").into())
     });
     let uncommented = text.split_once(" #").map(|(path, _)| clean(path).into());
     padded
         .chain(uncommented)
-        .chain([bare(&text).into()])
+        .chain([trim_stray_characters(&text).into()])
         .collect()
 }
 
 /// A path without what is left of the syntax around it: half a pair of quotes, a separator, or an
 /// escaped line end.
-fn bare(path: &str) -> &str {
+fn trim_stray_characters(path: &str) -> &str {
     let path = path.trim_end_matches("\\n").trim_end_matches("\\r");
     path.trim_matches(|c: char| c.is_whitespace() || "\"'`“”‘’;,\\".contains(c))
 }
 
 /// What is beside `dir` and has its name with stray characters, also before the extension.
-fn siblings(dir: &Path) -> Vec<PathBuf> {
+fn similar_siblings(dir: &Path) -> Vec<PathBuf> {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
         return Vec::new();
     };
-    let is_same = |other: &str| match other.strip_suffix(&format!(".{EXTENSION}")) {
-        Some(stem) => name == &*format!("{}.{EXTENSION}", clean(stem)),
-        None => name == bare(clean(other)),
-    };
+
     let entries = fs::read_dir(Path::new(".").join(parent))
         .into_iter()
         .flatten();
@@ -105,8 +109,13 @@ fn siblings(dir: &Path) -> Vec<PathBuf> {
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok());
     names
-        .filter(|other| is_same(other))
-        .map(|other| parent.join(other))
+        .filter(
+            |candidate| match candidate.strip_suffix(&format!(".{DATA_DIR_EXTENSION}")) {
+                Some(stem) => name == &*format!("{}.{DATA_DIR_EXTENSION}", clean(stem)),
+                None => name == trim_stray_characters(clean(candidate)),
+            },
+        )
+        .map(|candidate| parent.join(candidate))
         .collect()
 }
 

@@ -24,99 +24,110 @@ use crate::{
 /// The default name with a static list, as in etcd.
 pub(super) const DEFAULT_NAME: &str = "default";
 /// The extension of default data directories.
-pub(super) const EXTENSION: &str = "quorate";
+pub(super) const DATA_DIR_EXTENSION: &str = "quorate";
 
 /// NAME.quorate in `parent`, unless the data of this node are in another directory there, and the
 /// caller would miss them.
 pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathBuf, ConfigError> {
     let name = &flags.name;
-    let own = parent.join(format!("{name}.{EXTENSION}"));
-    if own.exists() {
-        return Ok(own);
+    let default_dir = parent.join(format!("{name}.{DATA_DIR_EXTENSION}"));
+    if default_dir.exists() {
+        return Ok(default_dir);
     }
+
     if flags.is_unnamed {
-        match &unnamed_dirs(parent)[..] {
+        match &find_default_named_dirs(parent)[..] {
             [] => {}
             [dir] => {
                 tracing::info!(data_dir = %dir.display(), "using the data directory of an earlier start");
                 return Ok(dir.clone());
             }
-            [one, other, ..] => return Err(ConfigError::WhichDataDir(one.clone(), other.clone())),
+            [first, second, ..] => {
+                return Err(ConfigError::WhichDataDir(first.clone(), second.clone()));
+            }
         }
     }
-    let of_etcd = [name, DEFAULT_NAME].map(|name| parent.join(format!("{name}.etcd")));
-    match of_etcd.into_iter().find(|dir| DataDir::is_of_etcd(dir)) {
+
+    let etcd_dirs = [name, DEFAULT_NAME].map(|name| parent.join(format!("{name}.etcd")));
+    match etcd_dirs.into_iter().find(|dir| DataDir::is_of_etcd(dir)) {
         Some(dir) => Err(DirError::Etcd(dir).into()),
-        None => Ok(own),
+        None => Ok(default_dir),
     }
 }
 
 /// The unused directories that are named after a default name, such as an earlier name of this
 /// host.
-fn unnamed_dirs(parent: &Path) -> Vec<PathBuf> {
+fn find_default_named_dirs(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(Path::new(".").join(parent))
         .into_iter()
         .flatten()
         .flatten();
     let dirs = entries.map(|entry| parent.join(entry.file_name()));
-    let is_unnamed = |dir: &PathBuf| {
-        let last_start = DataDir::peek(dir).and_then(|identity| identity.last_start);
-        match last_start {
-            Some(last) => {
-                last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name)
-            }
-            None => dir.file_stem().is_some_and(|stem| stem == DEFAULT_NAME),
-        }
-    };
     let mut dirs: Vec<PathBuf> = dirs
         .filter(|dir| {
             dir.extension()
-                .is_some_and(|extension| extension == EXTENSION)
+                .is_some_and(|extension| extension == DATA_DIR_EXTENSION)
         })
-        .filter(|dir| is_unnamed(dir) && !DataDir::is_locked(dir))
+        .filter(|dir| has_default_name(dir) && !DataDir::is_locked(dir))
         .collect();
     dirs.sort();
     dirs
 }
 
+/// Whether the directory is named after a member that was started without `--name`.
+fn has_default_name(dir: &Path) -> bool {
+    match DataDir::peek(dir).and_then(|identity| identity.last_start) {
+        Some(last) => last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name),
+        None => dir.file_stem().is_some_and(|stem| stem == DEFAULT_NAME),
+    }
+}
+
 /// The identity in a data directory, if it is that of a member.
-pub(super) fn member_in(dir: &Path) -> Option<Identity> {
+pub(super) fn read_member_identity(dir: &Path) -> Option<Identity> {
     DataDir::peek(dir).filter(|identity| identity.cluster_id.is_some() && !identity.removed)
 }
 
 /// The member that `snapshot restore` has created in a data directory, until its node has loaded
 /// the backup.
-pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
+pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, ConfigError> {
     // The node locks only a subdirectory of a shared directory, so it would not notice this later.
     // It does report other errors then.
     if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_finished(dir) {
         return Err(unfinished.into());
     }
-    let unreadable = |error| ConfigError::Restored(Founder::file(dir), error);
-    let founder = Founder::load(dir).map_err(unreadable)?;
+
+    let restore_error = |error| ConfigError::Restored(Founder::file(dir), error);
+    let restored = Founder::load(dir).map_err(restore_error)?;
     if kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
-        return Ok(founder);
+        return Ok(restored);
     }
+
     // A restored member must not start without its data.
-    if founder.is_some() && !DataDir::is_used(dir) {
-        return Err(unreadable(io::Error::other("the backup is missing")));
+    if restored.is_some() && !DataDir::is_used(dir) {
+        return Err(restore_error(io::Error::other("the backup is missing")));
     }
     Ok(None)
 }
 
 /// How a restored member describes itself. As in etcd, flags that describe the old cluster have no
 /// effect.
-pub(super) fn restored(founder: &Founder, flags: LastStart) -> Result<LastStart, ConfigError> {
-    if !flags.is_unnamed && flags.name != founder.name && founder.members.contains_key(&flags.name)
+pub(super) fn describe_restored_member(
+    restored: &Founder,
+    flags: LastStart,
+) -> Result<LastStart, ConfigError> {
+    if !flags.is_unnamed
+        && flags.name != restored.name
+        && restored.members.contains_key(&flags.name)
     {
         return Err(ConfigError::RestoredForOther(
-            founder.name.clone(),
+            restored.name.clone(),
             flags.name,
         ));
     }
-    let urls = founder
+
+    let urls = restored
         .members
-        .get(&founder.name)
+        .get(&restored.name)
         .cloned()
         .unwrap_or_default();
     let is_stale = !flags.peer.is_derived
@@ -128,9 +139,10 @@ pub(super) fn restored(founder: &Founder, flags: LastStart) -> Result<LastStart,
              `member update` changes it"
         );
     }
+
     Ok(LastStart {
-        name: founder.name.clone(),
-        is_unnamed: founder.name == DEFAULT_NAME,
+        name: restored.name.clone(),
+        is_unnamed: restored.name == DEFAULT_NAME,
         peer: Advertised {
             urls,
             listen: flags.peer.listen,
@@ -146,14 +158,19 @@ pub(super) fn restored(founder: &Founder, flags: LastStart) -> Result<LastStart,
 }
 
 /// How a member describes itself, if it is restarted with flags that alone would lead to `flags`.
-pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool) -> LastStart {
-    let listed = identity.members.get(&identity.node_id);
+pub(super) fn describe_restarted_member(
+    identity: &Identity,
+    flags: LastStart,
+    is_dynamic: bool,
+) -> LastStart {
+    let stored_member = identity.members.get(&identity.node_id);
     let situation = Situation {
         is_dynamic,
         has_peers: identity.members.len() > 1,
-        is_updated: listed.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
+        is_updated: stored_member.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
     };
-    let guessed = listed
+
+    let inferred = stored_member
         .filter(|member| member.is_started())
         .map(|member| LastStart {
             name: member.name.clone(),
@@ -162,9 +179,10 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
             client: flags.client.clone(),
             peer: Advertised::guessed(member.advertised_urls().to_vec(), &flags.peer, situation),
         });
-    let Some(last) = identity.last_start.clone().or(guessed) else {
+    let Some(last) = identity.last_start.clone().or(inferred) else {
         return flags;
     };
+
     let peer = last.peer.for_peers(flags.peer.clone(), situation);
     if peer.urls != flags.peer.urls && !situation.is_updated {
         tracing::info!(
@@ -172,12 +190,13 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
             "keeping the address in the data directory: a new --initial-advertise-peer-urls or `member update` changes it"
         );
     }
-    if let Some(url) = listed.and_then(|member| updated_elsewhere(member, &peer)) {
+    if let Some(url) = stored_member.and_then(|member| mismatched_peer_url(member, &peer)) {
         tracing::warn!(
             "the other members connect to this node at {url}, which `member update` has set. If that does not lead to \
              --listen-peer-urls, change the flag, or run `member update` again"
         );
     }
+
     LastStart {
         name: if flags.is_unnamed {
             last.name
@@ -197,11 +216,11 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
 
 /// The address that a client has given a member, if it still holds and the node does not listen on
 /// exactly that.
-fn updated_elsewhere<'a>(member: &'a Member, own: &Advertised) -> Option<&'a String> {
-    let holds = member.advertised_peer_urls == own.urls && !member.is_moving();
+fn mismatched_peer_url<'a>(member: &'a Member, advertised: &Advertised) -> Option<&'a String> {
+    let is_still_valid = member.advertised_peer_urls == advertised.urls && !member.is_moving();
     member
         .address()
-        .filter(|url| holds && !own.listen.contains(url))
+        .filter(|url| is_still_valid && !advertised.listen.contains(url))
 }
 
 #[cfg(test)]
@@ -229,24 +248,26 @@ mod tests {
     }
 
     #[test]
-    fn the_default_data_directory_outlives_the_host_name() {
+    fn default_data_dir_is_reused_after_host_name_change() {
         let parent = tempfile::tempdir().unwrap();
         let start = |name, is_unnamed| start(parent.path(), flags(name, is_unnamed));
         assert_eq!(start("n1", false).0, "n1.quorate");
         assert_eq!(start("old", true).0, "old.quorate");
         assert_eq!(start("n2", false).0, "n2.quorate");
+
         let running = start("new", true);
         assert_eq!(running.0, "old.quorate");
         assert_eq!(start("other", true).0, "other.quorate");
+
         drop(running);
         let error = default_data_dir(parent.path(), &flags("third", true)).unwrap_err();
         assert!(error.to_string().contains("--data-dir"), "{error}");
     }
 
     #[test]
-    fn a_node_that_returns_to_its_former_address_is_told_the_updated_one() {
+    fn updated_peer_url_is_reported_if_node_listens_on_the_old_one() {
         let [old, new] = ["http://a:1", "http://a:2"].map(|url| vec![url.to_owned()]);
-        let own = |urls: &[String], listen: &[String]| Advertised {
+        let advertised = |urls: &[String], listen: &[String]| Advertised {
             urls: urls.to_vec(),
             listen: listen.to_vec(),
             is_derived: false,
@@ -257,8 +278,12 @@ mod tests {
             advertised_peer_urls: old.clone(),
             ..Member::default()
         };
-        assert_eq!(updated_elsewhere(&moved, &own(&old, &old)), new.first());
-        assert_eq!(updated_elsewhere(&moved, &own(&old, &new)), None);
-        assert_eq!(updated_elsewhere(&moved, &own(&new, &old)), None);
+
+        assert_eq!(
+            mismatched_peer_url(&moved, &advertised(&old, &old)),
+            new.first()
+        );
+        assert_eq!(mismatched_peer_url(&moved, &advertised(&old, &new)), None);
+        assert_eq!(mismatched_peer_url(&moved, &advertised(&new, &old)), None);
     }
 }

@@ -10,8 +10,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{
     Overview,
-    evidence::{Certificate, Evidence, Sample, StorageFaults},
-    messages::{Asker, StateResponse},
+    evidence::{Certificate, Evidence, StorageFaults, TrendSample},
+    messages::{Requester, StateResponse},
     problems::{DAMAGE_CHECK, DISK_CHECK},
     units::{micros, millis},
 };
@@ -22,63 +22,68 @@ const TERMS_MAX: usize = 24;
 
 impl Overview {
     /// The state of this node. For a watcher, it keeps the instruments on.
-    pub(super) fn own(&self, asker: Asker) -> StateResponse {
-        let state = self.own_at(&self.sample());
-        if asker == Asker::Routine {
+    pub(super) fn local_state(&self, requester: Requester) -> StateResponse {
+        let state = self.basic_state(&self.take_sample());
+        if requester == Requester::Routine {
             return state;
         }
+
         let instruments = self.0.node.instruments();
-        instruments.watch();
+        instruments.enable_temporarily();
         StateResponse {
-            writes: instruments.writes().durations(),
-            reads: instruments.reads().durations(),
-            usage: instruments.clients().usage(tokio::time::Instant::now()),
+            writes: instruments.writes().bucket_counts(),
+            reads: instruments.reads().bucket_counts(),
+            usage: instruments
+                .busy_clients()
+                .usage(tokio::time::Instant::now()),
             events: instruments.timeline().events(),
             ..state
         }
     }
 
     /// The figures of which a trend is kept.
-    pub(super) fn sample(&self) -> Sample {
+    pub(super) fn take_sample(&self) -> TrendSample {
         let node = &self.0.node;
-        let machine = &self.0.machine;
-        Sample {
+        let environment = &self.0.environment;
+        TrendSample {
             at: tokio::time::Instant::now(),
             writes: node.instruments().writes().total(),
             reads: node.instruments().reads().total(),
             used_bytes: node.inner.space.used_bytes(),
-            free_bytes: (machine.free_bytes)(&machine.data_dir)
+            free_bytes: (environment.free_bytes)(&environment.data_dir)
                 .ok()
                 .filter(|free| *free < u64::MAX),
-            compacted: node.store().compacted(),
-            rejected_connections: machine
+            compacted_revision: node.store().compacted(),
+            rejected_connections: environment
                 .clients
                 .as_ref()
                 .map_or(0, Clients::connections_refused),
-            resources: (machine.resources)(),
+            resources: (environment.resources)(),
         }
     }
 
     /// The state without the parts for watchers.
-    pub(super) fn own_at(&self, now: &Sample) -> StateResponse {
+    pub(super) fn basic_state(&self, sample: &TrendSample) -> StateResponse {
         let node = &self.0.node;
         let instruments = self.0.node.instruments();
         let status = node.status();
         let wal = node.wal();
-        let first = wal.purged().map_or(1, |purged| purged.index + 1);
+        let first_index = wal.purged().map_or(1, |purged| purged.index + 1);
         let term_at = |index| wal.position(index).map(|position| position.term);
+
         let failing = node.checks().into_iter().filter_map(|check| {
-            let why = check.failure?;
-            Some(format!("{}: {why}", check.name))
+            let reason = check.failure?;
+            Some(format!("{}: {reason}", check.name))
         });
         // Damage does not fail readiness, because the node still serves all other values.
         let damage = node
             .store()
             .damage()
-            .map(|what| format!("{DAMAGE_CHECK}: {what}"));
+            .map(|description| format!("{DAMAGE_CHECK}: {description}"));
         let unix_time = std::time::Duration::from_millis(node.unix_ms());
-        let earlier = node.inner.last_error.recent(unix_time);
-        let damage = damage.or(earlier.map(|error| format!("{DISK_CHECK}: {error}")));
+        let recent_error = node.inner.last_error.recent(unix_time);
+        let damage = damage.or(recent_error.map(|error| format!("{DISK_CHECK}: {error}")));
+
         StateResponse {
             cluster_id: node.identity().cluster_id,
             node: NodeReport {
@@ -87,14 +92,14 @@ impl Overview {
                 term: status.term,
                 leader: status.leader.map(|id| format!("{id:x}")),
                 log: Log {
-                    first,
+                    first: first_index,
                     last: status.last_log_index,
                     committed: status.committed_index,
                     applied: status.applied_index,
                     snapshot: self.snapshot_index(),
                     terms: wal
                         .last()
-                        .map_or_else(Vec::new, |last| terms(first, last, term_at)),
+                        .map_or_else(Vec::new, |last| recent_terms(first_index, last, term_at)),
                 },
                 revision: status.revision,
                 keys: node.store().keys() as u64,
@@ -102,8 +107,8 @@ impl Overview {
                 db_used_bytes: status.db_used_bytes,
                 quota_bytes: status.quota_bytes,
                 log_bytes: wal.stats().disk_bytes,
-                free_bytes: now.free_bytes,
-                memory_bytes: now.resources.memory_bytes,
+                free_bytes: sample.free_bytes,
+                memory_bytes: sample.resources.memory_bytes,
                 pending: node.pending_proposals() as u64,
                 watches: node.hub().stats().watches as u64,
                 failing: failing.chain(damage).collect(),
@@ -111,63 +116,67 @@ impl Overview {
             },
             copies: Some(node.copies()),
             compatible_with: node.inner.compatible_with.clone(),
-            ballot: instruments.ballot(),
+            ballot: instruments.last_vote(),
             report: node.membership().autopilot(),
             round_trips_us: if status.leader == Some(node.identity().member_id) {
                 self.0
                     .network
                     .round_trips()
                     .into_iter()
-                    .map(|(id, took)| (id, micros(took)))
+                    .map(|(id, round_trip)| (id, micros(round_trip)))
                     .collect()
             } else {
                 Default::default()
             },
-            evidence: Some(self.evidence(now, status.revision)),
+            evidence: Some(self.collect_evidence(sample, status.revision)),
             ..StateResponse::default()
         }
     }
 
-    fn evidence(&self, now: &Sample, revision: i64) -> Evidence {
+    fn collect_evidence(&self, sample: &TrendSample, revision: i64) -> Evidence {
         let node = &self.0.node;
-        let machine = &self.0.machine;
+        let environment = &self.0.environment;
         let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
         let storage_faults = StorageFaults {
             is_log_full: node.wal().stats().stalled_for.is_some(),
             is_apply_stalled: node.inner.progress.lock().apply_stall_ticks() >= limits::APPLY_STALL,
         };
-        let in_use: Vec<_> = machine.certificates.files_in_use().collect();
+
+        let in_use: Vec<_> = environment.certificates.files_in_use().collect();
         let validities = in_use.iter().flat_map(|files| &files.validities);
-        let by_flag: BTreeMap<_, _> = validities.map(|one| (one.flag, one)).collect();
-        let certificates = by_flag.into_values().map(|one| Certificate {
-            flag: one.flag.to_owned(),
-            not_before: one.not_before,
-            not_after: one.not_after,
+        let by_flag: BTreeMap<_, _> = validities
+            .map(|validity| (validity.flag, validity))
+            .collect();
+        let certificates = by_flag.into_values().map(|validity| Certificate {
+            flag: validity.flag.to_owned(),
+            not_before: validity.not_before,
+            not_after: validity.not_after,
         });
+
         let trend = self.0.trend.lock();
-        let is_uncompacted = !machine.compacts && trend.is_uncompacted(now);
+        let is_uncompacted = !environment.has_auto_compaction && trend.is_uncompacted(sample);
         Evidence {
             member_id: format!("{:x}", node.identity().member_id),
             unix_ms: node.unix_ms(),
-            links: self.0.links.evidence(),
+            links: self.0.links.reports(),
             log_disk,
             store_disk,
             storage_faults: Some(storage_faults),
-            free_inodes: (machine.free_inodes)(&machine.data_dir),
-            connections: machine.clients.as_ref().map_or(0, Clients::connections),
-            rejected_connections: trend.rejected_connections(now),
-            memory_limit_bytes: now.resources.memory_limit_bytes,
-            throttled_percent: trend.throttled_percent(now),
+            free_inodes: (environment.free_inodes)(&environment.data_dir),
+            connections: environment.clients.as_ref().map_or(0, Clients::connections),
+            rejected_connections: trend.rejected_connections(sample),
+            memory_limit_bytes: sample.resources.memory_limit_bytes,
+            throttled_percent: trend.throttled_percent(sample),
             certificates: certificates.collect(),
             certificate_failure: in_use.iter().find_map(|files| files.failure.clone()),
-            client_certificate_expiry: machine
+            client_certificate_expiry: environment
                 .certificates
                 .client
                 .as_ref()
                 .and_then(next_client_expiry),
-            settings: machine.settings.clone(),
-            shares_data_dir: machine.shares_data_dir,
-            growth: trend.growth(now),
+            settings: environment.settings.clone(),
+            shares_data_dir: environment.shares_data_dir,
+            growth: trend.growth(sample),
             log: Some(node.log_report()),
             awaited: node
                 .inner
@@ -175,7 +184,7 @@ impl Overview {
                 .campaign_blocker()
                 .map(|id| format!("{id:x}")),
             uncompacted_revisions: if is_uncompacted {
-                revision.abs_diff(now.compacted.max(0))
+                revision.abs_diff(sample.compacted_revision.max(0))
             } else {
                 0
             },
@@ -191,7 +200,7 @@ impl Overview {
 
 /// The latest terms in a log from `first` to `last`, each with its first entry. `term_at` returns
 /// the term of an entry.
-fn terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>) -> Vec<Term> {
+fn recent_terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>) -> Vec<Term> {
     let mut terms = Vec::new();
     let mut index = last.index;
     let mut term = last.term;
@@ -201,19 +210,21 @@ fn terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>) -> Ve
         let mut high = index;
         while low < high {
             let middle = low.midpoint(high);
-            if term_at(middle).is_some_and(|found| found < term) {
+            if term_at(middle).is_some_and(|middle_term| middle_term < term) {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
+
         terms.push(Term { term, from: low });
         index = low - 1;
         match term_at(index) {
-            Some(before) if before < term => term = before,
+            Some(previous_term) if previous_term < term => term = previous_term,
             _ => break,
         }
     }
+
     terms.reverse();
     terms
 }
@@ -223,20 +234,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_are_found_in_the_log() {
+    fn recent_terms_finds_first_index_of_each_term() {
         let log = [0, 1, 1, 1, 1, 3, 3, 4, 4, 4];
-        let found = |first: u64, last: usize| -> Vec<(u64, u64)> {
+        let terms_between = |first: u64, last: usize| -> Vec<(u64, u64)> {
             let end = Position::new(log[last], last as u64);
             let term_at = |index: u64| (index >= first).then(|| log[index as usize]);
-            terms(first, end, term_at)
+            recent_terms(first, end, term_at)
                 .iter()
                 .map(|term| (term.term, term.from))
                 .collect()
         };
-        assert_eq!(found(1, 9), [(1, 1), (3, 5), (4, 7)]);
-        assert_eq!(found(6, 9), [(3, 6), (4, 7)]);
-        assert_eq!(found(1, 1), [(1, 1)]);
+
+        assert_eq!(terms_between(1, 9), [(1, 1), (3, 5), (4, 7)]);
+        assert_eq!(terms_between(6, 9), [(3, 6), (4, 7)]);
+        assert_eq!(terms_between(1, 1), [(1, 1)]);
         // Everything is purged.
-        assert_eq!(found(10, 9), []);
+        assert_eq!(terms_between(10, 9), []);
     }
 }

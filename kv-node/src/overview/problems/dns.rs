@@ -5,40 +5,47 @@ use std::{collections::BTreeSet, net::IpAddr};
 use kv_process::words::list;
 
 use super::{
-    case::{Case, Edge},
     finding::{Code, Finding},
+    input::{DiagnosisInput, LinkEdge},
 };
 use crate::overview::evidence::{LinkState, ProbeFault};
 
-/// Whether a member reaches the target of this faulty link at other addresses.
-pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) -> Option<Finding> {
-    let own = &edge.link.addresses;
-    let is_elsewhere = |other: &&Edge<'_>| {
-        let theirs = &other.link.addresses;
+/// A finding if another member reaches the target of this faulty link at other addresses.
+pub(super) fn check_address_mismatch(
+    input: &DiagnosisInput<'_>,
+    edge: &LinkEdge<'_>,
+    healthy: &[LinkEdge<'_>],
+) -> Option<Finding> {
+    let addresses_used = &edge.link.addresses;
+    if addresses_used.is_empty() {
+        return None;
+    }
+    let other = healthy.iter().find(|other| {
+        let working = &other.link.addresses;
         other.to == edge.to
-            && !theirs.is_empty()
-            && !theirs.iter().any(|address| own.contains(address))
-    };
-    let other = healthy
-        .iter()
-        .find(is_elsewhere)
-        .filter(|_| !own.is_empty())?;
-    let words =
+            && !working.is_empty()
+            && !working
+                .iter()
+                .any(|address| addresses_used.contains(address))
+    })?;
+
+    let format_addresses =
         |addresses: &[IpAddr]| list(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
-    let from = case.name(edge.from);
-    let to = case.name(edge.to);
+    let from = input.member_name(edge.from);
+    let to = input.member_name(edge.to);
     let text = format!(
         "{from} looks for {to} at {}, but {} reaches it at {}",
-        words(own),
-        case.name(other.from),
-        words(&other.link.addresses)
+        format_addresses(addresses_used),
+        input.member_name(other.from),
+        format_addresses(&other.link.addresses)
     );
     let fix = format!(
         "Look for an old entry in /etc/hosts on {from}, or in the cache of its name server."
     );
+
     let mut finding = Finding::warning(Code::DnsDiffers, text, fix)
-        .suspects([edge.from])
-        .evidence([format!(
+        .with_suspects([edge.from])
+        .with_evidence([format!(
             "{from} to {to} at {}: {}",
             edge.link.url, edge.link.why
         )]);
@@ -48,48 +55,54 @@ pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) 
 
 /// The name of a member that is down may be gone with it, as in Docker and Kubernetes, which says
 /// nothing about the name servers.
-pub(super) fn failing(
-    case: &Case<'_>,
-    edges: &[Edge<'_>],
-    runs: impl Fn(&Edge<'_>) -> bool,
+pub(super) fn check_lookup_failures(
+    input: &DiagnosisInput<'_>,
+    edges: &[LinkEdge<'_>],
+    is_target_alive: impl Fn(&LinkEdge<'_>) -> bool,
 ) -> Option<Finding> {
-    let is_explained = |edge: &Edge<'_>| match edge.link.state {
+    let has_other_cause = |edge: &LinkEdge<'_>| match edge.link.state {
         LinkState::Faulty(ProbeFault::Refused | ProbeFault::Unreachable | ProbeFault::Foreign) => {
-            !runs(edge)
+            !is_target_alive(edge)
         }
         state => state == LinkState::Unsure,
     };
     let failing = edges
         .iter()
-        .filter(|edge| edge.link.lookup_error.is_some() && !is_explained(edge));
+        .filter(|edge| edge.link.lookup_error.is_some() && !has_other_cause(edge));
+
     let sources: BTreeSet<&str> = failing.clone().map(|edge| edge.from).collect();
     let targets: BTreeSet<&str> = failing.clone().map(|edge| edge.to).collect();
     let errors: BTreeSet<&String> = failing
         .clone()
         .filter_map(|edge| edge.link.lookup_error.as_ref())
         .collect();
-    let unknown: Vec<&Edge<'_>> = failing
+    let unresolved: Vec<&LinkEdge<'_>> = failing
         .clone()
         .filter(|edge| edge.link.fault() == Some(ProbeFault::NoAddress))
         .collect();
     let urls: BTreeSet<&String> = failing.map(|edge| &edge.link.url).collect();
-    let effect = if unknown.is_empty() {
+    if urls.is_empty() {
+        return None;
+    }
+
+    let effect = if unresolved.is_empty() {
         "The last addresses still work, but a member that restarts or moves will not be found"
     } else {
         "Without an earlier address, there is no connection"
     };
-    let from = case.names(sources.iter().copied());
-    let to = case.names(targets.iter().copied());
+    let from = input.format_names(sources.iter().copied());
+    let to = input.format_names(targets.iter().copied());
+
     let mut finding = Finding::warning(
         Code::DnsFails,
         format!("DNS lookup fails: {from} cannot look up the address of {to}. {effect}."),
         "If the name belongs to a stopped container or pod, start it again. Otherwise, check DNS with `getent hosts NAME` on those machines, and restart no member until that works.",
     )
-    .suspects(&sources | &targets)
-    .evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
-    finding.links = unknown
+    .with_suspects(&sources | &targets)
+    .with_evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
+    finding.links = unresolved
         .iter()
         .map(|edge| [edge.from, edge.to].map(str::to_owned))
         .collect();
-    (!urls.is_empty()).then_some(finding)
+    Some(finding)
 }

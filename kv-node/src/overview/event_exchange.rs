@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kv_proto::cluster::Event;
 
-use super::{EVENTS, Overview, messages::SharedEvents};
+use super::{EVENTS_RPC, Overview, messages::SharedEvents};
 use crate::consensus::raft::roles::RoleWatcher;
 
 /// Timeout for the response of a member.
@@ -23,39 +23,42 @@ impl Overview {
         let _ = RoleWatcher::new(&node.inner.raft).changed().await;
         loop {
             self.exchange_events().await;
-            node.instruments().timeline().has_more_to_share().await;
+            node.instruments().timeline().wait_for_shared_event().await;
         }
     }
 
     /// Sends all shared events, so that a member that does not respond now gets them the next time.
     async fn exchange_events(&self) {
-        let ids = self.0.node.identity();
+        let identity = self.0.node.identity();
         let timeline = self.0.node.instruments().timeline();
-        let known = SharedEvents {
-            cluster_id: ids.cluster_id,
-            events: timeline.shared(),
+        let request = SharedEvents {
+            cluster_id: identity.cluster_id,
+            events: timeline.shared_events(),
         };
-        let mut others = self.members();
-        others.remove(&ids.member_id);
-        let urls = others.values().filter_map(|(member, _)| member.address());
-        let asked = urls.map(|url| {
+
+        let mut peers = self.members();
+        peers.remove(&identity.member_id);
+        let urls = peers.values().filter_map(|(member, _)| member.address());
+        let calls = urls.map(|url| {
             self.0
                 .client
-                .call::<Vec<Event>>(url, EVENTS, &known, RESPONSE_TIMEOUT)
+                .call::<Vec<Event>>(url, EVENTS_RPC, &request, RESPONSE_TIMEOUT)
         });
-        for events in join_all(asked).await.into_iter().flatten() {
-            timeline.add(events);
+
+        for events in join_all(calls).await.into_iter().flatten() {
+            timeline.merge(events);
         }
     }
 
     /// Adds the events that another member shares, and returns those of this one.
-    pub(super) fn add_events(&self, theirs: SharedEvents) -> Vec<Event> {
+    pub(super) fn merge_remote_events(&self, remote: SharedEvents) -> Vec<Event> {
         // Another cluster may have reused the address.
-        if theirs.cluster_id != self.0.node.identity().cluster_id {
+        if remote.cluster_id != self.0.node.identity().cluster_id {
             return Vec::new();
         }
+
         let timeline = self.0.node.instruments().timeline();
-        timeline.add(theirs.events);
-        timeline.shared()
+        timeline.merge(remote.events);
+        timeline.shared_events()
     }
 }

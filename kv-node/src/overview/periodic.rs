@@ -1,0 +1,180 @@
+//! Runs the diagnosis periodically, to keep the log and the metrics current while no client
+//! watches.
+//!
+//! Polling all members is the expensive part, so a node does it only once a minute, unless its own
+//! state shows a fault.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Overview,
+    evidence::LinkState,
+    merge::{MergedReport, merge},
+    messages::{Requester, StateResponse},
+    poll::PollState,
+    problems::{Code, Finding},
+};
+use crate::{consensus::health::limits, telemetry::findings as metrics};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What tells findings apart: the code, and the name of a culprit or nothing.
+type FindingKey = (Code, String);
+
+/// The findings that are in the log and the metrics.
+#[derive(Default)]
+struct PublishedFindings {
+    confirmed: BTreeSet<FindingKey>,
+    /// Seen once. They are published if the next diagnosis has them too.
+    unconfirmed: BTreeSet<FindingKey>,
+}
+
+impl Overview {
+    /// Probes the links, and publishes the findings, until it is dropped.
+    pub(crate) async fn run_diagnosis(self) {
+        tokio::join!(self.0.links.run(), self.publish_findings());
+    }
+
+    async fn publish_findings(&self) {
+        for code in Code::ALL {
+            metrics::set_finding(code.name(), "", false);
+        }
+
+        let mut poll_state = PollState::default();
+        let mut published = PublishedFindings::default();
+        let mut polled_at = None;
+        self.sample_local_state();
+
+        loop {
+            let delay = if published.unconfirmed.is_empty() {
+                SAMPLE_INTERVAL
+            } else {
+                limits::FINDING_CONFIRMED
+            };
+            sleep(delay).await;
+
+            let local_state = self.sample_local_state();
+            let is_due = polled_at.is_none_or(|at: Instant| at.elapsed() >= POLL_INTERVAL);
+            if is_due || !published.is_empty() || self.has_symptoms(&poll_state, local_state) {
+                self.poll_members(&mut poll_state, Requester::Routine).await;
+                published.update(&merge(&self.poll_results_with_report(&poll_state).await));
+                polled_at = Some(Instant::now());
+            }
+        }
+    }
+
+    /// Updates the trend and the certificate metrics, and returns the state of this node.
+    fn sample_local_state(&self) -> StateResponse {
+        let sample = self.take_sample();
+        let local_state = self.basic_state(&sample);
+        self.0.trend.lock().record(sample);
+
+        for certificate in local_state
+            .evidence
+            .iter()
+            .flat_map(|evidence| &evidence.certificates)
+        {
+            metrics::set_certificate_expiry(&certificate.flag, certificate.not_after);
+        }
+        local_state
+    }
+
+    /// Whether there would be a finding if the other members still said what they did last.
+    fn has_symptoms(&self, poll_state: &PollState, local_state: StateResponse) -> bool {
+        let mut links = local_state
+            .evidence
+            .iter()
+            .flat_map(|evidence| &evidence.links);
+        if local_state.node.leader.is_none() || links.any(|link| link.state != LinkState::Healthy) {
+            return true;
+        }
+
+        let mut results = self.poll_results(poll_state);
+        for member in &mut results.members {
+            member.age = Duration::ZERO;
+        }
+        if let Some(member) = results
+            .members
+            .iter_mut()
+            .find(|member| member.id == results.local_id)
+        {
+            member.latest = Some(local_state);
+        }
+        !merge(&results).findings.is_empty()
+    }
+}
+
+impl PublishedFindings {
+    fn is_empty(&self) -> bool {
+        self.confirmed.is_empty() && self.unconfirmed.is_empty()
+    }
+
+    fn update(&mut self, merged: &MergedReport) {
+        let current = findings_by_key(merged);
+        for (code, culprit) in self
+            .confirmed
+            .iter()
+            .filter(|key| !current.contains_key(key))
+        {
+            tracing::info!(code = code.name(), culprit, "a finding is resolved");
+            metrics::set_finding(code.name(), culprit, false);
+        }
+        self.confirmed.retain(|key| current.contains_key(key));
+
+        let previously_seen = std::mem::take(&mut self.unconfirmed);
+        for (key, finding) in current {
+            if previously_seen.contains(&key) {
+                let (code, culprit) = &key;
+                log_finding(culprit, finding);
+                metrics::set_finding(code.name(), culprit, true);
+                self.confirmed.insert(key);
+            } else if !self.confirmed.contains(&key) {
+                self.unconfirmed.insert(key);
+            }
+        }
+    }
+}
+
+fn findings_by_key(
+    MergedReport {
+        cluster, findings, ..
+    }: &MergedReport,
+) -> BTreeMap<FindingKey, &Finding> {
+    let mut current = BTreeMap::new();
+    for finding in findings {
+        if finding.culprits.is_empty() {
+            current
+                .entry((finding.code, String::new()))
+                .or_insert(finding);
+        }
+        for id in &finding.culprits {
+            let member = cluster.members.iter().find(|member| member.id == *id);
+            let culprit = member.map_or(id, |member| &member.name).clone();
+            current.entry((finding.code, culprit)).or_insert(finding);
+        }
+    }
+    current
+}
+
+fn log_finding(culprit: &str, finding: &Finding) {
+    let problem = &finding.problem;
+    let remedy = format!(
+        "{} {}",
+        problem.fix,
+        problem.command.as_deref().unwrap_or_default()
+    );
+    tracing::warn!(
+        code = finding.code.name(),
+        culprit,
+        evidence = finding.evidence.join("; "),
+        remedy = remedy.trim_end(),
+        "finding: {}",
+        problem.text
+    );
+}
