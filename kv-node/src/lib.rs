@@ -102,8 +102,8 @@ pub mod internals {
         },
         cli::settings::Settings,
         cluster::{
-            control::{ControlClient, MemberAnswer, MemberRequest, Speaks},
-            membership::report::{MemberHealth, Report, Role},
+            control::{ControlClient, MemberRequest, MemberResponse, ProtocolRange},
+            membership::report::{AutopilotReport, MemberHealth, Role},
         },
         consensus::{
             peer::network::{
@@ -155,6 +155,6 @@ pub async fn run(
     let wal_dir = settings.wal_dir.clone();
 
     let result = running::lifecycle::run(settings, env, shutdown).await;
-    data_dir::owner::hand_back(&data_dir, wal_dir.as_deref());
+    data_dir::owner::restore_ownership(&data_dir, wal_dir.as_deref());
     result
 }

@@ -11,7 +11,7 @@ use kv_tls::address::Address;
 use super::{Args, ClusterState, ConfigError, persisted, similar_dirs};
 use crate::{
     cluster::bootstrap::Bootstrap,
-    data_dir::last_start::{Advertised, LastStart},
+    data_dir::last_start::{AdvertisedUrls, LastStart},
     runtime::urls::{self, Listen, UrlError},
 };
 
@@ -36,7 +36,7 @@ impl Args {
     ) -> Result<LastStart, UrlError> {
         let host = host_name();
         let advertise = |given: &[String], listen: &[Listen], flag| {
-            Ok::<_, UrlError>(Advertised {
+            Ok::<_, UrlError>(AdvertisedUrls {
                 urls: urls::urls_to_advertise(given, listen, &host, flag)?,
                 listen: listen.iter().flat_map(Listen::urls).collect(),
                 is_derived: given.is_empty(),

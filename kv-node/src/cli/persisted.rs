@@ -16,7 +16,7 @@ use super::ConfigError;
 use crate::{
     data_dir::{
         identity::{DataDir, DirError, Identity},
-        last_start::{Advertised, LastStart, Situation},
+        last_start::{AdvertisedUrls, ClusterContext, LastStart},
     },
     format::types::Member,
 };
@@ -49,7 +49,7 @@ pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathB
     }
 
     let etcd_dirs = [name, DEFAULT_NAME].map(|name| parent.join(format!("{name}.etcd")));
-    match etcd_dirs.into_iter().find(|dir| DataDir::is_of_etcd(dir)) {
+    match etcd_dirs.into_iter().find(|dir| DataDir::is_etcd_dir(dir)) {
         Some(dir) => Err(DirError::Etcd(dir).into()),
         None => Ok(default_dir),
     }
@@ -76,7 +76,7 @@ fn find_default_named_dirs(parent: &Path) -> Vec<PathBuf> {
 
 /// Whether the directory is named after a member that was started without `--name`.
 fn has_default_name(dir: &Path) -> bool {
-    match DataDir::peek(dir).and_then(|identity| identity.last_start) {
+    match DataDir::peek_identity(dir).and_then(|identity| identity.last_start) {
         Some(last) => last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name),
         None => dir.file_stem().is_some_and(|stem| stem == DEFAULT_NAME),
     }
@@ -84,7 +84,8 @@ fn has_default_name(dir: &Path) -> bool {
 
 /// The identity in a data directory, if it is that of a member.
 pub(super) fn read_member_identity(dir: &Path) -> Option<Identity> {
-    DataDir::peek(dir).filter(|identity| identity.cluster_id.is_some() && !identity.removed)
+    DataDir::peek_identity(dir)
+        .filter(|identity| identity.cluster_id.is_some() && !identity.removed)
 }
 
 /// The member that `snapshot restore` has created in a data directory, until its node has loaded
@@ -92,7 +93,7 @@ pub(super) fn read_member_identity(dir: &Path) -> Option<Identity> {
 pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, ConfigError> {
     // The node locks only a subdirectory of a shared directory, so it would not notice this later.
     // It does report other errors then.
-    if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_finished(dir) {
+    if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_restore_finished(dir) {
         return Err(unfinished.into());
     }
 
@@ -103,7 +104,7 @@ pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, Config
     }
 
     // A restored member must not start without its data.
-    if restored.is_some() && !DataDir::is_used(dir) {
+    if restored.is_some() && !DataDir::has_identity(dir) {
         return Err(restore_error(io::Error::other("the backup is missing")));
     }
     Ok(None)
@@ -143,7 +144,7 @@ pub(super) fn describe_restored_member(
     Ok(LastStart {
         name: restored.name.clone(),
         is_unnamed: restored.name == DEFAULT_NAME,
-        peer: Advertised {
+        peer: AdvertisedUrls {
             urls,
             listen: flags.peer.listen,
             is_derived: false,
@@ -164,7 +165,7 @@ pub(super) fn describe_restarted_member(
     is_dynamic: bool,
 ) -> LastStart {
     let stored_member = identity.members.get(&identity.node_id);
-    let situation = Situation {
+    let situation = ClusterContext {
         is_dynamic,
         has_peers: identity.members.len() > 1,
         is_updated: stored_member.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
@@ -177,13 +178,17 @@ pub(super) fn describe_restarted_member(
             is_unnamed: flags.is_unnamed,
             zone: member.zone.clone(),
             client: flags.client.clone(),
-            peer: Advertised::guessed(member.advertised_urls().to_vec(), &flags.peer, situation),
+            peer: AdvertisedUrls::infer_from_member_urls(
+                member.advertised_urls().to_vec(),
+                &flags.peer,
+                situation,
+            ),
         });
     let Some(last) = identity.last_start.clone().or(inferred) else {
         return flags;
     };
 
-    let peer = last.peer.for_peers(flags.peer.clone(), situation);
+    let peer = last.peer.resolve_peer_urls(flags.peer.clone(), situation);
     if peer.urls != flags.peer.urls && !situation.is_updated {
         tracing::info!(
             peer_urls = peer.urls.join(","),
@@ -209,14 +214,14 @@ pub(super) fn describe_restarted_member(
         } else {
             flags.zone
         },
-        client: last.client.for_clients(flags.client),
+        client: last.client.resolve_client_urls(flags.client),
         peer,
     }
 }
 
 /// The address that a client has given a member, if it still holds and the node does not listen on
 /// exactly that.
-fn mismatched_peer_url<'a>(member: &'a Member, advertised: &Advertised) -> Option<&'a String> {
+fn mismatched_peer_url<'a>(member: &'a Member, advertised: &AdvertisedUrls) -> Option<&'a String> {
     let is_still_valid = member.advertised_peer_urls == advertised.urls && !member.is_moving();
     member
         .address()
@@ -267,7 +272,7 @@ mod tests {
     #[test]
     fn updated_peer_url_is_reported_if_node_listens_on_the_old_one() {
         let [old, new] = ["http://a:1", "http://a:2"].map(|url| vec![url.to_owned()]);
-        let advertised = |urls: &[String], listen: &[String]| Advertised {
+        let advertised = |urls: &[String], listen: &[String]| AdvertisedUrls {
             urls: urls.to_vec(),
             listen: listen.to_vec(),
             is_derived: false,

@@ -30,7 +30,7 @@ pub(super) fn resolve_default_dir(
 
 /// Fails if `dir` is new, and a directory of nearly the same name is not.
 pub(super) fn ensure_no_misplaced_data(dir: &Path) -> Result<(), ConfigError> {
-    if DataDir::is_used(dir) {
+    if DataDir::has_identity(dir) {
         return Ok(());
     }
 
@@ -62,7 +62,7 @@ pub(super) fn find_abandoned_default_dir(dir: &Path) -> Option<PathBuf> {
                 .extension()
                 .is_some_and(|extension| extension == DATA_DIR_EXTENSION)
         })
-        .filter(|candidate| DataDir::is_used(candidate) && !DataDir::is_locked(candidate))
+        .filter(|candidate| DataDir::has_identity(candidate) && !DataDir::is_locked(candidate))
         .min()
 }
 

@@ -19,7 +19,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     bootstrap::{Bootstrap, BootstrapError},
-    control::{Calls, ControlClient, ControlError, Hello, Local, WithLog, for_another_member},
+    control::{
+        CallRegistry, ControlClient, ControlError, HelloResponse, LocalNode, RequestWithLog,
+        wrong_member_error,
+    },
     log_survey::fetch_summary,
 };
 use crate::{
@@ -29,24 +32,24 @@ use crate::{
 };
 
 /// The control call that asks which process responds at the listed address of a member.
-const CALL: &str = "listed-process";
+const CALL_NAME: &str = "listed-process";
 
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct ListedProcessRequest {
     cluster_id: Option<u64>,
     node_id: u64,
 }
 
 /// A process that has responded as a member.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Process {
+pub(crate) struct MemberProcess {
     pub url: String,
-    pub hello: Hello,
+    pub hello: HelloResponse,
 }
 
-impl Process {
+impl MemberProcess {
     /// The error for any other process with the same identity.
-    pub(crate) fn into_refusal(self) -> BootstrapError {
+    pub(crate) fn into_duplicate_error(self) -> BootstrapError {
         BootstrapError::RunsElsewhere {
             url: self.url,
             name: self.hello.seen.member.name,
@@ -58,28 +61,33 @@ impl Process {
 #[derive(Clone)]
 pub(crate) struct DuplicateCheck {
     pub client: ControlClient,
-    pub local: Arc<Mutex<Local>>,
+    pub local: Arc<Mutex<LocalNode>>,
     pub history: TermHistory,
-    pub election: Duration,
+    pub election_timeout: Duration,
 }
 
 impl DuplicateCheck {
-    pub(crate) fn own_hello(&self) -> Hello {
+    pub(crate) fn local_hello(&self) -> HelloResponse {
         block_in_place(|| self.local.lock().hello())
     }
 
     /// The process that responds as this member at a URL.
-    pub(crate) async fn process_at(&self, url: &str, id: u64) -> Option<Process> {
+    pub(crate) async fn find_process_at(&self, url: &str, id: u64) -> Option<MemberProcess> {
         let hello = self.client.hello(url).await.ok()?;
-        self.as_member(url, hello, id)
+        self.identify_member(url, hello, id)
     }
 
     /// The process that has sent a response, if it runs as this member. Another node may have the
     /// address now, as when containers swap theirs.
-    pub(crate) fn as_member(&self, url: &str, hello: Hello, id: u64) -> Option<Process> {
+    pub(crate) fn identify_member(
+        &self,
+        url: &str,
+        hello: HelloResponse,
+        id: u64,
+    ) -> Option<MemberProcess> {
         let is_member =
-            hello.seen.node_id == id && hello.seen.cluster_id == self.own_hello().seen.cluster_id;
-        is_member.then(|| Process {
+            hello.seen.node_id == id && hello.seen.cluster_id == self.local_hello().seen.cluster_id;
+        is_member.then(|| MemberProcess {
             url: url.to_owned(),
             hello,
         })
@@ -87,13 +95,24 @@ impl DuplicateCheck {
 
     /// The process at the listed address of a member. The wait is short, because an abandoned
     /// address often drops all packets.
-    pub(crate) async fn listed_process(&self, id: u64, listed: &Member) -> Option<Process> {
+    pub(crate) async fn find_listed_process(
+        &self,
+        id: u64,
+        listed: &Member,
+    ) -> Option<MemberProcess> {
         planted!("copy-displaces-member" => return None);
-        let process = timeout(self.election / 2, self.process_at(listed.address()?, id))
-            .await
-            .ok()??;
-        let is_own = process.hello.instance == self.own_hello().instance;
-        (is_own || !self.has_other_lineage(&process.url).await).then_some(process)
+        let process = timeout(
+            self.election_timeout / 2,
+            self.find_process_at(listed.address()?, id),
+        )
+        .await
+        .ok()??;
+
+        let is_local = process.hello.instance == self.local_hello().instance;
+        if !is_local && self.has_other_lineage(&process.url).await {
+            return None;
+        }
+        Some(process)
     }
 
     /// Whether a node merely has the same IDs, which a static list gives to the wiped machine from
@@ -103,9 +122,10 @@ impl DuplicateCheck {
             return false;
         };
 
-        let cluster_id = self.own_hello().seen.cluster_id.unwrap_or_default();
-        let theirs = fetch_summary(&self.client, cluster_id, url, self.election).await;
-        theirs.is_some_and(|theirs| theirs.lineage != Some(lineage))
+        let cluster_id = self.local_hello().seen.cluster_id.unwrap_or_default();
+        let remote_summary =
+            fetch_summary(&self.client, cluster_id, url, self.election_timeout).await;
+        remote_summary.is_some_and(|remote_summary| remote_summary.lineage != Some(lineage))
     }
 
     /// Checks the address that this node's own disk lists for it.
@@ -113,17 +133,22 @@ impl DuplicateCheck {
     /// # Errors
     /// If another process runs there as this member.
     pub(crate) async fn check_stored_address(&self) -> Result<(), BootstrapError> {
-        let own = self.own_hello();
-        let Some(listed) = own.members.get(&own.seen.node_id) else {
+        let local_hello = self.local_hello();
+        let Some(listed) = local_hello.members.get(&local_hello.seen.node_id) else {
             return Ok(());
         };
-        match self.listed_process(own.seen.node_id, listed).await {
+
+        match self
+            .find_listed_process(local_hello.seen.node_id, listed)
+            .await
+        {
             // The copy of a single node has no peers to mislead, and may be started to inspect its
             // data.
-            Some(other)
-                if other.hello.instance != own.instance && other.hello.members.len() > 1 =>
+            Some(process)
+                if process.hello.instance != local_hello.instance
+                    && process.hello.members.len() > 1 =>
             {
-                Err(other.into_refusal())
+                Err(process.into_duplicate_error())
             }
             _ => Ok(()),
         }
@@ -132,9 +157,9 @@ impl DuplicateCheck {
     /// Whether this node advertises other peer URLs than its disk lists.
     pub(crate) fn has_new_address(&self) -> bool {
         planted!("copy-displaces-member" => return false);
-        let own = self.own_hello();
-        let listed = own.members.get(&own.seen.node_id);
-        listed.is_some_and(|listed| !listed.shares_url(&own.seen.member.peer_urls))
+        let local_hello = self.local_hello();
+        let listed = local_hello.members.get(&local_hello.seen.node_id);
+        listed.is_some_and(|listed| !listed.shares_url(&local_hello.seen.member.peer_urls))
     }
 
     /// Asks the other members until one has checked this member's listed address, or this node has
@@ -149,38 +174,45 @@ impl DuplicateCheck {
     ) -> Result<(), BootstrapError> {
         if !peer_logs.may_be_duplicate() {
             // After an ordinary restart, the leader makes contact first.
-            sleep(self.election).await;
+            sleep(self.election_timeout).await;
         }
-        while peer_logs.is_starting() && !self.ask_peers(bootstrap).await? {
-            sleep(self.election / 4).await;
+
+        while peer_logs.is_starting() && !self.query_peers(bootstrap).await? {
+            sleep(self.election_timeout / 4).await;
         }
+
         peer_logs.set_may_be_duplicate(false);
         Ok(())
     }
 
     /// Returns whether any other member has responded.
-    async fn ask_peers(&self, bootstrap: &Bootstrap) -> Result<bool, BootstrapError> {
-        let own = self.own_hello();
-        let question = Question {
-            cluster_id: own.seen.cluster_id,
-            node_id: own.seen.node_id,
+    async fn query_peers(&self, bootstrap: &Bootstrap) -> Result<bool, BootstrapError> {
+        let local_hello = self.local_hello();
+        let request = ListedProcessRequest {
+            cluster_id: local_hello.seen.cluster_id,
+            node_id: local_hello.seen.node_id,
         };
-        let question = WithLog::of(&self.history, question);
+        let request = RequestWithLog::new(&self.history, request);
+
         let mut urls = BTreeSet::from_iter(bootstrap.discovery_urls().await);
-        for member in own.members.into_values() {
+        for member in local_hello.members.into_values() {
             urls.extend(member.peer_urls);
             urls.extend(member.former_peer_urls);
         }
 
         let calls = urls.iter().map(|url| {
-            self.client
-                .call::<Option<Process>>(url, CALL, &question, self.election)
+            self.client.call::<Option<MemberProcess>>(
+                url,
+                CALL_NAME,
+                &request,
+                self.election_timeout,
+            )
         });
-        let mut answers: FuturesUnordered<_> = calls.collect();
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Ok(Some(other)) if other.hello.instance != own.instance => {
-                    return Err(other.into_refusal());
+        let mut responses: FuturesUnordered<_> = calls.collect();
+        while let Some(response) = responses.next().await {
+            match response {
+                Ok(Some(process)) if process.hello.instance != local_hello.instance => {
+                    return Err(process.into_duplicate_error());
                 }
                 // A member must be able to move while the others run an earlier release.
                 Ok(_) | Err(ControlError::Unsupported { .. }) => return Ok(true),
@@ -193,24 +225,27 @@ impl DuplicateCheck {
     }
 
     /// Adds the call with which other members ask this one.
-    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        calls.within_history(
-            CALL,
+    pub(crate) fn register_calls(&self, calls: CallRegistry) -> CallRegistry {
+        calls.with_history_check(
+            CALL_NAME,
             &self.history,
             self,
-            |check, asked: Question| async move {
-                let own = check.own_hello();
-                if asked.cluster_id != own.seen.cluster_id || asked.node_id == own.seen.node_id {
-                    return Err(for_another_member());
+            |check, request: ListedProcessRequest| async move {
+                let local_hello = check.local_hello();
+                if request.cluster_id != local_hello.seen.cluster_id
+                    || request.node_id == local_hello.seen.node_id
+                {
+                    return Err(wrong_member_error());
                 }
+
                 // Without client URLs, the entry comes from flags, and not from a member that has
                 // run in this cluster.
-                let listed = own
+                let listed = local_hello
                     .members
-                    .get(&asked.node_id)
+                    .get(&request.node_id)
                     .filter(|listed| !listed.client_urls.is_empty());
                 Ok(match listed {
-                    Some(listed) => check.listed_process(asked.node_id, listed).await,
+                    Some(listed) => check.find_listed_process(request.node_id, listed).await,
                     None => None,
                 })
             },

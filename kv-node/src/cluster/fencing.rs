@@ -11,32 +11,34 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{
-    bootstrap::listening::Caller,
-    control::{ControlClient, Hello},
+    bootstrap::listening::PeerCaller,
+    control::{ControlClient, HelloResponse},
 };
 use crate::data_dir::identity::{Identity, Predecessor};
 
 /// Asks who runs at the stored addresses of the other members that `is_wanted` selects by ID.
-pub(crate) async fn ask_members(
+pub(crate) async fn query_members(
     client: &ControlClient,
-    own: &Identity,
+    identity: &Identity,
     is_wanted: impl Fn(u64) -> bool,
-    limit: Duration,
-) -> Vec<Hello> {
-    let caller = Caller {
-        cluster_id: own.cluster_id.unwrap_or_default(),
-        member_id: own.node_id,
+    call_timeout: Duration,
+) -> Vec<HelloResponse> {
+    let caller = PeerCaller {
+        cluster_id: identity.cluster_id.unwrap_or_default(),
+        member_id: identity.node_id,
     };
 
     let mut calls = Vec::new();
-    for (&id, member) in &own.members {
+    for (&id, member) in &identity.members {
         if let Some(url) = member.address()
-            && id != own.node_id
+            && id != identity.node_id
             && is_wanted(id)
         {
-            calls.push(timeout(limit, client.hello_from(caller, url)));
+            calls.push(timeout(call_timeout, client.hello_from(caller, url)));
         }
     }
+
+    // Drop the calls that have timed out or failed.
     join_all(calls)
         .await
         .into_iter()
@@ -46,41 +48,48 @@ pub(crate) async fn ask_members(
 }
 
 /// The ID of the cluster that has replaced this node's cluster, according to these responses.
-pub(crate) fn successor(own: &Identity, responses: &[Hello]) -> Option<u64> {
+pub(crate) fn find_successor(identity: &Identity, responses: &[HelloResponse]) -> Option<u64> {
     planted!("replaced-members-serve" => return None);
     let successor = responses.iter().find(|hello| {
         let mut predecessors = hello.predecessors.iter();
-        predecessors.any(|predecessor| is_replaced(own, predecessor, responses))
+        predecessors.any(|predecessor| is_replaced(identity, predecessor, responses))
     });
     successor?.seen.cluster_id
 }
 
-fn is_replaced(own: &Identity, predecessor: &Predecessor, responses: &[Hello]) -> bool {
-    if own.cluster_id != Some(predecessor.cluster_id) {
+fn is_replaced(
+    identity: &Identity,
+    predecessor: &Predecessor,
+    responses: &[HelloResponse],
+) -> bool {
+    if identity.cluster_id != Some(predecessor.cluster_id) {
         return false;
     }
 
     match predecessor.survivor_id {
-        Some(survivor_id) => is_missing(own, survivor_id, responses),
+        Some(survivor_id) => is_missing(identity, survivor_id, responses),
         // No member has supplied the data. If all of them respond, the new cluster has taken
         // nobody's place.
-        None => own.members.keys().any(|id| is_missing(own, *id, responses)),
+        None => identity
+            .members
+            .keys()
+            .any(|id| is_missing(identity, *id, responses)),
     }
 }
 
 /// Whether a member has not responded. A removed member is not missing: a recovery from its
 /// directory says nothing about the cluster that has moved on.
-fn is_missing(own: &Identity, member_id: u64, responses: &[Hello]) -> bool {
-    let has_responded = responses
-        .iter()
-        .any(|hello| hello.seen.node_id == member_id && hello.seen.cluster_id == own.cluster_id);
-    member_id != own.node_id && own.members.contains_key(&member_id) && !has_responded
+fn is_missing(identity: &Identity, member_id: u64, responses: &[HelloResponse]) -> bool {
+    let has_responded = responses.iter().any(|hello| {
+        hello.seen.node_id == member_id && hello.seen.cluster_id == identity.cluster_id
+    });
+    member_id != identity.node_id && identity.members.contains_key(&member_id) && !has_responded
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::control::Local, data_dir::identity::DataDir, format::types::Member};
+    use crate::{cluster::control::LocalNode, data_dir::identity::DataDir, format::types::Member};
 
     const OLD_CLUSTER: u64 = 10;
     const NEW_CLUSTER: u64 = 20;
@@ -92,8 +101,8 @@ mod tests {
         identity
     }
 
-    fn hello(identity: Identity) -> Hello {
-        Local::new(
+    fn hello(identity: Identity) -> HelloResponse {
+        LocalNode::new(
             DataDir::in_memory(Default::default()),
             identity,
             Member::default(),
@@ -102,7 +111,7 @@ mod tests {
         .hello()
     }
 
-    fn recovered(cluster_id: u64, survivor_id: impl Into<Option<u64>>) -> Hello {
+    fn hello_from_recovered(cluster_id: u64, survivor_id: impl Into<Option<u64>>) -> HelloResponse {
         let mut identity = Identity::new(7);
         identity.cluster_id = Some(NEW_CLUSTER);
         identity.predecessors = vec![Predecessor {
@@ -114,30 +123,42 @@ mod tests {
 
     #[test]
     fn a_cluster_that_was_recovered_from_a_missing_member_is_the_successor() {
-        let responses = [hello(old_member(2)), recovered(OLD_CLUSTER, 1)];
-        assert_eq!(successor(&old_member(3), &responses), Some(NEW_CLUSTER));
+        let responses = [hello(old_member(2)), hello_from_recovered(OLD_CLUSTER, 1)];
+        assert_eq!(
+            find_successor(&old_member(3), &responses),
+            Some(NEW_CLUSTER)
+        );
     }
 
     #[test]
     fn other_recoveries_fence_nobody() {
         for (case, responses) in [
-            ("another cluster", vec![recovered(OLD_CLUSTER + 1, 1)]),
+            (
+                "another cluster",
+                vec![hello_from_recovered(OLD_CLUSTER + 1, 1)],
+            ),
             (
                 "a copy of a running member",
-                vec![recovered(OLD_CLUSTER, 1), hello(old_member(1))],
+                vec![hello_from_recovered(OLD_CLUSTER, 1), hello(old_member(1))],
             ),
-            ("a copy of this member", vec![recovered(OLD_CLUSTER, 3)]),
+            (
+                "a copy of this member",
+                vec![hello_from_recovered(OLD_CLUSTER, 3)],
+            ),
             (
                 "fenced data beside a complete cluster",
                 vec![
-                    recovered(OLD_CLUSTER, None),
+                    hello_from_recovered(OLD_CLUSTER, None),
                     hello(old_member(1)),
                     hello(old_member(2)),
                 ],
             ),
-            ("a removed member", vec![recovered(OLD_CLUSTER, 4)]),
+            (
+                "a removed member",
+                vec![hello_from_recovered(OLD_CLUSTER, 4)],
+            ),
         ] {
-            assert_eq!(successor(&old_member(3), &responses), None, "{case}");
+            assert_eq!(find_successor(&old_member(3), &responses), None, "{case}");
         }
     }
 }

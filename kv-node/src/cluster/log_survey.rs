@@ -5,7 +5,7 @@
 //! address of a caller with a conflicting log, because an initial member that has lost its disk
 //! knows none of the members that joined later.
 //!
-//! Both the question and the answer carry all remembered terms if their receiver is too far behind
+//! Both the request and the response carry all remembered terms if their receiver is too far behind
 //! for a short summary. So it does not matter which of the two members can call the other.
 //!
 //! A cluster ID does not prove membership: wiped machines derive the old IDs from their flags. A
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::control::{Calls, ControlClient, ControlError, Local, WithLog};
+use super::control::{CallRegistry, ControlClient, ControlError, LocalNode, RequestWithLog};
 use crate::{
     consensus::{
         peer::network::Network,
@@ -34,14 +34,14 @@ use crate::{
 };
 
 /// The name of the control call.
-const CALL: &str = "log";
-/// A question gets one more timeout for this many terms, which take about 10 kB.
+const CALL_NAME: &str = "log";
+/// A request gets one more timeout for this many terms, which take about 10 kB.
 const TERMS_PER_TIMEOUT: usize = 128;
 /// Maximum number of stored URLs of nodes with another history. Beyond it, the oldest is forgotten.
-const RIVAL_URLS_MAX: usize = 16;
+const FORKED_PEER_URLS_MAX: usize = 16;
 
 #[derive(Serialize, Deserialize)]
-struct Question {
+struct LogReportRequest {
     cluster_id: u64,
     /// The peer URL of the caller.
     #[serde(default)]
@@ -49,41 +49,45 @@ struct Question {
 }
 
 /// Adds the call. `report` describes this node if it belongs to the cluster with the given ID.
-pub(crate) fn add_to(
-    calls: Calls,
+pub(crate) fn register_calls(
+    calls: CallRegistry,
     history: &TermHistory,
-    local: &Arc<Mutex<Local>>,
+    local: &Arc<Mutex<LocalNode>>,
     report: impl Fn(u64) -> Option<LogReport> + Send + Sync + 'static,
-) -> Calls {
+) -> CallRegistry {
     let local = local.clone();
-    calls.with(CALL, history, move |history, asked: WithLog<Question>| {
-        let mut report = report(asked.request.cluster_id);
-        if let Some((report, theirs)) = report.as_mut().zip(asked.log.as_ref()) {
-            history.record_peer_summary(theirs);
-            report.log = history.summary_for(Some(theirs)).or(report.log.take());
-        }
-
-        let conflicts = |report: &LogReport| {
-            asked
-                .log
-                .as_ref()
-                .is_some_and(|log| report.conflicts_with(log))
-        };
-        // The caller may be the only member that knows both sides.
-        if report.as_ref().is_some_and(conflicts) {
-            if let Some(url) = asked.request.url {
-                block_in_place(|| remember_rival(&mut local.lock(), url));
+    calls.with_handler(
+        CALL_NAME,
+        history,
+        move |history, call: RequestWithLog<LogReportRequest>| {
+            let mut report = report(call.request.cluster_id);
+            if let Some(report) = &mut report
+                && let Some(remote_log) = &call.log
+            {
+                history.record_peer_summary(remote_log);
+                report.log = history.summary_for(Some(remote_log)).or(report.log.take());
             }
-            history.report_conflict();
-        }
-        std::future::ready(Ok(report))
-    })
+
+            // The caller may be the only member that knows both sides.
+            if let Some(report) = &report
+                && let Some(remote_log) = &call.log
+                && report.conflicts_with(remote_log)
+            {
+                if let Some(url) = call.request.url {
+                    block_in_place(|| remember_forked_peer(&mut local.lock(), url));
+                }
+                history.report_conflict();
+            }
+
+            std::future::ready(Ok(report))
+        },
+    )
 }
 
 /// Stores the URL of a node with another history, so that this node asks it too, also after a
 /// restart. A founder that has lost its disk may have no other way to learn that the cluster has
 /// grown.
-fn remember_rival(local: &mut Local, url: String) {
+fn remember_forked_peer(local: &mut LocalNode, url: String) {
     let identity = local.identity();
     let is_member = identity
         .members
@@ -92,32 +96,34 @@ fn remember_rival(local: &mut Local, url: String) {
     if is_member || identity.rival_urls.contains(&url) {
         return;
     }
-    let stored = local.update(|identity| {
-        if identity.rival_urls.len() >= RIVAL_URLS_MAX {
+
+    let result = local.update(|identity| {
+        if identity.rival_urls.len() >= FORKED_PEER_URLS_MAX {
             identity.rival_urls.remove(0);
         }
         identity.rival_urls.push(url);
     });
-    if let Err(error) = stored {
+    if let Err(error) = result {
         tracing::warn!(%error, "cannot record the address of a node with a forked history");
     }
 }
 
 /// Adds the call for a node whose Raft has not started yet.
-pub(crate) fn add_while_starting(
-    calls: Calls,
+pub(crate) fn register_startup_calls(
+    calls: CallRegistry,
     history: &TermHistory,
-    local: &Arc<Mutex<Local>>,
-) -> Calls {
-    let own = history.clone();
-    let stored = local.clone();
-    add_to(calls, history, local, move |cluster_id| {
-        let identity = block_in_place(|| stored.lock().identity().clone());
-        let empty = (!identity.log_created).then(LogSummary::default);
+    local: &Arc<Mutex<LocalNode>>,
+) -> CallRegistry {
+    let local_history = history.clone();
+    let local_node = local.clone();
+
+    register_calls(calls, history, local, move |cluster_id| {
+        let identity = block_in_place(|| local_node.lock().identity().clone());
+        let empty_log = (!identity.log_created).then(LogSummary::default);
         (identity.cluster_id == Some(cluster_id)).then(|| LogReport {
             member_id: identity.node_id,
-            log: own.summary().or(empty),
-            is_outvoted: own.is_outvoted() || !identity.outvoted_by.is_empty(),
+            log: local_history.summary().or(empty_log),
+            is_outvoted: local_history.is_outvoted() || !identity.outvoted_by.is_empty(),
             ..LogReport::default()
         })
     })
@@ -128,9 +134,9 @@ pub(crate) async fn fetch_summary(
     client: &ControlClient,
     cluster_id: u64,
     url: &str,
-    limit: Duration,
+    call_timeout: Duration,
 ) -> Option<LogSummary> {
-    fetch_report(client, cluster_id, url, limit)
+    fetch_report(client, cluster_id, url, call_timeout)
         .await
         .ok()??
         .log
@@ -140,19 +146,13 @@ pub(super) async fn fetch_report(
     client: &ControlClient,
     cluster_id: u64,
     url: &str,
-    limit: Duration,
+    call_timeout: Duration,
 ) -> Result<Option<LogReport>, ControlError> {
-    client
-        .call(
-            url,
-            CALL,
-            &Question {
-                cluster_id,
-                url: None,
-            },
-            limit,
-        )
-        .await
+    let request = LogReportRequest {
+        cluster_id,
+        url: None,
+    };
+    client.call(url, CALL_NAME, &request, call_timeout).await
 }
 
 /// Asks the members that this node knows, and the nodes that its flags name: an older copy of a
@@ -162,67 +162,70 @@ pub(crate) struct LogSurvey {
     pub peers: PeerLogs,
     pub client: ControlClient,
     pub network: Network,
-    pub local: Arc<Mutex<Local>>,
+    pub local: Arc<Mutex<LocalNode>>,
     /// The peer URLs from the flags.
-    pub listed: Vec<String>,
+    pub configured_urls: Vec<String>,
     /// How long a member has to respond.
     pub timeout: Duration,
 }
 
 impl LogSurvey {
     /// Asks all at once, and records each answer as it arrives.
-    pub(crate) async fn round(&self) {
-        let (identity, own) = block_in_place(|| {
+    pub(crate) async fn query_all(&self) {
+        let (identity, local_member) = block_in_place(|| {
             let local = self.local.lock();
-            (local.identity().clone(), local.seen().member)
+            (local.identity().clone(), local.bootstrap_status().member)
         });
+
         let others = identity
             .members
             .iter()
             .filter(|(id, _)| **id != identity.node_id);
-        let known = others.filter_map(|(id, member)| self.network.peer_url(*id, member));
-        let listed = self
-            .listed
+        let member_urls = others.filter_map(|(id, member)| self.network.peer_url(*id, member));
+        let extra_urls = self
+            .configured_urls
             .iter()
             .chain(&identity.rival_urls)
-            .filter(|url| !own.peer_urls.contains(url));
-        let urls: BTreeSet<String> = known.chain(listed.cloned()).collect();
+            .filter(|url| !local_member.peer_urls.contains(url));
+        let urls: BTreeSet<String> = member_urls.chain(extra_urls.cloned()).collect();
         self.peers.retain(&urls);
+
         let cluster_id = identity.cluster_id.unwrap_or_default();
-        let url = own.address().cloned();
-        let question = Question { cluster_id, url };
-        let mut asked: FuturesUnordered<_> = urls
+        let url = local_member.address().cloned();
+        let request = LogReportRequest { cluster_id, url };
+        let mut pending: FuturesUnordered<_> = urls
             .iter()
-            .map(|url| self.ask(url, &question, &identity))
+            .map(|url| self.query_peer(url, &request, &identity))
             .collect();
-        while asked.next().await.is_some() {}
+        while pending.next().await.is_some() {}
     }
 
-    async fn ask(&self, url: &str, request: &Question, own: &Identity) {
+    async fn query_peer(&self, url: &str, request: &LogReportRequest, identity: &Identity) {
         let log = self.peers.summary_for(url);
         // A member that is far behind follows no leader until it has these terms, so they must also
         // pass a slow link.
-        let terms = log.as_ref().map_or(0, |log| log.terms.len());
-        let limit = self.timeout * (1 + terms / TERMS_PER_TIMEOUT) as u32;
+        let term_count = log.as_ref().map_or(0, |log| log.terms.len());
+        let call_timeout = self.timeout * (1 + term_count / TERMS_PER_TIMEOUT) as u32;
 
-        let question = &WithLog { request, log };
+        let message = &RequestWithLog { request, log };
         let call = self
             .client
-            .call::<Option<LogReport>>(url, CALL, question, limit);
-        let answer = match timeout(limit, call).await {
-            Ok(Ok(Some(report))) if report.member_id != own.node_id => {
-                match self.is_outsider(url, &report, own).await {
+            .call::<Option<LogReport>>(url, CALL_NAME, message, call_timeout);
+        let outcome = match timeout(call_timeout, call).await {
+            Ok(Ok(Some(report))) if report.member_id != identity.node_id => {
+                match self.is_outsider(url, &report, identity).await {
                     Ok(false) => SurveyResponse::Report(report),
                     Ok(true) => SurveyResponse::Absent,
                     Err(_) => SurveyResponse::TimedOut,
                 }
             }
-            Ok(Ok(_) | Err(ControlError::Unreached { .. } | ControlError::Unsupported { .. })) => {
-                SurveyResponse::Absent
-            }
-            Ok(Err(ControlError::Unanswered { .. })) | Err(_) => SurveyResponse::TimedOut,
+            Ok(
+                Ok(_) | Err(ControlError::NotExecuted { .. } | ControlError::Unsupported { .. }),
+            ) => SurveyResponse::Absent,
+            Ok(Err(ControlError::NoResponse { .. })) | Err(_) => SurveyResponse::TimedOut,
         };
-        self.peers.record(url, answer);
+
+        self.peers.record(url, outcome);
     }
 
     /// Whether an outsider with this cluster's ID runs at an address. It would claim that this node
@@ -230,11 +233,11 @@ impl LogSurvey {
     ///
     /// # Errors
     /// If the node there does not respond.
-    pub(crate) async fn finds_outsider(&self, url: &str) -> Result<bool, ControlError> {
-        let own = block_in_place(|| self.local.lock().identity().clone());
-        let cluster_id = own.cluster_id.unwrap_or_default();
+    pub(crate) async fn has_outsider_at(&self, url: &str) -> Result<bool, ControlError> {
+        let identity = block_in_place(|| self.local.lock().identity().clone());
+        let cluster_id = identity.cluster_id.unwrap_or_default();
         match fetch_report(&self.client, cluster_id, url, self.timeout).await {
-            Ok(Some(report)) => self.is_outsider(url, &report, &own).await,
+            Ok(Some(report)) => self.is_outsider(url, &report, &identity).await,
             Ok(None) | Err(ControlError::Unsupported { .. }) => Ok(false),
             Err(error) => Err(error),
         }
@@ -244,30 +247,33 @@ impl LogSurvey {
         &self,
         url: &str,
         report: &LogReport,
-        own: &Identity,
+        identity: &Identity,
     ) -> Result<bool, ControlError> {
         planted!("stale-flags-surveyed" => return Ok(false));
-        if report.member_id != own.node_id && own.members.contains_key(&report.member_id) {
+        if report.member_id != identity.node_id && identity.members.contains_key(&report.member_id)
+        {
             return Ok(false);
         }
 
         // A member that has joined since this node's disk was written continues its log.
-        let own_log = self.peers.history().full_summary().unwrap_or_default();
+        let local_log = self.peers.history().full_summary().unwrap_or_default();
         let is_ahead = report
             .log
             .as_ref()
-            .is_some_and(|log| log.last_term_and_index() >= own_log.last_term_and_index());
-        if is_ahead && !report.conflicts_with(&own_log) {
+            .is_some_and(|log| log.last_term_and_index() >= local_log.last_term_and_index());
+        if is_ahead && !report.conflicts_with(&local_log) {
             return Ok(false);
         }
 
-        if own.former_members.contains(&report.member_id) || report.member_id == own.node_id {
+        if identity.former_members.contains(&report.member_id)
+            || report.member_id == identity.node_id
+        {
             return Ok(true);
         }
 
         // A list from flags can name this node too, but only a member that has run has client URLs.
         let hello = self.client.hello(url).await?;
-        let listed = hello.members.get(&own.node_id);
+        let listed = hello.members.get(&identity.node_id);
         Ok(listed.is_none_or(|member| member.client_urls.is_empty()))
     }
 }

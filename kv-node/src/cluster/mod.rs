@@ -4,7 +4,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `bootstrap` | founding or finding a cluster |
+//! | `bootstrap` | creating or finding a cluster |
 //! | `membership` | joining, leaving, and autopilot |
 //! | `lease` | renewals and expiry |
 //! | `monitor` | measures the health of this node and its followers at each tick |

@@ -8,7 +8,7 @@ use kv_wal::Wal;
 use parking_lot::Mutex;
 
 use super::{
-    leader_transfer::{LeaderTransfer, OwnFaults},
+    leader_transfer::{LeaderTransfer, LocalFaults},
     membership::Membership,
 };
 use crate::{
@@ -26,17 +26,17 @@ use crate::{
         },
         read_index::ReadIndex,
     },
-    data_dir::quota::Space,
+    data_dir::quota::SpaceMonitor,
 };
 
 /// The parts of a node that show whether it does its work, and those that receive the result.
-pub(crate) struct Monitor {
+pub(crate) struct HealthMonitor {
     pub(crate) raft: Raft,
     pub(crate) network: Network,
     pub(crate) wal: Wal,
     pub(crate) store: Store,
-    pub(crate) space: Space,
-    pub(crate) heard: LeaderContact,
+    pub(crate) space: SpaceMonitor,
+    pub(crate) leader_contact: LeaderContact,
     pub(crate) leadership: Leadership,
     pub(crate) read_index: ReadIndex,
     pub(crate) progress: Arc<Mutex<LocalProgress>>,
@@ -44,29 +44,33 @@ pub(crate) struct Monitor {
     pub(crate) membership: Membership,
 }
 
-impl Monitor {
+impl HealthMonitor {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut term = 0;
         let mut low_space_ticks = 0;
         let transfers = self.network.snapshot_transfers();
-        let mut chunks = 0;
+        let mut chunks_sent = 0;
+
         loop {
             tokio::time::sleep(self.leadership.tick_interval()).await;
-            let chunks_before = std::mem::replace(&mut chunks, transfers.chunks_read());
+
+            let chunks_before = std::mem::replace(&mut chunks_sent, transfers.chunks_read());
             self.membership
-                .tick(chunks > chunks_before || transfers.is_verifying());
+                .tick(chunks_sent > chunks_before || transfers.is_verifying());
+
             let sample = self.sample();
-            let misses_leader = self.misses_leader(&mut term);
+            let is_leader_call_overdue = self.is_leader_call_overdue(&mut term);
             low_space_ticks = next_streak(low_space_ticks, self.space.is_disk_low());
+
             let mut progress = self.progress.lock();
             progress.tick(sample);
             self.set_left_behind(progress.is_left_behind(), &sample);
-            self.leader_transfer.set_own_faults(OwnFaults {
+            self.leader_transfer.set_local_faults(LocalFaults {
                 is_stalled: progress.log_stall_ticks().max(progress.apply_stall_ticks())
                     >= limits::OVERDUE,
                 is_too_stalled_to_lead: self.is_too_stalled_to_lead(&progress),
-                misses_leader,
+                is_leader_call_overdue,
                 low_space_ticks,
             });
         }
@@ -79,8 +83,9 @@ impl Monitor {
             .raft
             .watch_log_progress()
             .get()
-            .and_then(|at| at.last_log_id);
+            .and_then(|position| position.last_log_id);
         let applied = self.read_index.applied_index();
+
         ProgressSample {
             log: WriteSample {
                 completed: log.batches,
@@ -90,7 +95,7 @@ impl Monitor {
                 completed,
                 is_pending,
             },
-            leader_committed: self.heard.committed(),
+            leader_committed: self.leader_contact.committed(),
             committed: self.network.log_extent().borrow().committed,
             // A snapshot is not in the log.
             stored: flushed.map_or(0, |id| id.index).max(applied),
@@ -100,7 +105,7 @@ impl Monitor {
 
     /// While only the leader's log waits, the followers commit without it, until its queue is full.
     fn is_too_stalled_to_lead(&self, progress: &LocalProgress) -> bool {
-        let log_stall_max = if self.space.log_is_behind() {
+        let log_stall_max = if self.space.is_log_queue_full() {
             limits::LEADER_FULL_LOG_STALL
         } else {
             limits::LEADER_LOG_STALL
@@ -111,9 +116,9 @@ impl Monitor {
 
     fn set_left_behind(&self, is_behind: bool, sample: &ProgressSample) {
         let left_behind = &self.leadership.serving().left_behind;
-        if left_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind)
-            && is_behind
-        {
+        let has_changed = left_behind
+            .send_if_modified(|current| std::mem::replace(current, is_behind) != is_behind);
+        if has_changed && is_behind {
             tracing::warn!(
                 applied = sample.applied,
                 stored = sample.stored,
@@ -123,26 +128,28 @@ impl Monitor {
         }
     }
 
-    /// Whether a call to the leader is overdue. `known` is the term of the last leader that this
-    /// node has followed.
-    fn misses_leader(&self, known: &mut u64) -> bool {
+    /// Whether a call to the leader is overdue. `followed_term` is the term of the last leader that
+    /// this node has followed.
+    fn is_leader_call_overdue(&self, followed_term: &mut u64) -> bool {
         let serving = self.leadership.serving();
-        let term = self.heard.activity().term;
+        let term = self.leader_contact.activity().term;
         match self.leadership.current() {
             // The previous leader may be back in a moment, and then the calls that it has not
             // answered still count.
             Leader::Unknown => return false,
-            Leader::Remote(..) if term == *known => {}
+            Leader::Remote(..) if term == *followed_term => {}
             Leader::Local | Leader::Remote(..) => {
-                *known = term;
+                *followed_term = term;
                 serving.reset_for_new_leader();
                 return false;
             }
         }
-        let overdue = self.leadership.tick_interval() * limits::OVERDUE;
-        if serving.unanswered_for() > overdue / 2 {
+
+        let overdue_after = self.leadership.tick_interval() * limits::OVERDUE;
+        if serving.unanswered_for() > overdue_after / 2 {
             self.read_index.trigger_round();
         }
-        serving.longest_wait() > overdue || serving.loses_large_requests.load(Ordering::Relaxed)
+        serving.longest_wait() > overdue_after
+            || serving.loses_large_requests.load(Ordering::Relaxed)
     }
 }

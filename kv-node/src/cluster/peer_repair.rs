@@ -21,19 +21,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::control::{self, Calls, ControlClient, ControlError, WithLog};
+use super::control::{self, CallRegistry, ControlClient, ControlError, RequestWithLog};
 use crate::{
     consensus::raft::term_history::TermHistory, data_dir::identity::Identity,
     format::types::Member, runtime::blocking::spawn_blocking, telemetry,
 };
 
-const CALL: &str = "records";
+const CALL_NAME: &str = "records";
 /// Timeout for one page of records. Long, because a store without a loaded state is opened for each
 /// call.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize, Deserialize)]
-struct Request {
+struct RecordsRequest {
     cluster_id: u64,
     /// The requested ranges of revisions, in ascending order.
     spans: Vec<RevisionSpan>,
@@ -42,9 +42,10 @@ struct Request {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Answer {
+struct RecordsResponse {
     /// The applied index, unless the store is known to be damaged.
-    whole_through: Option<u64>,
+    #[serde(rename = "whole_through")]
+    intact_applied_index: Option<u64>,
     /// The records in base64; empty if none were requested.
     page: String,
     /// The revision at which the next page starts; `None` on the last page.
@@ -56,17 +57,21 @@ struct Answer {
 pub(crate) struct RepairServer(Arc<Mutex<Option<(u64, Store)>>>);
 
 impl RepairServer {
-    pub(crate) fn add_to(&self, calls: Calls, history: &TermHistory) -> Calls {
-        calls.within_history(CALL, history, self, RepairServer::answer)
+    pub(crate) fn register_calls(
+        &self,
+        calls: CallRegistry,
+        history: &TermHistory,
+    ) -> CallRegistry {
+        calls.with_history_check(CALL_NAME, history, self, RepairServer::handle_request)
     }
 
     /// Starts serving the records of `store`.
-    pub(crate) async fn offer(&self, cluster_id: u64, store: &Store) {
+    pub(crate) async fn start_serving(&self, cluster_id: u64, store: &Store) {
         *self.0.lock().await = Some((cluster_id, store.clone()));
     }
 
     /// Returns once no call uses the store any longer.
-    pub(crate) async fn withdraw(&self) {
+    pub(crate) async fn stop_serving(&self) {
         self.0.lock().await.take();
     }
 
@@ -75,42 +80,45 @@ impl RepairServer {
         self.0.clone().lock_owned().await
     }
 
-    async fn answer(self, request: Request) -> Result<Answer, Status> {
-        let offered = self.0.lock_owned().await;
-        let read = spawn_blocking(move || match &*offered {
-            Some((cluster_id, store)) if *cluster_id == request.cluster_id => read(store, &request),
+    async fn handle_request(self, request: RecordsRequest) -> Result<RecordsResponse, Status> {
+        let served_store = self.0.lock_owned().await;
+        let task = spawn_blocking(move || match &*served_store {
+            Some((cluster_id, store)) if *cluster_id == request.cluster_id => {
+                read_records(store, &request)
+            }
             Some(_) => Err(Status::permission_denied(
                 "this node belongs to another cluster",
             )),
-            None => Err(control::starting()),
+            None => Err(control::node_starting_error()),
         });
-        read.await.map_err(failed)?
+        task.await.map_err(internal_error)?
     }
 }
 
-fn read(store: &Store, request: &Request) -> Result<Answer, Status> {
+fn read_records(store: &Store, request: &RecordsRequest) -> Result<RecordsResponse, Status> {
     let applied = store.applied().map(|point| point.index);
-    let mut answer = Answer {
-        whole_through: applied.filter(|_| store.damage().is_none()),
+    let mut response = RecordsResponse {
+        intact_applied_index: applied.filter(|_| store.damage().is_none()),
         page: String::new(),
         next: None,
     };
+
     if !request.spans.is_empty() {
-        let page =
-            repair::read_for_peer(store, &request.spans, request.with_values).map_err(failed)?;
-        answer.page = STANDARD.encode(page.bytes);
-        answer.next = page.next;
+        let page = repair::read_for_peer(store, &request.spans, request.with_values)
+            .map_err(internal_error)?;
+        response.page = STANDARD.encode(page.bytes);
+        response.next = page.next;
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn failed(error: impl Display) -> Status {
+fn internal_error(error: impl Display) -> Status {
     Status::internal(error.to_string())
 }
 
 /// What a peer can provide for a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Offer {
+pub(crate) enum RepairOffer {
     /// The peer does not answer, or refuses the call.
     Nothing,
     /// Only records, because the peer is damaged itself or has applied nothing.
@@ -121,33 +129,37 @@ pub(crate) enum Offer {
     Both(u64),
 }
 
-impl Offer {
+impl RepairOffer {
     pub(crate) fn has_records(self) -> bool {
-        matches!(self, Offer::Records | Offer::Both(_))
+        matches!(self, RepairOffer::Records | RepairOffer::Both(_))
     }
 
     /// Whether the peer may have a snapshot that reaches `index`.
     pub(crate) fn has_snapshot(self, index: u64) -> bool {
         match self {
-            Offer::Nothing | Offer::Records => false,
-            Offer::Snapshot => true,
-            Offer::Both(applied) => applied >= index,
+            RepairOffer::Nothing | RepairOffer::Records => false,
+            RepairOffer::Snapshot => true,
+            RepairOffer::Both(applied) => applied >= index,
         }
     }
 }
 
 /// The other members, as a source of records.
-pub(crate) struct Peers {
+pub(crate) struct RepairPeers {
     client: ControlClient,
     history: TermHistory,
     cluster_id: u64,
     members: Vec<(u64, Member)>,
 }
 
-impl Peers {
-    pub(crate) fn of(identity: &Identity, client: &ControlClient, history: &TermHistory) -> Peers {
+impl RepairPeers {
+    pub(crate) fn new(
+        identity: &Identity,
+        client: &ControlClient,
+        history: &TermHistory,
+    ) -> RepairPeers {
         let members = identity.members.clone().into_iter();
-        Peers {
+        RepairPeers {
             client: client.clone(),
             history: history.clone(),
             cluster_id: identity.cluster_id.unwrap_or_default(),
@@ -161,19 +173,22 @@ impl Peers {
 
     /// Asks all peers concurrently what they can provide, so that an unresponsive peer delays no
     /// other.
-    pub(crate) fn offers(&self) -> impl Stream<Item = (u64, Member, Offer)> + Unpin {
-        let asked = FuturesUnordered::new();
+    pub(crate) fn request_offers(&self) -> impl Stream<Item = (u64, Member, RepairOffer)> + Unpin {
+        let pending = FuturesUnordered::new();
         for (id, member) in self.members.clone() {
-            asked.push(async move {
+            pending.push(async move {
                 let offer = match self.call(&member, Vec::new(), false).await {
-                    Ok(answer) => answer.whole_through.map_or(Offer::Records, Offer::Both),
-                    Err(ControlError::Unsupported { .. }) => Offer::Snapshot,
-                    Err(_) => Offer::Nothing,
+                    Ok(response) => match response.intact_applied_index {
+                        Some(index) => RepairOffer::Both(index),
+                        None => RepairOffer::Records,
+                    },
+                    Err(ControlError::Unsupported { .. }) => RepairOffer::Snapshot,
+                    Err(_) => RepairOffer::Nothing,
                 };
                 (id, member, offer)
             });
         }
-        asked
+        pending
     }
 
     /// Adds a member's records in the ascending `spans` to `copies`. Returns false, and logs why,
@@ -186,34 +201,36 @@ impl Peers {
         copies: &mut RepairRecords,
     ) -> bool {
         let mut spans = spans.to_vec();
-        let pages = async {
+        let fetch_pages = async {
             while let Some(start) = spans.first().map(|span| span.start) {
-                let answer = self
+                let response = self
                     .call(member, spans.clone(), with_values)
                     .await
-                    .map_err(failed)?;
-                telemetry::damage::record_fetched_bytes(answer.page.len());
-                let page = STANDARD.decode(answer.page).map_err(failed)?;
-                copies.add(&page.into()).map_err(failed)?;
-                let Some(next) = answer.next.filter(|next| *next > start) else {
+                    .map_err(internal_error)?;
+                telemetry::damage::record_fetched_bytes(response.page.len());
+                let page = STANDARD.decode(response.page).map_err(internal_error)?;
+                copies.add(&page.into()).map_err(internal_error)?;
+
+                let Some(next) = response.next.filter(|next| *next > start) else {
                     break;
                 };
                 spans.retain(|span| span.end > next);
-                spans
-                    .iter_mut()
-                    .for_each(|span| span.start = span.start.max(next));
+                for span in &mut spans {
+                    span.start = span.start.max(next);
+                }
             }
             Ok::<(), Status>(())
         };
-        let fetched = pages.await;
-        if let Err(error) = &fetched {
+
+        let result = fetch_pages.await;
+        if let Err(error) = &result {
             tracing::warn!(
                 peer = member.name,
                 error = error.message(),
                 "no records from this peer"
             );
         }
-        fetched.is_ok()
+        result.is_ok()
     }
 
     async fn call(
@@ -221,14 +238,16 @@ impl Peers {
         member: &Member,
         spans: Vec<RevisionSpan>,
         with_values: bool,
-    ) -> Result<Answer, ControlError> {
-        let request = Request {
+    ) -> Result<RecordsResponse, ControlError> {
+        let request = RecordsRequest {
             cluster_id: self.cluster_id,
             spans,
             with_values,
         };
         let url = member.address().map_or("", String::as_str);
-        let request = WithLog::of(&self.history, request);
-        self.client.call(url, CALL, &request, RECORDS_TIMEOUT).await
+        let request = RequestWithLog::new(&self.history, request);
+        self.client
+            .call(url, CALL_NAME, &request, RECORDS_TIMEOUT)
+            .await
     }
 }

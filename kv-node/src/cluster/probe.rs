@@ -7,10 +7,10 @@ use kv_proto::peer::{ControlRequest, control_client::ControlClient};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::control::Calls;
+use super::control::CallRegistry;
 use crate::consensus::peer::network::Transport;
 
-const CALL: &str = "probe";
+const CALL_NAME: &str = "probe";
 
 /// More than a jumbo frame, and less than what TCP sends in its first round trip.
 pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
@@ -20,15 +20,15 @@ pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// A member as the receiver of probes. Any other node at its address rejects them.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Receiver {
+pub(crate) struct ProbeTarget {
     pub cluster_id: u64,
     pub member_id: u64,
 }
 
-impl Receiver {
+impl ProbeTarget {
     /// Answers the probes for this member.
-    pub(crate) fn add_to(self, calls: Calls) -> Calls {
-        calls.with_echo(CALL, self.header())
+    pub(crate) fn register_calls(self, calls: CallRegistry) -> CallRegistry {
+        calls.with_echo(CALL_NAME, self.header())
     }
 
     /// Sends this many bytes to the member, and returns the time until they are back.
@@ -41,15 +41,16 @@ impl Receiver {
         bytes: usize,
     ) -> Result<Duration, Status> {
         let request = ControlRequest {
-            name: CALL.to_owned(),
+            name: CALL_NAME.to_owned(),
             json: [self.header(), vec![0; bytes]].concat().into(),
         };
-        let began = Instant::now();
+
+        let started_at = Instant::now();
         // Boxed, because it is large and becomes part of the futures of all callers.
         match Box::pin(ControlClient::new(transport).call(request)).await {
             // A release without probes has read the request before it rejects it.
             Err(status) if status.code() != Code::Unimplemented => Err(status),
-            _ => Ok(began.elapsed()),
+            _ => Ok(started_at.elapsed()),
         }
     }
 

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     bootstrap::Bootstrap,
-    control::{ControlClient, Local},
+    control::{ControlClient, LocalNode},
     log_survey::fetch_report,
 };
 use crate::runtime::blocking::block_in_place;
@@ -22,7 +22,7 @@ const RESULT_TTL: Duration = Duration::from_millis(300);
 /// Asks the other members whether one of them leads a quorum.
 pub(crate) struct QuorumCheck {
     client: ControlClient,
-    local: Arc<Mutex<Local>>,
+    local: Arc<Mutex<LocalNode>>,
     bootstrap: Bootstrap,
     /// The last result and its time. The lock is held during a check, so that callers share it.
     cached: tokio::sync::Mutex<Option<(bool, Instant)>>,
@@ -31,7 +31,7 @@ pub(crate) struct QuorumCheck {
 impl QuorumCheck {
     pub(crate) fn new(
         client: ControlClient,
-        local: Arc<Mutex<Local>>,
+        local: Arc<Mutex<LocalNode>>,
         bootstrap: Bootstrap,
     ) -> QuorumCheck {
         QuorumCheck {
@@ -43,7 +43,7 @@ impl QuorumCheck {
     }
 
     /// Whether another member has just reported that it leads a quorum.
-    pub(crate) async fn finds_other_leader(&self) -> bool {
+    pub(crate) async fn has_remote_leader(&self) -> bool {
         let mut cached = self.cached.lock().await;
         if let Some((found, checked_at)) = *cached
             && checked_at.elapsed() < RESULT_TTL
@@ -51,12 +51,14 @@ impl QuorumCheck {
             return found;
         }
 
-        let found = timeout(TIMEOUT, self.ask_members()).await.unwrap_or(false);
+        let found = timeout(TIMEOUT, self.query_members())
+            .await
+            .unwrap_or(false);
         *cached = Some((found, Instant::now()));
         found
     }
 
-    async fn ask_members(&self) -> bool {
+    async fn query_members(&self) -> bool {
         let identity = block_in_place(|| self.local.lock().identity().clone());
         let Some(cluster_id) = identity.cluster_id else {
             return false;

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::{
     control::ControlClient,
-    versions::{UNKNOWN, Versions},
+    versions::{MemberVersions, UNKNOWN_VERSION},
 };
 use crate::{
     consensus::raft::Raft,
@@ -24,77 +24,77 @@ use crate::{
 };
 
 /// Pause between two rounds, while some member is not known to be upgraded.
-const ROUND_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What this node knows about the releases of the others. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Releases {
+pub(crate) struct VersionTracker {
     cluster_id: u64,
     protocol: u32,
     metrics: RoleWatcher,
     client: ControlClient,
-    versions: Arc<Mutex<Versions>>,
+    versions: Arc<Mutex<MemberVersions>>,
     recheck: Arc<Notify>,
 }
 
-impl Releases {
+impl VersionTracker {
     /// For a node that speaks this version of the protocol. Knows nothing until
-    /// [`Releases::follow`] runs.
+    /// [`VersionTracker::run`] runs.
     pub(crate) fn new(
         cluster_id: u64,
         protocol: u32,
         raft: &Raft,
         client: ControlClient,
-    ) -> Releases {
-        Releases {
+    ) -> VersionTracker {
+        VersionTracker {
             cluster_id,
             protocol,
             metrics: RoleWatcher::new(raft),
             client,
-            versions: Arc::new(Mutex::new(Versions::new(protocol))),
+            versions: Arc::new(Mutex::new(MemberVersions::new(protocol))),
             recheck: Arc::default(),
         }
     }
 
     /// The version that all voters and learners are known to speak.
-    pub(crate) fn lowest(&self) -> u32 {
+    pub(crate) fn common_version(&self) -> u32 {
         let metrics = self.metrics.borrow_watched();
         self.versions
             .lock()
-            .confirmed(others(&metrics).map(|(id, _)| id))
+            .confirmed_version(other_members(&metrics).map(|(id, _)| id))
     }
 
     /// Whether all voters and learners are known to have a feature.
-    pub(crate) fn all_have(&self, feature: Feature) -> bool {
-        self.lowest() >= feature.min_protocol()
+    pub(crate) fn all_support(&self, feature: Feature) -> bool {
+        self.common_version() >= feature.min_protocol()
     }
 
-    /// Like [`Releases::all_have`], without the members that do not respond.
-    pub(crate) fn responding_have(&self, feature: Feature) -> bool {
+    /// Like [`VersionTracker::all_support`], without the members that do not respond.
+    pub(crate) fn all_responding_support(&self, feature: Feature) -> bool {
         let metrics = self.metrics.borrow_watched();
         self.versions
             .lock()
-            .responding(others(&metrics).map(|(id, _)| id))
+            .lowest_responding_version(other_members(&metrics).map(|(id, _)| id))
             >= feature.min_protocol()
     }
 
     /// Whether a member is known to have lacked a feature, and not all have confirmed it since.
-    pub(crate) fn one_lacked(&self, feature: Feature) -> bool {
-        let lowest = self.lowest();
-        lowest != UNKNOWN && lowest < feature.min_protocol()
+    pub(crate) fn is_known_unsupported(&self, feature: Feature) -> bool {
+        let lowest = self.common_version();
+        lowest != UNKNOWN_VERSION && lowest < feature.min_protocol()
     }
 
     /// Asks the members now, unless all of them have been asked. A node that has just started knows
     /// nothing about them.
-    pub(crate) async fn until_asked(&self) {
-        let is_asked = {
+    pub(crate) async fn ensure_polled(&self) {
+        let has_polled = {
             let metrics = self.metrics.borrow_watched();
             self.versions
                 .lock()
-                .has_asked(others(&metrics).map(|(id, _)| id))
+                .has_polled(other_members(&metrics).map(|(id, _)| id))
         };
-        if !is_asked {
-            self.ask_all().await;
+        if !has_polled {
+            self.poll_members().await;
         }
     }
 
@@ -106,17 +106,18 @@ impl Releases {
     /// Asks the members until none is behind this node, and once more under each new leader: a
     /// member may have gone back in the moment before its store changed. Returns when Raft has
     /// stopped.
-    pub(crate) async fn follow(self) {
+    pub(crate) async fn run(self) {
         let mut metrics = self.metrics.clone();
-        let mut asked_under = None;
+        let mut last_leader = None;
         loop {
             let leader = metrics.borrow_and_update().current_leader;
-            let is_new = leader.is_some() && std::mem::replace(&mut asked_under, leader) != leader;
-            if is_new || self.lowest() < self.protocol {
-                self.ask_all().await;
+            let is_new_leader =
+                leader.is_some() && std::mem::replace(&mut last_leader, leader) != leader;
+            if is_new_leader || self.common_version() < self.protocol {
+                self.poll_members().await;
             }
-            if self.lowest() < self.protocol {
-                tokio::time::sleep(ROUND_PAUSE).await;
+            if self.common_version() < self.protocol {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
 
@@ -126,33 +127,37 @@ impl Releases {
                     return;
                 },
                 () = self.recheck.notified() => {
-                    self.ask_all().await;
+                    self.poll_members().await;
                     // Clients cause these rounds, so their rate is limited.
-                    tokio::time::sleep(ROUND_PAUSE).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
     }
 
-    async fn ask_all(&self) {
-        let round = self.round().await;
+    async fn poll_members(&self) {
+        let round = self.fetch_versions().await;
         self.versions.lock().record(round);
     }
 
-    async fn round(&self) -> BTreeMap<u64, Option<u32>> {
+    async fn fetch_versions(&self) -> BTreeMap<u64, Option<u32>> {
         let metrics = self.metrics.borrow_watched().clone();
-        let asked: Vec<_> = others(&metrics)
-            .map(|(id, member)| self.ask(id, member))
+        let calls: Vec<_> = other_members(&metrics)
+            .map(|(id, member)| self.fetch_version(id, member))
             .collect();
-        let answers = futures::future::join_all(asked).await;
-        others(&metrics).map(|(id, _)| id).zip(answers).collect()
+        let versions = futures::future::join_all(calls).await;
+        other_members(&metrics)
+            .map(|(id, _)| id)
+            .zip(versions)
+            .collect()
     }
 
     /// `None` if the member does not respond.
-    async fn ask(&self, id: u64, member: &Member) -> Option<u32> {
+    async fn fetch_version(&self, id: u64, member: &Member) -> Option<u32> {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
             if let Ok(hello) = self.client.hello(url).await
-                && (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id)
+                && hello.seen.cluster_id == Some(self.cluster_id)
+                && hello.seen.node_id == id
             {
                 return Some(hello.speaks.protocol);
             }
@@ -161,7 +166,7 @@ impl Releases {
     }
 }
 
-fn others(metrics: &RaftServerMetrics<TypeConfig>) -> impl Iterator<Item = (u64, &Member)> {
+fn other_members(metrics: &RaftServerMetrics<TypeConfig>) -> impl Iterator<Item = (u64, &Member)> {
     let members = metrics.membership_config.membership().nodes();
     members.filter_map(|(id, member)| (*id != metrics.id).then_some((*id, member)))
 }

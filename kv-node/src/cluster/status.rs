@@ -4,10 +4,7 @@ use kv_core::{Alarm, AlarmKind};
 use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    consensus::raft::Raft,
-    format::types::{Member, MemberRole},
-};
+use crate::{consensus::raft::Raft, format::types::MemberRole};
 
 /// A member as clients see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,19 +23,20 @@ pub struct MemberInfo {
 
 impl MemberInfo {
     /// The members as a node knows them, sorted by ID.
-    pub(crate) fn all(raft: &Raft) -> Vec<MemberInfo> {
+    pub(crate) fn list(raft: &Raft) -> Vec<MemberInfo> {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
-        let info = |(id, member): (&u64, &Member)| MemberInfo {
+
+        let members = membership.nodes().map(|(id, member)| MemberInfo {
             id: *id,
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
             client_urls: member.client_urls.clone(),
             is_learner: !voters.contains(id) && member.role != MemberRole::Voter,
-        };
-        membership.nodes().map(info).collect()
+        });
+        members.collect()
     }
 }
 

@@ -7,25 +7,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Lower than every version.
-pub(super) const UNKNOWN: u32 = 0;
+pub(super) const UNKNOWN_VERSION: u32 = 0;
 
 /// What a node knows about the versions of the other members.
 #[derive(Debug)]
-pub(super) struct Versions {
-    own: u32,
+pub(super) struct MemberVersions {
+    local_version: u32,
     /// The members of the last round in which all answered.
     confirmed_by: BTreeSet<u64>,
     /// The lowest version in that round and since.
-    confirmed: u32,
+    confirmed_version: u32,
     last_round: BTreeMap<u64, Option<u32>>,
 }
 
-impl Versions {
-    pub(super) fn new(own: u32) -> Versions {
-        Versions {
-            own,
+impl MemberVersions {
+    pub(super) fn new(local_version: u32) -> MemberVersions {
+        MemberVersions {
+            local_version,
             confirmed_by: BTreeSet::new(),
-            confirmed: own,
+            confirmed_version: local_version,
             last_round: BTreeMap::new(),
         }
     }
@@ -34,40 +34,42 @@ impl Versions {
     pub(super) fn record(&mut self, round: BTreeMap<u64, Option<u32>>) {
         if round.values().all(Option::is_some) {
             self.confirmed_by = round.keys().copied().collect();
-            self.confirmed = self.own;
+            self.confirmed_version = self.local_version;
         }
-        self.confirmed = round
+
+        self.confirmed_version = round
             .values()
             .flatten()
             .copied()
-            .fold(self.confirmed, u32::min);
+            .fold(self.confirmed_version, u32::min);
         assert!(
-            self.confirmed <= self.own,
+            self.confirmed_version <= self.local_version,
             "this node speaks the common version"
         );
+
         self.last_round = round;
     }
 
     /// The version that this node and all the `others` are known to speak.
-    pub(super) fn confirmed(&self, mut others: impl Iterator<Item = u64>) -> u32 {
+    pub(super) fn confirmed_version(&self, mut others: impl Iterator<Item = u64>) -> u32 {
         if others.all(|id| self.confirmed_by.contains(&id)) {
-            self.confirmed
+            self.confirmed_version
         } else {
-            UNKNOWN
+            UNKNOWN_VERSION
         }
     }
 
     /// Whether the last round included all the `others`.
-    pub(super) fn has_asked(&self, mut others: impl Iterator<Item = u64>) -> bool {
+    pub(super) fn has_polled(&self, mut others: impl Iterator<Item = u64>) -> bool {
         others.all(|id| self.last_round.contains_key(&id))
     }
 
     /// The lowest version among this node and those of the `others` that responded in the last
     /// round.
-    pub(super) fn responding(&self, others: impl Iterator<Item = u64>) -> u32 {
+    pub(super) fn lowest_responding_version(&self, others: impl Iterator<Item = u64>) -> u32 {
         others
             .filter_map(|id| *self.last_round.get(&id)?)
-            .fold(self.own, u32::min)
+            .fold(self.local_version, u32::min)
     }
 }
 
@@ -75,49 +77,53 @@ impl Versions {
 mod tests {
     use super::*;
 
-    /// `confirmed` and `responding` after rounds with the members 1 and 2, in which 0 is no answer.
-    fn after(own: u32, rounds: &[[u32; 2]]) -> (u32, u32) {
-        let mut versions = Versions::new(own);
+    /// The confirmed and the lowest responding version after rounds with the members 1 and 2, in
+    /// which 0 means no response.
+    fn versions_after(local_version: u32, rounds: &[[u32; 2]]) -> (u32, u32) {
+        let mut versions = MemberVersions::new(local_version);
         for round in rounds {
             versions.record(
                 (1..)
-                    .zip(round.map(|answer| (answer > 0).then_some(answer)))
+                    .zip(round.map(|version| (version > 0).then_some(version)))
                     .collect(),
             );
         }
-        (versions.confirmed(1..=2), versions.responding(1..=2))
+        (
+            versions.confirmed_version(1..=2),
+            versions.lowest_responding_version(1..=2),
+        )
     }
 
     #[test]
-    fn a_member_that_is_ahead_has_the_version_of_the_others_throughout_their_upgrade() {
+    fn upgraded_member_uses_the_old_version_until_all_are_upgraded() {
         let upgrade = [[2, 2], [0, 2], [3, 2], [3, 0], [3, 3]];
         for rounds in 1..upgrade.len() {
-            assert_eq!(after(3, &upgrade[..rounds]).0, 2);
+            assert_eq!(versions_after(3, &upgrade[..rounds]).0, 2);
         }
-        assert_eq!(after(3, &upgrade), (3, 3));
-        assert_eq!(after(2, &upgrade), (2, 2));
+        assert_eq!(versions_after(3, &upgrade), (3, 3));
+        assert_eq!(versions_after(2, &upgrade), (2, 2));
     }
 
     #[test]
     fn the_version_rises_only_if_all_answer_in_one_round() {
-        assert_eq!(after(2, &[]), (UNKNOWN, 2));
-        assert_eq!(after(2, &[[2, 0], [0, 2]]), (UNKNOWN, 2));
-        assert_eq!(after(2, &[[2, 1], [0, 2]]), (1, 2));
+        assert_eq!(versions_after(2, &[]), (UNKNOWN_VERSION, 2));
+        assert_eq!(versions_after(2, &[[2, 0], [0, 2]]), (UNKNOWN_VERSION, 2));
+        assert_eq!(versions_after(2, &[[2, 1], [0, 2]]), (1, 2));
     }
 
     #[test]
     fn one_answer_lowers_the_version_and_silence_does_not() {
-        assert_eq!(after(2, &[[2, 2], [0, 0]]), (2, 2));
-        assert_eq!(after(2, &[[2, 2], [1, 0]]), (1, 1));
-        assert_eq!(after(2, &[[2, 2], [1, 0], [0, 2]]), (1, 2));
+        assert_eq!(versions_after(2, &[[2, 2], [0, 0]]), (2, 2));
+        assert_eq!(versions_after(2, &[[2, 2], [1, 0]]), (1, 1));
+        assert_eq!(versions_after(2, &[[2, 2], [1, 0], [0, 2]]), (1, 2));
     }
 
     #[test]
     fn a_new_member_has_to_answer_first() {
-        let mut versions = Versions::new(2);
-        assert_eq!(versions.confirmed(std::iter::empty()), 2);
+        let mut versions = MemberVersions::new(2);
+        assert_eq!(versions.confirmed_version(std::iter::empty()), 2);
         versions.record([(1, Some(2))].into());
-        assert_eq!(versions.confirmed(1..=1), 2);
-        assert_eq!(versions.confirmed(1..=2), UNKNOWN);
+        assert_eq!(versions.confirmed_version(1..=1), 2);
+        assert_eq!(versions.confirmed_version(1..=2), UNKNOWN_VERSION);
     }
 }

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     data_dir::{
         identity::Identity,
-        storage::{SALVAGE, StorageError},
+        storage::{SALVAGE_HINT, StorageError},
     },
     format::{
         self, FormatError,
@@ -87,7 +87,7 @@ pub(crate) async fn reconcile(
     tracing::error!(
         ?applied,
         ?purged,
-        "the store is behind the start of the log: rebuilding it from a peer's snapshot. {SALVAGE}"
+        "the store is behind the start of the log: rebuilding it from a peer's snapshot. {SALVAGE_HINT}"
     );
     progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
 

@@ -9,16 +9,16 @@
 
 /// The bytes that the state's memory counts towards the quota. A node that receives a snapshot
 /// holds two states, which then take four fifths of the quota. The rest is for caches and requests.
-pub(crate) fn charge(memory_bytes: u64) -> u64 {
+pub(crate) fn memory_charge_bytes(memory_bytes: u64) -> u64 {
     memory_bytes * 5 / 2
 }
 
-/// The part of the [`charge`] that the quota does not count.
+/// The part of the [`memory_charge_bytes`] that the quota does not count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Allowance {
     /// Unlimited: no leader has decided yet, or the leader does not count memory.
     #[default]
-    Open,
+    Unlimited,
     /// This many bytes.
     Fixed(u64),
 }
@@ -28,30 +28,30 @@ impl Allowance {
     pub(crate) const NONE: Allowance = Allowance::Fixed(0);
 
     /// The inverse of [`Allowance::bytes`].
-    pub(crate) fn of(bytes: Option<u64>) -> Allowance {
-        bytes.map_or(Allowance::Open, Allowance::Fixed)
+    pub(crate) fn from_bytes(bytes: Option<u64>) -> Allowance {
+        bytes.map_or(Allowance::Unlimited, Allowance::Fixed)
     }
 
     /// The allowance in the form that is stored and sent.
     pub(crate) fn bytes(self) -> Option<u64> {
         match self {
-            Allowance::Open => None,
+            Allowance::Unlimited => None,
             Allowance::Fixed(bytes) => Some(bytes),
         }
     }
 
     /// What the quota counts of a charge.
-    pub(crate) fn counted(self, charge: u64, quota_bytes: u64) -> u64 {
-        charge - self.needed(charge, quota_bytes)
+    pub(crate) fn counted_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
+        charge_bytes - self.needed_bytes(charge_bytes, quota_bytes)
     }
 
     /// The allowance that a leader sets if its store is current and has this charge.
-    pub(crate) fn reviewed(self, charge: u64, quota_bytes: u64) -> Allowance {
-        Allowance::Fixed(self.needed(charge, quota_bytes))
+    pub(crate) fn shrink_to_fit(self, charge_bytes: u64, quota_bytes: u64) -> Allowance {
+        Allowance::Fixed(self.needed_bytes(charge_bytes, quota_bytes))
     }
 
-    fn needed(self, charge: u64, quota_bytes: u64) -> u64 {
-        let above_half = charge.saturating_sub(quota_bytes / 2);
+    fn needed_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
+        let above_half = charge_bytes.saturating_sub(quota_bytes / 2);
         above_half.min(self.bytes().unwrap_or(u64::MAX))
     }
 }
@@ -61,25 +61,28 @@ mod tests {
     use super::*;
 
     /// What a quota of 100 counts of each charge, with a review and a restart after each.
-    fn counted<const N: usize>(charges: [u64; N]) -> [u64; N] {
-        let mut allowance = Allowance::Open;
-        charges.map(|charge| {
-            let counted = allowance.counted(charge, 100);
-            allowance = Allowance::of(allowance.reviewed(charge, 100).bytes());
-            assert_eq!(allowance.counted(charge, 100), counted);
+    fn counted_after_each<const N: usize>(charges: [u64; N]) -> [u64; N] {
+        let mut allowance = Allowance::Unlimited;
+        charges.map(|charge_bytes| {
+            let counted = allowance.counted_bytes(charge_bytes, 100);
+            allowance = Allowance::from_bytes(allowance.shrink_to_fit(charge_bytes, 100).bytes());
+            assert_eq!(allowance.counted_bytes(charge_bytes, 100), counted);
             counted
         })
     }
 
     #[test]
     fn a_small_store_gets_no_allowance() {
-        assert_eq!(counted([0, 70, 100]), [0, 70, 100]);
-        assert_eq!(counted([50, 70, 100]), [50, 70, 100]);
+        assert_eq!(counted_after_each([0, 70, 100]), [0, 70, 100]);
+        assert_eq!(counted_after_each([50, 70, 100]), [50, 70, 100]);
     }
 
     #[test]
-    fn a_large_store_pays_for_its_growth_and_loses_what_it_frees() {
-        assert_eq!(counted([900, 920, 950, 910]), [50, 70, 100, 60]);
-        assert_eq!(counted([900, 300, 350, 10, 100]), [50, 50, 100, 10, 100]);
+    fn growth_counts_in_full_and_shrinking_reduces_the_allowance() {
+        assert_eq!(counted_after_each([900, 920, 950, 910]), [50, 70, 100, 60]);
+        assert_eq!(
+            counted_after_each([900, 300, 350, 10, 100]),
+            [50, 50, 100, 10, 100]
+        );
     }
 }

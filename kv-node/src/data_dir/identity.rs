@@ -25,7 +25,7 @@ use crate::format::types::{Ballot, LogSummary, Member};
 const FORMAT: u32 = 1;
 /// Prefixes of the names that are expected in a data directory: our own files, and what file
 /// systems create.
-const OWN: [&str; 8] = [
+const EXPECTED_PREFIXES: [&str; 8] = [
     "LOCK",
     "identity.",
     "revisions.",
@@ -40,7 +40,7 @@ const OWN: [&str; 8] = [
 const FORMER_MEMBERS_MAX: usize = 64;
 
 /// The database in a data directory of etcd.
-const ETCD: &str = "member/snap/db";
+const ETCD_DB_PATH: &str = "member/snap/db";
 
 /// The contents of `identity.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,7 +173,7 @@ impl Identity {
     }
 
     /// Agrees to a ballot.
-    pub(crate) fn hold(&mut self, ballot: Ballot) {
+    pub(crate) fn accept_ballot(&mut self, ballot: Ballot) {
         self.floor = Some(ballot.author);
         self.ballot = Some(ballot);
     }
@@ -217,7 +217,7 @@ pub enum DirError {
     /// A file operation failed.
     #[error(
         "data directory {path} cannot be used: {} (--data-dir)",
-        super::directory_problem(.source)
+        super::directory_error_hint(.source)
     )]
     Io {
         /// The path that cannot be used.
@@ -275,7 +275,7 @@ enum Backing {
     Released(PathBuf),
 }
 
-fn released(path: &Path) -> DirError {
+fn released_error(path: &Path) -> DirError {
     DirError::Io {
         path: path.to_owned(),
         source: io::Error::other("the node has stopped"),
@@ -293,15 +293,15 @@ impl DataDir {
     /// # Errors
     /// See `DirError`.
     pub fn open(path: &Path) -> Result<DataDir, DirError> {
-        DataDir::check_finished(path)?;
-        DataDir::open_unfinished(path)
+        DataDir::check_restore_finished(path)?;
+        DataDir::open_for_restore(path)
     }
 
     /// Checks that no restore into a directory is running, or was interrupted.
     ///
     /// # Errors
     /// [`DirError::Unfinished`], or if the directory cannot be examined.
-    pub(crate) fn check_finished(path: &Path) -> Result<(), DirError> {
+    pub(crate) fn check_restore_finished(path: &Path) -> Result<(), DirError> {
         let path = path.to_owned();
         match incidents::record_if_failed(&path, "examine", PendingRestore::is_marked(&path)) {
             Ok(false) => Ok(()),
@@ -314,35 +314,37 @@ impl DataDir {
     ///
     /// # Errors
     /// See `DirError`.
-    pub(crate) fn open_unfinished(path: &Path) -> Result<DataDir, DirError> {
-        let failed = |source| DirError::Io {
+    pub(crate) fn open_for_restore(path: &Path) -> Result<DataDir, DirError> {
+        let io_error = |source| DirError::Io {
             path: path.to_owned(),
             source,
         };
-        if DataDir::is_of_etcd(path) && !DataDir::is_used(path) {
+        if DataDir::is_etcd_dir(path) && !DataDir::has_identity(path) {
             return Err(DirError::Etcd(path.to_owned()));
         }
-        log_dir::create_durably(path).map_err(failed)?;
+
+        log_dir::create_durably(path).map_err(io_error)?;
         let lock = File::options()
             .create(true)
             .append(true)
             .open(path.join("LOCK"))
-            .map_err(failed)?;
+            .map_err(io_error)?;
+
         match lock.try_lock() {
             Ok(()) => {
-                shut(path);
+                make_private(path);
                 Ok(DataDir(Backing::Disk {
                     path: path.to_owned(),
                     locks: vec![lock],
                 }))
             }
             Err(TryLockError::WouldBlock) => Err(DirError::InUse(path.to_owned())),
-            Err(TryLockError::Error(source)) => Err(failed(source)),
+            Err(TryLockError::Error(source)) => Err(io_error(source)),
         }
     }
 
     /// Keeps the lock of a log outside the directory for as long as its own.
-    pub(crate) fn hold(&mut self, lock: Option<File>) {
+    pub(crate) fn keep_log_lock(&mut self, lock: Option<File>) {
         if let Backing::Disk { locks, .. } = &mut self.0 {
             locks.extend(lock);
         }
@@ -356,13 +358,13 @@ impl DataDir {
     }
 
     /// Whether a directory contains the data of an etcd.
-    pub(crate) fn is_of_etcd(path: &Path) -> bool {
-        incidents::exists(&path.join(ETCD))
+    pub(crate) fn is_etcd_dir(path: &Path) -> bool {
+        incidents::exists(&path.join(ETCD_DB_PATH))
     }
 
     /// Whether a directory contains the identity of a node.
-    pub(crate) fn is_used(path: &Path) -> bool {
-        files::exist(path)
+    pub(crate) fn has_identity(path: &Path) -> bool {
+        files::has_identity(path)
     }
 
     /// Whether a node runs on a directory.
@@ -372,7 +374,7 @@ impl DataDir {
     }
 
     /// The identity in a directory that is not locked, if it can be read.
-    pub(crate) fn peek(path: &Path) -> Option<Identity> {
+    pub(crate) fn peek_identity(path: &Path) -> Option<Identity> {
         files::load(path).ok()?
     }
 
@@ -384,15 +386,15 @@ impl DataDir {
         match &self.0 {
             Backing::Disk { path, .. } => files::load(path),
             Backing::Memory(identity) => Ok(identity.lock().clone()),
-            Backing::Released(path) => Err(released(path)),
+            Backing::Released(path) => Err(released_error(path)),
         }
     }
 
     /// Stores the identity again if one of its files is not intact. A full disk must not keep a
     /// member from starting.
-    pub(crate) fn heal(&self, identity: &Identity) {
+    pub(crate) fn repair_identity_files(&self, identity: &Identity) {
         if let Backing::Disk { path, .. } = &self.0
-            && let Err(error) = files::heal(path, identity)
+            && let Err(error) = files::repair(path, identity)
         {
             incidents::warn(
                 path,
@@ -405,9 +407,9 @@ impl DataDir {
     ///
     /// # Errors
     /// If there is another.
-    pub(crate) fn check_owner(&self, member: Option<u64>) -> Result<(), DirError> {
+    pub(crate) fn check_log_owner(&self, member: Option<u64>) -> Result<(), DirError> {
         if let Backing::Disk { path, .. } = &self.0
-            && let Some(owner) = files::owner_of_log(path).filter(|owner| Some(*owner) != member)
+            && let Some(owner) = files::log_owner(path).filter(|owner| Some(*owner) != member)
         {
             let path = path.clone();
             return Err(DirError::Unidentified { path, owner });
@@ -421,37 +423,31 @@ impl DataDir {
     /// # Errors
     /// When a file operation fails, or the data is not that of the stored identity.
     pub(crate) fn clear(&self) -> Result<(), DirError> {
-        self.check_owner(self.load()?.map(|identity| identity.node_id))?;
+        self.check_log_owner(self.load()?.map(|identity| identity.node_id))?;
         if let Backing::Disk { path, .. } = &self.0 {
-            let clear = || {
-                empty(&path.join("wal"))?;
-                match fs::remove_dir_all(path.join("store")) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                    _ => Ok(()),
-                }
-            };
-            clear().map_err(|source| DirError::Io {
+            remove_log_and_store(path).map_err(|source| DirError::Io {
                 path: path.clone(),
                 source,
             })?;
         }
-        self.forget()
+        self.remove_identity()
     }
 
     /// Removes the identity, and nothing else.
     ///
     /// # Errors
     /// When a file operation fails.
-    pub(crate) fn forget(&self) -> Result<(), DirError> {
+    pub(crate) fn remove_identity(&self) -> Result<(), DirError> {
         let path = match &self.0 {
             Backing::Disk { path, .. } => path,
-            Backing::Released(path) => return Err(released(path)),
+            Backing::Released(path) => return Err(released_error(path)),
             // Only the identity is in memory: the simulation keeps the log and the store.
             Backing::Memory(identity) => {
                 *identity.lock() = None;
                 return Ok(());
             }
         };
+
         files::remove(path).map_err(|source| DirError::Io {
             path: path.clone(),
             source,
@@ -465,7 +461,7 @@ impl DataDir {
     pub fn save(&self, identity: &Identity) -> Result<(), DirError> {
         let dir = match &self.0 {
             Backing::Disk { path, .. } => path,
-            Backing::Released(path) => return Err(released(path)),
+            Backing::Released(path) => return Err(released_error(path)),
             Backing::Memory(stored) => {
                 *stored.lock() = Some(identity.clone());
                 return Ok(());
@@ -475,13 +471,22 @@ impl DataDir {
     }
 }
 
+fn remove_log_and_store(dir: &Path) -> io::Result<()> {
+    remove_log_files(&dir.join("wal"))?;
+    match fs::remove_dir_all(dir.join("store")) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Removes the files of a log. Its directory may be the mount point of a disk, which cannot be
 /// removed, and neither can `lost+found` in it.
-fn empty(log: &Path) -> io::Result<()> {
+fn remove_log_files(log: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
+
     for entry in entries {
         let entry = entry?;
         if !entry.file_type()?.is_dir() {
@@ -493,24 +498,28 @@ fn empty(log: &Path) -> io::Result<()> {
 
 /// Makes a data directory private. An earlier release, or the user who created it, may have left it
 /// readable.
-fn shut(path: &Path) {
+fn make_private(path: &Path) {
     let path_shown = path.display();
-    match private::shut(path, |name| OWN.iter().any(|own| name.starts_with(own))) {
+    match private::shut(path, |name| {
+        EXPECTED_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+    }) {
         Ok(false) => {}
         Ok(true) => {
             tracing::info!(
                 "other users of this machine can no longer read data directory {path_shown}"
             )
         }
-        Err(why) if why.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
+        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
             incidents::warn(
                 path,
-                format!("cannot check who may read the data directory: {why}"),
+                format!("cannot check who may read the data directory: {error}"),
             );
         }
-        Err(why) => tracing::warn!(
+        Err(error) => tracing::warn!(
             "other users of this machine can read data directory {path_shown}, which contains the secret for all \
-             tokens ({why}): make the user that runs the node its owner"
+             tokens ({error}): make the user that runs the node its owner"
         ),
     }
 }
@@ -520,17 +529,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_what_it_saved_and_is_locked_exclusively() {
+    fn identity_persists_and_the_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(dir.path()).unwrap();
-        assert_eq!(data.load().unwrap(), None);
+        let data_dir = DataDir::open(dir.path()).unwrap();
+        assert_eq!(data_dir.load().unwrap(), None);
+
         let identity = Identity {
             cluster_id: Some(7),
             ..Identity::new(42)
         };
-        data.save(&identity).unwrap();
+        data_dir.save(&identity).unwrap();
         assert!(matches!(DataDir::open(dir.path()), Err(DirError::InUse(_))));
-        drop(data);
+
+        drop(data_dir);
         assert_eq!(
             DataDir::open(dir.path()).unwrap().load().unwrap(),
             Some(identity)
@@ -538,66 +549,75 @@ mod tests {
     }
 
     #[test]
-    fn once_released_it_leaves_the_directory_to_the_next_node() {
+    fn released_dir_rejects_changes_and_can_be_reopened() {
         let dir = tempfile::tempdir().unwrap();
         let mut earlier = DataDir::open(dir.path()).unwrap();
         earlier.release();
+
         let next = DataDir::open(dir.path()).unwrap();
         next.save(&Identity::new(2)).unwrap();
+
         assert!(earlier.save(&Identity::new(1)).is_err());
         assert!(earlier.clear().is_err());
         assert_eq!(next.load().unwrap(), Some(Identity::new(2)));
     }
 
     #[test]
-    fn forgets_its_identity_without_its_data() {
+    fn removing_the_identity_keeps_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(dir.path()).unwrap();
-        let has_log = || dir.path().join("wal").exists();
+        let data_dir = DataDir::open(dir.path()).unwrap();
         fs::create_dir(dir.path().join("wal")).unwrap();
-        data.save(&Identity::new(42)).unwrap();
-        data.forget().unwrap();
-        assert_eq!((data.load().unwrap(), has_log()), (None, true));
+        data_dir.save(&Identity::new(42)).unwrap();
+
+        data_dir.remove_identity().unwrap();
+
+        let has_log = dir.path().join("wal").exists();
+        assert_eq!((data_dir.load().unwrap(), has_log), (None, true));
     }
 
     #[test]
     fn a_log_on_a_disk_of_its_own_can_be_cleared() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(dir.path()).unwrap();
-        data.save(&Identity::new(42)).unwrap();
+        let data_dir = DataDir::open(dir.path()).unwrap();
+        data_dir.save(&Identity::new(42)).unwrap();
         let log = dir.path().join("wal");
         fs::create_dir_all(log.join("lost+found")).unwrap();
         fs::write(log.join("segment"), "").unwrap();
-        data.clear().unwrap();
-        assert_eq!(data.load().unwrap(), None);
+
+        data_dir.clear().unwrap();
+
+        assert_eq!(data_dir.load().unwrap(), None);
         assert!(log.join("lost+found").is_dir() && !log.join("segment").exists());
     }
 
     #[test]
-    fn leaves_the_data_of_etcd_alone() {
+    fn etcd_dir_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("member/snap")).unwrap();
-        fs::write(dir.path().join(ETCD), "").unwrap();
+        fs::write(dir.path().join(ETCD_DB_PATH), "").unwrap();
+
         assert!(matches!(DataDir::open(dir.path()), Err(DirError::Etcd(_))));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn refuses_a_newer_format_and_a_damaged_file_by_name() {
+    fn newer_format_and_damaged_file_are_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(dir.path()).unwrap();
+        let data_dir = DataDir::open(dir.path()).unwrap();
+
         fs::write(
             dir.path().join("identity.json"),
             r#"{"format": 9, "what": "ever"}"#,
         )
         .unwrap();
-        let error = data.load().unwrap_err().to_string();
+        let error = data_dir.load().unwrap_err().to_string();
         assert!(
             error.contains("has format 9") && error.contains("newer release"),
             "{error}"
         );
+
         fs::write(dir.path().join("identity.json"), "{").unwrap();
-        let error = data.load().unwrap_err().to_string();
+        let error = data_dir.load().unwrap_err().to_string();
         assert!(error.contains("identity.json cannot be read"), "{error}");
     }
 }

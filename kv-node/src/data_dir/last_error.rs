@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "last-error.json";
 /// How long an error counts as a problem.
-const SHOWN_FOR: Duration = Duration::from_secs(60 * 60);
+const REPORT_DURATION: Duration = Duration::from_secs(60 * 60);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Noted {
+struct ErrorRecord {
     unix_s: u64,
     error: String,
 }
@@ -29,30 +29,30 @@ struct Noted {
 #[derive(Clone)]
 pub(crate) struct LastError {
     path: PathBuf,
-    noted: Arc<Mutex<Option<Noted>>>,
+    latest: Arc<Mutex<Option<ErrorRecord>>>,
 }
 
 impl LastError {
     pub(crate) fn load(data_dir: &Path) -> LastError {
         let path = data_dir.join(FILE);
-        let noted = incidents::record_if_failed(&path, "read", fs::read(&path))
+        let record = incidents::record_if_failed(&path, "read", fs::read(&path))
             .ok()
             .and_then(|json| serde_json::from_slice(&json).ok());
         LastError {
             path,
-            noted: Arc::new(Mutex::new(noted)),
+            latest: Arc::new(Mutex::new(record)),
         }
     }
 
-    pub(crate) fn note(&self, error: String, now: Duration) {
+    pub(crate) fn record(&self, error: String, now: Duration) {
         let unix_s = now.as_secs();
-        *self.noted.lock() = Some(Noted { unix_s, error });
+        *self.latest.lock() = Some(ErrorRecord { unix_s, error });
     }
 
     /// Records an error, and persists it across restarts.
     pub(crate) fn save(&self, error: String, now: Duration) {
-        self.note(error, now);
-        let json = serde_json::to_vec(&*self.noted.lock()).expect("a number and a string");
+        self.record(error, now);
+        let json = serde_json::to_vec(&*self.latest.lock()).expect("a number and a string");
         if let Err(error) = fs::write(&self.path, json) {
             tracing::warn!(%error, "cannot record the error for the next start");
         }
@@ -65,14 +65,17 @@ impl LastError {
 
     /// The Unix time of the last error in seconds; 0 if there was none.
     pub(crate) fn unix_s(&self) -> u64 {
-        self.noted.lock().as_ref().map_or(0, |noted| noted.unix_s)
+        self.latest
+            .lock()
+            .as_ref()
+            .map_or(0, |record| record.unix_s)
     }
 
     /// The error and its age, unless it is old.
-    pub(crate) fn recent(&self, now: Duration) -> Option<String> {
-        let Noted { unix_s, error } = self.noted.lock().clone()?;
+    pub(crate) fn describe_recent(&self, now: Duration) -> Option<String> {
+        let ErrorRecord { unix_s, error } = self.latest.lock().clone()?;
         let age = now.abs_diff(Duration::from_secs(unix_s));
-        (age < SHOWN_FOR).then(|| format!("{error} ({} min ago)", age.as_secs() / 60))
+        (age < REPORT_DURATION).then(|| format!("{error} ({} min ago)", age.as_secs() / 60))
     }
 }
 
@@ -81,12 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_process_shows_an_error_for_a_while() {
+    fn saved_error_is_reported_after_a_restart_until_it_is_old() {
         let dir = tempfile::tempdir().unwrap();
-        let recent = |now| LastError::load(dir.path()).recent(now);
+        let recent = |now| LastError::load(dir.path()).describe_recent(now);
+
         LastError::load(dir.path()).save("broken".to_owned(), Duration::ZERO);
-        assert_eq!(recent(SHOWN_FOR / 2).unwrap(), "broken (30 min ago)");
-        assert_eq!(recent(SHOWN_FOR), None);
+        assert_eq!(recent(REPORT_DURATION / 2).unwrap(), "broken (30 min ago)");
+        assert_eq!(recent(REPORT_DURATION), None);
+
         fs::write(dir.path().join(FILE), "{\"unix").unwrap();
         assert_eq!(recent(Duration::ZERO), None);
     }

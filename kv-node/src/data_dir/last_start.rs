@@ -10,13 +10,13 @@ pub struct LastStart {
     /// Whether the name is a default, which `--name` has never replaced.
     pub is_unnamed: bool,
     pub zone: String,
-    pub client: Advertised,
-    pub peer: Advertised,
+    pub client: AdvertisedUrls,
+    pub peer: AdvertisedUrls,
 }
 
 /// The URLs that a node advertised, and where they came from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Advertised {
+pub struct AdvertisedUrls {
     pub urls: Vec<String>,
     /// The URLs that it listened on.
     pub listen: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Advertised {
 
 /// What a restarted node knows about its cluster, as far as its peer URLs depend on it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Situation {
+pub(crate) struct ClusterContext {
     /// Members find each other through DNS (`--join`), as containers do, whose host names are their
     /// addresses.
     pub is_dynamic: bool,
@@ -43,57 +43,79 @@ pub(crate) struct Situation {
 /// Where a node listens for peers unless it is told otherwise.
 pub(crate) const DEFAULT_LISTEN_PEER: &str = "http://localhost:2380";
 
-impl Advertised {
-    /// The client URLs after a restart, whose flags alone would lead to `now`. Derived URLs are
-    /// derived again, because only this node can tell clients where it is. Given ones stay, unless
-    /// the node has moved to other ports.
-    pub(crate) fn for_clients(self, now: Advertised) -> Advertised {
-        let stays = now.is_derived && !self.is_derived && ports(&self.listen) == ports(&now.listen);
-        if stays { self.kept(now) } else { now }
+impl AdvertisedUrls {
+    /// The client URLs after a restart, whose flags alone would lead to `from_flags`. Derived URLs
+    /// are derived again, because only this node can tell clients where it is. Given ones stay,
+    /// unless the node has moved to other ports.
+    pub(crate) fn resolve_client_urls(self, from_flags: AdvertisedUrls) -> AdvertisedUrls {
+        let keeps_stored = from_flags.is_derived
+            && !self.is_derived
+            && schemes_and_ports(&self.listen) == schemes_and_ports(&from_flags.listen);
+        if keeps_stored {
+            self.with_listen_urls_from(from_flags)
+        } else {
+            from_flags
+        }
     }
 
-    /// The peer URLs after a restart, whose flags alone would lead to `now`.
-    pub(crate) fn for_peers(self, now: Advertised, situation: Situation) -> Advertised {
-        let stays = if !now.is_derived {
-            now.urls == self.stale
-        } else if !self.is_derived || situation.is_updated || now.listen == [DEFAULT_LISTEN_PEER] {
+    /// The peer URLs after a restart, whose flags alone would lead to `from_flags`.
+    pub(crate) fn resolve_peer_urls(
+        self,
+        from_flags: AdvertisedUrls,
+        context: ClusterContext,
+    ) -> AdvertisedUrls {
+        let keeps_stored = if !from_flags.is_derived {
+            from_flags.urls == self.stale
+        } else if !self.is_derived
+            || context.is_updated
+            || from_flags.listen == [DEFAULT_LISTEN_PEER]
+        {
             true
-        } else if now.listen == self.listen {
+        } else if from_flags.listen == self.listen {
             // Only the host name can have changed.
-            !situation.is_dynamic
+            !context.is_dynamic
         } else {
             // The operator has moved the node, unless it only listens on more addresses than
             // before.
-            let is_wider = now.listen.iter().all(|url| is_wildcard(url))
-                && ports(&self.urls) == ports(&now.listen);
-            is_wider && situation.has_peers && !situation.is_dynamic
+            let is_wider = from_flags.listen.iter().all(|url| is_wildcard(url))
+                && schemes_and_ports(&self.urls) == schemes_and_ports(&from_flags.listen);
+            is_wider && context.has_peers && !context.is_dynamic
         };
-        if stays { self.kept(now) } else { now }
+
+        if keeps_stored {
+            self.with_listen_urls_from(from_flags)
+        } else {
+            from_flags
+        }
     }
 
     /// For a data directory that only contains the member's entry, as those of earlier releases do.
     /// Its peer URLs count as given, unless they look derived or cannot lead to this node any more.
-    pub(crate) fn guessed(urls: Vec<String>, now: &Advertised, situation: Situation) -> Advertised {
-        let is_elsewhere =
-            ports(&urls) != ports(&now.listen) && !now.listen.iter().any(|url| is_wildcard(url));
-        Advertised {
-            is_derived: situation.is_dynamic || is_elsewhere || urls == now.urls,
+    pub(crate) fn infer_from_member_urls(
+        urls: Vec<String>,
+        from_flags: &AdvertisedUrls,
+        context: ClusterContext,
+    ) -> AdvertisedUrls {
+        let has_other_ports = schemes_and_ports(&urls) != schemes_and_ports(&from_flags.listen)
+            && !from_flags.listen.iter().any(|url| is_wildcard(url));
+        AdvertisedUrls {
+            is_derived: context.is_dynamic || has_other_ports || urls == from_flags.urls,
             listen: urls.clone(),
             urls,
             stale: Vec::new(),
         }
     }
 
-    fn kept(self, now: Advertised) -> Advertised {
-        Advertised {
-            listen: now.listen,
+    fn with_listen_urls_from(self, from_flags: AdvertisedUrls) -> AdvertisedUrls {
+        AdvertisedUrls {
+            listen: from_flags.listen,
             ..self
         }
     }
 }
 
 /// The schemes and ports of URLs.
-fn ports(urls: &[String]) -> std::collections::BTreeSet<(Option<&str>, Option<&str>)> {
+fn schemes_and_ports(urls: &[String]) -> std::collections::BTreeSet<(Option<&str>, Option<&str>)> {
     urls.iter()
         .map(|url| (url.split(':').next(), url.rsplit(':').next()))
         .collect()
@@ -108,9 +130,9 @@ mod tests {
     use super::*;
 
     /// `given` or `listen>derived`, without the scheme.
-    fn flags(text: &str) -> Advertised {
+    fn parse_flags(text: &str) -> AdvertisedUrls {
         let (listen, url) = text.split_once('>').unwrap_or(("0.0.0.0:1", text));
-        Advertised {
+        AdvertisedUrls {
             urls: vec![format!("http://{url}")],
             listen: vec![format!("http://{listen}")],
             is_derived: text.contains('>'),
@@ -120,40 +142,53 @@ mod tests {
 
     #[test]
     fn only_the_operator_changes_a_peer_url() {
-        let alone = Situation::default();
-        let listed = Situation {
+        let alone = ClusterContext::default();
+        let static_cluster = ClusterContext {
             has_peers: true,
             ..alone
         };
-        let dynamic = Situation {
+        let dynamic = ClusterContext {
             is_dynamic: true,
-            ..listed
+            ..static_cluster
         };
-        let updated = Situation {
+        let updated = ClusterContext {
             is_updated: true,
             ..dynamic
         };
-        for (before, now, situation, expected) in [
-            ("a:1", "b:1", listed, "b:1"),
+
+        for (before, from_flags, context, expected) in [
+            ("a:1", "b:1", static_cluster, "b:1"),
             ("a:1", "0.0.0.0:1>box:1", alone, "a:1"),
             ("a:1", "0.0.0.0:1>box:1", dynamic, "a:1"),
-            ("a:1", "10.0.0.1:2>10.0.0.1:2", listed, "a:1"),
-            ("0.0.0.0:1>old:1", "0.0.0.0:1>new:1", listed, "old:1"),
+            ("a:1", "10.0.0.1:2>10.0.0.1:2", static_cluster, "a:1"),
+            (
+                "0.0.0.0:1>old:1",
+                "0.0.0.0:1>new:1",
+                static_cluster,
+                "old:1",
+            ),
             ("0.0.0.0:1>old:1", "0.0.0.0:1>new:1", dynamic, "new:1"),
             ("0.0.0.0:1>old:1", "0.0.0.0:2>new:2", updated, "old:1"),
-            ("a:1>a:1", "b:2>b:2", listed, "b:2"),
-            ("a:1>a:1", "0.0.0.0:1>box:1", listed, "a:1"),
+            ("a:1>a:1", "b:2>b:2", static_cluster, "b:2"),
+            ("a:1>a:1", "0.0.0.0:1>box:1", static_cluster, "a:1"),
             ("localhost:1>localhost:1", "0.0.0.0:1>box:1", alone, "box:1"),
-            ("a:1>a:1", "localhost:2380>localhost:2380", listed, "a:1"),
+            (
+                "a:1>a:1",
+                "localhost:2380>localhost:2380",
+                static_cluster,
+                "a:1",
+            ),
         ] {
-            let after = flags(before).for_peers(flags(now), situation);
+            let after = parse_flags(before).resolve_peer_urls(parse_flags(from_flags), context);
             assert_eq!(
                 after.urls,
-                flags(expected).urls,
-                "{before}, then {now}: {situation:?}"
+                parse_flags(expected).urls,
+                "{before}, then {from_flags}: {context:?}"
             );
             assert_eq!(
-                after.clone().for_peers(flags(now), situation),
+                after
+                    .clone()
+                    .resolve_peer_urls(parse_flags(from_flags), context),
                 after,
                 "a second restart"
             );
@@ -162,37 +197,50 @@ mod tests {
 
     #[test]
     fn a_client_url_stays_if_it_was_given() {
-        for (before, now, expected) in [
+        for (before, from_flags, expected) in [
             ("a:1", "b:1", "b:1"),
             ("a:7", "0.0.0.0:1>box:1", "a:7"),
             ("a:1", "0.0.0.0:2>box:2", "box:2"),
             ("0.0.0.0:1>old:1", "0.0.0.0:1>new:1", "new:1"),
         ] {
-            let after = flags(before).for_clients(flags(now));
-            assert_eq!(after.urls, flags(expected).urls, "{before}, then {now}");
+            let after = parse_flags(before).resolve_client_urls(parse_flags(from_flags));
+            assert_eq!(
+                after.urls,
+                parse_flags(expected).urls,
+                "{before}, then {from_flags}"
+            );
         }
     }
 
     #[test]
-    fn a_peer_url_of_an_earlier_release_stays_while_it_can_be_right() {
-        let listed = Situation {
+    fn peer_url_of_an_earlier_release_is_kept_while_plausible() {
+        let static_cluster = ClusterContext {
             has_peers: true,
-            ..Situation::default()
+            ..ClusterContext::default()
         };
-        let dynamic = Situation {
+        let dynamic = ClusterContext {
             is_dynamic: true,
-            ..listed
+            ..static_cluster
         };
-        for (stored, now, situation, expected) in [
-            ("a:1", "0.0.0.0:1>box:1", listed, "a:1"),
-            ("a:7", "0.0.0.0:1>box:1", listed, "a:7"),
-            ("a:1", "10.0.0.1:1>10.0.0.1:1", listed, "a:1"),
-            ("a:1", "a:2>a:2", listed, "a:2"),
+
+        for (stored, from_flags, context, expected) in [
+            ("a:1", "0.0.0.0:1>box:1", static_cluster, "a:1"),
+            ("a:7", "0.0.0.0:1>box:1", static_cluster, "a:7"),
+            ("a:1", "10.0.0.1:1>10.0.0.1:1", static_cluster, "a:1"),
+            ("a:1", "a:2>a:2", static_cluster, "a:2"),
             ("old:1", "0.0.0.0:1>new:1", dynamic, "new:1"),
         ] {
-            let before = Advertised::guessed(flags(stored).urls, &flags(now), situation);
-            let after = before.for_peers(flags(now), situation);
-            assert_eq!(after.urls, flags(expected).urls, "{stored}, then {now}");
+            let before = AdvertisedUrls::infer_from_member_urls(
+                parse_flags(stored).urls,
+                &parse_flags(from_flags),
+                context,
+            );
+            let after = before.resolve_peer_urls(parse_flags(from_flags), context);
+            assert_eq!(
+                after.urls,
+                parse_flags(expected).urls,
+                "{stored}, then {from_flags}"
+            );
         }
     }
 }

@@ -20,12 +20,12 @@ use kv_process::private;
 use kv_wal::internals::incidents::{exists, record_if_failed};
 
 /// The log in a data directory, or the link to it.
-pub(crate) const LOG: &str = "wal";
+pub(crate) const LOG_DIR: &str = "wal";
 /// The log below `--wal-dir`.
 pub(super) const SUBDIRECTORY: &str = "quorate";
 
 /// The file beside such a log that names its data directory.
-const OWNER: &str = "data-dir";
+const OWNER_FILE: &str = "data-dir";
 
 /// Why a node cannot tell which log is its own. Nothing has been changed.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub enum LogDirError {
     /// A file operation failed.
     #[error(
         "{path} cannot be used for the log: {} (--wal-dir)",
-        super::directory_problem(.source)
+        super::directory_error_hint(.source)
     )]
     Io {
         /// The path that cannot be used.
@@ -79,7 +79,7 @@ pub enum LogDirError {
     },
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> LogDirError {
+fn io_error_at(path: &Path) -> impl Fn(io::Error) -> LogDirError {
     move |source| LogDirError::Io {
         path: path.to_owned(),
         source,
@@ -91,26 +91,30 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> LogDirError {
 ///
 /// # Errors
 /// See [`LogDirError`].
-pub(crate) fn place(
+pub(crate) fn set_up(
     data_dir: &Path,
     wal_dir: Option<&Path>,
     has_log: bool,
 ) -> Result<Option<File>, LogDirError> {
-    let own = data_dir.join(LOG);
+    let link_path = data_dir.join(LOG_DIR);
     if let Some(wal_dir) = wal_dir {
-        let wal_dir = path::absolute(wal_dir).map_err(failed(wal_dir))?;
-        let wanted = wal_dir.join(SUBDIRECTORY);
+        let wal_dir = path::absolute(wal_dir).map_err(io_error_at(wal_dir))?;
+        let target_dir = wal_dir.join(SUBDIRECTORY);
         // A directory inside `wal` is on the log's disk already.
-        let is_inside = wal_dir.ancestors().any(|dir| is_same(dir, &own));
-        if !is_inside && !is_same(&own, &wanted) {
-            let lock = redirect(&own, &wanted, has_log)?;
-            return claim(data_dir).map(|()| Some(lock));
+        let is_inside = wal_dir.ancestors().any(|dir| is_same_path(dir, &link_path));
+        if !is_inside && !is_same_path(&link_path, &target_dir) {
+            let lock = redirect(&link_path, &target_dir, has_log)?;
+            record_owner(data_dir)?;
+            return Ok(Some(lock));
         }
     }
-    match fs::read_link(&own) {
-        Ok(target) if !own.exists() => Err(LogDirError::Missing(target)),
+
+    match fs::read_link(&link_path) {
+        Ok(target) if !link_path.exists() => Err(LogDirError::Missing(target)),
         Ok(target) if target.ends_with(SUBDIRECTORY) => {
-            lock(data_dir).and_then(|lock| claim(data_dir).map(|()| lock))
+            let log_lock = lock(data_dir)?;
+            record_owner(data_dir)?;
+            Ok(log_lock)
         }
         _ => lock(data_dir),
     }
@@ -118,25 +122,26 @@ pub(crate) fn place(
 
 /// Records that a locked log belongs to this data directory. A trial with a copy of the directory
 /// must not write to the log of the original.
-fn claim(data_dir: &Path) -> Result<(), LogDirError> {
-    let own = data_dir.canonicalize().map_err(failed(data_dir))?;
-    let file = own.join(LOG).join(OWNER);
+fn record_owner(data_dir: &Path) -> Result<(), LogDirError> {
+    let canonical_dir = data_dir.canonicalize().map_err(io_error_at(data_dir))?;
+    let file = canonical_dir.join(LOG_DIR).join(OWNER_FILE);
     match fs::read(&file).map(|path| PathBuf::from(OsString::from_vec(path))) {
-        Ok(owner) if is_same_dir(&owner, &own) => Ok(()),
-        Ok(owner) if is_same_dir(&owner.join(LOG), &own.join(LOG)) => {
+        Ok(owner) if is_same_dir(&owner, &canonical_dir) => Ok(()),
+        Ok(owner) if is_same_dir(&owner.join(LOG_DIR), &canonical_dir.join(LOG_DIR)) => {
             Err(LogDirError::Shared(owner))
         }
-        _ => private::replace(&file, own.as_os_str().as_encoded_bytes()).map_err(failed(&file)),
+        _ => private::replace(&file, canonical_dir.as_os_str().as_encoded_bytes())
+            .map_err(io_error_at(&file)),
     }
 }
 
 /// Whether two paths lead to one directory, also through different mounts.
-fn is_same_dir(one: &Path, other: &Path) -> bool {
-    let id = |path: &Path| {
-        let found = record_if_failed(path, "examine", path.metadata()).ok()?;
-        Some((found.dev(), found.ino()))
+fn is_same_dir(first: &Path, second: &Path) -> bool {
+    let file_id = |path: &Path| {
+        let metadata = record_if_failed(path, "examine", path.metadata()).ok()?;
+        Some((metadata.dev(), metadata.ino()))
     };
-    id(one).is_some_and(|one| Some(one) == id(other))
+    file_id(first).is_some_and(|first| Some(first) == file_id(second))
 }
 
 /// Locks a log outside its data directory. The lock of the data directory does not cover it,
@@ -145,19 +150,20 @@ fn is_same_dir(one: &Path, other: &Path) -> bool {
 /// # Errors
 /// If another process has the lock, or the log cannot be read.
 pub(crate) fn lock(data_dir: &Path) -> Result<Option<File>, LogDirError> {
-    let own = data_dir.join(LOG);
-    match own.canonicalize() {
-        Ok(target) if is_link(&own) => lock_dir(&target).map(Some),
+    let link_path = data_dir.join(LOG_DIR);
+    match link_path.canonicalize() {
+        Ok(target) if is_link(&link_path) => lock_dir(&target).map(Some),
         _ => Ok(None),
     }
 }
 
 fn is_link(path: &Path) -> bool {
-    record_if_failed(path, "examine", path.symlink_metadata()).is_ok_and(|found| found.is_symlink())
+    record_if_failed(path, "examine", path.symlink_metadata())
+        .is_ok_and(|metadata| metadata.is_symlink())
 }
 
 fn lock_dir(dir: &Path) -> Result<File, LogDirError> {
-    let lock = File::open(dir).map_err(failed(dir))?;
+    let lock = File::open(dir).map_err(io_error_at(dir))?;
     match lock.try_lock() {
         Err(TryLockError::WouldBlock) => Err(LogDirError::InUse(dir.to_owned())),
         // NFS cannot lock directories. The lock of the data directory still keeps a second start of
@@ -166,39 +172,43 @@ fn lock_dir(dir: &Path) -> Result<File, LogDirError> {
     }
 }
 
-/// Replaces `own` by a link to `wanted`, if that abandons no log and adopts none by mistake. That a
-/// log belongs to this member is checked when it is opened.
-fn redirect(own: &Path, wanted: &Path, has_log: bool) -> Result<File, LogDirError> {
-    let is = fs::read_link(own).unwrap_or_else(|_| own.to_owned());
-    match (contains_log(own)?, contains_log(wanted)?, has_log) {
-        (true, true, _) => return Err(LogDirError::Two(is, wanted.to_owned())),
+/// Replaces `link_path` by a link to `target_dir`, if that abandons no log and adopts none by
+/// mistake. That a log belongs to this member is checked when it is opened.
+fn redirect(link_path: &Path, target_dir: &Path, has_log: bool) -> Result<File, LogDirError> {
+    let current_dir = fs::read_link(link_path).unwrap_or_else(|_| link_path.to_owned());
+    match (contains_log(link_path)?, contains_log(target_dir)?, has_log) {
+        (true, true, _) => return Err(LogDirError::Two(current_dir, target_dir.to_owned())),
         (true, false, _) => {
-            let wanted = wanted.to_owned();
-            return Err(LogDirError::Elsewhere { is, wanted });
+            let target_dir = target_dir.to_owned();
+            return Err(LogDirError::Elsewhere {
+                is: current_dir,
+                wanted: target_dir,
+            });
         }
         (false, true, false) => {
-            lock_dir(wanted)?;
-            return Err(LogDirError::Foreign(wanted.to_owned()));
+            lock_dir(target_dir)?;
+            return Err(LogDirError::Foreign(target_dir.to_owned()));
         }
-        (false, false, true) => return Err(LogDirError::Missing(wanted.to_owned())),
+        (false, false, true) => return Err(LogDirError::Missing(target_dir.to_owned())),
         (false, true, true) | (false, false, false) => {}
     }
-    create_durably(wanted).map_err(failed(wanted))?;
-    let lock = lock_dir(wanted)?;
-    link(own, wanted).map_err(failed(own))?;
+
+    create_durably(target_dir).map_err(io_error_at(target_dir))?;
+    let lock = lock_dir(target_dir)?;
+    replace_with_link(link_path, target_dir).map_err(io_error_at(link_path))?;
     Ok(lock)
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+fn is_same_path(first: &Path, second: &Path) -> bool {
     // Neither path has to exist yet.
     let resolved = |path: &Path| path.canonicalize().or_else(|_| path::absolute(path)).ok();
-    resolved(one).is_some_and(|one| Some(one) == resolved(other))
+    resolved(first).is_some_and(|first| Some(first) == resolved(second))
 }
 
 fn contains_log(dir: &Path) -> Result<bool, LogDirError> {
     let mut entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        entries => entries.map_err(failed(dir))?.flatten(),
+        entries => entries.map_err(io_error_at(dir))?.flatten(),
     };
     Ok(entries.any(|entry| {
         entry
@@ -211,9 +221,10 @@ fn contains_log(dir: &Path) -> Result<bool, LogDirError> {
 /// Creates a directory durably. If a power failure removed it, acknowledged entries would be lost.
 pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     let dir = &path::absolute(dir)?;
-    let new = dir.ancestors().take_while(|dir| !exists(dir)).count();
+    let missing_count = dir.ancestors().take_while(|dir| !exists(dir)).count();
     private::create_dir(dir)?;
-    let mut parents = dir.ancestors().skip(1).take(new);
+
+    let mut parents = dir.ancestors().skip(1).take(missing_count);
     parents.try_for_each(|parent| match File::open(parent) {
         // A user may be allowed to create a directory, but not to read its parent.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
@@ -221,14 +232,15 @@ pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     })
 }
 
-/// Replaces `own` with a link to `target`. A crash midway leaves `own` missing, and the next start
-/// retries.
-fn link(own: &Path, target: &Path) -> io::Result<()> {
-    if own.is_symlink() {
-        fs::remove_file(own)?;
-    } else if own.exists() {
-        fs::remove_dir(own)?;
+/// Replaces `link_path` with a link to `target`. A crash midway leaves `link_path` missing, and the
+/// next start retries.
+fn replace_with_link(link_path: &Path, target: &Path) -> io::Result<()> {
+    if link_path.is_symlink() {
+        fs::remove_file(link_path)?;
+    } else if link_path.exists() {
+        fs::remove_dir(link_path)?;
     }
-    symlink(target, own)?;
-    File::open(own.parent().unwrap_or(own))?.sync_all()
+
+    symlink(target, link_path)?;
+    File::open(link_path.parent().unwrap_or(link_path))?.sync_all()
 }

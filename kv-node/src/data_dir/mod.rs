@@ -27,7 +27,7 @@ pub(crate) fn is_out_of_space(error: &std::io::Error) -> bool {
 }
 
 /// What an operator has to check after this error from a node's directory.
-fn directory_problem(error: &std::io::Error) -> &'static str {
+fn directory_error_hint(error: &std::io::Error) -> &'static str {
     if is_out_of_space(error) {
         "its disk is full"
     } else if error.kind() == std::io::ErrorKind::PermissionDenied {

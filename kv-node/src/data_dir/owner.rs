@@ -10,7 +10,7 @@ use super::log_dir::SUBDIRECTORY;
 
 /// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files
 /// of root stay root's.
-const CREATED: [&str; 8] = [
+const CREATED_PREFIXES: [&str; 8] = [
     "identity.",
     "revisions.",
     "last-error.",
@@ -22,11 +22,12 @@ const CREATED: [&str; 8] = [
 ];
 
 /// Gives the files that a node has created as root to the user who usually runs it.
-pub(crate) fn hand_back(data_dir: &Path, wal_dir: Option<&Path>) {
+pub(crate) fn restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    match try_hand_back(data_dir, wal_dir) {
+
+    match try_restore_ownership(data_dir, wal_dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             incidents::warn(
                 data_dir,
@@ -37,7 +38,7 @@ pub(crate) fn hand_back(data_dir: &Path, wal_dir: Option<&Path>) {
     }
 }
 
-fn try_hand_back(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+fn try_restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     // The lock file is never replaced, so it shows who ran the node first. A container may always
     // run as root on a user's directory.
     let usual_user = fs::symlink_metadata(data_dir.join("LOCK"))?.uid();
@@ -46,7 +47,12 @@ fn try_hand_back(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     }
 
     private::hand_over_entries(data_dir, |name| {
-        CREATED.iter().any(|prefix| name.starts_with(prefix))
+        CREATED_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
     })?;
-    wal_dir.map_or(Ok(()), |dir| private::hand_over(&dir.join(SUBDIRECTORY)))
+    if let Some(dir) = wal_dir {
+        private::hand_over(&dir.join(SUBDIRECTORY))?;
+    }
+    Ok(())
 }

@@ -26,9 +26,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    allowance::{Allowance, charge},
-    log_dir::LOG,
-    reserve::{self, FreeSpace, Step},
+    allowance::{Allowance, memory_charge_bytes},
+    log_dir::LOG_DIR,
+    reserve::{self, FreeSpace, ReserveAction},
 };
 use crate::runtime::blocking::{is_single_threaded, spawn_blocking};
 
@@ -36,9 +36,9 @@ use crate::runtime::blocking::{is_single_threaded, spawn_blocking};
 /// the next segment of the log, and for the store to write what is already in the log.
 pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
 /// A warning is logged when this percentage of the quota is used, and again only after usage has
-/// fallen below [`QUOTA_RELIEF_PERCENT`].
+/// fallen below [`QUOTA_WARNING_RESET_PERCENT`].
 const QUOTA_WARNING_PERCENT: u64 = 80;
-const QUOTA_RELIEF_PERCENT: u64 = 70;
+const QUOTA_WARNING_RESET_PERCENT: u64 = 70;
 /// How often the free space is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// New proposals are rejected while more log bytes than this are waiting for the disk.
@@ -46,29 +46,29 @@ const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// How long a rejected write waits for the alarm at most, and how often it checks. The leader
 /// raises it within half a second.
-const ALARM_WITHIN: Duration = Duration::from_secs(2);
-const ALARM_PAUSE: Duration = Duration::from_millis(10);
+const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
+const ALARM_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a store gets to notice that there is space again, and how often it is asked.
-const RESUMES_WITHIN: Duration = Duration::from_secs(3);
-const RESUME_PAUSE: Duration = Duration::from_millis(20);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
+const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a follower checks whether the disk has caught up with its log.
-const LOG_BEHIND_PAUSE: Duration = Duration::from_millis(5);
+const LOG_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns how many bytes this process can still write in a directory.
-pub(crate) type FreeBytes = Arc<dyn Fn(&Path) -> std::io::Result<u64> + Send + Sync>;
+pub(crate) type FreeBytesFn = Arc<dyn Fn(&Path) -> std::io::Result<u64> + Send + Sync>;
 
 /// Tracks the space for writes. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Space {
+pub(crate) struct SpaceMonitor {
     /// The disk is nearly full.
-    exhausted: Arc<AtomicBool>,
+    is_disk_low: Arc<AtomicBool>,
     /// The free disk space at the last check.
     free_bytes: Arc<AtomicU64>,
     /// The store uses as much disk space as the quota allows. With small values, this is more than
     /// the size of all keys and values.
-    quota_used: Arc<AtomicBool>,
+    is_quota_reached: Arc<AtomicBool>,
     allowance: Arc<Mutex<Allowance>>,
     /// The directory of the reserve. A simulated node has none.
     reserve_dir: Arc<OnceLock<PathBuf>>,
@@ -77,14 +77,14 @@ pub(crate) struct Space {
     quota_bytes: u64,
 }
 
-impl Space {
+impl SpaceMonitor {
     /// Tracks the space of a node's log and store. `quota_bytes` limits the bytes in use in the
     /// store.
-    pub(crate) fn new(wal: Wal, store: Store, quota_bytes: u64) -> Space {
-        Space {
-            exhausted: Arc::default(),
+    pub(crate) fn new(wal: Wal, store: Store, quota_bytes: u64) -> SpaceMonitor {
+        SpaceMonitor {
+            is_disk_low: Arc::default(),
             free_bytes: Arc::new(u64::MAX.into()),
-            quota_used: Arc::default(),
+            is_quota_reached: Arc::default(),
             allowance: Arc::default(),
             reserve_dir: Arc::default(),
             wal,
@@ -95,29 +95,33 @@ impl Space {
 
     /// Whether writes that grow the store must be rejected.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.exhausted.load(Ordering::Relaxed)
-            || self.quota_used.load(Ordering::Relaxed)
+        self.is_disk_low.load(Ordering::Relaxed)
+            || self.is_quota_reached.load(Ordering::Relaxed)
             || self.state_bytes() >= self.quota_bytes
     }
 
     /// Waits until the alarm NOSPACE is raised, if the quota is used up: as in etcd, a client whose
     /// write is rejected finds the alarm. A full disk may have no room for the alarm's entry, so
     /// nothing waits for that.
-    pub(crate) async fn quota_alarm_is_raised(&self, deadline: Instant) {
-        let is_raised = || {
-            self.store
-                .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace))
-        };
-        let give_up = deadline.min(Instant::now() + ALARM_WITHIN);
-        while self.is_exhausted() && !self.is_disk_low() && !is_raised() && Instant::now() < give_up
+    pub(crate) async fn wait_for_quota_alarm(&self, deadline: Instant) {
+        let wait_deadline = deadline.min(Instant::now() + ALARM_TIMEOUT);
+        while self.is_exhausted()
+            && !self.is_disk_low()
+            && !self.has_no_space_alarm()
+            && Instant::now() < wait_deadline
         {
-            tokio::time::sleep(ALARM_PAUSE).await;
+            tokio::time::sleep(ALARM_POLL_INTERVAL).await;
         }
+    }
+
+    fn has_no_space_alarm(&self) -> bool {
+        self.store
+            .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace))
     }
 
     /// Whether the disk is nearly full.
     pub(crate) fn is_disk_low(&self) -> bool {
-        self.exhausted.load(Ordering::Relaxed)
+        self.is_disk_low.load(Ordering::Relaxed)
     }
 
     /// The free disk space at the last check.
@@ -126,20 +130,20 @@ impl Space {
     }
 
     /// The disk space that the log has or could take.
-    pub(crate) fn log_room_bytes(&self) -> u64 {
+    pub(crate) fn log_capacity_bytes(&self) -> u64 {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         free_bytes.saturating_add(self.wal.stats().disk_bytes)
     }
 
     /// Whether too much of the log is waiting for the disk.
-    pub(crate) fn log_is_behind(&self) -> bool {
+    pub(crate) fn is_log_queue_full(&self) -> bool {
         self.wal.queued_bytes() > LOG_QUEUE_BYTES_MAX
     }
 
     /// Waits until the disk has caught up with the log.
-    pub(crate) async fn log_has_caught_up(&self) {
-        while self.log_is_behind() {
-            tokio::time::sleep(LOG_BEHIND_PAUSE).await;
+    pub(crate) async fn wait_for_log_queue(&self) {
+        while self.is_log_queue_full() {
+            tokio::time::sleep(LOG_QUEUE_POLL_INTERVAL).await;
         }
     }
 
@@ -155,12 +159,13 @@ impl Space {
         on_disk.max(self.state_bytes())
     }
 
-    /// Like [`Space::used_bytes`], but ignores the space on disk.
+    /// Like [`SpaceMonitor::used_bytes`], but ignores the space on disk.
     fn state_bytes(&self) -> u64 {
         let allowance = self.allowance();
         self.store.with_state(|state| {
-            let for_memory = allowance.counted(charge(memory_bytes(state)), self.quota_bytes);
-            for_memory.max(state.live_bytes())
+            let memory_charge =
+                allowance.counted_bytes(memory_charge_bytes(memory_bytes(state)), self.quota_bytes);
+            memory_charge.max(state.live_bytes())
         })
     }
 
@@ -169,14 +174,15 @@ impl Space {
     }
 
     /// The allowance that the store still needs.
-    pub(crate) fn reviewed_allowance(&self) -> Allowance {
-        let charge = charge(self.store.with_state(memory_bytes));
-        self.allowance().reviewed(charge, self.quota_bytes)
+    pub(crate) fn needed_allowance(&self) -> Allowance {
+        let charge = memory_charge_bytes(self.store.with_state(memory_bytes));
+        self.allowance().shrink_to_fit(charge, self.quota_bytes)
     }
 
     pub(crate) fn set_allowance(&self, allowance: Allowance) {
         let before = std::mem::replace(&mut *self.allowance.lock(), allowance);
-        if let (Allowance::Open, Allowance::Fixed(allowance_bytes @ 1..)) = (before, allowance) {
+        if let (Allowance::Unlimited, Allowance::Fixed(allowance_bytes @ 1..)) = (before, allowance)
+        {
             tracing::warn!(
                 allowance_bytes,
                 "the quota does not count all the memory that this store uses: compact, or raise --quota-backend-bytes and the memory"
@@ -188,13 +194,13 @@ impl Space {
     /// until the store writes again.
     pub(crate) async fn make_room(&self) {
         self.adjust_reserve(true).await;
-        let give_up = Instant::now() + RESUMES_WITHIN;
-        while self.store_waits() && Instant::now() < give_up {
-            tokio::time::sleep(RESUME_PAUSE).await;
+        let wait_deadline = Instant::now() + RESUME_TIMEOUT;
+        while self.is_store_waiting_for_space() && Instant::now() < wait_deadline {
+            tokio::time::sleep(RESUME_POLL_INTERVAL).await;
         }
     }
 
-    fn store_waits(&self) -> bool {
+    fn is_store_waiting_for_space(&self) -> bool {
         matches!(self.store.trouble(), Some(StoreFault::NoSpace { .. }))
     }
 
@@ -202,25 +208,24 @@ impl Space {
     /// soon will.
     fn is_blocked(&self) -> bool {
         self.wal.stats().stalled_for.is_some()
-            || (self.store_waits() && self.store.apply_may_block(&[]))
+            || (self.is_store_waiting_for_space() && self.store.apply_may_block(&[]))
     }
 
     async fn adjust_reserve(&self, is_needed: bool) {
         let Some(dir) = self.reserve_dir.get().cloned() else {
             return;
         };
+
         // `check_disk` reports the error.
         let Ok(free) = free_bytes(&dir) else { return };
-        let held = reserve::held_bytes(&dir);
-        let Some(step) = Step::due(
-            FreeSpace::of(free.saturating_add(held), FREE_BYTES_MIN),
-            held,
-            is_needed,
-        ) else {
+        let reserved_bytes = reserve::allocated_bytes(&dir);
+        let level = FreeSpace::from_bytes(free.saturating_add(reserved_bytes), FREE_BYTES_MIN);
+        let Some(step) = ReserveAction::decide(level, reserved_bytes, is_needed) else {
             return;
         };
+
         match spawn_blocking(move || step.run(&dir)).await {
-            Ok(Ok(())) if step == Step::Release => {
+            Ok(Ok(())) if step == ReserveAction::Release => {
                 tracing::info!("released the reserved disk space")
             }
             // Some file systems cannot allocate space.
@@ -233,14 +238,16 @@ impl Space {
 
     /// Checks the disk of `dir` until the task is dropped. Logs when the disk or the quota is
     /// nearly full, and when the disk has space again.
-    pub(crate) async fn watch(self, dir: impl AsRef<Path>, free_bytes: FreeBytes) {
+    pub(crate) async fn run(self, dir: impl AsRef<Path>, free_bytes: FreeBytesFn) {
         let mut has_warned = false;
         let mut compacted = self.store.compacted();
         if !is_single_threaded() {
             self.reserve_dir.get_or_init(|| dir.as_ref().to_owned());
         }
+
         loop {
             self.check_disk(dir.as_ref(), free_bytes(dir.as_ref()));
+
             let used_bytes = self.used_bytes();
             let quota_bytes = self.quota_bytes;
             let is_near = is_near_quota(used_bytes, quota_bytes, has_warned);
@@ -252,8 +259,9 @@ impl Space {
                 );
             }
             has_warned = is_near;
-            let before = std::mem::replace(&mut compacted, self.store.compacted());
-            self.adjust_reserve(compacted > before || self.is_blocked())
+
+            let previously_compacted = std::mem::replace(&mut compacted, self.store.compacted());
+            self.adjust_reserve(compacted > previously_compacted || self.is_blocked())
                 .await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -262,7 +270,7 @@ impl Space {
     /// Compares the size of the store with the quota now, instead of at the next periodic check.
     pub(crate) fn measure_store(&self) {
         let used_bytes = self.store.size().map_or(0, |size| size.used_bytes);
-        self.quota_used
+        self.is_quota_reached
             .store(used_bytes >= self.quota_bytes, Ordering::Relaxed);
     }
 
@@ -275,9 +283,10 @@ impl Space {
             }
         };
         self.free_bytes.store(free, Ordering::Relaxed);
-        let exhausted = free < FREE_BYTES_MIN;
-        if exhausted != self.exhausted.swap(exhausted, Ordering::Relaxed) {
-            if exhausted {
+
+        let is_low = free < FREE_BYTES_MIN;
+        if is_low != self.is_disk_low.swap(is_low, Ordering::Relaxed) {
+            if is_low {
                 tracing::error!(
                     free_bytes = free,
                     "disk nearly full: rejecting writes, reads continue"
@@ -294,7 +303,7 @@ impl Space {
 
 fn is_near_quota(used_bytes: u64, quota_bytes: u64, was_near: bool) -> bool {
     let percent = if was_near {
-        QUOTA_RELIEF_PERCENT
+        QUOTA_WARNING_RESET_PERCENT
     } else {
         QUOTA_WARNING_PERCENT
     };
@@ -314,18 +323,21 @@ pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
 ///
 /// # Errors
 /// When `statvfs` fails.
-pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
-    let held = reserve::held_bytes(data_dir);
-    let of_store = free_bytes(data_dir)?.saturating_add(held);
-    let log = data_dir.join(LOG);
+pub(crate) fn node_free_bytes(data_dir: &Path) -> std::io::Result<u64> {
+    let reserved_bytes = reserve::allocated_bytes(data_dir);
+    let store_free_bytes = free_bytes(data_dir)?.saturating_add(reserved_bytes);
+    let log = data_dir.join(LOG_DIR);
     if !exists(&log) {
-        return Ok(of_store);
+        return Ok(store_free_bytes);
     }
-    let device =
-        |dir: &Path| record_if_failed(dir, "examine", dir.metadata()).map(|found| found.dev());
+
+    let device = |dir: &Path| {
+        record_if_failed(dir, "examine", dir.metadata()).map(|metadata| metadata.dev())
+    };
     let shares_disk = device(&log)? == device(data_dir)?;
-    let of_log = free_bytes(&log)?.saturating_add(if shares_disk { held } else { 0 });
-    Ok(of_store.min(of_log))
+    let log_free_bytes =
+        free_bytes(&log)?.saturating_add(if shares_disk { reserved_bytes } else { 0 });
+    Ok(store_free_bytes.min(log_free_bytes))
 }
 
 #[cfg(test)]
@@ -335,11 +347,11 @@ mod tests {
     #[test]
     fn a_store_that_hovers_near_its_quota_is_reported_once() {
         let mut is_near = false;
-        let seen = [79, 80, 75, 81, 69, 79].map(|gib: u64| {
+        let warnings = [79, 80, 75, 81, 69, 79].map(|gib: u64| {
             is_near = is_near_quota(gib << 30, 100 << 30, is_near);
             is_near
         });
-        assert_eq!(seen, [false, true, true, true, false, false]);
+        assert_eq!(warnings, [false, true, true, true, false, false]);
         assert!(!is_near_quota(1 << 50, i64::MAX as u64, false));
     }
 }

@@ -25,37 +25,48 @@ pub(super) enum FreeSpace {
     Full,
     /// Writes are rejected.
     Low,
+    /// Little enough to allocate the reserve.
     Tight,
+    /// The reserve is neither allocated nor released.
     Enough,
+    /// So much that no reserve is needed.
     Ample,
 }
 
 impl FreeSpace {
-    pub(super) fn of(free_bytes: u64, low_bytes: u64) -> FreeSpace {
-        match free_bytes / TIGHT_BYTES {
-            _ if free_bytes < 2 * RESERVE_BYTES => FreeSpace::Full,
-            _ if free_bytes < low_bytes => FreeSpace::Low,
-            0 => FreeSpace::Tight,
-            1 => FreeSpace::Enough,
-            _ => FreeSpace::Ample,
+    pub(super) fn from_bytes(free_bytes: u64, low_bytes: u64) -> FreeSpace {
+        if free_bytes < 2 * RESERVE_BYTES {
+            FreeSpace::Full
+        } else if free_bytes < low_bytes {
+            FreeSpace::Low
+        } else if free_bytes < TIGHT_BYTES {
+            FreeSpace::Tight
+        } else if free_bytes < 2 * TIGHT_BYTES {
+            FreeSpace::Enough
+        } else {
+            FreeSpace::Ample
         }
     }
 }
 
 /// A change of the reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ReserveAction {
     Take,
     Release,
 }
 
-impl Step {
+impl ReserveAction {
     /// `is_needed` says that the node is freeing space, or cannot continue without any.
-    pub(super) fn due(free_space: FreeSpace, held_bytes: u64, is_needed: bool) -> Option<Step> {
+    pub(super) fn decide(
+        free_space: FreeSpace,
+        reserved_bytes: u64,
+        is_needed: bool,
+    ) -> Option<ReserveAction> {
         match free_space {
-            FreeSpace::Full if held_bytes > 0 && is_needed => Some(Step::Release),
-            FreeSpace::Tight if held_bytes < RESERVE_BYTES => Some(Step::Take),
-            FreeSpace::Ample if held_bytes > 0 => Some(Step::Release),
+            FreeSpace::Full if reserved_bytes > 0 && is_needed => Some(ReserveAction::Release),
+            FreeSpace::Tight if reserved_bytes < RESERVE_BYTES => Some(ReserveAction::Take),
+            FreeSpace::Ample if reserved_bytes > 0 => Some(ReserveAction::Release),
             _ => None,
         }
     }
@@ -63,12 +74,16 @@ impl Step {
     pub(super) fn run(self, data_dir: &Path) -> io::Result<()> {
         let path = &data_dir.join(FILE);
         match self {
-            Step::Take => {
+            ReserveAction::Take => {
                 let file = record_if_failed(path, "create", private::create(path))?;
-                let allocated = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES);
-                allocated.or_else(|error| fs::remove_file(path).and(Err(error.into())))
+                if let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES) {
+                    fs::remove_file(path)?;
+                    return Err(error.into());
+                }
+                Ok(())
             }
-            Step::Release => match record_if_failed(path, "remove", fs::remove_file(path)) {
+            ReserveAction::Release => match record_if_failed(path, "remove", fs::remove_file(path))
+            {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => removed,
             },
@@ -77,7 +92,7 @@ impl Step {
 }
 
 /// The size of the reserve; 0 if there is none.
-pub(super) fn held_bytes(data_dir: &Path) -> u64 {
+pub(super) fn allocated_bytes(data_dir: &Path) -> u64 {
     let path = data_dir.join(FILE);
     record_if_failed(&path, "examine", path.metadata()).map_or(0, |file| file.len())
 }
@@ -100,12 +115,14 @@ mod tests {
             (3000, false, 64),
             (5000, false, 0),
         ] {
-            let free_space = FreeSpace::of(free_mib << 20, 192 << 20);
-            if let Some(step) = Step::due(free_space, held_bytes(dir.path()), is_needed) {
+            let free_space = FreeSpace::from_bytes(free_mib << 20, 192 << 20);
+            if let Some(step) =
+                ReserveAction::decide(free_space, allocated_bytes(dir.path()), is_needed)
+            {
                 step.run(dir.path()).unwrap();
             }
             assert_eq!(
-                held_bytes(dir.path()) >> 20,
+                allocated_bytes(dir.path()) >> 20,
                 held_mib,
                 "{free_mib} {is_needed}"
             );

@@ -28,13 +28,13 @@ use super::identity::{DataDir, DirError, Identity};
 const PREFIX: &str = "node-";
 
 /// A subdirectory that no other node uses, and that this one has locked.
-struct Free {
+struct FreeDir {
     path: PathBuf,
     dir: DataDir,
     identity: Option<Identity>,
 }
 
-impl Free {
+impl FreeDir {
     fn may_be_last_copy(&self) -> bool {
         self.identity
             .as_ref()
@@ -53,94 +53,104 @@ impl Free {
 ///
 /// # Errors
 /// See [`DirError`].
-pub(crate) fn take(
-    shared: &Path,
+pub(crate) fn acquire_subdir(
+    shared_dir: &Path,
     name: &str,
     peer_urls: &[String],
 ) -> Result<(PathBuf, DataDir), DirError> {
-    let failed = |source| DirError::Io {
-        path: shared.to_owned(),
+    let io_error = |source| DirError::Io {
+        path: shared_dir.to_owned(),
         source,
     };
-    fs::create_dir_all(shared).map_err(failed)?;
-    let turn = File::options()
+    fs::create_dir_all(shared_dir).map_err(io_error)?;
+
+    let selection_lock = File::options()
         .create(true)
         .append(true)
-        .open(shared.join("LOCK"));
-    let turn = turn.map_err(failed)?;
+        .open(shared_dir.join("LOCK"));
+    let selection_lock = selection_lock.map_err(io_error)?;
     // Only one node chooses at a time: checking a subdirectory locks it for a moment, and other
     // nodes would skip it.
-    turn.lock().map_err(failed)?;
+    selection_lock.lock().map_err(io_error)?;
+
     // In a subdirectory, the node would start empty and ignore the existing data.
-    if DataDir::is_used(shared) {
-        return Err(DirError::NotShared(shared.to_owned()));
+    if DataDir::has_identity(shared_dir) {
+        return Err(DirError::NotShared(shared_dir.to_owned()));
     }
-    DataDir::check_finished(shared)?;
-    if shared.join(RESTORE_FILE).exists() {
-        return Err(DirError::RestoredNotShared(shared.to_owned()));
+    DataDir::check_restore_finished(shared_dir)?;
+    if shared_dir.join(RESTORE_FILE).exists() {
+        return Err(DirError::RestoredNotShared(shared_dir.to_owned()));
     }
-    let numbers = numbers(shared).map_err(failed)?;
-    let mut free = lock_free(shared, &numbers)?;
-    if let Some(index) = best_member(&free, name, peer_urls) {
-        let Free { path, dir, .. } = free.swap_remove(index);
+
+    let numbers = subdir_numbers(shared_dir).map_err(io_error)?;
+    let mut free_dirs = lock_free_dirs(shared_dir, &numbers)?;
+    if let Some(index) = choose_member(&free_dirs, name, peer_urls) {
+        let FreeDir { path, dir, .. } = free_dirs.swap_remove(index);
         return Ok((path, dir));
     }
-    for kept in free.iter().filter(|it| it.may_be_last_copy()) {
+
+    for kept in free_dirs.iter().filter(|subdir| subdir.may_be_last_copy()) {
         tracing::warn!(
             path = %kept.path.display(),
             "the directory of a removed member may have the only copy of some writes, and is kept until you delete it"
         );
     }
-    free.retain(|it| !it.may_be_last_copy());
-    for removed in free.iter().filter(|it| it.identity.is_some()) {
+    free_dirs.retain(|subdir| !subdir.may_be_last_copy());
+
+    for removed in free_dirs.iter().filter(|subdir| subdir.identity.is_some()) {
         tracing::info!(path = %removed.path.display(), "emptying the directory of a member that was removed");
         removed.dir.clear()?;
     }
-    if let Some(Free { path, dir, .. }) = free.into_iter().next() {
+    if let Some(FreeDir { path, dir, .. }) = free_dirs.into_iter().next() {
         return Ok((path, dir));
     }
+
     let number = (1..)
         .find(|number| !numbers.contains(number))
         .unwrap_or_default();
-    let path = shared.join(format!("{PREFIX}{number}"));
+    let path = shared_dir.join(format!("{PREFIX}{number}"));
     let dir = DataDir::open(&path)?;
     Ok((path, dir))
 }
 
 /// Locks all subdirectories that are neither in use nor damaged.
-fn lock_free(shared: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<Free>, DirError> {
-    let mut free: Vec<Free> = Vec::new();
+fn lock_free_dirs(shared_dir: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<FreeDir>, DirError> {
+    let mut free_dirs: Vec<FreeDir> = Vec::new();
     for number in numbers {
-        let path = shared.join(format!("{PREFIX}{number}"));
+        let path = shared_dir.join(format!("{PREFIX}{number}"));
         let opened = match DataDir::open(&path) {
             Err(DirError::InUse(_)) => continue,
             // The node must not start without data beside a directory that may have some.
-            Err(error) if free.iter().all(|it| it.member().is_none()) => return Err(error),
+            Err(error) if free_dirs.iter().all(|subdir| subdir.member().is_none()) => {
+                return Err(error);
+            }
             opened => opened,
         };
+
         let loaded = opened.and_then(|dir| {
             let identity = dir.load()?;
-            dir.check_owner(identity.as_ref().map(|identity| identity.node_id))?;
-            Ok(Free {
+            dir.check_log_owner(identity.as_ref().map(|identity| identity.node_id))?;
+            Ok(FreeDir {
                 path,
                 dir,
                 identity,
             })
         });
         match loaded {
-            Ok(found) => free.push(found),
+            Ok(free_dir) => free_dirs.push(free_dir),
             Err(error) => tracing::warn!(%error, "skipping a data directory"),
         }
     }
-    Ok(free)
+    Ok(free_dirs)
 }
 
 /// The index of the member as which a node continues. Among equally suitable ones, it is the first.
-fn best_member(free: &[Free], name: &str, peer_urls: &[String]) -> Option<usize> {
+fn choose_member(free_dirs: &[FreeDir], name: &str, peer_urls: &[String]) -> Option<usize> {
     let members = || {
-        let indexed = free.iter().enumerate();
-        indexed.filter_map(|(index, it)| Some((index, it.member()?)))
+        let indexed = free_dirs.iter().enumerate();
+        indexed.filter_map(|(index, subdir)| Some((index, subdir.member()?)))
     };
+
     let best = members().min_by_key(|&(_, identity)| {
         let listed = identity.members.get(&identity.node_id);
         let last_start = identity.last_start.as_ref();
@@ -172,9 +182,9 @@ fn has_seen_removal(observer: &Identity, member: &Identity) -> bool {
         && !observer.members.contains_key(&member.node_id)
 }
 
-fn numbers(shared: &Path) -> io::Result<BTreeSet<u32>> {
+fn subdir_numbers(shared_dir: &Path) -> io::Result<BTreeSet<u32>> {
     let mut numbers = BTreeSet::new();
-    for entry in fs::read_dir(shared)? {
+    for entry in fs::read_dir(shared_dir)? {
         let name = entry?.file_name();
         let number = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
         numbers.extend(number.and_then(|number| number.parse::<u32>().ok()));
@@ -191,41 +201,43 @@ mod tests {
     };
 
     /// Takes a subdirectory for a node that no member knows.
-    fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
-        super::take(shared, "new", &[])
+    fn acquire(shared_dir: &Path) -> Result<(PathBuf, DataDir), DirError> {
+        super::acquire_subdir(shared_dir, "new", &[])
     }
 
     /// The member `replicaID`, which lists the members with these IDs.
     fn member(id: u64, listed: &[u64]) -> Identity {
-        let entry = |id: &u64| {
+        let mut identity = Identity::new(id);
+        for listed_id in listed {
             let member = Member {
-                name: format!("replica{id}"),
-                peer_urls: vec![format!("http://host{id}:2380")],
+                name: format!("replica{listed_id}"),
+                peer_urls: vec![format!("http://host{listed_id}:2380")],
                 ..Member::default()
             };
-            (*id, member)
-        };
-        let mut identity = Identity::new(id);
-        identity.members = listed.iter().map(entry).collect();
+            identity.members.insert(*listed_id, member);
+        }
         identity
     }
 
     /// The IDs as which nodes with these names and hosts continue, if they start in this order on a
     /// volume with these members.
-    fn chosen(members: &[Identity], nodes: &[(&str, &str)]) -> Vec<u64> {
-        let shared = tempfile::tempdir().unwrap();
+    fn chosen_ids(members: &[Identity], nodes: &[(&str, &str)]) -> Vec<u64> {
+        let shared_dir = tempfile::tempdir().unwrap();
         for (index, identity) in members.iter().enumerate() {
-            let path = shared.path().join(format!("{PREFIX}{}", index + 1));
+            let path = shared_dir.path().join(format!("{PREFIX}{}", index + 1));
             DataDir::open(&path).unwrap().save(identity).unwrap();
         }
+
         let mut running = Vec::new();
         let mut ids = Vec::new();
         for (name, host) in nodes {
             let (_, dir) =
-                super::take(shared.path(), name, &[format!("http://{host}:2380")]).unwrap();
+                super::acquire_subdir(shared_dir.path(), name, &[format!("http://{host}:2380")])
+                    .unwrap();
             ids.push(dir.load().unwrap().unwrap().node_id);
             running.push(dir);
         }
+
         drop(running);
         ids
     }
@@ -235,15 +247,15 @@ mod tests {
         let all = [4, 5, 3, 1, 2];
         let members = all.map(|id| member(id, &all));
         let same_names = [("replica1", "host5"), ("replica2", "a"), ("replica3", "b")];
-        assert_eq!(chosen(&members, &same_names), [1, 2, 3]);
+        assert_eq!(chosen_ids(&members, &same_names), [1, 2, 3]);
         assert_eq!(
-            chosen(&members, &[("renamed", "host2"), ("new", "a")]),
+            chosen_ids(&members, &[("renamed", "host2"), ("new", "a")]),
             [2, 4]
         );
     }
 
     #[test]
-    fn the_listed_name_counts_more_than_one_that_no_leader_has_recorded() {
+    fn listed_name_takes_precedence_over_the_name_of_the_last_start() {
         let mut members = [1, 2, 3].map(|id| member(id, &[1, 2, 3]));
         for (index, name) in [(1, "replica3"), (2, "recreated")] {
             members[index].last_start = Some(LastStart {
@@ -251,8 +263,9 @@ mod tests {
                 ..LastStart::default()
             });
         }
-        assert_eq!(chosen(&members, &[("replica3", "a")]), [3]);
-        assert_eq!(chosen(&members, &[("recreated", "a")]), [3]);
+
+        assert_eq!(chosen_ids(&members, &[("replica3", "a")]), [3]);
+        assert_eq!(chosen_ids(&members, &[("recreated", "a")]), [3]);
     }
 
     #[test]
@@ -266,7 +279,7 @@ mod tests {
             ("b", "b"),
             ("replica2", "host2"),
         ];
-        assert_eq!(chosen(&members, &nodes), [3, 4, 5, 2]);
+        assert_eq!(chosen_ids(&members, &nodes), [3, 4, 5, 2]);
     }
 
     #[test]
@@ -280,103 +293,122 @@ mod tests {
         }];
 
         let nodes = [("replica2", "host2"), ("replica1", "host1"), ("a", "a")];
-        assert_eq!(chosen(&members, &nodes), [3, 2, 1]);
+        assert_eq!(chosen_ids(&members, &nodes), [3, 2, 1]);
     }
 
     #[test]
     fn a_member_that_catches_up_is_no_evidence_of_a_removal() {
         let members = [member(3, &[1]), member(2, &[1, 2, 3])];
-        assert_eq!(chosen(&members, &[("replica2", "host2")]), [2]);
+        assert_eq!(chosen_ids(&members, &[("replica2", "host2")]), [2]);
     }
 
-    fn name(taken: &(PathBuf, DataDir)) -> &str {
-        taken.0.file_name().unwrap().to_str().unwrap()
+    fn dir_name(acquired: &(PathBuf, DataDir)) -> &str {
+        acquired.0.file_name().unwrap().to_str().unwrap()
     }
 
     /// Stores the identity of a member, which may have been removed.
-    fn save_identity(taken: &(PathBuf, DataDir), id: u64, removed: bool) {
+    fn save_identity(acquired: &(PathBuf, DataDir), id: u64, removed: bool) {
         let mut identity = Identity::new(id);
         identity.removed = removed;
-        taken.1.save(&identity).unwrap();
+        acquired.1.save(&identity).unwrap();
     }
 
     #[test]
-    fn each_takes_its_own_and_members_come_back_first() {
-        let shared = tempfile::tempdir().unwrap();
-        let take = || take(shared.path()).unwrap();
-        let one = take();
-        let two = take();
-        let three = take();
+    fn nodes_get_separate_dirs_and_prefer_those_of_members() {
+        let shared_dir = tempfile::tempdir().unwrap();
+        let acquire_next = || acquire(shared_dir.path()).unwrap();
+        let first = acquire_next();
+        let second = acquire_next();
+        let third = acquire_next();
         assert_eq!(
-            [name(&one), name(&two), name(&three)],
+            [dir_name(&first), dir_name(&second), dir_name(&third)],
             ["node-1", "node-2", "node-3"]
         );
-        save_identity(&one, 1, true);
-        save_identity(&three, 3, false);
-        drop((one, three));
-        let back = take();
+
+        save_identity(&first, 1, true);
+        save_identity(&third, 3, false);
+        drop((first, third));
+        let resumed = acquire_next();
         assert_eq!(
-            name(&back),
+            dir_name(&resumed),
             "node-3",
             "a member's directory comes before an unused one"
         );
-        assert_eq!(back.1.load().unwrap().unwrap().node_id, 3);
-        let new = take();
-        assert_eq!(name(&new), "node-1");
-        assert_eq!(new.1.load().unwrap(), None, "emptied");
-        assert_eq!(name(&take()), "node-4");
-        fs::write(shared.path().join("node-4/identity.json"), "{").unwrap();
-        assert_eq!(name(&take()), "node-5", "a damaged directory is skipped");
-        drop(two);
+        assert_eq!(resumed.1.load().unwrap().unwrap().node_id, 3);
+
+        let reused = acquire_next();
+        assert_eq!(dir_name(&reused), "node-1");
+        assert_eq!(reused.1.load().unwrap(), None, "emptied");
+        assert_eq!(dir_name(&acquire_next()), "node-4");
+
+        fs::write(shared_dir.path().join("node-4/identity.json"), "{").unwrap();
+        assert_eq!(
+            dir_name(&acquire_next()),
+            "node-5",
+            "a damaged directory is skipped"
+        );
+        drop(second);
     }
 
     #[test]
     fn a_possible_last_copy_is_not_emptied() {
-        let shared = tempfile::tempdir().unwrap();
+        let shared_dir = tempfile::tempdir().unwrap();
         let mut identity = Identity::new(1);
         identity.removed = true;
         identity.may_be_last_copy = true;
-        take(shared.path()).unwrap().1.save(&identity).unwrap();
+        acquire(shared_dir.path())
+            .unwrap()
+            .1
+            .save(&identity)
+            .unwrap();
 
-        assert_eq!(name(&take(shared.path()).unwrap()), "node-2");
-        assert_eq!(DataDir::peek(&shared.path().join("node-1")), Some(identity));
-    }
-
-    #[test]
-    fn the_data_of_a_single_node_are_not_passed_over() {
-        let shared = tempfile::tempdir().unwrap();
-        let alone = (
-            shared.path().to_owned(),
-            DataDir::open(shared.path()).unwrap(),
+        assert_eq!(dir_name(&acquire(shared_dir.path()).unwrap()), "node-2");
+        assert_eq!(
+            DataDir::peek_identity(&shared_dir.path().join("node-1")),
+            Some(identity)
         );
-        save_identity(&alone, 1, false);
-        drop(alone);
-        assert!(matches!(take(shared.path()), Err(DirError::NotShared(_))));
     }
 
     #[test]
-    fn a_restored_backup_is_not_passed_over() {
-        let shared = tempfile::tempdir().unwrap();
-        fs::write(shared.path().join(RESTORE_FILE), "").unwrap();
+    fn dir_with_unshared_data_is_rejected() {
+        let shared_dir = tempfile::tempdir().unwrap();
+        let unshared = (
+            shared_dir.path().to_owned(),
+            DataDir::open(shared_dir.path()).unwrap(),
+        );
+        save_identity(&unshared, 1, false);
+        drop(unshared);
+
         assert!(matches!(
-            take(shared.path()),
+            acquire(shared_dir.path()),
+            Err(DirError::NotShared(_))
+        ));
+    }
+
+    #[test]
+    fn dir_with_a_restored_backup_is_rejected() {
+        let shared_dir = tempfile::tempdir().unwrap();
+        fs::write(shared_dir.path().join(RESTORE_FILE), "").unwrap();
+        assert!(matches!(
+            acquire(shared_dir.path()),
             Err(DirError::RestoredNotShared(_))
         ));
     }
 
     #[test]
-    fn many_choose_at_once_and_share_none() {
-        let shared = tempfile::tempdir().unwrap();
-        let taken: Vec<_> = std::thread::scope(|scope| {
-            let choosing: Vec<_> = (0..16)
-                .map(|_| scope.spawn(|| take(shared.path()).unwrap()))
+    fn concurrent_nodes_get_distinct_dirs() {
+        let shared_dir = tempfile::tempdir().unwrap();
+        let acquired: Vec<_> = std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..16)
+                .map(|_| scope.spawn(|| acquire(shared_dir.path()).unwrap()))
                 .collect();
-            choosing
+            threads
                 .into_iter()
-                .map(|taken| taken.join().unwrap())
+                .map(|thread| thread.join().unwrap())
                 .collect()
         });
-        let names: BTreeSet<&str> = taken.iter().map(name).collect();
+
+        let names: BTreeSet<&str> = acquired.iter().map(dir_name).collect();
         assert_eq!(names.len(), 16);
         assert!(
             names.contains("node-16"),

@@ -27,7 +27,7 @@ pub(crate) type OpenLog = Arc<
 pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError> + Send + Sync>;
 
 /// The advice in errors about damage.
-pub(crate) const SALVAGE: &str = "While the node is stopped, `quorate salvage DATA_DIR --to FILE` makes a backup of what can be read";
+pub(crate) const SALVAGE_HINT: &str = "While the node is stopped, `quorate salvage DATA_DIR --to FILE` makes a backup of what can be read";
 
 /// Default of `--memory-budget`.
 pub(crate) const CACHES_BYTES: u64 = 64 << 20;
@@ -42,41 +42,41 @@ const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The sizes of a node's caches in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Caches {
+pub(crate) struct CacheSizes {
     /// Recent log entries, which followers and the state machine still need.
-    log: u64,
+    log_bytes: u64,
     /// Values that were read or written recently.
-    values: u64,
+    value_bytes: u64,
     /// Pages of the engine. They serve only writes, and small values that are not in the cache
     /// above.
-    pages: u64,
+    page_bytes: u64,
 }
 
-impl Caches {
+impl CacheSizes {
     /// Divides a memory budget among the caches.
-    pub(crate) fn within(bytes: u64) -> Caches {
+    pub(crate) fn from_budget(bytes: u64) -> CacheSizes {
         let eighth = bytes / 8;
-        Caches {
-            log: eighth,
-            values: bytes - 2 * eighth,
+        CacheSizes {
+            log_bytes: eighth,
+            value_bytes: bytes - 2 * eighth,
             // In memory, a page takes several times the bytes that the engine counts.
-            pages: eighth / 4,
+            page_bytes: eighth / 4,
         }
     }
 
-    pub(crate) fn of_log(self, options: kv_wal::Options) -> kv_wal::Options {
+    pub(crate) fn log_options(self, options: kv_wal::Options) -> kv_wal::Options {
         kv_wal::Options {
-            cache_bytes: usize::try_from(self.log).unwrap_or(usize::MAX),
+            cache_bytes: usize::try_from(self.log_bytes).unwrap_or(usize::MAX),
             ..options
         }
     }
 
-    pub(crate) fn of_store(self, cluster_id: u64) -> kv_store::Options {
+    pub(crate) fn store_options(self, cluster_id: u64) -> kv_store::Options {
         kv_store::Options {
             cluster_id: Some(cluster_id),
-            cache_bytes: self.values,
+            cache_bytes: self.value_bytes,
             sled: kv_store::SledOptions {
-                cache_bytes: self.pages,
+                cache_bytes: self.page_bytes,
                 ..kv_store::SledOptions::default()
             },
             ..kv_store::Options::default()
@@ -105,14 +105,14 @@ pub enum StorageError {
     /// The store cannot be rebuilt.
     #[error(
         "the store of this node is damaged or missing, its log does not go back far enough to rebuild it, \
-         and there is no other member to copy it from. {SALVAGE}. Move the data directory aside, and restore that or \
+         and there is no other member to copy it from. {SALVAGE_HINT}. Move the data directory aside, and restore that or \
          another backup (`quorate snapshot restore`)"
     )]
     StoreLost,
     /// The store does not know all its keys, for this reason, and nothing can supply them.
     #[error(
         "the store of this node is damaged ({0}), and neither its log nor another member can replace it. It has been left unchanged. \
-         {SALVAGE}. Move the data directory aside, and restore that or another backup (`quorate snapshot restore`)"
+         {SALVAGE_HINT}. Move the data directory aside, and restore that or another backup (`quorate snapshot restore`)"
     )]
     StoreDamaged(String),
     /// The store does not say which entry it has applied last.
@@ -124,18 +124,18 @@ pub enum StorageError {
 ///
 /// # Errors
 /// When the directory cannot be created; see also [`kv_wal::OpenError`].
-pub(crate) fn open_log_in(
+pub(crate) fn open_log_in_dir(
     dir: &Path,
     options: kv_wal::Options,
 ) -> Result<(Wal, kv_wal::Recovery), StorageError> {
-    open_log_on(RealDisk::new(dir).map_err(StorageError::LogDisk)?, options)
+    open_log_on_disk(RealDisk::new(dir).map_err(StorageError::LogDisk)?, options)
 }
 
 /// Opens a log that notices the loss of its end.
 ///
 /// # Errors
 /// See [`kv_wal::OpenError`].
-pub(crate) fn open_log_on(
+pub(crate) fn open_log_on_disk(
     disk: impl Disk,
     options: kv_wal::Options,
 ) -> Result<(Wal, kv_wal::Recovery), StorageError> {
@@ -162,18 +162,19 @@ pub(crate) fn open_log(
         max_record_bytes: format::MAX_ENTRY_BYTES,
         on_sync: Some(on_sync),
         // Raft's log cannot reject an entry. Writers are slowed down instead, see
-        // `Space::log_is_behind`.
+        // `SpaceMonitor::is_log_queue_full`.
         queue_bytes: usize::MAX,
         ..kv_wal::Options::default()
     };
-    let (wal, found) = open(dir, options)?;
+    let (wal, recovery) = open(dir, options)?;
+
     tracing::info!(
-        segments = found.segments,
-        entries = found.entries,
-        took_ms = found.duration.as_millis() as u64,
+        segments = recovery.segments,
+        entries = recovery.entries,
+        took_ms = recovery.duration.as_millis() as u64,
         "log opened"
     );
-    if let Some(torn) = found.torn {
+    if let Some(torn) = recovery.torn {
         tracing::warn!(
             segment = torn.segment,
             offset = torn.offset,
@@ -191,7 +192,7 @@ pub(crate) fn open_log(
 pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
     open_store_with(
         dir,
-        Caches::within(CACHES_BYTES).of_store(cluster_id),
+        CacheSizes::from_budget(CACHES_BYTES).store_options(cluster_id),
         Formats::NEWEST.store,
     )
 }
@@ -213,7 +214,7 @@ pub(crate) fn open_store_with(
 }
 
 /// Whether the log alone can rebuild a store. Reads all its entries.
-pub(crate) fn has_whole_log(wal: &Wal, store: &Store, identity: &Identity) -> bool {
+pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity) -> bool {
     // A simulated store has no directory to set aside, and no entry has the keys of a backup.
     if kv_store::internals::is_driven_by_caller(store)
         || identity.restored.is_some()
@@ -221,19 +222,21 @@ pub(crate) fn has_whole_log(wal: &Wal, store: &Store, identity: &Identity) -> bo
     {
         return false;
     }
+
     let Some(last) = wal.last() else { return false };
-    let mut next = 0;
-    while next <= last.index {
+    let mut next_index = 0;
+    while next_index <= last.index {
         let entries = wal
-            .read(next..last.index + 1, SEGMENT_BYTES as usize)
+            .read(next_index..last.index + 1, SEGMENT_BYTES as usize)
             .unwrap_or_default();
         if entries
             .first()
-            .is_none_or(|first| first.position.index != next)
+            .is_none_or(|first| first.position.index != next_index)
         {
             return false;
         }
-        next += entries.len() as u64;
+        next_index += entries.len() as u64;
     }
+
     last.index >= kv_store::internals::repair::known_applied_index(store)
 }

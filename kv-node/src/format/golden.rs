@@ -24,13 +24,16 @@ use super::{
 use crate::{
     cluster::{
         bootstrap::agree::BootstrapStatus,
-        control::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest, Speaks},
+        control::{
+            ChangeRequest, ChangeResponse, HelloResponse, MemberRequest, MemberResponse,
+            ProtocolRange,
+        },
         membership::rules::{Change, Changed, Refusal},
         status::MemberInfo,
     },
     data_dir::{
         identity::Identity,
-        last_start::{Advertised, LastStart},
+        last_start::{AdvertisedUrls, LastStart},
     },
     format::types::{Ballot, ClusterConfig, RaftPoint},
 };
@@ -278,7 +281,7 @@ fn identity_and_control_json_matches_golden_file() {
 
     let mut identity = Identity::new(2);
     golden.check_json("Identity new", &identity);
-    identity.hold(ballot.clone());
+    identity.accept_ballot(ballot.clone());
     identity.cluster_id = Some(7);
     identity.members = members.clone();
     identity.log_created = true;
@@ -288,7 +291,7 @@ fn identity_and_control_json_matches_golden_file() {
     identity.leaving = true;
     golden.check_json("Identity leaving", &identity);
 
-    let advertised = |port: u16| Advertised {
+    let advertised = |port: u16| AdvertisedUrls {
         urls: vec![format!("http://a:{port}")],
         listen: vec![format!("http://0.0.0.0:{port}")],
         is_derived: port == 2379,
@@ -318,11 +321,11 @@ fn identity_and_control_json_matches_golden_file() {
         ballot: Some(ballot),
         floor: Some(1),
     };
-    let protocols = Speaks {
+    let protocols = ProtocolRange {
         protocol: 1,
         protocol_min: 1,
     };
-    let hello = Hello {
+    let hello = HelloResponse {
         predecessors: Vec::new(),
         speaks: protocols,
         instance: 5,
@@ -342,12 +345,12 @@ fn identity_and_control_json_matches_golden_file() {
     };
     golden.check_json("MemberRequest", &request);
 
-    let responses = every!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [
-        MemberAnswer::Done,
-        MemberAnswer::Leader(Some(member)),
-        MemberAnswer::OtherCluster(8),
-        MemberAnswer::Refused("why".to_owned()),
-        MemberAnswer::Removed,
+    let responses = every!(MemberResponse { Done, Leader, OtherCluster, Refused, Removed } [
+        MemberResponse::Done,
+        MemberResponse::Leader(Some(member)),
+        MemberResponse::OtherCluster(8),
+        MemberResponse::Refused("why".to_owned()),
+        MemberResponse::Removed,
     ]);
     for (name, response) in responses {
         golden.check_json(&name, &response);
@@ -402,14 +405,14 @@ fn membership_change_json_matches_golden_file() {
         }],
     };
     let responses = [
-        ChangeAnswer::Done(changed),
-        ChangeAnswer::NotLeader,
-        ChangeAnswer::Unknown,
+        ChangeResponse::Done(changed),
+        ChangeResponse::NotLeader,
+        ChangeResponse::Unknown,
     ];
     let refused = refusals
         .into_iter()
-        .map(|(_, refusal)| ChangeAnswer::Refused(refusal));
-    for (name, response) in every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
+        .map(|(_, refusal)| ChangeResponse::Refused(refusal));
+    for (name, response) in every!(ChangeResponse { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
     {
         golden.check_json(&name, &response);
     }

@@ -11,8 +11,8 @@ use crate::{
         peer::network::{self, Dial},
     },
     data_dir::{
-        quota::{self, FreeBytes},
-        storage::{self, Caches, OpenLog, OpenStore},
+        quota::{self, FreeBytesFn},
+        storage::{self, CacheSizes, OpenLog, OpenStore},
     },
     format::protocol::Formats,
     runtime::wall_clock::{UnixClock, system_clock},
@@ -28,7 +28,7 @@ pub struct Env {
     /// Connects to peers.
     pub dial: Dial,
     /// Returns the free disk space in the data directory, in bytes.
-    pub free_bytes: FreeBytes,
+    pub free_bytes: FreeBytesFn,
     /// The wall clock.
     pub unix_time: UnixClock,
     /// The monotonic clock, by which leases expire.
@@ -46,14 +46,16 @@ impl Env {
 
     /// Like [`Env::real`], with caches of this total size, and this format for a new store.
     pub(crate) fn with_storage_options(caches_bytes: u64, store_format: u32) -> Env {
-        let caches = Caches::within(caches_bytes);
+        let caches = CacheSizes::from_budget(caches_bytes);
         Env {
-            log: Arc::new(move |dir, options| storage::open_log_in(dir, caches.of_log(options))),
+            log: Arc::new(move |dir, options| {
+                storage::open_log_in_dir(dir, caches.log_options(options))
+            }),
             store: Arc::new(move |dir, cluster_id| {
-                storage::open_store_with(dir, caches.of_store(cluster_id), store_format)
+                storage::open_store_with(dir, caches.store_options(cluster_id), store_format)
             }),
             dial: Arc::new(network::dial),
-            free_bytes: Arc::new(quota::free_bytes_of_node),
+            free_bytes: Arc::new(quota::node_free_bytes),
             unix_time: system_clock(),
             monotonic: {
                 let started = std::time::Instant::now();

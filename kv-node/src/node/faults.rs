@@ -30,7 +30,7 @@ use tower::{ServiceExt, util::BoxCloneSyncService};
 use super::env::Env;
 use crate::{
     consensus::peer::network::{Dial, Transport, TransportError},
-    data_dir::storage::{StorageError, open_log_on},
+    data_dir::storage::{StorageError, open_log_on_disk},
 };
 
 /// The path on the peer port.
@@ -66,7 +66,7 @@ impl Faults {
                         disk: RealDisk::new(dir).map_err(StorageError::LogDisk)?,
                         delay_ms: delay_ms.clone(),
                     };
-                    open_log_on(disk, options)
+                    open_log_on_disk(disk, options)
                 })
             },
             faults: Some(self.clone()),

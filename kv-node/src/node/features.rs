@@ -13,7 +13,7 @@ impl Node {
     /// Whether all members are known to speak the protocol of this build or a later one, and
     /// `--compatible-with` holds none of them back.
     pub fn members_are_upgraded(&self) -> bool {
-        self.inner.releases.lowest() >= PROTOCOL
+        self.inner.releases.common_version() >= PROTOCOL
     }
 
     /// Whether the releases of the members allow a feature.
@@ -22,25 +22,27 @@ impl Node {
         match feature {
             // An older member is only slow, which is no reason to refuse an undo because a member
             // is down.
-            Feature::Rewrites => releases.responding_have(feature),
+            Feature::Rewrites => releases.all_responding_support(feature),
             // A member that is down must not block a failover. An older store is upgraded to format
             // 4 only after all members had the feature.
             Feature::Standby => {
-                kv_store::internals::format(self.store()) >= 4 && releases.responding_have(feature)
+                kv_store::internals::format(self.store()) >= 4
+                    && releases.all_responding_support(feature)
             }
             // An existing cluster configuration proves that all members had the feature, so a
             // member that is down does not block amendments.
             Feature::ClusterConfig => {
-                self.inner.cluster_config.borrow().serial > 0 || releases.all_have(feature)
+                self.inner.cluster_config.borrow().serial > 0 || releases.all_support(feature)
             }
             // A member that never starts must not leave the others unprotected. Once there is a
             // salt, only those that respond count, because nodes must agree, and a restarted one
             // does not remember the others.
             Feature::TokenSalt => {
-                releases.responding_have(feature)
-                    && (self.shared_token_salt().is_some() || !releases.one_lacked(feature))
+                releases.all_responding_support(feature)
+                    && (self.shared_token_salt().is_some()
+                        || !releases.is_known_unsupported(feature))
             }
-            _ => releases.all_have(feature),
+            _ => releases.all_support(feature),
         }
     }
 

@@ -44,9 +44,9 @@ pub(crate) mod tokens;
 use crate::{
     cluster::{
         leader_transfer::LeaderTransfer,
-        lease::{renew::Renewer, route::Route},
-        membership::{Membership, Refused, rules::Change},
-        releases::Releases,
+        lease::{renew::LeaseRenewer, route::LeaseRouter},
+        membership::{JoinRejection, Membership, rules::Change},
+        releases::VersionTracker,
         status::{Check, MemberInfo, Status, alarm_text},
     },
     consensus::{
@@ -62,7 +62,7 @@ use crate::{
         read_index::ReadIndex,
         write::propose::Proposer,
     },
-    data_dir::{last_error::LastError, quota::Space},
+    data_dir::{last_error::LastError, quota::SpaceMonitor},
     format::types::AppliedClusterConfig,
     runtime::shared::Shared,
     security::auth::Authenticator,
@@ -125,12 +125,12 @@ pub(crate) struct NodeInner {
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,
-    pub(crate) renewer: Renewer,
-    pub(crate) lease_route: Route,
-    pub(crate) releases: Releases,
+    pub(crate) renewer: LeaseRenewer,
+    pub(crate) lease_route: LeaseRouter,
+    pub(crate) releases: VersionTracker,
     /// `--compatible-with`.
     pub(crate) compatible_with: Option<String>,
-    pub(crate) space: Space,
+    pub(crate) space: SpaceMonitor,
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<AuditLog>,
@@ -151,7 +151,7 @@ pub(crate) struct NodeInner {
     pub(crate) background: TaskTracker,
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
-    pub(crate) rejection: watch::Sender<Option<Refused>>,
+    pub(crate) rejection: watch::Sender<Option<JoinRejection>>,
     /// Why the node should start again, such as to replace its store.
     pub(crate) restart_reason: OnceLock<String>,
     pub(crate) last_error: LastError,
@@ -488,7 +488,7 @@ impl Node {
 
     /// The members, sorted by ID.
     pub fn members(&self) -> Vec<MemberInfo> {
-        MemberInfo::all(&self.inner.raft)
+        MemberInfo::list(&self.inner.raft)
     }
 
     /// Whether the members contain this node with client URLs, which may be those of an earlier
@@ -618,10 +618,10 @@ impl Node {
                 return reason;
             }
             match &*rejection.borrow_and_update() {
-                Some(Refused::Never(reason)) => {
+                Some(JoinRejection::Denied(reason)) => {
                     return format!("the cluster rejects this node: {reason}");
                 }
-                Some(Refused::Removed) => return REMOVED_MESSAGE.to_owned(),
+                Some(JoinRejection::Removed) => return REMOVED_MESSAGE.to_owned(),
                 None => {}
             }
 

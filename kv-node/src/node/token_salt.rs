@@ -41,7 +41,7 @@ impl Node {
     async fn try_ensure_token_salt(&self) -> Result<(), ConfigChangeError> {
         let lacks_salt = || self.needs_token_salt() && self.shared_token_salt().is_none();
         if lacks_salt() {
-            self.inner.releases.until_asked().await;
+            self.inner.releases.ensure_polled().await;
         }
 
         let deadline = Instant::now() + self.limits().request_timeout;

@@ -15,7 +15,7 @@ use super::{
     problems::{DAMAGE_CHECK, DISK_CHECK},
     units::{micros, millis},
 };
-use crate::{cluster::control::Members, consensus::health::limits};
+use crate::{cluster::control::MembershipHandler, consensus::health::limits};
 
 /// Number of terms that are reported.
 const TERMS_MAX: usize = 24;
@@ -81,7 +81,7 @@ impl Overview {
             .damage()
             .map(|description| format!("{DAMAGE_CHECK}: {description}"));
         let unix_time = std::time::Duration::from_millis(node.unix_ms());
-        let recent_error = node.inner.last_error.recent(unix_time);
+        let recent_error = node.inner.last_error.describe_recent(unix_time);
         let damage = damage.or(recent_error.map(|error| format!("{DISK_CHECK}: {error}")));
 
         StateResponse {
@@ -117,7 +117,7 @@ impl Overview {
             copies: Some(node.copies()),
             compatible_with: node.inner.compatible_with.clone(),
             ballot: instruments.last_vote(),
-            report: node.membership().autopilot(),
+            report: node.membership().autopilot_report(),
             round_trips_us: if status.leader == Some(node.identity().member_id) {
                 self.0
                     .network

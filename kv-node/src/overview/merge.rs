@@ -14,7 +14,7 @@ use super::{
     units::millis,
 };
 use crate::{
-    cluster::membership::report::{DecisionReport, MemberHealth, MemberReport, Report},
+    cluster::membership::report::{AutopilotReport, DecisionReport, MemberHealth, MemberReport},
     telemetry::instruments::{outage_since, quantile_us},
 };
 
@@ -37,7 +37,7 @@ pub(super) struct PollResults {
     pub(super) members: Vec<PolledMember>,
     pub(super) alarms: Vec<Alarm>,
     /// The report of a leader that runs an older release.
-    pub(super) report: Option<Report>,
+    pub(super) report: Option<AutopilotReport>,
 }
 
 impl PollResults {
@@ -184,7 +184,7 @@ fn archive_and_standby_status(results: &PollResults, leader: Option<&str>) -> Co
 }
 
 /// The cluster without its diagnosis.
-fn describe_cluster(results: &PollResults, report: Option<&Report>) -> Cluster {
+fn describe_cluster(results: &PollResults, report: Option<&AutopilotReport>) -> Cluster {
     let leader = report
         .map(|report| report.leader.clone())
         .or_else(|| infer_leader(results));
@@ -229,7 +229,7 @@ fn describe_cluster(results: &PollResults, report: Option<&Report>) -> Cluster {
 }
 
 /// The report of the leader, if there is one that reaches a quorum.
-fn leader_report(results: &PollResults) -> Option<&Report> {
+fn leader_report(results: &PollResults) -> Option<&AutopilotReport> {
     let reports = results
         .members
         .iter()
@@ -241,7 +241,7 @@ fn leader_report(results: &PollResults) -> Option<&Report> {
 }
 
 /// If the tolerance is only negative because members are stalled, there still is a leader.
-fn has_quorum(report: &Report) -> bool {
+fn has_quorum(report: &AutopilotReport) -> bool {
     let members = &report.members;
     report.failure_tolerance >= 0
         || (members.iter().any(|member| member.is_stalled)
@@ -291,7 +291,7 @@ fn infer_leader(results: &PollResults) -> Option<String> {
 fn describe_member(
     results: &PollResults,
     polled: &PolledMember,
-    report: Option<&Report>,
+    report: Option<&AutopilotReport>,
     leader: Option<&str>,
     timeline: &[Event],
 ) -> Member {
@@ -451,7 +451,7 @@ fn load_between(current: &StateResponse, previous: &StateResponse) -> Option<Loa
 }
 
 /// What autopilot does next with a member.
-fn describe_next_action(report: &Report, next: &Next) -> String {
+fn describe_next_action(report: &AutopilotReport, next: &Next) -> String {
     let replacement = report
         .members
         .iter()
@@ -460,7 +460,7 @@ fn describe_next_action(report: &Report, next: &Next) -> String {
 }
 
 /// The events of all members, each of them once.
-fn merge_timelines(results: &PollResults, report: Option<&Report>) -> Vec<Event> {
+fn merge_timelines(results: &PollResults, report: Option<&AutopilotReport>) -> Vec<Event> {
     let responses = results
         .members
         .iter()

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::evidence::Evidence;
 use crate::{
-    cluster::membership::report::Report,
+    cluster::membership::report::AutopilotReport,
     telemetry::instruments::{BucketCounts, LastVote},
 };
 
@@ -44,7 +44,7 @@ pub(super) struct StateResponse {
     pub(super) ballot: Option<LastVote>,
     /// Only from the leader: the members as it sees them, and how long they take to answer a
     /// heartbeat.
-    pub(super) report: Option<Report>,
+    pub(super) report: Option<AutopilotReport>,
     pub(super) round_trips_us: BTreeMap<u64, u64>,
     pub(super) events: Vec<Event>,
     /// `None` before release 0.1.3.

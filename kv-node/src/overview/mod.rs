@@ -46,9 +46,9 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::{
-    cluster::control::{Calls, ControlClient, for_another_member},
+    cluster::control::{CallRegistry, ControlClient, wrong_member_error},
     consensus::peer::{network::Network, resolver::CachingResolver},
-    data_dir::quota::FreeBytes,
+    data_dir::quota::FreeBytesFn,
     node::Node,
     runtime::resources::Resources,
     security::tls::LoadedTls,
@@ -78,7 +78,7 @@ pub(crate) struct NodeEnvironment {
     pub(crate) data_dir: PathBuf,
     /// `--shared-data-dir`.
     pub(crate) shares_data_dir: bool,
-    pub(crate) free_bytes: FreeBytes,
+    pub(crate) free_bytes: FreeBytesFn,
     pub(crate) free_inodes: fn(&std::path::Path) -> Option<u64>,
     pub(crate) resources: fn() -> Resources,
     /// The connections to its ports for clients. A simulated node has none.
@@ -141,13 +141,13 @@ impl Overview {
     }
 
     /// Adds the calls that other members send.
-    pub(crate) fn register_handlers(&self, calls: Calls) -> Calls {
+    pub(crate) fn register_handlers(&self, calls: CallRegistry) -> CallRegistry {
         (self.0.links.register_handlers(calls))
-            .with(STATE_RPC, self, handle_state)
-            .with(LOAD_RPC, self, handle_load)
-            .with(STAGES_RPC, self, handle_stages)
-            .with(TRANSFER_RPC, self, handle_transfer)
-            .with(EVENTS_RPC, self, handle_events)
+            .with_handler(STATE_RPC, self, handle_state)
+            .with_handler(LOAD_RPC, self, handle_load)
+            .with_handler(STAGES_RPC, self, handle_stages)
+            .with_handler(TRANSFER_RPC, self, handle_transfer)
+            .with_handler(EVENTS_RPC, self, handle_events)
     }
 }
 
@@ -163,7 +163,7 @@ async fn handle_state(
 async fn handle_load(overview: Overview, recipient: (u64, u64)) -> Result<RequestRates, Status> {
     let identity = overview.0.node.identity();
     if recipient != (identity.cluster_id, identity.member_id) {
-        return Err(for_another_member());
+        return Err(wrong_member_error());
     }
     Ok(overview.local_request_rates())
 }

@@ -148,8 +148,8 @@ fn committed_and_applied(node: &Node) -> (Option<u64>, Option<u64>) {
 fn observe(node: &Node) -> Observation {
     // These calls borrow the metrics too. They must precede the borrow below, or a writer that
     // arrives in between would cause a deadlock.
-    let responsiveness =
-        (node.inner.leadership.current() == Leader::Local).then(|| node.membership().responds());
+    let responsiveness = (node.inner.leadership.current() == Leader::Local)
+        .then(|| node.membership().responsiveness());
     let leader = node.leader();
     let raised = node.alarms();
     let has_leader_contact =

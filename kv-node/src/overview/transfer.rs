@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::{Overview, TRANSFER_RPC};
 use crate::{
     cluster::{
-        control::Members,
+        control::MembershipHandler,
         membership::report::{MemberHealth, Role},
     },
     consensus::raft::leader::Leader,
@@ -42,7 +42,7 @@ impl Overview {
 /// over, and then nothing can be written for a while, so the member is checked first.
 pub(super) async fn transfer_local_leadership(node: &Node, member: u64) -> bool {
     let id = format!("{member:x}");
-    let report = node.membership().autopilot();
+    let report = node.membership().autopilot_report();
     let mut members = report.iter().flat_map(|report| &report.members);
 
     match members.find(|member| member.id == id) {

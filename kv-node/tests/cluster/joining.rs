@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Json, Router, routing::get};
-use kv_node::internals::{ControlClient, MemberAnswer, MemberRequest, Speaks, dial};
+use kv_node::internals::{ControlClient, MemberRequest, MemberResponse, ProtocolRange, dial};
 
 use super::{formats::former_release, *};
 
@@ -121,7 +121,7 @@ async fn releases_too_far_apart_refuse_each_other() {
     let machines = machines(root.path(), 3);
     let up = static_cluster(&machines[..1]).await.remove(0);
     up.put("a", "1").await;
-    let far = Speaks {
+    let far = ProtocolRange {
         protocol: 9,
         protocol_min: 8,
     };
@@ -132,7 +132,7 @@ async fn releases_too_far_apart_refuse_each_other() {
         .hello(&format!("http://{}", machines[0].peer))
         .await
         .unwrap();
-    assert!(hello.speaks.is_understood());
+    assert!(hello.speaks.is_compatible());
     let request = MemberRequest {
         speaks: far,
         cluster_id: up.node.identity().cluster_id,
@@ -142,8 +142,8 @@ async fn releases_too_far_apart_refuse_each_other() {
         receives_heartbeats: false,
     };
     let leader = format!("http://{}", machines[0].peer);
-    let answer = client.members(&leader, &request).await.unwrap();
-    let MemberAnswer::Refused(why) = answer else {
+    let answer = client.announce_member(&leader, &request).await.unwrap();
+    let MemberResponse::Refused(why) = answer else {
         panic!("{answer:?}")
     };
     assert!(

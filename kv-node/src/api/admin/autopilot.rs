@@ -14,7 +14,7 @@ use kv_core::Request as AccessRequest;
 
 use crate::{
     api::{errors::ApiError, request::calls::Api, web::problem::Problem},
-    cluster::membership::{changes::ChangeError, report::NoReport},
+    cluster::membership::{changes::ChangeError, report::ReportError},
 };
 
 /// The route.
@@ -39,11 +39,11 @@ async fn report_response(api: &Api) -> Response {
     let report = api.node().membership().ask_for_report(deadline).await;
 
     match report {
-        Ok(report) => Json(report.with_stalls()).into_response(),
-        Err(NoReport::NoLeader) => {
+        Ok(report) => Json(report.with_stalled_health()).into_response(),
+        Err(ReportError::NoLeader) => {
             Problem::from(ApiError::from(ChangeError::NoLeader)).into_response()
         }
-        Err(error @ NoReport::Unavailable(_)) => Problem::new(
+        Err(error @ ReportError::Unavailable(_)) => Problem::new(
             StatusCode::BAD_GATEWAY,
             "leader_does_not_tell",
             error.to_string(),

@@ -31,7 +31,7 @@ use crate::{
         request::calls::{Api, Consistency},
         web::problem::Problem,
     },
-    cluster::{control::CLIENT_PORT, status::Check},
+    cluster::{control::CLIENT_PORT_ERROR, status::Check},
 };
 
 /// The paths that the response to an unknown path lists.
@@ -96,7 +96,7 @@ pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) 
         .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
         let reason = if is_peer_request(request.uri()) {
-            CLIENT_PORT
+            CLIENT_PORT_ERROR
         } else {
             ""
         };

@@ -67,7 +67,7 @@ impl StartupState {
 
     async fn is_served_elsewhere(&self) -> bool {
         match self.quorum_check.get() {
-            Some(check) => check.finds_other_leader().await,
+            Some(check) => check.has_remote_leader().await,
             None => false,
         }
     }

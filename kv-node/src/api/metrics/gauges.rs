@@ -102,7 +102,7 @@ impl NodeGauges {
         self.compact_revision.set(node.store().compacted() as f64);
         self.keys.set(node.store().keys() as f64);
 
-        let health = node.membership().health_here();
+        let health = node.membership().cluster_health();
         let or_nan = |value: Option<f64>| value.unwrap_or(f64::NAN);
         self.autopilot_healthy
             .set(or_nan(health.map(|(healthy, _)| f64::from(healthy))));

@@ -47,7 +47,7 @@ pub struct BootstrapStatus {
 impl BootstrapStatus {
     /// Whether the node's floor lets it agree to a ballot of `author`. The floor never rises, so a
     /// refusal is final.
-    fn may_follow(&self, author: u64) -> bool {
+    fn floor_allows(&self, author: u64) -> bool {
         self.floor.is_none_or(|floor| author <= floor)
     }
 }
@@ -61,69 +61,74 @@ pub(crate) enum NextAction {
         cluster_id: u64,
     },
     /// Store this ballot, then ask its founders to agree.
-    Write(BTreeMap<u64, Member>),
+    WriteBallot(BTreeMap<u64, Member>),
     /// Ask these founders to agree to the ballot that is stored.
-    Ask(Vec<u64>),
+    RequestAgreement(Vec<u64>),
     /// The ballot is dead: drop it, but keep the floor.
     DropBallot,
     /// All founders agree: found the cluster.
-    Found,
+    CreateCluster,
     /// Wait; the text says for what.
     Wait(String),
 }
 
-/// Decides the next step of a node that belongs to no cluster yet. `own` is its state, `seen` are
-/// the current states of the other nodes that it can reach, and `expect` is the number of founders.
-pub(crate) fn next_step(
-    own: &BootstrapStatus,
-    seen: &BTreeMap<u64, BootstrapStatus>,
-    expect: usize,
+/// Decides the next step of a node that belongs to no cluster yet. `local` is its state, `peers`
+/// are the current states of the other nodes that it can reach, and `founder_count` is the number
+/// of founders.
+pub(crate) fn next_action(
+    local: &BootstrapStatus,
+    peers: &BTreeMap<u64, BootstrapStatus>,
+    founder_count: usize,
 ) -> NextAction {
     assert!(
-        own.cluster_id.is_none(),
+        local.cluster_id.is_none(),
         "a member of a cluster does not bootstrap"
     );
-    let Some(ballot) = &own.ballot else {
-        return without_ballot(own, seen, expect);
+
+    let Some(ballot) = &local.ballot else {
+        return next_action_without_ballot(local, peers, founder_count);
     };
-    let elsewhere = |id: &u64| {
-        seen.get(id)
-            .and_then(|other| other.cluster_id)
-            .filter(|id| *id != ballot.cluster_id)
-    };
-    if let Some(cluster_id) = ballot.founders.keys().find_map(elsewhere) {
-        return NextAction::Join { cluster_id };
+
+    // A founder that belongs to another cluster will never agree.
+    for id in ballot.founders.keys() {
+        if let Some(peer) = peers.get(id)
+            && let Some(cluster_id) = peer.cluster_id
+            && cluster_id != ballot.cluster_id
+        {
+            return NextAction::Join { cluster_id };
+        }
     }
+
     // A member of the ballot's cluster proves that all founders have agreed.
-    let is_founded = |other: &BootstrapStatus| other.cluster_id == Some(ballot.cluster_id);
-    if seen.values().any(is_founded) {
-        return NextAction::Found;
+    if peers
+        .values()
+        .any(|peer| peer.cluster_id == Some(ballot.cluster_id))
+    {
+        return NextAction::CreateCluster;
     }
-    let never_agrees = |id: &u64| {
-        seen.get(id)
-            .is_some_and(|other| !other.may_follow(ballot.author))
-    };
-    if ballot.founders.keys().any(never_agrees) {
+
+    let mut reachable_founders = ballot.founders.keys().filter_map(|id| peers.get(id));
+    if reachable_founders.any(|peer| !peer.floor_allows(ballot.author)) {
         return NextAction::DropBallot;
     }
-    let agrees = |id: &u64| {
-        *id == own.node_id
-            || seen
+
+    let mut missing: Vec<u64> = Vec::new();
+    for id in ballot.founders.keys() {
+        let has_agreed = *id == local.node_id
+            || peers
                 .get(id)
-                .is_some_and(|other| other.ballot.as_ref() == Some(ballot))
-    };
-    let missing: Vec<u64> = ballot
-        .founders
-        .keys()
-        .filter(|id| !agrees(id))
-        .copied()
-        .collect();
-    if missing.is_empty() {
-        return NextAction::Found;
+                .is_some_and(|peer| peer.ballot.as_ref() == Some(ballot));
+        if !has_agreed {
+            missing.push(*id);
+        }
     }
+    if missing.is_empty() {
+        return NextAction::CreateCluster;
+    }
+
     let reachable: Vec<u64> = missing
         .iter()
-        .filter(|id| seen.contains_key(id))
+        .filter(|id| peers.contains_key(id))
         .copied()
         .collect();
     if reachable.is_empty() {
@@ -136,20 +141,21 @@ pub(crate) fn next_step(
             names.join(", ")
         ));
     }
-    NextAction::Ask(reachable)
+    NextAction::RequestAgreement(reachable)
 }
 
-fn without_ballot(
-    own: &BootstrapStatus,
-    seen: &BTreeMap<u64, BootstrapStatus>,
-    expect: usize,
+fn next_action_without_ballot(
+    local: &BootstrapStatus,
+    peers: &BTreeMap<u64, BootstrapStatus>,
+    founder_count: usize,
 ) -> NextAction {
-    if let Some(cluster_id) = seen.values().find_map(|other| other.cluster_id) {
+    if let Some(cluster_id) = peers.values().find_map(|peer| peer.cluster_id) {
         return NextAction::Join { cluster_id };
     }
-    if let Some(founders) = seen
+
+    if let Some(founders) = peers
         .values()
-        .find_map(|other| other.ballot.as_ref().map(|ballot| &ballot.founders))
+        .find_map(|peer| peer.ballot.as_ref().map(|ballot| &ballot.founders))
     {
         let names: Vec<&str> = founders
             .values()
@@ -160,33 +166,38 @@ fn without_ballot(
             names.join(", ")
         ));
     }
-    let mut free: BTreeMap<u64, Member> = seen
+
+    let mut candidates: BTreeMap<u64, Member> = peers
         .values()
-        .map(|o| (o.node_id, o.member.clone()))
+        .map(|peer| (peer.node_id, peer.member.clone()))
         .collect();
-    free.insert(own.node_id, own.member.clone());
-    if free.len() < expect {
+    candidates.insert(local.node_id, local.member.clone());
+    if candidates.len() < founder_count {
         return NextAction::Wait(format!(
-            "{} of {expect} nodes found. A new cluster needs all {expect} (--bootstrap-expect): start {} more, or scale the service to {expect}",
-            free.len(),
-            expect - free.len(),
+            "{} of {founder_count} nodes found. A new cluster needs all {founder_count} (--bootstrap-expect): start {} more, or scale the service to {founder_count}",
+            candidates.len(),
+            founder_count - candidates.len(),
         ));
     }
-    let founders: BTreeMap<u64, Member> = free.into_iter().take(expect).collect();
-    if founders.keys().next() == Some(&own.node_id) && own.may_follow(own.node_id) {
-        NextAction::Write(founders)
+
+    let founders: BTreeMap<u64, Member> = candidates.into_iter().take(founder_count).collect();
+    if founders.keys().next() == Some(&local.node_id) && local.floor_allows(local.node_id) {
+        NextAction::WriteBallot(founders)
     } else {
         NextAction::Wait("waiting for the ballot of the node with the lowest ID".to_owned())
     }
 }
 
-/// Whether a node in the state `own` may agree to `asked` now. The caller stores the ballot and the
-/// floor before it answers.
-pub(crate) fn may_agree(own: &BootstrapStatus, asked: &Ballot) -> bool {
-    own.cluster_id.is_none()
-        && asked.founders.contains_key(&own.node_id)
-        && own.may_follow(asked.author)
-        && own.ballot.as_ref().is_none_or(|current| current == asked)
+/// Whether a node in the state `local` may agree to `proposed` now. The caller stores the ballot
+/// and the floor before it answers.
+pub(crate) fn may_agree(local: &BootstrapStatus, proposed: &Ballot) -> bool {
+    local.cluster_id.is_none()
+        && proposed.founders.contains_key(&local.node_id)
+        && local.floor_allows(proposed.author)
+        && local
+            .ballot
+            .as_ref()
+            .is_none_or(|current| current == proposed)
 }
 
 #[cfg(test)]
@@ -202,7 +213,7 @@ mod tests {
         }
     }
 
-    fn fresh(id: u64) -> BootstrapStatus {
+    fn new_node(id: u64) -> BootstrapStatus {
         BootstrapStatus {
             node_id: id,
             member: member(id),
@@ -212,56 +223,58 @@ mod tests {
         }
     }
 
-    fn hold(node: &mut BootstrapStatus, ballot: Ballot) {
+    fn accept_ballot(node: &mut BootstrapStatus, ballot: Ballot) {
         node.floor = Some(ballot.author);
         node.ballot = Some(ballot);
     }
 
     /// Runs one step of a node, which can reach the `reachable` nodes.
-    fn act(
+    fn run_step(
         nodes: &mut BTreeMap<u64, BootstrapStatus>,
         id: u64,
         reachable: &[u64],
-        expect: usize,
+        founder_count: usize,
         next_cluster: &mut u64,
     ) {
-        let own = nodes[&id].clone();
-        if own.cluster_id.is_some() {
+        let local = nodes[&id].clone();
+        if local.cluster_id.is_some() {
             return;
         }
-        let seen = reachable
+
+        let peers = reachable
             .iter()
-            .filter(|other| **other != id)
-            .map(|other| (*other, nodes[other].clone()));
-        let seen: BTreeMap<u64, BootstrapStatus> = seen.collect();
-        match next_step(&own, &seen, expect) {
+            .filter(|peer| **peer != id)
+            .map(|peer| (*peer, nodes[peer].clone()));
+        let peers: BTreeMap<u64, BootstrapStatus> = peers.collect();
+
+        match next_action(&local, &peers, founder_count) {
             NextAction::Join { cluster_id } => {
-                let own = nodes.get_mut(&id).unwrap();
-                own.cluster_id = Some(cluster_id);
-                own.ballot = None;
+                let local = nodes.get_mut(&id).unwrap();
+                local.cluster_id = Some(cluster_id);
+                local.ballot = None;
             }
-            NextAction::Write(founders) => {
+            NextAction::WriteBallot(founders) => {
                 *next_cluster += 1;
                 let ballot = Ballot {
                     author: id,
                     cluster_id: *next_cluster,
                     founders,
                 };
-                hold(nodes.get_mut(&id).unwrap(), ballot);
+                accept_ballot(nodes.get_mut(&id).unwrap(), ballot);
             }
-            NextAction::Ask(ids) => {
-                for other in ids {
-                    let asked = own.ballot.clone().unwrap();
-                    let other = nodes.get_mut(&other).unwrap();
-                    if may_agree(other, &asked) {
-                        hold(other, asked);
+            NextAction::RequestAgreement(ids) => {
+                for peer in ids {
+                    let proposed = local.ballot.clone().unwrap();
+                    let peer = nodes.get_mut(&peer).unwrap();
+                    if may_agree(peer, &proposed) {
+                        accept_ballot(peer, proposed);
                     }
                 }
             }
             NextAction::DropBallot => nodes.get_mut(&id).unwrap().ballot = None,
-            NextAction::Found => {
-                let own = nodes.get_mut(&id).unwrap();
-                own.cluster_id = own.ballot.as_ref().map(|ballot| ballot.cluster_id);
+            NextAction::CreateCluster => {
+                let local = nodes.get_mut(&id).unwrap();
+                local.cluster_id = local.ballot.as_ref().map(|ballot| ballot.cluster_id);
             }
             NextAction::Wait(_) => {}
         }
@@ -271,18 +284,19 @@ mod tests {
         /// Nodes act in any order, and each can reach any subset of the others. All nodes in a
         /// cluster are in the same one.
         #[test]
-        fn never_founds_two_clusters(
+        fn never_creates_two_clusters(
             steps in prop::collection::vec((0u64..6, prop::collection::vec(0u64..6, 0..6)), 0..120),
-            expect in 2usize..4,
+            founder_count in 2usize..4,
         ) {
             // If half of the nodes were enough, two halves that never see each other could each
             // create a cluster. Users must set --bootstrap-expect to more than that.
-            let count = (2 * expect - 1) as u64;
-            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..count).map(|id| (id, fresh(id))).collect();
+            let count = (2 * founder_count - 1) as u64;
+            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..count).map(|id| (id, new_node(id))).collect();
             let mut next_cluster = 100;
+
             for (id, reachable) in steps {
-                let reachable: Vec<u64> = reachable.into_iter().map(|other| other % count).collect();
-                act(&mut nodes, id % count, &reachable, expect, &mut next_cluster);
+                let reachable: Vec<u64> = reachable.into_iter().map(|peer| peer % count).collect();
+                run_step(&mut nodes, id % count, &reachable, founder_count, &mut next_cluster);
                 let clusters: std::collections::BTreeSet<u64> =
                     nodes.values().filter_map(|node| node.cluster_id).collect();
                 prop_assert!(clusters.len() <= 1, "{nodes:?}");
@@ -292,24 +306,26 @@ mod tests {
         /// Once one founder has seen that all agree, the others can rely on it, even if one of them
         /// is gone.
         #[test]
-        fn the_founding_of_one_is_known_to_all(gone in 0u64..3) {
-            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..3).map(|id| (id, fresh(id))).collect();
+        fn remaining_founders_join_a_cluster_that_one_has_created(stopped_id in 0u64..3) {
+            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..3).map(|id| (id, new_node(id))).collect();
             let everyone = vec![0, 1, 2];
             let mut next_cluster = 100;
             while nodes.values().all(|node| node.cluster_id.is_none()) {
                 for id in &everyone {
-                    act(&mut nodes, *id, &everyone, 3, &mut next_cluster);
+                    run_step(&mut nodes, *id, &everyone, 3, &mut next_cluster);
                     if nodes[id].cluster_id.is_some() {
                         break;
                     }
                 }
             }
-            let left: Vec<u64> = everyone.into_iter().filter(|id| *id != gone).collect();
-            prop_assume!(left.iter().any(|id| nodes[id].cluster_id.is_some()));
-            for id in &left {
-                act(&mut nodes, *id, &left, 3, &mut next_cluster);
+
+            let remaining: Vec<u64> = everyone.into_iter().filter(|id| *id != stopped_id).collect();
+            prop_assume!(remaining.iter().any(|id| nodes[id].cluster_id.is_some()));
+            for id in &remaining {
+                run_step(&mut nodes, *id, &remaining, 3, &mut next_cluster);
             }
-            prop_assert!(left.iter().all(|id| nodes[id].cluster_id.is_some()), "{nodes:?}");
+
+            prop_assert!(remaining.iter().all(|id| nodes[id].cluster_id.is_some()), "{nodes:?}");
         }
 
         /// Once all nodes can reach each other, they end up in one cluster, no matter what happened
@@ -318,17 +334,19 @@ mod tests {
         fn always_ends_in_one_cluster_when_all_are_reachable(
             steps in prop::collection::vec((0u64..5, prop::collection::vec(0u64..5, 0..5)), 0..60),
         ) {
-            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..5).map(|id| (id, fresh(id))).collect();
+            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..5).map(|id| (id, new_node(id))).collect();
             let mut next_cluster = 100;
             for (id, reachable) in steps {
-                act(&mut nodes, id, &reachable, 3, &mut next_cluster);
+                run_step(&mut nodes, id, &reachable, 3, &mut next_cluster);
             }
+
             let everyone: Vec<u64> = nodes.keys().copied().collect();
             for _ in 0..20 {
                 for id in &everyone {
-                    act(&mut nodes, *id, &everyone, 3, &mut next_cluster);
+                    run_step(&mut nodes, *id, &everyone, 3, &mut next_cluster);
                 }
             }
+
             let clusters: std::collections::BTreeSet<_> = nodes.values().map(|node| node.cluster_id).collect();
             prop_assert_eq!(clusters.len(), 1, "{:?}", nodes);
             prop_assert!(nodes.values().all(|node| node.cluster_id.is_some()));

@@ -24,22 +24,22 @@ pub(crate) fn call_interval(election_timeout: Duration) -> Duration {
 
 /// A node that expects another member of its cluster at the address that it calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Caller {
+pub(crate) struct PeerCaller {
     pub cluster_id: u64,
     pub member_id: u64,
 }
 
-impl Caller {
+impl PeerCaller {
     /// The sender of a Raft call.
-    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Caller> {
-        Some(Caller {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<PeerCaller> {
+        Some(PeerCaller {
             cluster_id: headers.get(CLUSTER_HEADER)?.to_str().ok()?.parse().ok()?,
             member_id: caller_id(headers)?,
         })
     }
 
     /// Tells the operator why the called node does not create a cluster.
-    pub(super) fn explain(self) -> String {
+    pub(super) fn describe_conflict(self) -> String {
         format!(
             "not creating a new cluster, because member {:x} of cluster {:x} expects another member at this \
              address. If this node has lost its data, stop it, run `quorate member remove` and `quorate member add`, \
@@ -52,39 +52,40 @@ impl Caller {
 
 /// The latest call that the peer port has received for a member. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Callers {
+pub(crate) struct CallerTracker {
     opened_at: Instant,
     /// How long the port must be silent.
-    window: Duration,
-    latest: Arc<Mutex<Option<(Caller, Instant)>>>,
+    listen_duration: Duration,
+    latest_call: Arc<Mutex<Option<(PeerCaller, Instant)>>>,
 }
 
-impl Callers {
+impl CallerTracker {
     /// Starts listening on a port that has just been opened.
-    pub(crate) fn new(election_timeout: Duration) -> Callers {
-        Callers {
+    pub(crate) fn new(election_timeout: Duration) -> CallerTracker {
+        CallerTracker {
             opened_at: Instant::now(),
-            window: call_interval(election_timeout) * 7 / 4,
-            latest: Arc::default(),
+            // Longer than a call interval, and shorter than an election timeout.
+            listen_duration: call_interval(election_timeout) * 7 / 4,
+            latest_call: Arc::default(),
         }
     }
 
-    pub(crate) fn record(&self, caller: Caller) {
-        *self.latest.lock() = Some((caller, Instant::now()));
+    pub(crate) fn record(&self, caller: PeerCaller) {
+        *self.latest_call.lock() = Some((caller, Instant::now()));
     }
 
     /// Waits until the port has been open for long enough to receive a call.
     pub(super) async fn listen(&self) {
         planted!("empty-founder-serves" => return);
-        sleep_until(self.opened_at + self.window).await;
+        sleep_until(self.opened_at + self.listen_duration).await;
     }
 
     /// The latest caller, unless its cluster has stopped calling. After a first call, a few may get
     /// lost.
-    pub(super) fn current(&self) -> Option<Caller> {
+    pub(super) fn active_caller(&self) -> Option<PeerCaller> {
         planted!("empty-founder-serves" => return None);
-        let (caller, called_at) = (*self.latest.lock())?;
-        (called_at.elapsed() < self.window * 4).then_some(caller)
+        let (caller, called_at) = (*self.latest_call.lock())?;
+        (called_at.elapsed() < self.listen_duration * 4).then_some(caller)
     }
 }
 
@@ -96,7 +97,7 @@ mod tests {
     async fn a_node_listens_for_longer_than_a_call_interval_and_at_most_an_election_timeout() {
         for election_timeout in [20, 250, 1000, 50_000].map(Duration::from_millis) {
             let started = Instant::now();
-            Callers::new(election_timeout).listen().await;
+            CallerTracker::new(election_timeout).listen().await;
 
             assert!(started.elapsed() > call_interval(election_timeout));
             assert!(started.elapsed() <= election_timeout);
@@ -106,18 +107,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_caller_counts_until_its_cluster_has_stopped_calling() {
         let election_timeout = Duration::from_secs(1);
-        let callers = Callers::new(election_timeout);
-        let caller = Caller {
+        let callers = CallerTracker::new(election_timeout);
+        let caller = PeerCaller {
             cluster_id: 1,
             member_id: 2,
         };
-        assert_eq!(callers.current(), None);
+        assert_eq!(callers.active_caller(), None);
 
         callers.record(caller);
         tokio::time::sleep(call_interval(election_timeout) * 3).await;
-        assert_eq!(callers.current(), Some(caller));
+        assert_eq!(callers.active_caller(), Some(caller));
 
         tokio::time::sleep(election_timeout * 4).await;
-        assert_eq!(callers.current(), None);
+        assert_eq!(callers.active_caller(), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! There are three ways: the static list of `--initial-cluster`, as in etcd; creating a cluster
 //! with the nodes that were discovered ([`agree`]), also through DNS; and joining an existing one.
-//! All lead to a [`Start`], which is stored on disk before the node acts on it.
+//! All lead to a [`StartMode`], which is stored on disk before the node acts on it.
 //!
 //! With a static list, a cluster is created only if a majority of the listed members is up and does
 //! not remember an earlier cluster. A node ID is never reused after its data is lost: a member that
@@ -10,8 +10,8 @@
 //! while an existing one calls its address ([`listening`]).
 
 pub(crate) mod agree;
+pub(crate) mod creation;
 pub(crate) mod discover;
-pub(crate) mod founding;
 pub(crate) mod listening;
 pub(crate) mod unstarted;
 
@@ -30,9 +30,9 @@ const SRV_SERVICE: &str = "etcd-server";
 
 /// How Raft starts on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Start {
-    /// The first entry of the log is this membership, the same on each founder.
-    Found(BTreeMap<u64, Member>),
+pub(crate) enum StartMode {
+    /// The first entry of the log is this membership, the same on each initial member (founder).
+    CreateCluster(BTreeMap<u64, Member>),
     /// Ask the cluster to admit this node.
     Join,
     /// Continue from the log.
@@ -76,8 +76,10 @@ impl Bootstrap {
             Bootstrap::Static { members, .. } => members.values().flatten().cloned().collect(),
             Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.0,
             Bootstrap::Srv { domain, suffix, .. } => {
-                let listed = timeout(DNS_TIMEOUT, srv_urls(SRV_SERVICE, domain, suffix)).await;
-                listed.map_or_else(|_| Vec::new(), Result::unwrap_or_default)
+                match timeout(DNS_TIMEOUT, srv_urls(SRV_SERVICE, domain, suffix)).await {
+                    Ok(Ok(urls)) => urls,
+                    Ok(Err(_)) | Err(_) => Vec::new(),
+                }
             }
         }
     }
@@ -184,9 +186,9 @@ pub enum BootstrapError {
         /// The peer.
         url: String,
         /// The versions that the peer supports.
-        theirs: crate::cluster::control::Speaks,
+        theirs: crate::cluster::control::ProtocolRange,
         /// The versions that this node supports.
-        ours: crate::cluster::control::Speaks,
+        ours: crate::cluster::control::ProtocolRange,
     },
     /// There are two clusters to join.
     #[error(
@@ -207,6 +209,7 @@ pub enum BootstrapError {
     ClaimRefused(String),
 }
 
+/// Describes the backup with which a node starts, for an error message.
 fn restored_from(backup: &Option<String>) -> String {
     match backup {
         Some(hash) => format!("starts with the backup {hash}"),
@@ -221,12 +224,10 @@ fn hashed_id(parts: &[&str]) -> u64 {
         hasher.update(&(part.len() as u64).to_le_bytes());
         hasher.update(part.as_bytes());
     }
-    let (first, _) = hasher
-        .finalize()
-        .as_bytes()
-        .split_first_chunk::<8>()
-        .map_or(([0; 8], ()), |(id, _)| (*id, ()));
-    u64::from_le_bytes(first).max(1)
+
+    let mut id_bytes = [0; 8];
+    id_bytes.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(id_bytes).max(1)
 }
 
 /// The IDs of a static cluster. They are the same on each node, because they are derived only from
@@ -245,55 +246,52 @@ pub(crate) struct StaticIds {
 ///
 /// # Errors
 /// When the name is not in the list, or the list and the advertised URLs disagree.
-pub(crate) fn static_ids(
+pub(crate) fn derive_static_ids(
     members: &BTreeMap<String, Vec<String>>,
     token: &str,
     name: &str,
-    advertised: &[String],
+    advertised_urls: &[String],
 ) -> Result<StaticIds, BootstrapError> {
     let sorted = |urls: &[String]| {
         let mut urls = urls.to_vec();
         urls.sort();
         urls
     };
-    let known = || {
-        members
-            .keys()
-            .map(String::as_str)
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    let listed = members
-        .get(name)
-        .ok_or_else(|| BootstrapError::NameNotInCluster {
+
+    let Some(listed_urls) = members.get(name) else {
+        let names: Vec<&str> = members.keys().map(String::as_str).collect();
+        return Err(BootstrapError::NameNotInCluster {
             name: name.to_owned(),
-            known: known(),
-        })?;
-    if sorted(listed) != sorted(advertised) {
+            known: names.join(", "),
+        });
+    };
+    if sorted(listed_urls) != sorted(advertised_urls) {
         return Err(BootstrapError::UrlMismatch {
             name: name.to_owned(),
-            listed: listed.join(","),
-            advertised: advertised.join(","),
+            listed: listed_urls.join(","),
+            advertised: advertised_urls.join(","),
         });
     }
-    let id_of =
+
+    let derive_node_id =
         |name: &str, urls: &[String]| hashed_id(&["node", token, name, &sorted(urls).join(",")]);
-    let ids = members.iter().map(|(name, urls)| {
+    let members_by_id = members.iter().map(|(name, urls)| {
         let member = Member {
             name: name.clone(),
             peer_urls: urls.clone(),
             ..Member::default()
         };
-        (id_of(name, urls), member)
+        (derive_node_id(name, urls), member)
     });
-    let all: Vec<String> = members
+    let entries: Vec<String> = members
         .iter()
         .map(|(name, urls)| format!("{name}={}", sorted(urls).join("+")))
         .collect();
+
     Ok(StaticIds {
-        cluster_id: hashed_id(&["cluster", token, &all.join(",")]),
-        members: ids.collect(),
-        node_id: id_of(name, listed),
+        cluster_id: hashed_id(&["cluster", token, &entries.join(",")]),
+        members: members_by_id.collect(),
+        node_id: derive_node_id(name, listed_urls),
     })
 }
 
@@ -301,43 +299,50 @@ pub(crate) fn static_ids(
 mod tests {
     use super::*;
 
-    fn list(of: &[(&str, &str)]) -> BTreeMap<String, Vec<String>> {
-        of.iter()
+    fn initial_cluster(entries: &[(&str, &str)]) -> BTreeMap<String, Vec<String>> {
+        entries
+            .iter()
             .map(|(name, url)| (name.to_string(), vec![url.to_string()]))
             .collect()
     }
 
     #[test]
-    fn every_node_works_out_the_same_ids() {
-        let members = list(&[
+    fn every_node_derives_the_same_ids() {
+        let members = initial_cluster(&[
             ("n1", "http://a:2380"),
             ("n2", "http://b:2380"),
             ("n3", "http://c:2380"),
         ]);
-        let of = |name: &str, url: &str| {
-            static_ids(&members, "token", name, &[url.to_string()]).unwrap()
+        let ids_for = |name: &str, url: &str| {
+            derive_static_ids(&members, "token", name, &[url.to_string()]).unwrap()
         };
-        let one = of("n1", "http://a:2380");
-        let two = of("n2", "http://b:2380");
+        let first = ids_for("n1", "http://a:2380");
+        let second = ids_for("n2", "http://b:2380");
+
         assert_eq!(
-            (one.cluster_id, &one.members),
-            (two.cluster_id, &two.members)
+            (first.cluster_id, &first.members),
+            (second.cluster_id, &second.members)
         );
-        assert_ne!(one.node_id, two.node_id);
-        assert_eq!(one.members[&one.node_id].name, "n1");
-        let other = static_ids(&members, "other", "n1", &["http://a:2380".to_string()]).unwrap();
-        assert_ne!(one.cluster_id, other.cluster_id);
+        assert_ne!(first.node_id, second.node_id);
+        assert_eq!(first.members[&first.node_id].name, "n1");
+
+        let with_other_token =
+            derive_static_ids(&members, "other", "n1", &["http://a:2380".to_string()]).unwrap();
+        assert_ne!(first.cluster_id, with_other_token.cluster_id);
     }
 
     #[test]
-    fn says_what_does_not_fit() {
-        let members = list(&[("n1", "http://a:2380")]);
-        let error = static_ids(&members, "t", "x", &[]).unwrap_err().to_string();
+    fn unlisted_name_and_url_mismatch_are_reported() {
+        let members = initial_cluster(&[("n1", "http://a:2380")]);
+        let error = derive_static_ids(&members, "t", "x", &[])
+            .unwrap_err()
+            .to_string();
         assert!(
             error.starts_with("couldn't find local name \"x\""),
             "{error}"
         );
-        let error = static_ids(&members, "t", "n1", &["http://b:2380".to_string()])
+
+        let error = derive_static_ids(&members, "t", "n1", &["http://b:2380".to_string()])
             .unwrap_err()
             .to_string();
         assert!(error.contains("says http://a:2380 for \"n1\""), "{error}");

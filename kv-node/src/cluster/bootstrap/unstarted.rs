@@ -9,74 +9,79 @@ use std::collections::BTreeMap;
 
 use super::{BootstrapError, agree::BootstrapStatus};
 use crate::{
-    cluster::control::{ControlClient, MemberAnswer, MemberRequest, Speaks},
+    cluster::control::{ControlClient, MemberRequest, MemberResponse, ProtocolRange},
     data_dir::identity::Identity,
     format::types::Member,
 };
 
 /// The member ID that was reserved for this node. It is either still unclaimed, or this node
 /// claimed it and stopped before it learned of the success.
-pub(super) fn find(
+pub(super) fn find_reserved_id(
     members: &BTreeMap<u64, Member>,
-    own: &Identity,
+    identity: &Identity,
     member: &Member,
 ) -> Option<u64> {
-    if own.log_created {
+    if identity.log_created {
         return None;
     }
-    let is_ours = |added: &Member| {
-        if added.is_started() {
-            added.claim == own.node_id
+
+    for (id, listed) in members {
+        let is_reserved_for_this_node = if listed.is_started() {
+            listed.claim == identity.node_id
         } else {
-            added.shares_url(&member.peer_urls)
+            listed.shares_url(&member.peer_urls)
+        };
+        if is_reserved_for_this_node {
+            return Some(*id);
         }
-    };
-    members
-        .iter()
-        .find(|(_, added)| is_ours(added))
-        .map(|(id, _)| *id)
+    }
+    None
 }
 
 /// Claims a member ID; `false` if there is no leader, or the ID is gone.
 ///
 /// # Errors
 /// When another node has it.
-pub(super) async fn claim(
+pub(super) async fn claim_id(
     client: &ControlClient,
     cluster_id: u64,
     id: u64,
-    own: &BootstrapStatus,
+    local_status: &BootstrapStatus,
     members: &BTreeMap<u64, Member>,
 ) -> Result<bool, BootstrapError> {
     let member = Member {
-        claim: own.node_id,
-        ..own.member.clone()
+        claim: local_status.node_id,
+        ..local_status.member.clone()
     };
     let request = MemberRequest {
-        speaks: Speaks::OURS,
+        speaks: ProtocolRange::CURRENT,
         cluster_id,
         node_id: id,
         member,
         join: false,
         receives_heartbeats: false,
     };
+
     let others = members.iter().filter(|(other, _)| **other != id);
     let mut urls: Vec<String> = others
         .flat_map(|(_, member)| member.addresses().to_vec())
         .collect();
-    let mut asked = 0;
-    while let Some(url) = urls.get(asked).cloned() {
-        asked += 1;
-        match client.members(&url, &request).await {
-            Ok(MemberAnswer::Done) => return Ok(true),
-            Ok(MemberAnswer::Refused(why)) => return Err(BootstrapError::ClaimRefused(why)),
-            Ok(MemberAnswer::Removed) => return Ok(false),
-            Ok(MemberAnswer::Leader(Some(leader))) => {
-                // Each address is asked once.
-                let leads = leader.addresses().iter().filter(|url| !urls.contains(url));
-                urls.extend(leads.cloned().collect::<Vec<_>>());
+
+    let mut next_index = 0;
+    while let Some(url) = urls.get(next_index).cloned() {
+        next_index += 1;
+        match client.announce_member(&url, &request).await {
+            Ok(MemberResponse::Done) => return Ok(true),
+            Ok(MemberResponse::Refused(reason)) => {
+                return Err(BootstrapError::ClaimRefused(reason));
             }
-            Ok(MemberAnswer::Leader(None) | MemberAnswer::OtherCluster(_)) => {}
+            Ok(MemberResponse::Removed) => return Ok(false),
+            Ok(MemberResponse::Leader(Some(leader))) => {
+                // Each address is asked once.
+                let leader_urls = leader.addresses().iter().filter(|url| !urls.contains(url));
+                urls.extend(leader_urls.cloned().collect::<Vec<_>>());
+            }
+            Ok(MemberResponse::Leader(None) | MemberResponse::OtherCluster(_)) => {}
             Err(error) => tracing::debug!(url, %error, "cannot claim a member ID at this address"),
         }
     }
@@ -84,7 +89,7 @@ pub(super) async fn claim(
 }
 
 /// Adopts a claimed member ID.
-pub(super) fn take(identity: &mut Identity, id: u64) {
+pub(super) fn adopt_id(identity: &mut Identity, id: u64) {
     identity.claim = identity.node_id;
     identity.node_id = id;
 }

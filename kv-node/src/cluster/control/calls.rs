@@ -19,7 +19,7 @@ use kv_proto::peer::{
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{Code, Request, Status};
 
-use super::messages::WithLog;
+use super::messages::RequestWithLog;
 use crate::consensus::raft::term_history::TermHistory;
 
 /// Handles a call. Requests and responses are JSON.
@@ -27,39 +27,39 @@ type Handler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, Status>> + 
 
 /// The calls that a node answers, by name.
 #[derive(Clone)]
-pub(crate) struct Calls {
+pub(crate) struct CallRegistry {
     handlers: BTreeMap<&'static str, Handler>,
     /// The error for all other calls.
-    unknown: Status,
+    unknown_call_error: Status,
 }
 
-impl Calls {
+impl CallRegistry {
     /// The calls of a node that is starting. It may know others later.
-    pub(crate) fn while_starting() -> Calls {
-        Calls::new(starting())
+    pub(crate) fn for_starting_node() -> CallRegistry {
+        CallRegistry::new(node_starting_error())
     }
 
     /// The calls of a node that is up.
-    pub(crate) fn when_up() -> Calls {
-        Calls::new(Status::unimplemented(
+    pub(crate) fn for_running_node() -> CallRegistry {
+        CallRegistry::new(Status::unimplemented(
             "this release does not support the call",
         ))
     }
 
-    fn new(unknown: Status) -> Calls {
-        Calls {
+    fn new(unknown_call_error: Status) -> CallRegistry {
+        CallRegistry {
             handlers: BTreeMap::new(),
-            unknown,
+            unknown_call_error,
         }
     }
 
     /// Adds a call, with the state that its handler needs.
-    pub(crate) fn with<S, Q, A, F>(
+    pub(crate) fn with_handler<S, Q, A, F>(
         mut self,
         name: &'static str,
         state: &S,
         handle: impl Fn(S, Q) -> F + Send + Sync + 'static,
-    ) -> Calls
+    ) -> CallRegistry
     where
         S: Clone + Send + Sync + 'static,
         Q: DeserializeOwned,
@@ -69,28 +69,30 @@ impl Calls {
         let state = state.clone();
         let handler = move |json: Bytes| {
             let request = serde_json::from_slice(&json);
-            let answer = request.map(|request| handle(state.clone(), request));
-            let answered = async move {
-                let answer = answer.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                let json = serde_json::to_vec(&answer.await?);
+            let response = request.map(|request| handle(state.clone(), request));
+            let encoded = async move {
+                let response =
+                    response.map_err(|error| Status::invalid_argument(error.to_string()))?;
+                let json = serde_json::to_vec(&response.await?);
                 json.map(Bytes::from)
                     .map_err(|error| Status::internal(error.to_string()))
             };
-            answered.boxed()
+            encoded.boxed()
         };
+
         self.handlers.insert(name, Arc::new(handler));
         self
     }
 
-    /// Like [`Calls::with`], for a call whose response is only valid within one history. It refuses
-    /// a caller that sends a [`WithLog`] from another one.
-    pub(crate) fn within_history<S, Q, A, F>(
+    /// Like [`CallRegistry::with_handler`], for a call whose response is only valid within one
+    /// history. It refuses a caller that sends a [`RequestWithLog`] from another one.
+    pub(crate) fn with_history_check<S, Q, A, F>(
         self,
         name: &'static str,
         history: &TermHistory,
         state: &S,
         handle: impl Fn(S, Q) -> F + Send + Sync + 'static,
-    ) -> Calls
+    ) -> CallRegistry
     where
         S: Clone + Send + Sync + 'static,
         Q: DeserializeOwned,
@@ -98,30 +100,37 @@ impl Calls {
         F: Future<Output = Result<A, Status>> + Send + 'static,
     {
         let history = history.clone();
-        self.with(name, state, move |state, asked: WithLog<Q>| {
-            let checked = asked.log.map_or(Ok(()), |log| history.check_for_fork(&log));
-            let answer = checked.map(|()| handle(state, asked.request));
-            async move { answer?.await }
+        self.with_handler(name, state, move |state, call: RequestWithLog<Q>| {
+            let checked = match call.log {
+                Some(log) => history.check_for_fork(&log),
+                None => Ok(()),
+            };
+            let response = checked.map(|()| handle(state, call.request));
+            async move { response?.await }
         })
     }
 
     /// Adds a call that returns its request, which need not be JSON, if that begins with `prefix`.
-    pub(crate) fn with_echo(mut self, name: &'static str, prefix: Vec<u8>) -> Calls {
+    pub(crate) fn with_echo(mut self, name: &'static str, prefix: Vec<u8>) -> CallRegistry {
         let handler = move |request: Bytes| {
-            let echo = request.starts_with(&prefix).then_some(request);
-            let echo = echo.ok_or_else(for_another_member);
+            let echo = if request.starts_with(&prefix) {
+                Ok(request)
+            } else {
+                Err(wrong_member_error())
+            };
             std::future::ready(echo).boxed()
         };
+
         self.handlers.insert(name, Arc::new(handler));
         self
     }
 
     /// The routes on the peer port.
-    pub(crate) fn router(self) -> Router {
+    pub(crate) fn into_router(self) -> Router {
         Router::new()
             .route(
                 "/quorate/{name}",
-                get(answer_former_release).post(answer_former_release),
+                get(handle_legacy_http).post(handle_legacy_http),
             )
             .with_state(self.clone())
             .route_service(
@@ -130,40 +139,40 @@ impl Calls {
             )
     }
 
-    async fn answer(&self, name: &str, json: Bytes) -> Result<Bytes, Status> {
+    async fn dispatch(&self, name: &str, json: Bytes) -> Result<Bytes, Status> {
         let handler = self
             .handlers
             .get(name)
-            .ok_or_else(|| self.unknown.clone())?;
+            .ok_or_else(|| self.unknown_call_error.clone())?;
         handler(json).await
     }
 }
 
 /// The error for calls that a node only answers once it is up.
-pub(crate) fn starting() -> Status {
+pub(crate) fn node_starting_error() -> Status {
     Status::failed_precondition("the node is starting")
 }
 
 /// The error for calls that name another cluster or member, whose address this node may have now.
-pub(crate) fn for_another_member() -> Status {
+pub(crate) fn wrong_member_error() -> Status {
     Status::failed_precondition("the call is for another member")
 }
 
 #[tonic::async_trait]
-impl ControlService for Calls {
+impl ControlService for CallRegistry {
     async fn call(
         &self,
         request: Request<ControlRequest>,
     ) -> Result<tonic::Response<ControlResponse>, Status> {
         let ControlRequest { name, json } = request.into_inner();
-        let json = self.answer(&name, json).await?;
+        let json = self.dispatch(&name, json).await?;
         Ok(tonic::Response::new(ControlResponse { json }))
     }
 }
 
 /// Answers release 0.1.0, which sends calls as JSON over HTTP.
-async fn answer_former_release(
-    State(calls): State<Calls>,
+async fn handle_legacy_http(
+    State(calls): State<CallRegistry>,
     method: Method,
     Path(name): Path<String>,
     json: Bytes,
@@ -172,13 +181,15 @@ async fn answer_former_release(
     if method == Method::GET && !matches!(&*name, "hello" | "autopilot") {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }
+
     // `hello`, for example, has no body.
     let json = if json.is_empty() {
         Bytes::from_static(b"null")
     } else {
         json
     };
-    match calls.answer(&name, json).await {
+
+    match calls.dispatch(&name, json).await {
         Ok(json) => ([(CONTENT_TYPE, "application/json")], json).into_response(),
         Err(error) => {
             let status = match error.code() {

@@ -12,9 +12,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use tonic::{Code, Status, body::Body, transport::Endpoint};
 use tower::{BoxError, ServiceExt};
 
-use super::messages::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest};
+use super::messages::{
+    ChangeRequest, ChangeResponse, HelloResponse, MemberRequest, MemberResponse,
+};
 use crate::{
-    cluster::{bootstrap::listening::Caller, membership::report::Report},
+    cluster::{bootstrap::listening::PeerCaller, membership::report::AutopilotReport},
     consensus::peer::network::{Dial, Transport, was_never_accepted},
     format::{MAX_FRAME_BYTES, types::Ballot},
 };
@@ -25,14 +27,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of peers whose last logged error is remembered. Beyond it, errors may be logged
 /// again.
-const LOGGED_MAX: usize = 64;
+const LAST_ERRORS_MAX: usize = 64;
 /// Maximum number of peers whose errors a starting node shows.
-const FAILURES_MAX: usize = 5;
+const SHOWN_FAILURES_MAX: usize = 5;
 /// Maximum size of a response of release 0.1.0.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The error message with which a client port rejects control calls.
-pub(crate) const CLIENT_PORT: &str =
+pub(crate) const CLIENT_PORT_ERROR: &str =
     "quorate: this is a port for clients; members use that of --listen-peer-urls, 2380 by default";
 
 /// Why a control call failed.
@@ -40,7 +42,7 @@ pub(crate) const CLIENT_PORT: &str =
 pub enum ControlError {
     /// The call was certainly not executed: it was not sent, or was refused.
     #[error("{url}: {why}")]
-    Unreached {
+    NotExecuted {
         /// The peer URL.
         url: String,
         /// The cause.
@@ -48,7 +50,7 @@ pub enum ControlError {
     },
     /// There was no valid response in time. The call may have been executed.
     #[error("{url}: {why}")]
-    Unanswered {
+    NoResponse {
         /// The peer URL.
         url: String,
         /// The cause.
@@ -70,7 +72,7 @@ pub struct ControlClient {
     dial: Dial,
     tls: Option<ClientTls>,
     /// The last error of each peer that has not answered since.
-    logged: Arc<Mutex<BTreeMap<String, String>>>,
+    last_errors: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl ControlClient {
@@ -79,7 +81,7 @@ impl ControlClient {
         ControlClient {
             dial,
             tls,
-            logged: Arc::default(),
+            last_errors: Arc::default(),
         }
     }
 
@@ -87,7 +89,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn hello(&self, peer_url: &str) -> Result<Hello, ControlError> {
+    pub async fn hello(&self, peer_url: &str) -> Result<HelloResponse, ControlError> {
         self.call(peer_url, "hello", &(), CALL_TIMEOUT).await
     }
 
@@ -98,9 +100,9 @@ impl ControlClient {
     /// See [`ControlError`].
     pub(crate) async fn hello_from(
         &self,
-        caller: Caller,
+        caller: PeerCaller,
         peer_url: &str,
-    ) -> Result<Hello, ControlError> {
+    ) -> Result<HelloResponse, ControlError> {
         self.call(peer_url, "hello", &caller, CALL_TIMEOUT).await
     }
 
@@ -112,7 +114,7 @@ impl ControlClient {
         &self,
         peer_url: &str,
         ballot: &Ballot,
-    ) -> Result<Hello, ControlError> {
+    ) -> Result<HelloResponse, ControlError> {
         self.call(peer_url, "agree", ballot, CALL_TIMEOUT).await
     }
 
@@ -120,11 +122,11 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn members(
+    pub async fn announce_member(
         &self,
         peer_url: &str,
         request: &MemberRequest,
-    ) -> Result<MemberAnswer, ControlError> {
+    ) -> Result<MemberResponse, ControlError> {
         self.call(peer_url, "members", request, MEMBERS_TIMEOUT)
             .await
     }
@@ -133,11 +135,11 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn change(
+    pub async fn change_membership(
         &self,
         peer_url: &str,
         request: &ChangeRequest,
-    ) -> Result<ChangeAnswer, ControlError> {
+    ) -> Result<ChangeResponse, ControlError> {
         self.call(peer_url, "change", request, MEMBERS_TIMEOUT)
             .await
     }
@@ -154,11 +156,14 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub(crate) async fn autopilot(&self, peer_url: &str) -> Result<Option<Report>, ControlError> {
+    pub(crate) async fn autopilot_report(
+        &self,
+        peer_url: &str,
+    ) -> Result<Option<AutopilotReport>, ControlError> {
         self.call(peer_url, "autopilot", &(), CALL_TIMEOUT).await
     }
 
-    /// Sends a call, and waits at most `limit` for the response once there is a connection.
+    /// Sends a call, and waits at most `timeout` for the response once there is a connection.
     ///
     /// # Errors
     /// See [`ControlError`].
@@ -167,7 +172,7 @@ impl ControlClient {
         peer_url: &str,
         name: &'static str,
         request: &impl Serialize,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<A, ControlError> {
         let (base, server_name) = match peer_url.split_once('#') {
             Some((base, name)) => (base, Some(name.to_owned())),
@@ -178,7 +183,7 @@ impl ControlClient {
             Ok(endpoint) => endpoint.connect_timeout(CALL_TIMEOUT),
             Err(error) => {
                 let why = error.to_string();
-                return Err(ControlError::Unreached { url, why });
+                return Err(ControlError::NotExecuted { url, why });
             }
         };
         let connector = Connector {
@@ -186,62 +191,66 @@ impl ControlClient {
             alpn: Alpn::Http2,
             server_name,
         };
+
         let json = Bytes::from(serde_json::to_vec(request).expect("messages are valid JSON"));
         // Boxed, because it is large and becomes part of the futures of all callers.
-        let sent = Box::pin(send((self.dial)(endpoint, connector), name, json));
-        let answer = match tokio::time::timeout(CALL_TIMEOUT + limit, sent).await {
-            Ok(answer) => answer,
+        let sending = Box::pin(send((self.dial)(endpoint, connector), name, json));
+        let response = match tokio::time::timeout(CALL_TIMEOUT + timeout, sending).await {
+            Ok(response) => response,
             Err(_) => Err(Status::deadline_exceeded(format!(
-                "no answer within {limit:?}"
+                "no answer within {timeout:?}"
             ))),
         };
-        let json = answer.map_err(|status| self.failed(url.clone(), name, &status))?;
-        self.logged.lock().remove(&url);
-        serde_json::from_slice(&json).map_err(|error| ControlError::Unanswered {
+
+        let json = response.map_err(|status| self.classify_error(url.clone(), name, &status))?;
+        self.last_errors.lock().remove(&url);
+        serde_json::from_slice(&json).map_err(|error| ControlError::NoResponse {
             url,
             why: error.to_string(),
         })
     }
 
-    fn failed(&self, url: String, name: &'static str, status: &Status) -> ControlError {
-        if status.message() == CLIENT_PORT {
-            self.log(&url, CLIENT_PORT);
+    fn classify_error(&self, url: String, name: &'static str, status: &Status) -> ControlError {
+        if status.message() == CLIENT_PORT_ERROR {
+            self.record_failure(&url, CLIENT_PORT_ERROR);
         } else if status.code() == Code::Unimplemented {
             return ControlError::Unsupported { url, name };
         }
+
         let why = innermost_cause(status);
         // Only errors of the connection have a source, not those that the peer returned.
         if status.source().is_some() {
-            self.log(&url, &why);
+            self.record_failure(&url, &why);
         }
+
         if was_never_accepted(status) {
-            ControlError::Unreached { url, why }
+            ControlError::NotExecuted { url, why }
         } else {
-            ControlError::Unanswered { url, why }
+            ControlError::NoResponse { url, why }
         }
     }
 
     /// Notes why a peer cannot be reached. Unreachable peers are common, so only mistakes in the
     /// configuration are logged, once for each cause.
-    fn log(&self, peer_url: &str, why: &str) {
-        let mut logged = self.logged.lock();
-        if logged.get(peer_url).map(String::as_str) != Some(why) {
-            if logged.len() >= LOGGED_MAX {
-                logged.clear();
+    fn record_failure(&self, peer_url: &str, cause: &str) {
+        let mut last_errors = self.last_errors.lock();
+        if last_errors.get(peer_url).map(String::as_str) != Some(cause) {
+            if last_errors.len() >= LAST_ERRORS_MAX {
+                last_errors.clear();
             }
-            if peer_url.starts_with("https:") || why == CLIENT_PORT {
-                tracing::warn!(peer_url, why, "cannot reach a peer");
+            if peer_url.starts_with("https:") || cause == CLIENT_PORT_ERROR {
+                tracing::warn!(peer_url, why = cause, "cannot reach a peer");
             }
-            logged.insert(peer_url.to_owned(), why.to_owned());
+            last_errors.insert(peer_url.to_owned(), cause.to_owned());
         }
     }
 
     /// Formats `; URL: cause` for the first few of these peers that do not answer.
-    pub(crate) fn failures(&self, peer_urls: &[String]) -> String {
-        let logged = self.logged.lock();
+    pub(crate) fn describe_failures(&self, peer_urls: &[String]) -> String {
+        let last_errors = self.last_errors.lock();
         let urls = peer_urls.iter().filter_map(|url| url.split('#').next());
-        let failures = urls.filter_map(|url| Some(format!("; {url}: {}", logged.get(url)?)));
-        failures.take(FAILURES_MAX).collect()
+        let failures = urls.filter_map(|url| Some(format!("; {url}: {}", last_errors.get(url)?)));
+        failures.take(SHOWN_FAILURES_MAX).collect()
     }
 }
 
@@ -255,11 +264,12 @@ pub(crate) async fn send(
         name: name.to_owned(),
         json: json.clone(),
     };
+
     // A response can contain the largest value.
     let mut client = GrpcClient::new(peer.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
     match client.call(request).await {
-        Ok(answer) => Ok(answer.into_inner().json),
-        Err(status) if status.message() == CLIENT_PORT => Err(status),
+        Ok(response) => Ok(response.into_inner().json),
+        Err(status) if status.message() == CLIENT_PORT_ERROR => Err(status),
         // Release 0.1.0 answers unknown calls with `FailedPrecondition` while it is starting.
         Err(status)
             if matches!(
@@ -267,7 +277,7 @@ pub(crate) async fn send(
                 Code::Unimplemented | Code::FailedPrecondition
             ) =>
         {
-            send_to_former_release(peer, name, json)
+            send_legacy_http(peer, name, json)
                 .await
                 .unwrap_or(Err(status))
         }
@@ -276,7 +286,7 @@ pub(crate) async fn send(
 }
 
 /// Sends a call as release 0.1.0 does. Returns `None` if that release did not have it.
-async fn send_to_former_release(
+async fn send_legacy_http(
     peer: Transport,
     name: &'static str,
     json: Bytes,
@@ -292,13 +302,14 @@ async fn send_to_former_release(
         .header(CONTENT_TYPE, "application/json")
         .body(Body::new(Full::new(json)))
         .expect("the path is valid");
-    let answer = async {
+
+    let response = async {
         let response = peer.oneshot(request).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX);
         Ok::<_, BoxError>((status, body.collect().await?.to_bytes()))
     };
-    Some(match answer.await {
+    Some(match response.await {
         Ok((StatusCode::OK, json)) => Ok(json),
         Ok((status, text)) => Err(Status::unavailable(format!(
             "{status}: {}",

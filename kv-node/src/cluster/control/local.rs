@@ -1,7 +1,7 @@
 //! This node's identity: kept in memory, saved in its data directory, and reported to peers in
 //! `hello` calls.
 
-use super::messages::{Hello, Speaks};
+use super::messages::{HelloResponse, ProtocolRange};
 use crate::{
     cluster::bootstrap::agree::BootstrapStatus,
     data_dir::identity::{DataDir, DirError, Identity},
@@ -9,33 +9,39 @@ use crate::{
 };
 
 /// The identity of this node, shared by incoming control calls and its own bootstrap.
-pub(crate) struct Local {
+pub(crate) struct LocalNode {
     dir: DataDir,
     identity: Identity,
     member: Member,
     protocol: u32,
-    instance: u64,
+    instance_id: u64,
 }
 
-impl Local {
+impl LocalNode {
     /// Describes a node with its data directory, which speaks the protocol up to this version.
-    pub(crate) fn new(dir: DataDir, identity: Identity, member: Member, protocol: u32) -> Local {
-        Local {
+    pub(crate) fn new(
+        dir: DataDir,
+        identity: Identity,
+        member: Member,
+        protocol: u32,
+    ) -> LocalNode {
+        LocalNode {
             dir,
             identity,
             member,
             protocol,
-            instance: rand::random(),
+            instance_id: rand::random(),
         }
     }
 
     /// What this node tells other nodes about itself.
-    pub(crate) fn seen(&self) -> BootstrapStatus {
-        let own = self.member.clone();
+    pub(crate) fn bootstrap_status(&self) -> BootstrapStatus {
+        let configured = self.member.clone();
         let member = match self.identity.members.get(&self.identity.node_id) {
-            Some(listed) => listed.with_announcement(own),
-            None => own,
+            Some(listed) => listed.with_announcement(configured),
+            None => configured,
         };
+
         BootstrapStatus {
             node_id: self.identity.node_id,
             member: Member {
@@ -67,27 +73,27 @@ impl Local {
         Ok(())
     }
 
-    /// See [`DataDir::heal`].
-    pub(crate) fn heal(&self) {
-        self.dir.heal(&self.identity);
+    /// See [`DataDir::repair_identity_files`].
+    pub(crate) fn repair_identity_files(&self) {
+        self.dir.repair_identity_files(&self.identity);
     }
 
     /// Unlocks the data directory. Dropping would do that too late: a cancelled task can leave a
     /// thread behind that is still saving the identity, and a call of a peer outlives its
     /// connection for a moment.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn unlock_dir(&mut self) {
         self.dir.release();
     }
 
     /// The response to a `hello` call.
-    pub(crate) fn hello(&self) -> Hello {
-        Hello {
-            speaks: Speaks {
+    pub(crate) fn hello(&self) -> HelloResponse {
+        HelloResponse {
+            speaks: ProtocolRange {
                 protocol: self.protocol,
-                ..Speaks::OURS
+                ..ProtocolRange::CURRENT
             },
-            instance: self.instance,
-            seen: self.seen(),
+            instance: self.instance_id,
+            seen: self.bootstrap_status(),
             restored: self.identity.restored.clone(),
             members: self.identity.members.clone(),
             predecessors: self.identity.predecessors.clone(),

@@ -20,7 +20,7 @@ use crate::{
 /// The protocol versions that a node supports. Release 0.1.0 supported a single version and did not
 /// send the oldest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Speaks {
+pub struct ProtocolRange {
     /// The node's `PROTOCOL`.
     #[serde(default = "first_protocol")]
     pub protocol: u32,
@@ -33,20 +33,20 @@ fn first_protocol() -> u32 {
     1
 }
 
-impl Speaks {
+impl ProtocolRange {
     /// This release.
-    pub const OURS: Speaks = Speaks {
+    pub const CURRENT: ProtocolRange = ProtocolRange {
         protocol: PROTOCOL,
         protocol_min: PROTOCOL_MIN,
     };
 
     /// Whether this release supports any of these versions.
-    pub fn is_understood(self) -> bool {
+    pub fn is_compatible(self) -> bool {
         self.protocol >= PROTOCOL_MIN && self.protocol_min <= PROTOCOL
     }
 }
 
-impl std::fmt::Display for Speaks {
+impl std::fmt::Display for ProtocolRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} to {}", self.protocol_min, self.protocol)
     }
@@ -54,10 +54,10 @@ impl std::fmt::Display for Speaks {
 
 /// A node's response when asked who it is.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Hello {
+pub struct HelloResponse {
     /// The protocol versions that it supports.
     #[serde(flatten)]
-    pub speaks: Speaks,
+    pub speaks: ProtocolRange,
     /// A random number chosen by each process. It distinguishes processes that use the same data.
     pub instance: u64,
     /// The node's name, addresses and cluster.
@@ -75,17 +75,17 @@ pub struct Hello {
 /// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor
 /// read the summary.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WithLog<Q> {
+pub(crate) struct RequestWithLog<Q> {
     #[serde(flatten)]
     pub request: Q,
     #[serde(default)]
     pub log: Option<LogSummary>,
 }
 
-impl<Q> WithLog<Q> {
-    pub(crate) fn of(history: &TermHistory, request: Q) -> WithLog<Q> {
+impl<Q> RequestWithLog<Q> {
+    pub(crate) fn new(history: &TermHistory, request: Q) -> RequestWithLog<Q> {
         let log = history.summary();
-        WithLog { request, log }
+        RequestWithLog { request, log }
     }
 }
 
@@ -94,7 +94,7 @@ impl<Q> WithLog<Q> {
 pub struct MemberRequest {
     /// The protocol versions that the node supports.
     #[serde(flatten)]
-    pub speaks: Speaks,
+    pub speaks: ProtocolRange,
     /// The cluster that the request is for.
     pub cluster_id: u64,
     /// The node's ID.
@@ -111,7 +111,7 @@ pub struct MemberRequest {
 
 /// The answer to a [`MemberRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum MemberAnswer {
+pub enum MemberResponse {
     /// The node is a member, with this name and these addresses.
     Done,
     /// Ask this member instead, which leads; `None` if there is no leader at the moment.
@@ -136,7 +136,7 @@ pub struct ChangeRequest {
 
 /// The answer to a [`ChangeRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum ChangeAnswer {
+pub enum ChangeResponse {
     /// The change was made.
     Done(Changed),
     /// The change is not allowed. Nothing has changed.

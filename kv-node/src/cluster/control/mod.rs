@@ -3,7 +3,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | this one | the calls that a node needs to found or join a cluster |
+//! | this one | the calls that a node needs to create or join a cluster |
 //! | `calls` | answers calls, also those that other modules add |
 //! | `client` | sends calls |
 //! | `messages` | requests and responses |
@@ -28,73 +28,76 @@ use crate::{
     cluster::{
         bootstrap::{
             agree,
-            listening::{Caller, Callers},
+            listening::{CallerTracker, PeerCaller},
         },
-        membership::{report::Report, rules::Change},
+        membership::{report::AutopilotReport, rules::Change},
     },
     data_dir::identity::DirError,
     format::types::{Ballot, Member},
     runtime::blocking::block_in_place,
 };
-pub(crate) use calls::{Calls, for_another_member, starting};
+pub(crate) use calls::{CallRegistry, node_starting_error, wrong_member_error};
 pub use client::ControlClient;
-pub(crate) use client::{CLIENT_PORT, ControlError, innermost_cause, send};
-pub(crate) use local::Local;
-pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello, WithLog};
-pub use messages::{MemberAnswer, MemberRequest, Speaks};
+pub(crate) use client::{CLIENT_PORT_ERROR, ControlError, innermost_cause, send};
+pub(crate) use local::LocalNode;
+pub(crate) use messages::{ChangeRequest, ChangeResponse, HelloResponse, RequestWithLog};
+pub use messages::{MemberRequest, MemberResponse, ProtocolRange};
 
 /// Handles requests about the membership. Implemented by the running node.
-pub(crate) trait Members: Send + Sync + 'static {
+pub(crate) trait MembershipHandler: Send + Sync + 'static {
     /// Admits a node or updates its name and addresses, if this node leads.
-    fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer>;
+    fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse>;
 
     /// Makes a change requested by a client, if this node leads.
-    fn change(&self, change: Change) -> BoxFuture<'_, ChangeAnswer>;
+    fn change(&self, change: Change) -> BoxFuture<'_, ChangeResponse>;
 
     /// The members according to this node's log. Empty until it has received them.
-    fn listed(&self) -> BTreeMap<u64, Member>;
+    fn list_members(&self) -> BTreeMap<u64, Member>;
 
     /// Makes this node check whether it is still a member.
     fn recheck_membership(&self);
 
     /// The state of the membership, if this node leads.
-    fn autopilot(&self) -> Option<Report>;
+    fn autopilot_report(&self) -> Option<AutopilotReport>;
 }
 
-/// Answers the calls that a node needs to found or join a cluster.
+/// Answers the calls that a node needs to create or join a cluster.
 #[derive(Clone)]
-pub(crate) struct Control {
+pub(crate) struct ControlState {
     /// The identity of this node.
-    pub local: Arc<Mutex<Local>>,
+    pub local: Arc<Mutex<LocalNode>>,
     /// Set once Raft is running.
-    pub members: Arc<std::sync::OnceLock<Arc<dyn Members>>>,
+    pub members: Arc<std::sync::OnceLock<Arc<dyn MembershipHandler>>>,
     /// Records the calls of nodes that expect a member of their cluster at this address.
-    pub callers: Callers,
+    pub callers: CallerTracker,
 }
 
-impl Control {
+impl ControlState {
     /// Adds these calls.
-    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
+    pub(crate) fn register_calls(&self, calls: CallRegistry) -> CallRegistry {
         calls
-            .with("hello", self, hello)
-            .with("agree", self, agree)
-            .with("members", self, members)
-            .with("change", self, change)
-            .with("autopilot", self, autopilot)
-            .with("look-again", self, recheck_membership)
+            .with_handler("hello", self, handle_hello)
+            .with_handler("agree", self, handle_agree)
+            .with_handler("members", self, handle_member_request)
+            .with_handler("change", self, handle_change)
+            .with_handler("autopilot", self, handle_autopilot)
+            .with_handler("look-again", self, handle_recheck_membership)
     }
 }
 
-async fn hello(control: Control, request: serde_json::Value) -> Result<Hello, Status> {
+async fn handle_hello(
+    control: ControlState,
+    request: serde_json::Value,
+) -> Result<HelloResponse, Status> {
     // Only a node that looks for a member of its cluster describes itself.
-    if let Ok(caller) = serde_json::from_value::<Caller>(request) {
+    if let Ok(caller) = serde_json::from_value::<PeerCaller>(request) {
         control.callers.record(caller);
     }
 
     let mut hello = block_in_place(|| control.local.lock().hello());
     // The list on disk is saved a moment after `member add` has returned, and the new node would
     // miss the ID that is reserved for it.
-    let listed = control.members.get().map(|members| members.listed());
+    let listed = control.members.get().map(|members| members.list_members());
     if let Some(listed) = listed.filter(|listed| !listed.is_empty()) {
         hello.members = listed;
     }
@@ -102,49 +105,61 @@ async fn hello(control: Control, request: serde_json::Value) -> Result<Hello, St
 }
 
 /// Stores the ballot before responding.
-async fn agree(control: Control, asked: Ballot) -> Result<Hello, Status> {
-    let agreed = block_in_place(|| {
+async fn handle_agree(control: ControlState, ballot: Ballot) -> Result<HelloResponse, Status> {
+    let result = block_in_place(|| {
         let mut local = control.local.lock();
-        if agree::may_agree(&local.seen(), &asked) {
-            local.update(|identity| identity.hold(asked))?;
+        if agree::may_agree(&local.bootstrap_status(), &ballot) {
+            local.update(|identity| identity.accept_ballot(ballot))?;
         }
         Ok::<_, DirError>(local.hello())
     });
-    agreed.map_err(|error| Status::internal(error.to_string()))
+    result.map_err(|error| Status::internal(error.to_string()))
 }
 
-async fn members(control: Control, request: MemberRequest) -> Result<MemberAnswer, Status> {
-    let ours = block_in_place(|| control.local.lock().identity().cluster_id);
+async fn handle_member_request(
+    control: ControlState,
+    request: MemberRequest,
+) -> Result<MemberResponse, Status> {
+    let local_cluster_id = block_in_place(|| control.local.lock().identity().cluster_id);
+    if let Some(cluster_id) = local_cluster_id
+        && cluster_id != request.cluster_id
+    {
+        return Ok(MemberResponse::OtherCluster(cluster_id));
+    }
+
     Ok(match control.members.get() {
-        _ if ours.is_some_and(|ours| ours != request.cluster_id) => {
-            MemberAnswer::OtherCluster(ours.unwrap_or_default())
-        }
         Some(members) => members.admit(request).await,
-        None => MemberAnswer::Leader(None),
+        None => MemberResponse::Leader(None),
     })
 }
 
-async fn change(control: Control, request: ChangeRequest) -> Result<ChangeAnswer, Status> {
-    let ours = block_in_place(|| control.local.lock().identity().cluster_id);
+async fn handle_change(
+    control: ControlState,
+    request: ChangeRequest,
+) -> Result<ChangeResponse, Status> {
+    let local_cluster_id = block_in_place(|| control.local.lock().identity().cluster_id);
     Ok(match control.members.get() {
-        Some(members) if ours == Some(request.cluster_id) => {
+        Some(members) if local_cluster_id == Some(request.cluster_id) => {
             // A separate task, so that the change is completed even if the caller disconnects.
             let members = members.clone();
             let task = tokio::spawn(async move { members.change(request.change).await });
-            task.await.unwrap_or(ChangeAnswer::Unknown)
+            task.await.unwrap_or(ChangeResponse::Unknown)
         }
-        _ => ChangeAnswer::NotLeader,
+        _ => ChangeResponse::NotLeader,
     })
 }
 
-async fn autopilot(control: Control, _: IgnoredAny) -> Result<Option<Report>, Status> {
+async fn handle_autopilot(
+    control: ControlState,
+    _: IgnoredAny,
+) -> Result<Option<AutopilotReport>, Status> {
     Ok(control
         .members
         .get()
-        .and_then(|members| members.autopilot()))
+        .and_then(|members| members.autopilot_report()))
 }
 
-async fn recheck_membership(control: Control, _: IgnoredAny) -> Result<(), Status> {
+async fn handle_recheck_membership(control: ControlState, _: IgnoredAny) -> Result<(), Status> {
     if let Some(members) = control.members.get() {
         members.recheck_membership();
     }

@@ -33,7 +33,9 @@ pub(super) struct Report {
 impl Report {
     /// Whether the probe of a voter has succeeded within `limit`.
     pub(super) fn reaches(&self, id: u64, limit: Duration) -> bool {
-        self.probes.get(&id).is_some_and(|took| *took <= limit)
+        self.probes
+            .get(&id)
+            .is_some_and(|elapsed| *elapsed <= limit)
     }
 
     /// Whether the voter does not reach the leader, but does reach enough others within `limit` to
@@ -41,11 +43,15 @@ impl Report {
     pub(super) fn reaches_majority_without(
         &self,
         leader: u64,
-        voters: usize,
+        voter_count: usize,
         limit: Duration,
     ) -> bool {
-        let near = self.probes.values().filter(|took| **took <= limit).count();
-        !self.probes.contains_key(&leader) && 1 + near > voters / 2
+        let reachable_count = self
+            .probes
+            .values()
+            .filter(|elapsed| **elapsed <= limit)
+            .count();
+        !self.probes.contains_key(&leader) && 1 + reachable_count > voter_count / 2
     }
 }
 
@@ -67,41 +73,46 @@ impl Connectivity {
     /// would serve a voter in `faulty` that the leader does not, or the leader itself is in
     /// `faulty`.
     pub(super) fn better_leaders(&self, faulty: &BTreeSet<u64>) -> Vec<u64> {
-        let now = self.served_by(self.leader);
+        let served_now = self.voters_served_by(self.leader);
         // A majority with quick links comes before one with slow links.
-        let healthy = [self.limit, 2 * self.limit].map(|limit| self.in_healthy_majorities(limit));
+        let healthy =
+            [self.limit, 2 * self.limit].map(|limit| self.healthy_majority_members(limit));
         let score = |served: &BTreeSet<u64>| {
-            let of_healthy = healthy
+            let healthy_counts = healthy
                 .each_ref()
                 .map(|healthy| served.intersection(healthy).count());
-            (of_healthy, served.len())
+            (healthy_counts, served.len())
         };
-        let helps = |served: &BTreeSet<u64>| {
-            let is_helped =
-                |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
-            score(served) > score(&now) && faulty.iter().any(is_helped)
-        };
-        let better = self.candidates().filter(|(_, served)| helps(served));
-        let scores: Vec<_> = better.map(|(id, served)| (score(&served), id)).collect();
-        let best = scores.iter().map(|(score, _)| *score).max();
-        let best = scores.into_iter().filter(|(score, _)| Some(*score) == best);
-        best.map(|(_, id)| id).collect()
+
+        let mut scores = Vec::new();
+        for (id, served) in self.candidates() {
+            let resolves_fault = faulty.iter().any(|voter| {
+                *voter == self.leader || (served.contains(voter) && !served_now.contains(voter))
+            });
+            if score(&served) > score(&served_now) && resolves_fault {
+                scores.push((score(&served), id));
+            }
+        }
+
+        let best_score = scores.iter().map(|(score, _)| *score).max();
+        scores.retain(|(score, _)| Some(*score) == best_score);
+        scores.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Whether a voter would serve more members of the majorities with quick links than the leader
     /// does.
-    pub(super) fn is_needed(&self, id: u64) -> bool {
-        let healthy = self.in_healthy_majorities(self.limit);
-        let served = |leader| self.served_by(leader).intersection(&healthy).count();
-        served(id) > served(self.leader)
+    pub(super) fn serves_more_healthy_voters(&self, id: u64) -> bool {
+        let healthy = self.healthy_majority_members(self.limit);
+        let served_count = |leader| self.voters_served_by(leader).intersection(&healthy).count();
+        served_count(id) > served_count(self.leader)
     }
 
     /// The voters that would serve every member that the leader does.
-    pub(super) fn equal_leaders(&self) -> Vec<u64> {
-        let now = self.served_by(self.leader);
+    pub(super) fn equally_good_leaders(&self) -> Vec<u64> {
+        let served_now = self.voters_served_by(self.leader);
         let equal = self
             .candidates()
-            .filter(|(_, served)| served.is_superset(&now));
+            .filter(|(_, served)| served.is_superset(&served_now));
         equal.map(|(id, _)| id).collect()
     }
 
@@ -109,68 +120,78 @@ impl Connectivity {
     /// while the leader cannot.
     pub(super) fn is_conclusive(&self) -> bool {
         self.reports.len() > self.voters.len() / 2
-            || (self.served_by(self.leader).is_empty() && self.candidates().next().is_some())
+            || (self.voters_served_by(self.leader).is_empty() && self.candidates().next().is_some())
     }
 
     /// Whether every voter has reached all others within the time that the leader's probes have.
-    pub(super) fn is_faultless(&self) -> bool {
-        let is_complete = |report: &Report| report.probes.len() + 1 == self.voters.len();
-        self.reports.len() == self.voters.len() && self.reports.values().all(is_complete)
+    pub(super) fn is_fully_connected(&self) -> bool {
+        self.reports.len() == self.voters.len()
+            && self
+                .reports
+                .values()
+                .all(|report| report.probes.len() + 1 == self.voters.len())
     }
 
     /// Whether the leader's probe of a voter has failed, although that voter has answered the check
     /// and has reached the leader. The link then carries data in both directions, and the two
     /// processes were probably paused in turn.
     pub(super) fn is_contradictory(&self) -> bool {
-        let Some(own) = self.reports.get(&self.leader) else {
+        let Some(leader_report) = self.reports.get(&self.leader) else {
             return false;
         };
+
         let mut unreached = self
             .reports
             .iter()
-            .filter(|(id, _)| !own.probes.contains_key(id));
+            .filter(|(id, _)| !leader_report.probes.contains_key(id));
         unreached.any(|(_, report)| report.reaches(self.leader, self.limit))
     }
 
     /// The longest round trip to a voter that the leader has reached, and whose report is missing.
     /// `None` if no such report is missing.
-    pub(super) fn report_delay(&self) -> Option<Duration> {
-        let Some(own) = self.reports.get(&self.leader) else {
+    pub(super) fn missing_report_delay(&self) -> Option<Duration> {
+        let Some(leader_report) = self.reports.get(&self.leader) else {
             return Some(Duration::ZERO);
         };
-        let missing = own
+
+        let missing = leader_report
             .probes
             .iter()
             .filter(|(id, _)| !self.reports.contains_key(id));
         // A probe takes two round trips, because it opens a connection.
-        missing.map(|(_, took)| *took / 2).max()
+        missing.map(|(_, elapsed)| *elapsed / 2).max()
     }
 
     /// Whether a voter and its links within `limit` connect a majority.
-    pub(super) fn is_near_majority(&self, id: u64, limit: Duration) -> bool {
-        let is_near =
-            |other: &&u64| self.reports.contains_key(other) && self.are_linked(id, **other, limit);
-        self.voters.iter().filter(is_near).count() > self.voters.len() / 2
+    pub(super) fn is_linked_to_majority(&self, id: u64, limit: Duration) -> bool {
+        let linked = self.voters.iter().filter(|other| {
+            self.reports.contains_key(other) && self.are_linked(id, **other, limit)
+        });
+        linked.count() > self.voters.len() / 2
     }
 
     /// The other voters that could lead, with those that each would serve.
     fn candidates(&self) -> impl Iterator<Item = (u64, BTreeSet<u64>)> {
         let others = self.reports.keys().filter(|id| **id != self.leader);
-        let candidates = others.map(|id| (*id, self.served_by(*id)));
+        let candidates = others.map(|id| (*id, self.voters_served_by(*id)));
         candidates.filter(|(_, served)| !served.is_empty())
     }
 
     /// The voters that a leader would serve; none if it could not commit anything, or declines to
     /// lead.
-    fn served_by(&self, leader: u64) -> BTreeSet<u64> {
+    fn voters_served_by(&self, leader: u64) -> BTreeSet<u64> {
         let limit = if leader == self.leader {
             2 * self.limit
         } else {
             self.limit
         };
-        let is_served =
-            |id: &u64| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit);
-        let served: BTreeSet<u64> = self.voters.iter().copied().filter(is_served).collect();
+        let served: BTreeSet<u64> = self
+            .voters
+            .iter()
+            .copied()
+            .filter(|id| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit))
+            .collect();
+
         let can_commit = served.contains(&leader) && served.len() > self.voters.len() / 2;
         let declines = self
             .reports
@@ -185,32 +206,34 @@ impl Connectivity {
 
     /// The members of all majorities that have healthy disks and reach each other within `limit`.
     /// These voters take precedence if no leader can serve all.
-    fn in_healthy_majorities(&self, limit: Duration) -> BTreeSet<u64> {
+    fn healthy_majority_members(&self, limit: Duration) -> BTreeSet<u64> {
         let count = self.voters.len();
         if count > VOTERS_ENUMERATED_MAX {
             return BTreeSet::new();
         }
-        let members = |bits: u32| {
-            let chosen = (0..count).filter(|at| (bits >> at) & 1 == 1);
-            chosen.map(|at| self.voters[at]).collect::<Vec<_>>()
-        };
-        let is_healthy = |group: &Vec<u64>| {
-            let reaches_all = |one| {
-                group
-                    .iter()
-                    .all(|other| self.are_linked(one, *other, limit))
-            };
-            group
-                .iter()
-                .all(|one| self.has_healthy_disks(*one) && reaches_all(*one))
-        };
+
+        // Each bit mask selects a subset of the voters.
         let majorities =
-            (0..1_u32 << count).filter(|bits| bits.count_ones() as usize == count / 2 + 1);
-        majorities
-            .map(members)
-            .filter(is_healthy)
-            .flatten()
-            .collect()
+            (0..1_u32 << count).filter(|mask| mask.count_ones() as usize == count / 2 + 1);
+        let mut members = BTreeSet::new();
+        for mask in majorities {
+            let indexes = (0..count).filter(|index| (mask >> index) & 1 == 1);
+            let group: Vec<u64> = indexes.map(|index| self.voters[index]).collect();
+            if self.is_healthy_group(&group, limit) {
+                members.extend(group);
+            }
+        }
+        members
+    }
+
+    /// Whether these voters have healthy disks, and all reach each other within `limit`.
+    fn is_healthy_group(&self, group: &[u64], limit: Duration) -> bool {
+        group.iter().all(|id| {
+            self.has_healthy_disks(*id)
+                && group
+                    .iter()
+                    .all(|other| self.are_linked(*id, *other, limit))
+        })
     }
 
     fn has_healthy_disks(&self, id: u64) -> bool {
@@ -221,12 +244,12 @@ impl Connectivity {
 
     /// Whether two voters reach each other within `limit`. A missing report does not count against
     /// the link, because a voter that the leader does not reach cannot report.
-    fn are_linked(&self, one: u64, other: u64, limit: Duration) -> bool {
+    fn are_linked(&self, first: u64, second: u64, limit: Duration) -> bool {
         let reaches = |from, to| {
             let report = self.reports.get(&from);
             report.is_none_or(|report| report.reaches(to, limit))
         };
-        one == other || (reaches(one, other) && reaches(other, one))
+        first == second || (reaches(first, second) && reaches(second, first))
     }
 }
 
@@ -238,24 +261,30 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_millis(250);
 
-    /// A check by `leader`, in which a probe takes `ms(from, to)`, or fails after twice the limit.
-    fn connectivity(voters: u64, leader: u64, ms: impl Fn(u64, u64) -> u64) -> Connectivity {
-        let report = |from| {
-            let probes = (0..voters).map(|to| (to, Duration::from_millis(ms(from, to))));
-            Report {
+    /// A check by `leader`, in which a probe takes `probe_ms(from, to)`, or fails after twice the
+    /// limit.
+    fn connectivity(voters: u64, leader: u64, probe_ms: impl Fn(u64, u64) -> u64) -> Connectivity {
+        let reports = (0..voters).map(|from| {
+            let probes = (0..voters).map(|to| (to, Duration::from_millis(probe_ms(from, to))));
+            let report = Report {
                 health: VoterHealth::with_priority(1),
-                probes: probes.filter(|(_, took)| *took <= 2 * LIMIT).collect(),
-            }
-        };
+                probes: probes
+                    .filter(|(_, elapsed)| *elapsed <= 2 * LIMIT)
+                    .collect(),
+            };
+            (from, report)
+        });
+
         Connectivity {
             leader,
             voters: (0..voters).collect(),
             limit: LIMIT,
-            reports: (0..voters).map(|id| (id, report(id))).collect(),
+            reports: reports.collect(),
         }
     }
 
-    fn without(voters: u64, cut: &[(u64, u64)]) -> Connectivity {
+    /// A check by voter 0, in which the probes along the `(from, to)` links in `cut` time out.
+    fn with_cut_links(voters: u64, cut: &[(u64, u64)]) -> Connectivity {
         connectivity(
             voters,
             0,
@@ -264,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn the_voter_that_reaches_most_takes_over_if_that_helps() {
+    fn best_connected_voter_is_chosen_if_it_resolves_the_fault() {
         for (voters, cut, faulty, expected) in [
             (3, &[(0, 1)][..], 1, &[2][..]),
             // The leader accepts no connections.
@@ -276,7 +305,7 @@ mod tests {
             // The leader serves as many, but one of them is in no healthy majority.
             (5, &[(0, 3), (4, 1), (4, 2), (4, 3)], 3, &[1, 2]),
         ] {
-            let better = without(voters, cut).better_leaders(&[faulty].into());
+            let better = with_cut_links(voters, cut).better_leaders(&[faulty].into());
             assert_eq!(better, expected, "{cut:?}");
         }
     }
@@ -289,17 +318,18 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_reaches_one_good_successor_waits_for_no_majority() {
-        let mut connectivity = without(5, &[(0, 2), (0, 3), (0, 4)]);
+    fn one_viable_successor_makes_a_check_conclusive() {
+        let mut connectivity = with_cut_links(5, &[(0, 2), (0, 3), (0, 4)]);
         connectivity.reports.retain(|id, _| *id < 2);
         assert!(connectivity.is_conclusive());
+
         connectivity.reports.remove(&1);
         assert!(!connectivity.is_conclusive());
     }
 
     #[test]
     fn a_stalled_leader_is_replaced_unless_the_others_are_stalled_too() {
-        let mut connectivity = without(3, &[]);
+        let mut connectivity = with_cut_links(3, &[]);
         for (stalled, expected) in [(0, &[1, 2][..]), (1, &[])] {
             connectivity
                 .reports
@@ -313,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_voter_without_space_does_not_lead_but_counts_towards_the_quorum() {
-        let mut connectivity = without(3, &[(0, 2), (1, 2)]);
+        let mut connectivity = with_cut_links(3, &[(0, 2), (1, 2)]);
         for (declining, expected) in [(0, &[1][..]), (1, &[])] {
             connectivity
                 .reports
@@ -326,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_distrusts_a_leader_only_if_a_majority_is_nearer() {
+    fn follower_distrusts_an_unreachable_leader_only_if_it_reaches_a_majority() {
         for (to_leader_ms, to_other_ms, expected) in
             [(9999, 1, true), (400, 1, false), (9999, 400, false)]
         {
@@ -340,29 +370,30 @@ mod tests {
     }
 
     #[test]
-    fn the_report_of_a_distant_voter_gets_its_round_trip() {
+    fn missing_report_delay_is_the_longest_round_trip() {
         let mut connectivity = connectivity(4, 0, |_, to| [0, 2, 400, 9999][to as usize]);
         connectivity.reports.remove(&3);
-        assert_eq!(connectivity.report_delay(), None);
+        assert_eq!(connectivity.missing_report_delay(), None);
+
         connectivity.reports.retain(|id, _| *id == 0);
         assert_eq!(
-            connectivity.report_delay(),
+            connectivity.missing_report_delay(),
             Some(Duration::from_millis(200))
         );
     }
 
     #[test]
-    fn a_distant_voter_is_near_no_majority() {
+    fn distant_voter_is_not_linked_to_a_majority() {
         let connectivity =
             connectivity(3, 0, |from, to| if from == 2 || to == 2 { 400 } else { 1 });
-        let near = [0, 1, 2].map(|id| connectivity.is_near_majority(id, LIMIT));
+        let near = [0, 1, 2].map(|id| connectivity.is_linked_to_majority(id, LIMIT));
         assert_eq!(near, [true, true, false]);
     }
 
     #[test]
     fn a_preferred_voter_must_serve_all_that_the_leader_does() {
-        assert_eq!(without(3, &[]).equal_leaders(), [1, 2]);
-        assert_eq!(without(5, &[(1, 2)]).equal_leaders(), [3, 4]);
+        assert_eq!(with_cut_links(3, &[]).equally_good_leaders(), [1, 2]);
+        assert_eq!(with_cut_links(5, &[(1, 2)]).equally_good_leaders(), [3, 4]);
     }
 
     proptest! {
@@ -374,7 +405,7 @@ mod tests {
 
         /// While the links stay the same, the leadership never returns to a voter.
         #[test]
-        fn transfers_end(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, 9999]), 25)) {
+        fn transfers_never_cycle(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, 9999]), 25)) {
             let mut leaders = vec![0];
             loop {
                 let leader = leaders[leaders.len() - 1];

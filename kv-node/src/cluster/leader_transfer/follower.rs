@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{LeaderTransfer, probes::ProbeRequest, watchdog::Check};
+use super::{LeaderTransfer, probes::ProbeRequest, watchdog::CheckKind};
 use crate::consensus::{
     health::limits,
     raft::leader::{Leader, LeaderContact, Leadership},
@@ -19,58 +19,79 @@ impl LeaderTransfer {
     ///
     /// A wrong result of one follower does no harm, because the leader is replaced only if a
     /// majority agrees.
-    pub(super) async fn check_leader(&self, heard: &LeaderContact) {
+    pub(super) async fn monitor_leader(&self, leader_contact: &LeaderContact) {
         planted!("useless-leader-stays" => return);
         let deadlines = self.0.network.timeouts();
-        let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
+        let mut request = ProbeRequest::new(CheckKind::Small, deadlines.tick());
         let mut busy_until = Instant::now();
         let mut health = self.0.health.subscribe();
         let mut is_distrusted = false;
-        while is_distrusted || health.wait_for(|own| own.misses_leader).await.is_ok() {
+
+        while is_distrusted
+            || health
+                .wait_for(|current| current.misses_leader)
+                .await
+                .is_ok()
+        {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
-            *self.0.unreached.lock() = &voters - &[self.own_id(), leader.voted_for].into();
+            *self.0.unreachable_followers.lock() =
+                &voters - &[self.local_id(), leader.voted_for].into();
+
             // Pauses on a busy machine look like silence. They also cause false alarms, after which
             // the leader gets the full time.
             request.suspect = (Instant::now() >= busy_until).then_some(leader.voted_for);
-            let report = self.clone().report(request.clone()).await;
-            if report.probes.len() + 1 == voters.len() {
+            let report = self.clone().probe_voters(request.clone()).await;
+            let reaches_all_voters = report.probes.len() + 1 == voters.len();
+            if reaches_all_voters {
                 busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
             }
+
             // Trust the leader again as soon as it answers. Otherwise, short faults of two
             // followers could add up to an election.
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {
-                heard.clear_distrust(leader);
+                leader_contact.clear_distrust(leader);
             }
+
             let is_unreachable =
                 report.reaches_majority_without(leader.voted_for, voters.len(), request.limit);
             is_distrusted = is_unreachable && self.pending_call_becomes_overdue().await;
             if is_distrusted {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.
-                heard.distrust(leader, 3 * request.limit, request.limit / 2);
+                leader_contact.distrust(leader, 3 * request.limit, request.limit / 2);
             } else if !is_unreachable {
                 sleep(deadlines.base()).await;
             }
-            self.0.unreached.lock().clear();
+
+            self.0.unreachable_followers.lock().clear();
         }
     }
 
     /// Whether a call to the leader that has already begun is overdue, or will be. A congested link
     /// delivers responses in bursts, so no call may be overdue at the moment when a probe fails.
     async fn pending_call_becomes_overdue(&self) -> bool {
-        let overdue = self.0.network.timeouts().tick() * limits::OVERDUE;
+        let overdue_after = self.0.network.timeouts().tick() * limits::OVERDUE;
         let mut health = self.0.health.subscribe();
-        let waited = timeout(overdue, health.wait_for(|own| own.misses_leader)).await;
-        waited.is_ok_and(|health| health.is_ok())
+        let result = timeout(
+            overdue_after,
+            health.wait_for(|current| current.misses_leader),
+        )
+        .await;
+        result.is_ok_and(|health| health.is_ok())
     }
 
     /// Keeps `ServingState::loses_large_requests` up to date. If a link drops large packets, the
     /// leader answers reads and pings while writes time out.
-    pub(super) async fn check_own_link(&self, leadership: &Leadership) {
+    pub(super) async fn monitor_forwarding(&self, leadership: &Leadership) {
         let loses_requests = &leadership.serving().loses_large_requests;
         let mut health = self.0.health.subscribe();
-        while health.wait_for(|own| own.misses_leader).await.is_ok() {
+
+        while health
+            .wait_for(|current| current.misses_leader)
+            .await
+            .is_ok()
+        {
             if let Leader::Remote(leader, _) = leadership.current() {
                 let probing = async {
                     while !self.can_forward(leader).await {
@@ -81,18 +102,20 @@ impl LeaderTransfer {
                         }
                     }
                 };
-                let lost = async {
+                let leader_changed = async {
                     while matches!(leadership.current(), Leader::Remote(id, _) if id == leader) {
                         sleep(leadership.tick_interval()).await;
                     }
                 };
+
                 tokio::select! {
                     biased;
                     () = probing => {}
-                    () = lost => {}
+                    () = leader_changed => {}
                 }
                 loses_requests.store(false, Ordering::Relaxed);
             }
+
             sleep(leadership.tick_interval() * limits::OVERDUE).await;
         }
     }

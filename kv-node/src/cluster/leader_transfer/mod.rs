@@ -15,8 +15,8 @@
 //!
 //! # How a transfer is decided
 //!
-//! `await_successor` in `leader` runs steps 1 to 4. Its [`limits`] are in ticks. A tick is a tenth
-//! of the election timeout, and at least 100 ms.
+//! `wait_for_successor` in `leader` runs steps 1 to 4. Its [`limits`] are in ticks. A tick is a
+//! tenth of the election timeout, and at least 100 ms.
 //!
 //! 1. **Detect.** At each tick, `Watchdog::tick` gets a sample of all voters. A follower is
 //!    *faulty* if its replication, its heartbeats or its calls to the leader are overdue, unless it
@@ -26,13 +26,13 @@
 //!    report to the leader. So does a voter with a higher priority that has been healthy for long
 //!    enough.
 //! 3. **Choose.** A voter would *serve* the voters with healthy disks that it reaches, if they are
-//!    a majority. After a fault, `choose` picks a voter that ranks above the leader by the voters
-//!    that it would serve (see `choice`). Unless the leader is faulty itself, these must include a
-//!    faulty follower that the leader does not serve. For a priority, it is enough to serve the
-//!    same voters. A follower's fault counts here only if it has lasted for [`limits::CONFIRMED`]
-//!    (`Watchdog::confirmed_faults`).
+//!    a majority. After a fault, `choose_successor` picks a voter that ranks above the leader by
+//!    the voters that it would serve (see `choice`). Unless the leader is faulty itself, these must
+//!    include a faulty follower that the leader does not serve. For a priority, it is enough to
+//!    serve the same voters. A follower's fault counts here only if it has lasted for
+//!    [`limits::CONFIRMED`] (`Watchdog::confirmed_faults`).
 //! 4. **Repeat.** After a recent *false alarm* (overdue work although the links proved healthy),
-//!    two checks must find a better leader (`Watchdog::allows_transfer`). This rule does not apply
+//!    two checks must find a better leader (`Watchdog::confirm_transfer`). This rule does not apply
 //!    to the leader's own fault or to a priority.
 //! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*,
 //!    which keeps the leadership from coming straight back. For a priority, it calls
@@ -43,7 +43,7 @@
 //! crashed instead, B would also serve two, and A would stay. Likewise, a fault that all members
 //! share causes no transfer, and nor does a busy machine whose probes succeed.
 //!
-//! A leader skips these steps when it shuts down ([`LeaderTransfer::leave`]), when it is being
+//! A leader skips these steps when it shuts down ([`LeaderTransfer::step_down`]), when it is being
 //! removed (`membership::changes`), and when an operator requests a transfer. Followers that reach
 //! a majority, but not their leader, replace it by an election (`follower`).
 
@@ -71,8 +71,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 
-use self::{history::History, voter_health::VoterHealth};
-use super::control::{Calls, for_another_member};
+use self::{history::TransferHistory, voter_health::VoterHealth};
+use super::control::{CallRegistry, wrong_member_error};
 use crate::{
     consensus::{
         health::limits,
@@ -90,7 +90,7 @@ use crate::{
 /// The priority of a node without `--leader-priority`, and of earlier releases.
 pub(crate) const DEFAULT_PRIORITY: u8 = 1;
 
-const SET_PRIORITY: &str = "set-priority";
+const SET_PRIORITY_CALL: &str = "set-priority";
 
 /// This node's part in the choice of a leader. Clones share it.
 #[derive(Clone)]
@@ -100,30 +100,29 @@ struct Inner {
     cluster_id: u64,
     raft: Raft,
     network: Network,
-    /// The heartbeat interval.
-    heartbeat: Duration,
+    heartbeat_interval: Duration,
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
-    ready: Mutex<BTreeMap<u64, u8>>,
+    ready_voters: Mutex<BTreeMap<u64, u8>>,
     /// While a call to the leader is overdue: the other followers that its probes have not reached
     /// within their limit.
-    unreached: Mutex<BTreeSet<u64>>,
+    unreachable_followers: Mutex<BTreeSet<u64>>,
     /// See `Watchdog::expects_transfer`.
     expects_transfer: AtomicBool,
     is_stopping: AtomicBool,
-    faults: Mutex<OwnFaults>,
-    history: Mutex<History>,
+    faults: Mutex<LocalFaults>,
+    history: Mutex<TransferHistory>,
 }
 
 /// The faults of this node at the last tick.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct OwnFaults {
+pub(super) struct LocalFaults {
     /// The log or the store has overdue work.
     pub is_stalled: bool,
     /// The stall has lasted long enough for a leader to transfer the leadership.
     pub is_too_stalled_to_lead: bool,
     /// A call to the leader is overdue.
-    pub misses_leader: bool,
+    pub is_leader_call_overdue: bool,
     /// For how many ticks the disk has been so full that this node would reject writes as the
     /// leader.
     pub low_space_ticks: u32,
@@ -132,7 +131,7 @@ pub(super) struct OwnFaults {
 /// A request with the member that it is meant for, because another node may have taken over that
 /// member's address.
 #[derive(Serialize, Deserialize)]
-struct Addressed<T> {
+struct AddressedRequest<T> {
     cluster_id: u64,
     member_id: u64,
     request: T,
@@ -143,7 +142,7 @@ impl LeaderTransfer {
         cluster_id: u64,
         raft: &Raft,
         network: &Network,
-        heartbeat: Duration,
+        heartbeat_interval: Duration,
         priority: u8,
     ) -> LeaderTransfer {
         metrics::set_leader_priority(priority);
@@ -151,27 +150,35 @@ impl LeaderTransfer {
             cluster_id,
             raft: raft.clone(),
             network: network.clone(),
-            heartbeat,
+            heartbeat_interval,
             health: watch::Sender::new(VoterHealth::with_priority(priority)),
-            ready: Mutex::default(),
-            unreached: Mutex::default(),
+            ready_voters: Mutex::default(),
+            unreachable_followers: Mutex::default(),
             expects_transfer: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             faults: Mutex::default(),
-            history: Mutex::new(History::new(network.timeouts().tick())),
+            history: Mutex::new(TransferHistory::new(network.timeouts().tick())),
         }))
     }
 
     /// Registers the control calls of leader transfer.
-    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        let calls = self.answer(calls, voter_health::CALL, LeaderTransfer::report_health);
-        let calls = self.answer(calls, probes::CHECK, LeaderTransfer::report);
-        let calls = self.receiver(self.own_id()).add_to(calls);
-        self.answer(
+    pub(crate) fn register_calls(&self, calls: CallRegistry) -> CallRegistry {
+        let calls = self.register_handler(
             calls,
-            SET_PRIORITY,
-            async |own: LeaderTransfer, priority| {
-                own.set_own_priority(priority);
+            voter_health::HEALTH_CALL,
+            LeaderTransfer::report_health,
+        );
+        let calls = self.register_handler(
+            calls,
+            probes::CONNECTIVITY_CALL,
+            LeaderTransfer::probe_voters,
+        );
+        let calls = self.probe_target(self.local_id()).register_calls(calls);
+        self.register_handler(
+            calls,
+            SET_PRIORITY_CALL,
+            async |this: LeaderTransfer, priority| {
+                this.set_local_priority(priority);
             },
         )
     }
@@ -181,16 +188,17 @@ impl LeaderTransfer {
     /// # Errors
     /// If there is no such member, it does not answer, or its release has no priorities.
     pub(crate) async fn set_priority(&self, id: u64, priority: u8) -> Result<(), Status> {
-        if id == self.own_id() {
-            self.set_own_priority(priority);
+        if id == self.local_id() {
+            self.set_local_priority(priority);
             return Ok(());
         }
-        let call = self.call(self.connection(id)?, id, SET_PRIORITY, priority);
-        let answer = tokio::time::timeout(self.0.network.timeouts().call(), call).await;
-        answer.map_err(|_| Status::deadline_exceeded("no answer"))?
+
+        let call = self.call(self.connection(id)?, id, SET_PRIORITY_CALL, priority);
+        let response = tokio::time::timeout(self.0.network.timeouts().call(), call).await;
+        response.map_err(|_| Status::deadline_exceeded("no answer"))?
     }
 
-    fn set_own_priority(&self, priority: u8) {
+    fn set_local_priority(&self, priority: u8) {
         tracing::info!(priority, "changing this member's leadership priority");
         metrics::set_leader_priority(priority);
         self.0
@@ -202,20 +210,23 @@ impl LeaderTransfer {
     pub(crate) fn campaign_delay(&self) -> Duration {
         // On a link with a low bandwidth, the others learn of a transfer late. This node has the
         // longest log, and would win again meanwhile.
-        let delivery = self.0.network.timeouts().call();
+        let delivery_timeout = self.0.network.timeouts().call();
         if self
             .0
             .history
             .lock()
-            .was_forced_within(Instant::now(), delivery)
+            .was_forced_within(Instant::now(), delivery_timeout)
         {
-            return delivery;
+            return delivery_timeout;
         }
-        let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
+
+        let election_timeout = Duration::from_millis(self.0.raft.config().election_timeout_min);
         // A leader with broken links would have to be replaced again.
-        let unreached = self.0.unreached.lock().len().min(2) as u32;
-        let for_links = elections::campaign_spread(election) * unreached;
-        self.health().campaign_delay(election).max(for_links)
+        let broken_links = self.0.unreachable_followers.lock().len().min(2) as u32;
+        let link_delay = elections::campaign_spread(election_timeout) * broken_links;
+        self.health()
+            .campaign_delay(election_timeout)
+            .max(link_delay)
     }
 
     /// Whether this node leads, and has just noticed a fault that may cause a transfer. Lease
@@ -225,39 +236,44 @@ impl LeaderTransfer {
     }
 
     /// Transfers the leadership if this node leads, and does not take it back.
-    pub(crate) async fn leave(&self) {
+    pub(crate) async fn step_down(&self) {
         self.0.is_stopping.store(true, Ordering::Relaxed);
         self.0.health.send_modify(|health| health.declines = true);
-        let ready = self.0.ready.lock().clone();
+
+        let ready = self.0.ready_voters.lock().clone();
         transfer::transfer_to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0))
             .await;
     }
 
     /// Runs the tasks of both roles, until the future is dropped.
-    pub(crate) async fn run(self, heard: LeaderContact, leadership: Leadership) {
+    pub(crate) async fn run(self, leader_contact: LeaderContact, leadership: Leadership) {
         tokio::join!(
-            Box::pin(self.check_leader(&heard)),
-            Box::pin(self.check_own_link(&leadership)),
+            Box::pin(self.monitor_leader(&leader_contact)),
+            Box::pin(self.monitor_forwarding(&leadership)),
             self.supervise_terms()
         );
     }
 
     /// Updates the health that this node reports. Must be called at each tick.
-    pub(super) fn set_own_faults(&self, faults: OwnFaults) {
+    pub(super) fn set_local_faults(&self, faults: LocalFaults) {
         *self.0.faults.lock() = faults;
-        if faults.misses_leader {
-            self.0.history.lock().note_missed_leader(Instant::now());
+        if faults.is_leader_call_overdue {
+            self.0
+                .history
+                .lock()
+                .record_overdue_leader_call(Instant::now());
         }
-        let in_cooldown = self.0.history.lock().in_cooldown(Instant::now());
-        self.0.health.send_if_modified(|known| {
+
+        let in_cooldown = self.0.history.lock().is_in_cooldown(Instant::now());
+        self.0.health.send_if_modified(|current| {
             let health = VoterHealth {
                 is_stalled: faults.is_stalled,
-                misses_leader: faults.misses_leader,
+                misses_leader: faults.is_leader_call_overdue,
                 in_cooldown,
                 declines: faults.low_space_ticks > 0 || self.0.is_stopping.load(Ordering::Relaxed),
-                ..*known
+                ..*current
             };
-            std::mem::replace(known, health) != health
+            std::mem::replace(current, health) != health
         });
     }
 
@@ -266,8 +282,8 @@ impl LeaderTransfer {
     }
 
     /// This node's health by the limits for a leader: a brief fault rules out a candidate, but does
-    /// not depose a leader. Stopping does not count, because [`LeaderTransfer::leave`] makes that
-    /// transfer.
+    /// not depose a leader. Stopping does not count, because [`LeaderTransfer::step_down`] makes
+    /// that transfer.
     fn health_as_leader(&self) -> VoterHealth {
         let faults = *self.0.faults.lock();
         VoterHealth {
@@ -277,7 +293,7 @@ impl LeaderTransfer {
         }
     }
 
-    fn own_id(&self) -> u64 {
+    fn local_id(&self) -> u64 {
         *self.0.raft.node_id()
     }
 
@@ -294,24 +310,26 @@ impl LeaderTransfer {
         self.0.network.shared_transport(id, &self.member(id)?)
     }
 
-    fn answer<Q, A, F>(
+    /// Registers a control call that rejects requests for other members.
+    fn register_handler<Q, A, F>(
         &self,
-        calls: Calls,
+        calls: CallRegistry,
         name: &'static str,
         handle: impl Fn(LeaderTransfer, Q) -> F + Send + Sync + 'static,
-    ) -> Calls
+    ) -> CallRegistry
     where
         Q: DeserializeOwned,
         A: Serialize,
         F: Future<Output = A> + Send + 'static,
     {
-        calls.with(
+        calls.with_handler(
             name,
             self,
-            move |own: LeaderTransfer, call: Addressed<Q>| {
-                let is_own = (call.cluster_id, call.member_id) == (own.0.cluster_id, own.own_id());
-                let answer = is_own.then(|| handle(own, call.request));
-                async move { Ok(answer.ok_or_else(for_another_member)?.await) }
+            move |this: LeaderTransfer, call: AddressedRequest<Q>| {
+                let is_recipient =
+                    call.cluster_id == this.0.cluster_id && call.member_id == this.local_id();
+                let response = is_recipient.then(|| handle(this, call.request));
+                async move { Ok(response.ok_or_else(wrong_member_error)?.await) }
             },
         )
     }
@@ -323,7 +341,7 @@ impl LeaderTransfer {
         name: &str,
         request: impl Serialize,
     ) -> Result<A, Status> {
-        let addressed = Addressed {
+        let addressed = AddressedRequest {
             cluster_id: self.0.cluster_id,
             member_id,
             request,
@@ -333,6 +351,7 @@ impl LeaderTransfer {
             name: name.to_owned(),
             json: json.into(),
         };
+
         // Boxed, because it is large and becomes part of the futures of all callers.
         let response = Box::pin(ControlClient::new(transport).call(request)).await?;
         serde_json::from_slice(&response.get_ref().json)

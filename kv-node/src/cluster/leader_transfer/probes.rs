@@ -17,7 +17,7 @@ use tonic::Status;
 use super::{
     LeaderTransfer,
     choice::{Connectivity, Report},
-    watchdog::Check,
+    watchdog::CheckKind,
 };
 use crate::{
     cluster::probe::{self, LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
@@ -29,7 +29,7 @@ use crate::{
 
 /// The name of the control call that asks a voter to probe the others. It is part of the peer
 /// protocol.
-pub(super) const CHECK: &str = "survey";
+pub(super) const CONNECTIVITY_CALL: &str = "survey";
 
 /// The parameters with which each voter probes the others.
 #[derive(Clone, Serialize, Deserialize)]
@@ -46,12 +46,12 @@ pub(super) struct ProbeRequest {
 }
 
 impl ProbeRequest {
-    pub(super) fn of(check: Check, tick: Duration) -> ProbeRequest {
+    pub(super) fn new(check: CheckKind, tick: Duration) -> ProbeRequest {
         let (bytes, ticks) = match check {
-            Check::Large => (LARGE_PROBE_BYTES, limits::PROBE),
-            Check::Small => (SMALL_PROBE_BYTES, limits::PROBE),
-            Check::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE),
-            Check::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
+            CheckKind::Large => (LARGE_PROBE_BYTES, limits::PROBE),
+            CheckKind::Small => (SMALL_PROBE_BYTES, limits::PROBE),
+            CheckKind::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE),
+            CheckKind::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
         };
         ProbeRequest {
             bytes,
@@ -69,93 +69,102 @@ impl LeaderTransfer {
         request: ProbeRequest,
     ) -> Connectivity {
         let deadlines = self.0.network.timeouts();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let slack = deadlines.base() / 8;
-        let mut asked: FuturesUnordered<_> =
-            voters.iter().map(|id| self.ask(*id, &request)).collect();
+        let mut pending_reports: FuturesUnordered<_> = voters
+            .iter()
+            .map(|id| self.request_report(*id, &request))
+            .collect();
         let mut result = Connectivity {
-            leader: self.own_id(),
+            leader: self.local_id(),
             voters: voters.clone(),
             limit: request.limit,
             reports: BTreeMap::new(),
         };
+
         loop {
-            let until = match (result.is_conclusive(), result.report_delay()) {
-                (true, None) => Instant::now().max(began + request.limit) + slack,
-                (true, Some(delay)) => began + 2 * request.limit + slack + delay,
+            let deadline = match (result.is_conclusive(), result.missing_report_delay()) {
+                (true, None) => Instant::now().max(started_at + request.limit) + slack,
+                (true, Some(delay)) => started_at + 2 * request.limit + slack + delay,
                 // If most reports are late, the links of this node are slow, and that is when the
                 // reports are needed.
-                (false, _) => began + 2 * request.limit + slack + deadlines.call(),
+                (false, _) => started_at + 2 * request.limit + slack + deadlines.call(),
             };
-            match timeout_at(until, asked.next()).await {
+            match timeout_at(deadline, pending_reports.next()).await {
                 Ok(Some(report)) => result.reports.extend(report),
                 Ok(None) | Err(_) => return result,
             }
         }
     }
 
-    async fn ask(&self, id: u64, request: &ProbeRequest) -> Option<(u64, Report)> {
-        if id == self.own_id() {
-            return Some((id, self.clone().report(request.clone()).await));
+    async fn request_report(&self, id: u64, request: &ProbeRequest) -> Option<(u64, Report)> {
+        if id == self.local_id() {
+            return Some((id, self.clone().probe_voters(request.clone()).await));
         }
+
         let report = self
-            .call(self.connection(id).ok()?, id, CHECK, request)
+            .call(self.connection(id).ok()?, id, CONNECTIVITY_CALL, request)
             .await
             .ok()?;
         Some((id, report))
     }
 
     /// Probes the other voters.
-    pub(super) async fn report(self, request: ProbeRequest) -> Report {
+    pub(super) async fn probe_voters(self, request: ProbeRequest) -> Report {
         let bytes = request.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
         let limit = request.limit.min(self.0.network.timeouts().call());
         let others: BTreeSet<u64> = self
             .0
             .raft
             .voter_ids()
-            .filter(|id| *id != self.own_id())
+            .filter(|id| *id != self.local_id())
             .collect();
         let mut pending: FuturesUnordered<_> = others
             .iter()
-            .map(|id| self.reach(*id, bytes, limit))
+            .map(|id| self.probe_voter(*id, bytes, limit))
             .collect();
+
         let mut probes = BTreeMap::new();
-        let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
+        let _ = timeout(limit / 4, collect_probes(&mut pending, &mut probes)).await;
+
+        // Once a majority has responded quickly, stop waiting for a suspect that answers nothing.
         let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
         let suspect = request
             .suspect
             .filter(|id| has_quick_majority && !probes.contains_key(id));
         tokio::select! {
             biased;
-            () = collect(&mut pending, &mut probes) => {}
+            () = collect_probes(&mut pending, &mut probes) => {}
             true = self.is_silent(suspect, limit * 3 / 4) => {}
         }
+
         Report {
             probes,
             health: self.health(),
         }
     }
 
-    /// Whether `voter` fails to answer even a single packet on a new connection within `time`.
+    /// Whether `voter` fails to answer even a single packet on a new connection within `window`.
     /// False for `None`.
-    async fn is_silent(&self, voter: Option<u64>, time: Duration) -> bool {
+    async fn is_silent(&self, voter: Option<u64>, window: Duration) -> bool {
         let Some(id) = voter else { return false };
-        self.reach(id, 0, time / 2).await.is_none()
+        self.probe_voter(id, 0, window / 2).await.is_none()
     }
 
     /// How long it takes until a probe of a voter succeeds on a new connection, within twice the
     /// limit.
-    async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
+    async fn probe_voter(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
         let connect = || {
             self.0
                 .network
                 .transport(id, &self.member(id)?, MessageSize::Any)
         };
-        let took = self.probe_through(connect, id, bytes, limit).await?;
-        if bytes > 0 && took <= limit {
-            self.0.unreached.lock().remove(&id);
+        let elapsed = self.probe_with_retries(connect, id, bytes, limit).await?;
+
+        if bytes > 0 && elapsed <= limit {
+            self.0.unreachable_followers.lock().remove(&id);
         }
-        Some((id, took))
+        Some((id, elapsed))
     }
 
     /// Whether requests of more than a packet reach the leader, on the connection that forwards
@@ -163,39 +172,41 @@ impl LeaderTransfer {
     pub(super) async fn can_forward(&self, leader: u64) -> bool {
         let limit = self.0.network.timeouts().call() / 2;
         let probe =
-            self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
+            self.probe_with_retries(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
         probe.await.is_some()
     }
 
     /// The time until a probe succeeds, or `None` after twice `limit`. A refused probe is retried,
     /// because the voter may be starting.
-    async fn probe_through(
+    async fn probe_with_retries(
         &self,
         connect: impl Fn() -> Result<Transport, Status>,
         id: u64,
         bytes: usize,
         limit: Duration,
     ) -> Option<Duration> {
-        let attempt = || async { self.receiver(id).probe(connect()?, bytes).await };
-        let began = Instant::now();
+        // A failure to connect counts as a failed attempt.
+        let attempt = || async { self.probe_target(id).probe(connect()?, bytes).await };
+        let started_at = Instant::now();
         let reached = async {
             while attempt().await.is_err() {
                 sleep(limit / 4).await;
             }
         };
+
         timeout(2 * limit, reached).await.ok()?;
-        Some(began.elapsed())
+        Some(started_at.elapsed())
     }
 
-    pub(super) fn receiver(&self, member_id: u64) -> probe::Receiver {
-        probe::Receiver {
+    pub(super) fn probe_target(&self, member_id: u64) -> probe::ProbeTarget {
+        probe::ProbeTarget {
             cluster_id: self.0.cluster_id,
             member_id,
         }
     }
 }
 
-async fn collect(
+async fn collect_probes(
     pending: &mut (impl Stream<Item = Option<(u64, Duration)>> + Unpin),
     probes: &mut BTreeMap<u64, Duration>,
 ) {

@@ -15,9 +15,9 @@ use super::{DEFAULT_PRIORITY, LeaderTransfer};
 
 /// The name of the control call that polls a voter's health. It is part of the peer protocol, as
 /// are the serialized field names.
-pub(super) const CALL: &str = "standing";
+pub(super) const HEALTH_CALL: &str = "standing";
 /// For how many election timeouts a call waits for a change.
-const WAIT_ELECTIONS: u32 = 30;
+const LONG_POLL_ELECTION_TIMEOUTS: u32 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VoterHealth {
@@ -47,36 +47,45 @@ impl VoterHealth {
     }
 
     /// Whether the voter has no fault that keeps it from leading.
-    pub(super) fn is_fit(self) -> bool {
+    pub(super) fn is_eligible_to_lead(self) -> bool {
         self == VoterHealth::with_priority(self.priority)
     }
 
     /// How long the voter lets the others campaign first.
-    pub(super) fn campaign_delay(self, election: Duration) -> Duration {
-        match self {
-            _ if self.in_cooldown || self.declines => election,
-            VoterHealth { priority: 0, .. } => election / 4,
-            _ => Duration::ZERO,
+    pub(super) fn campaign_delay(self, election_timeout: Duration) -> Duration {
+        if self.in_cooldown || self.declines {
+            election_timeout
+        } else if self.priority == 0 {
+            election_timeout / 4
+        } else {
+            Duration::ZERO
         }
     }
 }
 
 impl LeaderTransfer {
     /// Answers once this node's health differs from the one that the leader knows.
-    pub(super) async fn report_health(self, known: Option<VoterHealth>) -> VoterHealth {
+    pub(super) async fn report_health(self, last_reported: Option<VoterHealth>) -> VoterHealth {
         let mut health = self.0.health.subscribe();
-        let changed = health.wait_for(|health| Some(*health) != known);
-        let _ = timeout(WAIT_ELECTIONS * self.0.network.timeouts().base(), changed).await;
+        let changed = health.wait_for(|health| Some(*health) != last_reported);
+        let _ = timeout(
+            LONG_POLL_ELECTION_TIMEOUTS * self.0.network.timeouts().base(),
+            changed,
+        )
+        .await;
         self.health()
     }
 
     /// Keeps a voter's entry in `voters` up to date. A voter that does not answer has none.
-    pub(super) async fn follow_health(&self, id: u64, voters: &Mutex<BTreeMap<u64, VoterHealth>>) {
-        let unit = self.0.network.timeouts().base();
+    pub(super) async fn poll_health(&self, id: u64, voters: &Mutex<BTreeMap<u64, VoterHealth>>) {
+        let base_timeout = self.0.network.timeouts().base();
         loop {
-            let known = voters.lock().get(&id).copied();
-            let answer = async { self.call(self.connection(id)?, id, CALL, known).await };
-            match answer.await {
+            let last_reported = voters.lock().get(&id).copied();
+            let response = async {
+                self.call(self.connection(id)?, id, HEALTH_CALL, last_reported)
+                    .await
+            };
+            match response.await {
                 Ok(health) => {
                     voters.lock().insert(id, health);
                 }
@@ -85,11 +94,11 @@ impl LeaderTransfer {
                     voters
                         .lock()
                         .insert(id, VoterHealth::with_priority(DEFAULT_PRIORITY));
-                    sleep(5 * unit).await;
+                    sleep(5 * base_timeout).await;
                 }
                 Err(_) => {
                     voters.lock().remove(&id);
-                    sleep(unit / 4).await;
+                    sleep(base_timeout / 4).await;
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Decides when a leader checks the connectivity of the voters. Has no I/O and no clock: time is
 //! counted in ticks.
 //!
-//! A new fault starts a series of checks, each more tolerant than the one before ([`Check`]). While
-//! the fault lasts, the series is repeated with exponential backoff.
+//! A new fault starts a series of checks, each more tolerant than the one before ([`CheckKind`]).
+//! While the fault lasts, the series is repeated with exponential backoff.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ const STABLE_DOUBLINGS_MAX: u32 = 6;
 
 /// The kinds of connectivity checks. While a fault lasts, the first three follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum CheckKind {
     /// Large probes, which also fail on links with a low bandwidth.
     Large,
     /// Small probes, which find a better leader even if all links have a low bandwidth.
@@ -34,18 +34,18 @@ pub(super) enum Check {
 
 /// What the leader sees at one tick.
 #[derive(Debug, Clone)]
-pub(super) struct Sample {
-    pub own: VoterHealth,
+pub(super) struct ClusterSample {
+    pub leader_health: VoterHealth,
     /// The voters other than the leader.
-    pub voters: BTreeMap<u64, Voter>,
+    pub voters: BTreeMap<u64, VoterSample>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Voter {
+pub(super) struct VoterSample {
     /// `None` while the voter does not answer the leader's health poll.
     pub health: Option<VoterHealth>,
     /// Whether the voter's response to a heartbeat is overdue.
-    pub is_late: bool,
+    pub is_heartbeat_overdue: bool,
     pub replication: ReplicationSample,
 }
 
@@ -57,24 +57,29 @@ struct VoterState {
     faulty_ticks: u32,
     /// Consecutive ticks at which the voter could have taken over.
     ready_ticks: u32,
-    is_late: bool,
+    is_heartbeat_overdue: bool,
     priority: u8,
 }
 
 impl VoterState {
-    fn tick(&mut self, voter: &Voter, now: Duration, tick: Duration) {
-        let overdue = tick * limits::OVERDUE;
+    fn tick(&mut self, voter: &VoterSample, now: Duration, tick: Duration) {
+        let overdue_after = tick * limits::OVERDUE;
         self.progress.record(now, tick, voter.replication);
-        let has = |what: fn(VoterHealth) -> bool| voter.health.is_some_and(what);
-        let is_overdue =
-            self.progress.stuck_for() >= overdue || voter.is_late || has(|its| its.misses_leader);
+
+        let reports = |condition: fn(VoterHealth) -> bool| voter.health.is_some_and(condition);
+        let is_overdue = self.progress.stuck_for() >= overdue_after
+            || voter.is_heartbeat_overdue
+            || reports(|health| health.misses_leader);
         // Ignore a follower whose own disk is stalled: a transfer would not help it.
-        let is_faulty = is_overdue && !has(|its| its.is_stalled);
-        let is_ready = !is_faulty && self.progress.lag(now) < overdue && has(VoterHealth::is_fit);
+        let is_faulty = is_overdue && !reports(|health| health.is_stalled);
+        let is_ready = !is_faulty
+            && self.progress.lag(now) < overdue_after
+            && reports(VoterHealth::is_eligible_to_lead);
+
         self.faulty_ticks = next_streak(self.faulty_ticks, is_faulty);
         self.ready_ticks = next_streak(self.ready_ticks, is_ready);
-        self.is_late = voter.is_late;
-        self.priority = voter.health.map_or(0, |its| its.priority);
+        self.is_heartbeat_overdue = voter.is_heartbeat_overdue;
+        self.priority = voter.health.map_or(0, |health| health.priority);
     }
 }
 
@@ -89,30 +94,30 @@ pub(super) struct Watchdog {
     stable_ticks: u32,
     priority: u8,
     /// Whether the leader has a fault of its own that another leader could avoid.
-    has_own_fault: bool,
+    has_local_fault: bool,
     voters: BTreeMap<u64, VoterState>,
-    running: Option<Check>,
+    running_check: Option<CheckKind>,
     /// The next check of a series.
-    next: Option<Check>,
+    next_check: Option<CheckKind>,
     /// The voters whose current fault a check has covered.
-    known: BTreeSet<u64>,
+    checked_faults: BTreeSet<u64>,
     /// The voters whose fault has lasted long enough at some tick since the check began.
-    confirmed: BTreeSet<u64>,
+    lasting_faults: BTreeSet<u64>,
     /// Ticks until the next check of a known fault.
-    pause: u32,
+    backoff_ticks: u32,
     /// Ticks to pause after the next series of checks.
-    next_pause: u32,
+    next_backoff_ticks: u32,
     /// Ticks until the next check for a priority is allowed.
-    priority_pause: u32,
+    priority_cooldown_ticks: u32,
     /// Ticks until the next check with large probes is allowed.
-    large_pause: u32,
+    large_probe_cooldown_ticks: u32,
     /// Ticks until a new fault may postpone lease expiry again.
-    expiry_pause: u32,
+    expiry_cooldown_ticks: u32,
     /// Ticks until the last false alarm is forgotten.
-    false_alarm: u32,
+    false_alarm_ticks: u32,
     /// Remaining ticks in which a check that finds a better leader counts as the second one. The
     /// two may find different voters.
-    second_check: u32,
+    second_check_ticks: u32,
 }
 
 impl Watchdog {
@@ -125,113 +130,134 @@ impl Watchdog {
             now: Duration::ZERO,
             stable_ticks: limits::PRIORITY_STABLE << transfers.min(STABLE_DOUBLINGS_MAX),
             priority: 0,
-            has_own_fault: false,
+            has_local_fault: false,
             voters: BTreeMap::new(),
-            running: None,
-            next: None,
-            known: BTreeSet::new(),
-            confirmed: BTreeSet::new(),
-            pause: 0,
-            next_pause: limits::ELECTION_TICKS,
-            priority_pause: 0,
-            large_pause: 0,
-            expiry_pause: 0,
-            false_alarm: 0,
-            second_check: 0,
+            running_check: None,
+            next_check: None,
+            checked_faults: BTreeSet::new(),
+            lasting_faults: BTreeSet::new(),
+            backoff_ticks: 0,
+            next_backoff_ticks: limits::ELECTION_TICKS,
+            priority_cooldown_ticks: 0,
+            large_probe_cooldown_ticks: 0,
+            expiry_cooldown_ticks: 0,
+            false_alarm_ticks: 0,
+            second_check_ticks: 0,
         }
     }
 
     /// Returns a check that is to begin now, in place of any that is running.
-    pub(super) fn tick(&mut self, sample: &Sample) -> Option<Check> {
+    pub(super) fn tick(&mut self, sample: &ClusterSample) -> Option<CheckKind> {
         self.now += self.tick;
-        self.priority = sample.own.priority;
-        let is_willing = |voter: &Voter| voter.health.is_some_and(|health| !health.declines);
-        self.has_own_fault = sample.own.is_stalled
-            || (sample.own.declines && sample.voters.values().any(is_willing));
+        self.priority = sample.leader_health.priority;
+        let has_willing_voter = sample
+            .voters
+            .values()
+            .any(|voter| voter.health.is_some_and(|health| !health.declines));
+        self.has_local_fault =
+            sample.leader_health.is_stalled || (sample.leader_health.declines && has_willing_voter);
         for (id, voter) in &sample.voters {
             self.voters
                 .entry(*id)
                 .or_default()
                 .tick(voter, self.now, self.tick);
         }
-        for pause in [
-            &mut self.pause,
-            &mut self.priority_pause,
-            &mut self.large_pause,
-            &mut self.expiry_pause,
-            &mut self.false_alarm,
-            &mut self.second_check,
+
+        for countdown in [
+            &mut self.backoff_ticks,
+            &mut self.priority_cooldown_ticks,
+            &mut self.large_probe_cooldown_ticks,
+            &mut self.expiry_cooldown_ticks,
+            &mut self.false_alarm_ticks,
+            &mut self.second_check_ticks,
         ] {
-            *pause = pause.saturating_sub(1);
+            *countdown = countdown.saturating_sub(1);
         }
-        self.confirmed.extend(self.faulty_for(limits::CONFIRMED));
-        let faulty = self.faulty_for(1);
-        self.known.retain(|id| faulty.contains(id));
-        let is_new = faulty != self.known;
-        if is_new && self.expiry_pause == 0 {
-            self.expiry_pause = limits::EXPIRY_DELAY_INTERVAL;
+
+        self.lasting_faults
+            .extend(self.faulty_voters(limits::CONFIRMED));
+        let faulty = self.faulty_voters(1);
+        self.checked_faults.retain(|id| faulty.contains(id));
+        let has_new_fault = faulty != self.checked_faults;
+        if has_new_fault && self.expiry_cooldown_ticks == 0 {
+            self.expiry_cooldown_ticks = limits::EXPIRY_DELAY_INTERVAL;
         }
-        let check = self.due(is_new, !faulty.is_empty())?;
-        if is_new {
-            self.next_pause = limits::ELECTION_TICKS;
+
+        let check = self.due_check(has_new_fault, !faulty.is_empty())?;
+        if has_new_fault {
+            self.next_backoff_ticks = limits::ELECTION_TICKS;
         }
-        if check == Check::Large {
-            self.large_pause = limits::LARGE_PROBE_INTERVAL;
+        if check == CheckKind::Large {
+            self.large_probe_cooldown_ticks = limits::LARGE_PROBE_INTERVAL;
         }
-        self.known = faulty;
-        self.confirmed.clear();
-        self.running = Some(check);
-        self.running
+
+        self.checked_faults = faulty;
+        self.lasting_faults.clear();
+        self.running_check = Some(check);
+        self.running_check
     }
 
-    /// The check to start at this tick. `is_new` is whether there is a fault that no check has
-    /// covered.
-    fn due(&self, is_new: bool, has_fault: bool) -> Option<Check> {
+    /// The check to start at this tick. `has_new_fault` is whether there is a fault that no check
+    /// has covered.
+    fn due_check(&self, has_new_fault: bool, has_fault: bool) -> Option<CheckKind> {
         // Large probes tell nothing more about a voter that does not even answer heartbeats.
-        let answers = |voter: &VoterState| voter.faulty_ticks > 0 && !voter.is_late;
-        let first = if self.voters.values().any(answers) {
-            Check::Large
+        let has_responsive_faulty_voter = self
+            .voters
+            .values()
+            .any(|voter| voter.faulty_ticks > 0 && !voter.is_heartbeat_overdue);
+        let first = if has_responsive_faulty_voter {
+            CheckKind::Large
         } else {
-            Check::Small
+            CheckKind::Small
         };
-        let check = match self.running {
-            Some(running) if is_new && running != first && running != Check::Large => first,
+
+        let check = match self.running_check {
+            Some(running) if has_new_fault && running != first && running != CheckKind::Large => {
+                first
+            }
             Some(_) => return None,
-            None if is_new => first,
-            None if self.priority_pause == 0 && !self.preferred().is_empty() => Check::Priority,
-            None if has_fault && self.pause == 0 => self.next.unwrap_or(first),
+            None if has_new_fault => first,
+            None if self.priority_cooldown_ticks == 0 && !self.preferred_voters().is_empty() => {
+                CheckKind::Priority
+            }
+            None if has_fault && self.backoff_ticks == 0 => self.next_check.unwrap_or(first),
             None => return None,
         };
-        (check != Check::Large || self.large_pause == 0).then_some(check)
+
+        if check == CheckKind::Large && self.large_probe_cooldown_ticks > 0 {
+            return None;
+        }
+        Some(check)
     }
 
-    /// Schedules the next check. `is_faultless` is whether all probes have succeeded, in which case
-    /// the fault may be a false alarm.
-    pub(super) fn check_ended(&mut self, is_faultless: bool) {
+    /// Schedules the next check. `is_fully_connected` is whether all probes have succeeded, in
+    /// which case the fault may be a false alarm.
+    pub(super) fn finish_check(&mut self, is_fully_connected: bool) {
         // At the beginning of a term, voters still report that they missed the previous leader.
         let is_settled = self.now > self.tick * limits::ELECTION_TICKS;
-        if is_faultless && is_settled && self.running == Some(Check::Large) {
-            self.note_false_alarm();
+        if is_fully_connected && is_settled && self.running_check == Some(CheckKind::Large) {
+            self.record_false_alarm();
         }
-        self.pause = 0;
-        self.next = match self.running.take() {
-            Some(Check::Large) => Some(Check::Small),
-            Some(Check::Small) => Some(Check::Slow),
-            Some(Check::Priority) => {
-                self.priority_pause = limits::PRIORITY_PAUSE;
+
+        self.backoff_ticks = 0;
+        self.next_check = match self.running_check.take() {
+            Some(CheckKind::Large) => Some(CheckKind::Small),
+            Some(CheckKind::Small) => Some(CheckKind::Slow),
+            Some(CheckKind::Priority) => {
+                self.priority_cooldown_ticks = limits::PRIORITY_PAUSE;
                 None
             }
-            Some(Check::Slow) | None => {
-                self.pause = self.next_pause;
-                self.next_pause = limits::CHECK_PAUSE_MAX.min(2 * self.next_pause);
+            Some(CheckKind::Slow) | None => {
+                self.backoff_ticks = self.next_backoff_ticks;
+                self.next_backoff_ticks = limits::CHECK_PAUSE_MAX.min(2 * self.next_backoff_ticks);
                 None
             }
         };
     }
 
-    /// Makes [`Watchdog::allows_transfer`] require a second check for some time.
-    pub(super) fn note_false_alarm(&mut self) {
-        self.false_alarm = limits::FALSE_ALARM;
+    /// Makes [`Watchdog::confirm_transfer`] require a second check for some time.
+    pub(super) fn record_false_alarm(&mut self) {
+        self.false_alarm_ticks = limits::FALSE_ALARM;
     }
 
     /// Must be called once for a check that has found a better leader. Returns whether to transfer
@@ -240,51 +266,57 @@ impl Watchdog {
     /// On a busy machine, the pauses of two processes can follow each other so that their link
     /// seems broken for a whole check. Such a machine causes false alarms far more often, so after
     /// one, a second check has to agree. The Lifeguard extension of SWIM has the same idea.
-    pub(super) fn allows_transfer(&mut self) -> bool {
-        let is_second = std::mem::replace(&mut self.second_check, limits::FALSE_ALARM) > 0;
-        is_second || self.false_alarm == 0 || self.has_own_fault
+    pub(super) fn confirm_transfer(&mut self) -> bool {
+        let is_second = std::mem::replace(&mut self.second_check_ticks, limits::FALSE_ALARM) > 0;
+        is_second || self.false_alarm_ticks == 0 || self.has_local_fault
     }
 
     /// The voters whose faults justify a transfer at the end of this check. The leader is among
     /// them if its own fault lasts.
     pub(super) fn confirmed_faults(&self) -> BTreeSet<u64> {
-        let others = self.confirmed.iter().filter(|id| **id != self.leader);
-        others
-            .copied()
-            .chain(self.has_own_fault.then_some(self.leader))
-            .collect()
+        let mut faulty = self.lasting_faults.clone();
+        if self.has_local_fault {
+            faulty.insert(self.leader);
+        } else {
+            faulty.remove(&self.leader);
+        }
+        faulty
     }
 
-    fn faulty_for(&self, ticks: u32) -> BTreeSet<u64> {
+    /// The voters that have been faulty for at least `ticks`, and the leader if it has a fault.
+    fn faulty_voters(&self, ticks: u32) -> BTreeSet<u64> {
         let others = self
             .voters
             .iter()
             .filter(|(_, voter)| voter.faulty_ticks >= ticks);
-        let own = self.has_own_fault.then_some(self.leader);
-        others.map(|(id, _)| *id).chain(own).collect()
+        let faulty_leader = self.has_local_fault.then_some(self.leader);
+        others.map(|(id, _)| *id).chain(faulty_leader).collect()
     }
 
     /// Whether there is a fault that is too new for the checks to have settled it.
     pub(super) fn expects_transfer(&self) -> bool {
-        let is_recent = self.expiry_pause > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
-        is_recent && !self.faulty_for(1).is_empty()
+        let is_recent =
+            self.expiry_cooldown_ticks > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
+        is_recent && !self.faulty_voters(1).is_empty()
     }
 
     /// The voters that should lead because of their priority.
-    pub(super) fn preferred(&self) -> BTreeSet<u64> {
+    pub(super) fn preferred_voters(&self) -> BTreeSet<u64> {
         let ticks = if self.priority == 0 {
             limits::OVERDUE
         } else {
             self.stable_ticks
         };
-        let is_preferred =
-            |voter: &VoterState| voter.priority > self.priority && voter.ready_ticks >= ticks;
-        let preferred = self.voters.iter().filter(|(_, voter)| is_preferred(voter));
+
+        let preferred = self
+            .voters
+            .iter()
+            .filter(|(_, voter)| voter.priority > self.priority && voter.ready_ticks >= ticks);
         preferred.map(|(id, _)| *id).collect()
     }
 
     /// The priorities of the voters that could take over now.
-    pub(super) fn ready(&self) -> BTreeMap<u64, u8> {
+    pub(super) fn ready_voters(&self) -> BTreeMap<u64, u8> {
         let ready = self
             .voters
             .iter()
@@ -300,136 +332,156 @@ mod tests {
     const TICK: Duration = Duration::from_millis(100);
 
     /// Leader 0 and two healthy voters at a tick, under steady writes.
-    fn healthy(at: u64) -> Sample {
-        let voter = Voter {
+    fn healthy_sample(tick: u64) -> ClusterSample {
+        let voter = VoterSample {
             health: Some(VoterHealth::with_priority(1)),
-            is_late: false,
+            is_heartbeat_overdue: false,
             replication: ReplicationSample {
-                matched: Some(at),
-                leader_last: Some(at + 1),
+                matched: Some(tick),
+                leader_last: Some(tick + 1),
                 is_receiving_snapshot: false,
             },
         };
-        Sample {
-            own: VoterHealth::with_priority(1),
+        ClusterSample {
+            leader_health: VoterHealth::with_priority(1),
             voters: [(1, voter), (2, voter)].into(),
         }
     }
 
     /// Runs 200 ticks, with checks that take `CHECK_TICKS` and find nothing. `change` alters what
     /// the leader sees at a tick. Returns the first checks, each with the tick at which it begins.
-    fn checks(change: impl Fn(u64, &mut Sample)) -> String {
+    fn simulate_checks(change: impl Fn(u64, &mut ClusterSample)) -> String {
         const CHECK_TICKS: u64 = 6;
         let mut watchdog = Watchdog::new(0, TICK, 0);
-        let mut begun = Vec::new();
-        let mut ends = None;
-        for at in 0..200 {
-            let mut sample = healthy(at);
-            change(at, &mut sample);
-            if ends.take_if(|end| *end == at).is_some() {
-                watchdog.check_ended(false);
+        let mut started_checks = Vec::new();
+        let mut end_tick = None;
+
+        for tick in 0..200 {
+            let mut sample = healthy_sample(tick);
+            change(tick, &mut sample);
+            if end_tick.take_if(|end| *end == tick).is_some() {
+                watchdog.finish_check(false);
             }
             if let Some(check) = watchdog.tick(&sample) {
-                begun.push(format!("{at} {check:?}"));
-                ends = Some(at + CHECK_TICKS);
+                started_checks.push(format!("{tick} {check:?}"));
+                end_tick = Some(tick + CHECK_TICKS);
             }
         }
-        begun[..begun.len().min(6)].join(", ")
+
+        started_checks[..started_checks.len().min(6)].join(", ")
     }
 
-    fn voter(sample: &mut Sample, id: u64) -> &mut Voter {
+    fn voter_mut(sample: &mut ClusterSample, id: u64) -> &mut VoterSample {
         sample.voters.get_mut(&id).unwrap()
     }
 
-    fn health(sample: &mut Sample, id: u64) -> &mut VoterHealth {
-        voter(sample, id).health.as_mut().unwrap()
+    fn health_mut(sample: &mut ClusterSample, id: u64) -> &mut VoterHealth {
+        voter_mut(sample, id).health.as_mut().unwrap()
     }
 
     #[test]
-    fn progress_however_slow_causes_no_check() {
-        assert_eq!(checks(|_, _| {}), "");
+    fn slow_progress_causes_no_check() {
+        assert_eq!(simulate_checks(|_, _| {}), "");
         assert_eq!(
-            checks(|at, sample| voter(sample, 1).replication.matched = Some(1 + at / 5)),
+            simulate_checks(
+                |tick, sample| voter_mut(sample, 1).replication.matched = Some(1 + tick / 5)
+            ),
             ""
         );
     }
 
     #[test]
-    fn stuck_replication_is_checked_in_every_way_and_then_less_often() {
+    fn stuck_replication_runs_all_check_kinds_with_backoff() {
         assert_eq!(
-            checks(|at, sample| voter(sample, 1).replication.matched = Some(at.min(10))),
+            simulate_checks(
+                |tick, sample| voter_mut(sample, 1).replication.matched = Some(tick.min(10))
+            ),
             "15 Large, 21 Small, 27 Slow, 42 Large, 48 Small, 54 Slow"
         );
     }
 
     #[test]
     fn a_stalled_disk_or_a_snapshot_explains_stuck_replication() {
-        let stuck = |explain: fn(&mut Sample)| {
-            checks(|_, sample| {
-                voter(sample, 1).replication.matched = Some(0);
-                explain(sample);
+        let checks_while_stuck = |add_cause: fn(&mut ClusterSample)| {
+            simulate_checks(|_, sample| {
+                voter_mut(sample, 1).replication.matched = Some(0);
+                add_cause(sample);
             })
         };
-        assert_eq!(stuck(|sample| health(sample, 1).is_stalled = true), "");
+
         assert_eq!(
-            stuck(|sample| voter(sample, 1).replication.is_receiving_snapshot = true),
+            checks_while_stuck(|sample| health_mut(sample, 1).is_stalled = true),
+            ""
+        );
+        assert_eq!(
+            checks_while_stuck(
+                |sample| voter_mut(sample, 1).replication.is_receiving_snapshot = true
+            ),
             ""
         );
     }
 
     #[test]
     fn a_leader_without_space_looks_for_a_successor_only_if_a_voter_has_space() {
-        let with_full = |voters: &[u64]| {
-            checks(|_, sample| {
-                sample.own.declines = true;
+        let checks_with_full_disks = |voters: &[u64]| {
+            simulate_checks(|_, sample| {
+                sample.leader_health.declines = true;
                 for id in voters {
-                    health(sample, *id).declines = true;
+                    health_mut(sample, *id).declines = true;
                 }
             })
         };
-        assert!(with_full(&[1]).starts_with("0 Small"));
-        assert_eq!(with_full(&[1, 2]), "");
+
+        assert!(checks_with_full_disks(&[1]).starts_with("0 Small"));
+        assert_eq!(checks_with_full_disks(&[1, 2]), "");
     }
 
     #[test]
     fn a_new_fault_does_not_wait_for_a_slow_check() {
-        let change = |at, sample: &mut Sample| {
-            voter(sample, 1).is_late = true;
-            health(sample, 2).misses_leader = (8..12).contains(&at);
-        };
+        let started_checks = simulate_checks(|tick, sample| {
+            voter_mut(sample, 1).is_heartbeat_overdue = true;
+            health_mut(sample, 2).misses_leader = (8..12).contains(&tick);
+        });
+
         assert_eq!(
-            checks(change),
+            started_checks,
             "0 Small, 6 Slow, 8 Large, 14 Small, 20 Slow, 35 Small"
         );
     }
 
     #[test]
-    fn a_fault_that_comes_and_goes_is_never_confirmed_and_delays_expiry_only_at_times() {
+    fn intermittent_fault_is_never_confirmed_and_delays_expiry_only_briefly() {
         let mut watchdog = Watchdog::new(0, TICK, 0);
-        let mut delays = 0;
-        for at in 0..1000 {
-            let mut sample = healthy(at);
-            voter(&mut sample, 1).is_late = at % u64::from(limits::CONFIRMED) > 0;
+        let mut delayed_ticks = 0;
+
+        for tick in 0..1000 {
+            let mut sample = healthy_sample(tick);
+            voter_mut(&mut sample, 1).is_heartbeat_overdue =
+                tick % u64::from(limits::CONFIRMED) > 0;
             watchdog.tick(&sample);
             assert!(watchdog.confirmed_faults().is_empty());
-            delays += u32::from(watchdog.expects_transfer());
+            if watchdog.expects_transfer() {
+                delayed_ticks += 1;
+            }
         }
-        assert!((200..333).contains(&delays), "{delays}");
+
+        assert!((200..333).contains(&delayed_ticks), "{delayed_ticks}");
     }
 
     #[test]
     fn after_a_false_alarm_a_second_check_has_to_agree() {
         let confirmations = |alarm_at: u64, ticks: u64| {
             let mut watchdog = Watchdog::new(0, TICK, 0);
-            for at in 0..ticks {
-                let mut sample = healthy(at);
-                health(&mut sample, 1).misses_leader = at == alarm_at;
+            for tick in 0..ticks {
+                let mut sample = healthy_sample(tick);
+                health_mut(&mut sample, 1).misses_leader = tick == alarm_at;
                 if watchdog.tick(&sample).is_some() {
-                    watchdog.check_ended(true);
+                    watchdog.finish_check(true);
                 }
             }
-            [watchdog.allows_transfer(), watchdog.allows_transfer()]
+            [watchdog.confirm_transfer(), watchdog.confirm_transfer()]
         };
+
         assert_eq!(confirmations(50, 100), [false, true]);
         assert_eq!(
             confirmations(50, 300),
@@ -445,41 +497,47 @@ mod tests {
 
     #[test]
     fn a_higher_priority_counts_once_its_voter_is_stable() {
-        let preferred = |also: fn(u64, &mut Sample)| {
-            checks(|at, sample| {
-                health(sample, 1).priority = 2;
-                also(at, sample);
+        let checks_with_preferred_voter = |change: fn(u64, &mut ClusterSample)| {
+            simulate_checks(|tick, sample| {
+                health_mut(sample, 1).priority = 2;
+                change(tick, sample);
             })
         };
-        assert_eq!(preferred(|_, _| {}), "49 Priority");
+
+        assert_eq!(checks_with_preferred_voter(|_, _| {}), "49 Priority");
         assert_eq!(
-            preferred(|at, sample| health(sample, 1).in_cooldown = at < 100),
+            checks_with_preferred_voter(
+                |tick, sample| health_mut(sample, 1).in_cooldown = tick < 100
+            ),
             "149 Priority"
         );
         assert_eq!(
-            preferred(|at, sample| health(sample, 1).is_stalled = at % 40 == 0),
+            checks_with_preferred_voter(
+                |tick, sample| health_mut(sample, 1).is_stalled = tick % 40 == 0
+            ),
             ""
         );
-        assert_eq!(preferred(|_, sample| sample.own.priority = 2), "");
         assert_eq!(
-            preferred(|_, sample| sample.own.priority = 0),
+            checks_with_preferred_voter(|_, sample| sample.leader_health.priority = 2),
+            ""
+        );
+        assert_eq!(
+            checks_with_preferred_voter(|_, sample| sample.leader_health.priority = 0),
             "4 Priority, 159 Priority"
         );
     }
 
     #[test]
     fn a_preferred_voter_waits_longer_each_time_that_the_leadership_has_come_back() {
-        let waited = |transfers| {
+        let waited_ticks = [0, 1, 2, 6, 40].map(|transfers| {
             let mut watchdog = Watchdog::new(0, TICK, transfers);
-            (1..10_000).find(|at| {
-                let mut sample = healthy(*at);
-                health(&mut sample, 1).priority = 2;
-                watchdog.tick(&sample) == Some(Check::Priority)
+            (1..10_000).find(|tick| {
+                let mut sample = healthy_sample(*tick);
+                health_mut(&mut sample, 1).priority = 2;
+                watchdog.tick(&sample) == Some(CheckKind::Priority)
             })
-        };
-        assert_eq!(
-            [0, 1, 2, 6, 40].map(waited),
-            [50, 100, 200, 3200, 3200].map(Some)
-        );
+        });
+
+        assert_eq!(waited_ticks, [50, 100, 200, 3200, 3200].map(Some));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kv_core::{Caller, Command, LeaseExpire, LeaseRenew};
 use tokio::time::Instant;
 
-use super::{keeper::Keeper, ledger::Due};
+use super::{keeper::LeaseKeeper, ledger::ExpiryScan};
 use crate::{
     cluster::leader_transfer::LeaderTransfer, consensus::write::propose::Proposer,
     format::protocol::Feature,
@@ -24,30 +24,30 @@ const RENEWALS_MAX: usize = 4096;
 /// quorum are noticed in time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after an attempt that failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum pause between two checks, in microseconds for each lease that the first has scanned. A
 /// check scans all leases that are kept alive, and blocks the state machine meanwhile.
 const PAUSE_PER_LEASE_US: u64 = 20;
 /// Members before release 0.1.2 tell the time left by their own clocks, which fall behind when they
 /// restart. For them, the replicated clock advances at least this often while there are leases.
-const TICK_MS: u64 = 10_000;
+const CLOCK_ADVANCE_INTERVAL_MS: u64 = 10_000;
 /// Timeout for confirming leadership and proposing a command.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires leases while this node leads.
-pub(crate) struct Expiry {
-    pub(crate) keeper: Keeper,
+pub(crate) struct LeaseExpirer {
+    pub(crate) keeper: LeaseKeeper,
     pub(crate) proposer: Proposer,
     pub(crate) leader_transfer: LeaderTransfer,
 }
 
-impl Expiry {
+impl LeaseExpirer {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut leadership = self.keeper.leadership.clone();
         loop {
             let pause = match leadership.leading_term() {
-                Some(term) => self.step_with_quorum(term).await.unwrap_or(RETRY_PAUSE),
+                Some(term) => self.step_with_quorum(term).await.unwrap_or(RETRY_INTERVAL),
                 None => CHECK_INTERVAL,
             };
             if !pause.is_zero() {
@@ -59,15 +59,16 @@ impl Expiry {
     /// Abandons a step if the quorum is lost meanwhile. Otherwise it could end when the quorum is
     /// back, and the time without one would go unnoticed.
     async fn step_with_quorum(&self, term: u64) -> Option<Duration> {
-        let lost = async {
+        let quorum_lost = async {
             while self.keeper.leadership.has_quorum() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         };
+
         tokio::select! {
             biased;
-            () = lost => {
-                self.keeper.with_ledger(term, |ledger, _, _| ledger.is_restarted = false);
+            () = quorum_lost => {
+                self.keeper.with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = false);
                 None
             }
             pause = self.step(term) => pause,
@@ -81,31 +82,46 @@ impl Expiry {
         // In a standby, leases end when they end in the source. After its promotion they begin
         // anew.
         if keeper.store.with_state(|state| state.source().is_some()) {
-            keeper.with_ledger(term, |ledger, _, _| ledger.is_restarted = false);
+            keeper.with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = false);
             return Some(CHECK_INTERVAL);
         }
+
         let scan = keeper.with_ledger(term, |ledger, state, now_ms| {
-            let is_tick_due = state.leases().len() > 0 && now_ms >= state.clock_ms() + TICK_MS;
-            let due = ledger
-                .is_restarted
-                .then(|| ledger.due(state, now_ms, IDS_MAX));
-            Some((due?, now_ms, is_tick_due))
+            let should_advance_clock =
+                state.leases().len() > 0 && now_ms >= state.clock_ms() + CLOCK_ADVANCE_INTERVAL_MS;
+            if !ledger.has_restarted_leases {
+                return None;
+            }
+            Some((
+                ledger.find_expired(state, now_ms, IDS_MAX),
+                now_ms,
+                should_advance_clock,
+            ))
         });
-        match scan.flatten() {
-            None => self.restart_all(term).await?,
+        let Some((scan, now_ms, should_advance_clock)) = scan.flatten() else {
+            self.restart_all(term).await?;
+            return Some(Duration::ZERO);
+        };
+
+        match scan {
             // Renewals of these leases may be stuck at a faulty voter, and the next leader would
             // restart the leases.
-            Some((Due::Now(_), ..)) if self.leader_transfer.expects_transfer() => {
-                return Some(RETRY_PAUSE);
+            ExpiryScan::Expired(_) if self.leader_transfer.expects_transfer() => {
+                return Some(RETRY_INTERVAL);
             }
-            Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
-            Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
+            ExpiryScan::Expired(ids) => self.expire(term, ids).await?,
+            _ if should_advance_clock
+                && !keeper.releases.all_support(Feature::RenewalsInMemory) =>
+            {
                 self.expire(term, Vec::new()).await?
             }
-            Some((Due::Later { next_ms, scanned }, now_ms, _)) => {
+            ExpiryScan::NoneExpired {
+                next_expiry_ms,
+                scanned,
+            } => {
                 let pause_min = Duration::from_micros(scanned as u64 * PAUSE_PER_LEASE_US);
                 return Some(
-                    Duration::from_millis(next_ms - now_ms)
+                    Duration::from_millis(next_expiry_ms - now_ms)
                         .max(pause_min)
                         .min(CHECK_INTERVAL),
                 );
@@ -114,6 +130,7 @@ impl Expiry {
         Some(Duration::ZERO)
     }
 
+    /// Restarts all leases with their full TTL. Returns `None` after a failure.
     async fn restart_all(&self, term: u64) -> Option<()> {
         // Without the barrier, the list could lack a lease of an earlier term.
         self.keeper
@@ -121,6 +138,7 @@ impl Expiry {
             .barrier(Instant::now() + TIMEOUT)
             .await
             .ok()?;
+
         let ids: Vec<i64> = self
             .keeper
             .with_ledger(term, |_, state, _| state.leases().collect())?;
@@ -129,8 +147,9 @@ impl Expiry {
             self.propose(term, Command::LeaseRenew(LeaseRenew { ids, now_ms: 0 }))
                 .await?;
         }
+
         self.keeper
-            .with_ledger(term, |ledger, _, _| ledger.is_restarted = true)
+            .with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = true)
     }
 
     /// Proposes the expiry of leases. Without IDs, the command only advances the replicated clock.
@@ -143,13 +162,15 @@ impl Expiry {
             .barrier(Instant::now() + TIMEOUT)
             .await
             .ok()?;
+
         let expire = LeaseExpire {
             ids: ids.clone(),
             now_ms: 0,
         };
         self.propose(term, Command::LeaseExpire(expire)).await?;
+
         self.keeper
-            .with_ledger(term, |ledger, _, _| ledger.settle(&ids))
+            .with_ledger(term, |ledger, _, _| ledger.finish_expiry(&ids))
     }
 
     async fn propose(&self, term: u64, command: Command) -> Option<()> {
@@ -157,9 +178,9 @@ impl Expiry {
             .proposer
             .with_origin(command, Caller::Node, String::new());
         let deadline = Instant::now() + TIMEOUT;
-        let proposed = self.proposer.propose_in_term(command, term, deadline).await;
-        let logged = proposed
-            .inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"));
-        logged.ok()
+        let result = self.proposer.propose_in_term(command, term, deadline).await;
+        result
+            .inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"))
+            .ok()
     }
 }

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::ledger::Ledger;
+use super::ledger::LeaseLedger;
 use crate::{
-    cluster::releases::Releases,
+    cluster::releases::VersionTracker,
     consensus::{
         clock::ClusterClock,
         raft::{leader::Leadership, term_ack::TermAck},
@@ -22,7 +22,7 @@ use crate::{
 
 /// What the leader is asked about some leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum LeaseOperation {
     /// Renew the leases. The answer has their TTLs in seconds, or 0 for those that do not exist.
     Renew,
     /// The answer has the remaining time of each lease, in milliseconds.
@@ -31,7 +31,7 @@ pub(super) enum Question {
 
 /// The leader's answer.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Answer {
+pub(super) struct LeaseResponse {
     /// One value for each lease. With `None`, a renewal must go through the log, and the remaining
     /// time is that in the replicated state.
     pub(super) values: Vec<Option<u64>>,
@@ -44,10 +44,10 @@ pub(super) struct Answer {
     pub(super) is_final: bool,
 }
 
-impl Answer {
+impl LeaseResponse {
     /// An answer that defers all leases to the log and the replicated state.
-    pub(super) fn left_to_log(ids: &[i64]) -> Answer {
-        Answer {
+    pub(super) fn deferred_to_log(ids: &[i64]) -> LeaseResponse {
+        LeaseResponse {
             values: vec![None; ids.len()],
             applied_index: 0,
             is_final: false,
@@ -57,25 +57,25 @@ impl Answer {
 
 /// Keeps the ledger while this node leads. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Keeper {
+pub(crate) struct LeaseKeeper {
     pub(super) store: Store,
     pub(super) clock: ClusterClock,
     pub(super) leadership: Leadership,
     pub(super) read_index: ReadIndex,
-    pub(super) releases: Releases,
-    ledger: Arc<Mutex<Ledger>>,
+    pub(super) releases: VersionTracker,
+    ledger: Arc<Mutex<LeaseLedger>>,
 }
 
-impl Keeper {
+impl LeaseKeeper {
     /// Creates the keeper of a running node.
     pub(crate) fn new(
         store: Store,
         clock: ClusterClock,
         leadership: Leadership,
         read_index: ReadIndex,
-        releases: Releases,
-    ) -> Keeper {
-        Keeper {
+        releases: VersionTracker,
+    ) -> LeaseKeeper {
+        LeaseKeeper {
             store,
             clock,
             leadership,
@@ -87,35 +87,40 @@ impl Keeper {
 
     /// Answers once a quorum has confirmed that this node leads. After an error, no renewal can be
     /// relied on.
-    pub(super) async fn answer(
+    pub(super) async fn handle_request(
         &self,
-        question: Question,
+        operation: LeaseOperation,
         ids: &[i64],
         term_ack: Option<TermAck>,
         deadline: Instant,
-    ) -> Result<Answer, ReadBarrierError> {
+    ) -> Result<LeaseResponse, ReadBarrierError> {
         let term = self
             .leadership
             .leading_term()
             .ok_or(ReadBarrierError::NoLeader)?;
-        if question == Question::Renew && !self.releases.all_have(Feature::RenewalsInMemory) {
-            return Ok(Answer::left_to_log(ids));
+        if operation == LeaseOperation::Renew
+            && !self.releases.all_support(Feature::RenewalsInMemory)
+        {
+            return Ok(LeaseResponse::deferred_to_log(ids));
         }
-        planted!("lease-renewed-without-quorum" if question == Question::Renew => return self.look_up(term, question, ids));
-        if question == Question::Renew {
-            self.hold(term, ids);
+
+        planted!("lease-renewed-without-quorum" if operation == LeaseOperation::Renew => return self.execute(term, operation, ids));
+        if operation == LeaseOperation::Renew {
+            self.postpone_expiry(term, ids);
         }
+
         self.read_index.barrier_with_ack(term_ack, deadline).await?;
         // A node that was deposed meanwhile passes the barrier as a follower.
         if self.leadership.leading_term() != Some(term) {
             return Err(ReadBarrierError::NoLeader);
         }
-        self.look_up(term, question, ids)
+
+        self.execute(term, operation, ids)
     }
 
     /// Keeps leases from expiring while their renewal waits for the quorum, which over long links
     /// can take longer than they have left.
-    fn hold(&self, term: u64, ids: &[i64]) {
+    fn postpone_expiry(&self, term: u64, ids: &[i64]) {
         self.with_ledger(term, |ledger, state, now_ms| {
             for &id in ids {
                 ledger.renew(state, id, now_ms);
@@ -123,29 +128,31 @@ impl Keeper {
         });
     }
 
-    fn look_up(
+    fn execute(
         &self,
         term: u64,
-        question: Question,
+        operation: LeaseOperation,
         ids: &[i64],
-    ) -> Result<Answer, ReadBarrierError> {
+    ) -> Result<LeaseResponse, ReadBarrierError> {
         let values: Option<Vec<_>> = self.with_ledger(term, |ledger, state, now_ms| {
-            let value = |&id| match question {
-                Question::Renew => ledger.renew(state, id, now_ms),
-                Question::TimeLeft => ledger.left_ms(state, id, now_ms),
-            };
-            ids.iter().map(value).collect()
+            let results = ids.iter().map(|&id| match operation {
+                LeaseOperation::Renew => ledger.renew(state, id, now_ms),
+                LeaseOperation::TimeLeft => ledger.remaining_ms(state, id, now_ms),
+            });
+            results.collect()
         });
         let values = values.ok_or(ReadBarrierError::NoLeader)?;
-        if question == Question::Renew {
+
+        if operation == LeaseOperation::Renew {
             telemetry::leases::record_renewals(
                 values.iter().flatten().filter(|ttl_s| **ttl_s > 0).count(),
             );
         }
-        let are_renewed =
-            question == Question::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
-        Ok(Answer {
-            is_final: are_renewed && self.store.with_state(|state| state.source().is_none()),
+
+        let all_renewed =
+            operation == LeaseOperation::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
+        Ok(LeaseResponse {
+            is_final: all_renewed && self.store.with_state(|state| state.source().is_none()),
             values,
             applied_index: self.read_index.applied_index(),
         })
@@ -156,11 +163,11 @@ impl Keeper {
     pub(super) fn with_ledger<T>(
         &self,
         term: u64,
-        work: impl FnOnce(&mut Ledger, &State, u64) -> T,
+        work: impl FnOnce(&mut LeaseLedger, &State, u64) -> T,
     ) -> Option<T> {
         let mut ledger = self.ledger.lock();
         let now_ms = self.clock.issue_timestamp(term)?;
-        let ledger = ledger.of(term)?;
+        let ledger = ledger.enter_term(term)?;
         Some(self.store.with_state(|state| work(ledger, state, now_ms)))
     }
 }

@@ -7,34 +7,34 @@ use kv_core::{LeaseTerm, State};
 /// The renewals and the pending expiries of one term. They mean nothing in the next: other leaders
 /// may have set the cluster clock back meanwhile.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct LeaseLedger {
     term: u64,
     /// Whether all leases were restarted since this node last gained its quorum.
-    pub(super) is_restarted: bool,
+    pub(super) has_restarted_leases: bool,
     /// When each lease was last renewed. Not its deadline, which a shorter lease with the same ID
     /// would inherit.
-    renewed_ms: BTreeMap<i64, u64>,
+    renewed_at_ms: BTreeMap<i64, u64>,
     /// Leases whose expiry is about to be proposed, or may be in the log.
     expiring: BTreeSet<i64>,
 }
 
 /// The result of a scan for expired leases.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum ExpiryScan {
     /// Expire these leases.
-    Now(Vec<i64>),
-    /// No existing lease ends before `next_ms`. `scanned` is the number of leases that were
+    Expired(Vec<i64>),
+    /// No existing lease ends before `next_expiry_ms`. `scanned` is the number of leases that were
     /// examined.
-    Later { next_ms: u64, scanned: usize },
+    NoneExpired { next_expiry_ms: u64, scanned: usize },
 }
 
-impl Ledger {
+impl LeaseLedger {
     /// The ledger of a term; `None` if a later one has begun.
-    pub(super) fn of(&mut self, term: u64) -> Option<&mut Ledger> {
+    pub(super) fn enter_term(&mut self, term: u64) -> Option<&mut LeaseLedger> {
         if term > self.term {
-            *self = Ledger {
+            *self = LeaseLedger {
                 term,
-                ..Ledger::default()
+                ..LeaseLedger::default()
             };
         }
         (term == self.term).then_some(self)
@@ -51,16 +51,17 @@ impl Ledger {
         if is_expiring {
             return None;
         }
-        let renewed_ms = self.renewed_ms.entry(id).or_default();
+
+        let renewed_ms = self.renewed_at_ms.entry(id).or_default();
         *renewed_ms = now_ms.max(*renewed_ms);
         Some(lease.ttl_s.unsigned_abs())
     }
 
     /// The time that a lease has left, if it exists.
-    pub(super) fn left_ms(&self, state: &State, id: i64, now_ms: u64) -> Option<u64> {
+    pub(super) fn remaining_ms(&self, state: &State, id: i64, now_ms: u64) -> Option<u64> {
         let lease = state.lease(id)?;
-        Some(if self.is_restarted {
-            self.end_ms(id, lease).saturating_sub(now_ms)
+        Some(if self.has_restarted_leases {
+            self.deadline_ms(id, lease).saturating_sub(now_ms)
         } else {
             // The previous leader may have renewed the lease a moment ago.
             ttl_ms(lease)
@@ -68,52 +69,60 @@ impl Ledger {
     }
 
     /// Marks the leases whose time is up, and returns up to `max` of the marked ones. They are
-    /// returned again until [`Ledger::settle`] is called for them.
-    pub(super) fn due(&mut self, state: &State, now_ms: u64, max: usize) -> Due {
+    /// returned again until [`LeaseLedger::finish_expiry`] is called for them.
+    pub(super) fn find_expired(&mut self, state: &State, now_ms: u64, max: usize) -> ExpiryScan {
         if self.expiring.is_empty() {
-            let later = self.mark(state, now_ms);
+            let scan = self.mark_expired(state, now_ms);
             if self.expiring.is_empty() {
-                return later;
+                return scan;
             }
         }
-        Due::Now(self.expiring.iter().copied().take(max).collect())
+        ExpiryScan::Expired(self.expiring.iter().copied().take(max).collect())
     }
 
     /// Notes that an expiry of these leases has been applied, and so has any earlier attempt that
     /// reached the log.
-    pub(super) fn settle(&mut self, ids: &[i64]) {
+    pub(super) fn finish_expiry(&mut self, ids: &[i64]) {
         for id in ids {
             self.expiring.remove(id);
         }
     }
 
     /// Marks the leases whose time is up, and returns when the next of the others ends.
-    fn mark(&mut self, state: &State, now_ms: u64) -> Due {
-        if self.renewed_ms.len() > 2 * state.leases().len() {
-            self.renewed_ms.retain(|id, _| state.lease(*id).is_some());
+    fn mark_expired(&mut self, state: &State, now_ms: u64) -> ExpiryScan {
+        // Forget the renewals of leases that no longer exist, once they are the majority.
+        if self.renewed_at_ms.len() > 2 * state.leases().len() {
+            self.renewed_at_ms
+                .retain(|id, _| state.lease(*id).is_some());
         }
-        let mut next_ms = u64::MAX;
+
+        let mut next_expiry_ms = u64::MAX;
         let mut scanned = 0;
-        for (replicated_ms, id) in state.lease_ends() {
-            if replicated_ms > now_ms {
-                next_ms = next_ms.min(replicated_ms);
+        for (replicated_deadline_ms, id) in state.lease_ends() {
+            if replicated_deadline_ms > now_ms {
+                next_expiry_ms = next_expiry_ms.min(replicated_deadline_ms);
                 break;
             }
+
             scanned += 1;
-            let end_ms = self.end_ms(id, state.lease(id).expect("it is listed"));
-            if end_ms <= now_ms {
+            let deadline_ms = self.deadline_ms(id, state.lease(id).expect("it is listed"));
+            if deadline_ms <= now_ms {
                 self.expiring.insert(id);
             } else {
-                next_ms = next_ms.min(end_ms);
+                next_expiry_ms = next_expiry_ms.min(deadline_ms);
             }
         }
-        Due::Later { next_ms, scanned }
+
+        ExpiryScan::NoneExpired {
+            next_expiry_ms,
+            scanned,
+        }
     }
 
-    fn end_ms(&self, id: i64, lease: LeaseTerm) -> u64 {
-        let renewed = self.renewed_ms.get(&id);
-        let end_ms = renewed.map_or(0, |at_ms| at_ms.saturating_add(ttl_ms(lease)));
-        end_ms.max(lease.expires_at_ms)
+    fn deadline_ms(&self, id: i64, lease: LeaseTerm) -> u64 {
+        let renewed = self.renewed_at_ms.get(&id);
+        let deadline_ms = renewed.map_or(0, |at_ms| at_ms.saturating_add(ttl_ms(lease)));
+        deadline_ms.max(lease.expires_at_ms)
     }
 }
 
@@ -155,42 +164,52 @@ mod tests {
     #[test]
     fn a_lease_does_not_inherit_the_time_of_one_with_the_same_id() {
         let mut state = State::new();
-        let mut ledger = Ledger::default();
+        let mut ledger = LeaseLedger::default();
         apply(&mut state, &grant(7, 600, 0));
         assert_eq!(ledger.renew(&state, 7, 1000), Some(600));
+
         apply(&mut state, &Command::LeaseRevoke(LeaseRevoke { id: 7 }));
         assert_eq!(ledger.renew(&state, 7, 1500), Some(0));
+
         apply(&mut state, &grant(7, 2, 2000));
         assert!(matches!(
-            ledger.due(&state, 3999, 9),
-            Due::Later { next_ms: 4000, .. }
+            ledger.find_expired(&state, 3999, 9),
+            ExpiryScan::NoneExpired {
+                next_expiry_ms: 4000,
+                ..
+            }
         ));
-        assert_eq!(ledger.due(&state, 4000, 9), Due::Now(vec![7]));
+        assert_eq!(
+            ledger.find_expired(&state, 4000, 9),
+            ExpiryScan::Expired(vec![7])
+        );
     }
 
     #[test]
     fn a_new_term_forgets_renewals_and_reports_full_ttls_until_its_restart() {
         let mut state = State::new();
-        let mut ledger = Ledger::default();
+        let mut ledger = LeaseLedger::default();
         apply(&mut state, &grant(7, 10, 0));
-        let first = ledger.of(1).unwrap();
-        first.is_restarted = true;
+
+        let first = ledger.enter_term(1).unwrap();
+        first.has_restarted_leases = true;
         first.renew(&state, 7, 50_000);
-        assert_eq!(first.left_ms(&state, 7, 54_000), Some(6000));
-        let second = ledger.of(3).unwrap();
-        assert_eq!(second.left_ms(&state, 7, 54_000), Some(10_000));
-        assert!(second.renewed_ms.is_empty());
-        assert!(ledger.of(1).is_none());
+        assert_eq!(first.remaining_ms(&state, 7, 54_000), Some(6000));
+
+        let second = ledger.enter_term(3).unwrap();
+        assert_eq!(second.remaining_ms(&state, 7, 54_000), Some(10_000));
+        assert!(second.renewed_at_ms.is_empty());
+        assert!(ledger.enter_term(1).is_none());
     }
 
     #[derive(Debug, Clone)]
     enum Step {
-        Pass(u64),
+        AdvanceClock(u64),
         Grant(i64, i64),
         Revoke(i64),
         Renew(i64),
         /// The leader looks for leases to expire, whatever has become of its last attempt.
-        Choose,
+        ScanForExpired,
         /// The leader appends the expiry of the chosen leases, and may miss the outcome.
         Propose {
             learns_outcome: bool,
@@ -198,41 +217,41 @@ mod tests {
         Apply,
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = Step> {
         prop_oneof![
-            3 => (1..2000u64).prop_map(Step::Pass),
+            3 => (1..2000u64).prop_map(Step::AdvanceClock),
             2 => (1..3i64, 2..5i64).prop_map(|(id, ttl_s)| Step::Grant(id, ttl_s)),
             1 => (1..3i64).prop_map(Step::Revoke),
             3 => (1..3i64).prop_map(Step::Renew),
-            3 => Just(Step::Choose),
+            3 => Just(Step::ScanForExpired),
             3 => any::<bool>().prop_map(|learns_outcome| Step::Propose { learns_outcome }),
             6 => Just(Step::Apply),
         ]
     }
 
     /// A leader within one term.
-    struct Leader {
+    struct LeaderModel {
         state: State,
-        ledger: Ledger,
+        ledger: LeaseLedger,
         now_ms: u64,
-        chosen: Option<Vec<i64>>,
+        ids_to_expire: Option<Vec<i64>>,
         /// Commands that are not applied yet, and whether expiry waits for them.
         log: VecDeque<(Command, bool)>,
         /// Until when clients can count on each lease.
-        promised_ms: BTreeMap<i64, u64>,
+        promised_until_ms: BTreeMap<i64, u64>,
     }
 
-    impl Leader {
-        fn take(&mut self, step: Step) {
+    impl LeaderModel {
+        fn run_step(&mut self, step: Step) {
             let now_ms = self.now_ms;
             match step {
-                Step::Pass(ms) => self.now_ms += ms,
+                Step::AdvanceClock(ms) => self.now_ms += ms,
                 Step::Grant(id, ttl_s) => self.log.push_back((grant(id, ttl_s, now_ms), false)),
                 Step::Revoke(id) => self
                     .log
                     .push_back((Command::LeaseRevoke(LeaseRevoke { id }), false)),
                 Step::Renew(id) => match self.ledger.renew(&self.state, id, now_ms) {
-                    Some(ttl_s) => self.promise(id, ttl_s, now_ms),
+                    Some(ttl_s) => self.record_promise(id, ttl_s, now_ms),
                     None => {
                         let renew = LeaseRenew {
                             ids: vec![id],
@@ -241,28 +260,27 @@ mod tests {
                         self.log.push_back((Command::LeaseRenew(renew), false));
                     }
                 },
-                Step::Choose if self.log.iter().any(|(_, is_awaited)| *is_awaited) => {}
-                Step::Choose => {
-                    if let Due::Now(ids) = self.ledger.due(&self.state, now_ms, 1) {
-                        self.chosen = Some(ids);
+                Step::ScanForExpired if self.log.iter().any(|(_, is_awaited)| *is_awaited) => {}
+                Step::ScanForExpired => {
+                    if let ExpiryScan::Expired(ids) =
+                        self.ledger.find_expired(&self.state, now_ms, 1)
+                    {
+                        self.ids_to_expire = Some(ids);
                     }
                 }
                 Step::Propose { learns_outcome } => {
-                    let expire = |ids| {
-                        (
-                            Command::LeaseExpire(LeaseExpire { ids, now_ms }),
-                            learns_outcome,
-                        )
-                    };
-                    self.log.extend(self.chosen.take().map(expire));
+                    if let Some(ids) = self.ids_to_expire.take() {
+                        let expire = Command::LeaseExpire(LeaseExpire { ids, now_ms });
+                        self.log.push_back((expire, learns_outcome));
+                    }
                 }
                 Step::Apply => self.apply_next(),
             }
         }
 
-        fn promise(&mut self, id: i64, ttl_s: u64, from_ms: u64) {
+        fn record_promise(&mut self, id: i64, ttl_s: u64, from_ms: u64) {
             if ttl_s > 0 {
-                let until_ms = self.promised_ms.entry(id).or_default();
+                let until_ms = self.promised_until_ms.entry(id).or_default();
                 *until_ms = (from_ms + ttl_s * 1000).max(*until_ms);
             }
         }
@@ -271,23 +289,24 @@ mod tests {
             let Some((command, is_awaited)) = self.log.pop_front() else {
                 return;
             };
+
             match (apply(&mut self.state, &command), command) {
                 (Some(Response::LeaseGrant { id, ttl_s }), Command::LeaseGrant(grant)) => {
-                    self.promised_ms.remove(&id);
-                    self.promise(id, ttl_s.unsigned_abs(), grant.now_ms);
+                    self.promised_until_ms.remove(&id);
+                    self.record_promise(id, ttl_s.unsigned_abs(), grant.now_ms);
                 }
                 (Some(Response::LeaseRenew { ttls_s }), Command::LeaseRenew(renew)) => {
-                    self.promise(renew.ids[0], ttls_s[0].unsigned_abs(), renew.now_ms);
+                    self.record_promise(renew.ids[0], ttls_s[0].unsigned_abs(), renew.now_ms);
                 }
                 (Some(Response::LeaseExpire { expired }), Command::LeaseExpire(expire)) => {
                     for id in expired {
                         assert!(
-                            self.promised_ms[&id] <= self.now_ms,
+                            self.promised_until_ms[&id] <= self.now_ms,
                             "lease {id} ends early"
                         );
                     }
                     if is_awaited {
-                        self.ledger.settle(&expire.ids);
+                        self.ledger.finish_expiry(&expire.ids);
                     }
                 }
                 _ => {}
@@ -297,27 +316,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn leases_end_but_never_early(steps in prop::collection::vec(step(), 1..200)) {
-            let mut leader = Leader {
+        fn leases_expire_eventually_and_never_early(steps in prop::collection::vec(any_step(), 1..200)) {
+            let mut leader = LeaderModel {
                 state: State::new(),
-                ledger: Ledger::default(),
+                ledger: LeaseLedger::default(),
                 now_ms: 0,
-                chosen: None,
+                ids_to_expire: None,
                 log: VecDeque::new(),
-                promised_ms: BTreeMap::new(),
+                promised_until_ms: BTreeMap::new(),
             };
-            steps.into_iter().for_each(|step| leader.take(step));
+            steps.into_iter().for_each(|step| leader.run_step(step));
+
             for _ in 0..5 {
                 while !leader.log.is_empty() {
                     leader.apply_next();
                 }
                 let propose = Step::Propose { learns_outcome: true };
-                for step in [Step::Pass(4000), Step::Choose, propose] {
-                    leader.take(step);
+                for step in [Step::AdvanceClock(4000), Step::ScanForExpired, propose] {
+                    leader.run_step(step);
                 }
             }
+
             prop_assert_eq!(leader.state.leases().len(), 0);
-            prop_assert!(leader.ledger.expiring.is_empty() && leader.ledger.renewed_ms.is_empty());
+            prop_assert!(leader.ledger.expiring.is_empty() && leader.ledger.renewed_at_ms.is_empty());
         }
     }
 }

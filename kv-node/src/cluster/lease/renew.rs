@@ -12,8 +12,8 @@ use tokio::{
 };
 
 use super::{
-    keeper::Question,
-    route::{IDS_MAX, Route},
+    keeper::LeaseOperation,
+    route::{IDS_MAX, LeaseRouter},
 };
 use crate::{
     consensus::{read_index::ReadBarrierError, write::propose::Proposer},
@@ -26,25 +26,25 @@ use crate::{
 pub(crate) const PENDING_MAX: usize = 16384;
 
 /// TTL in seconds; 0 if there is no such lease.
-type Renewed = Result<i64, ProposeError>;
+type RenewResult = Result<i64, ProposeError>;
 
 struct RenewRequest {
     id: i64,
-    answer: oneshot::Sender<Renewed>,
+    result_tx: oneshot::Sender<RenewResult>,
 }
 
 /// Renews leases in batches. Clones share the batches.
 #[derive(Clone)]
-pub(crate) struct Renewer {
+pub(crate) struct LeaseRenewer {
     queue: mpsc::Sender<RenewRequest>,
 }
 
-impl Renewer {
+impl LeaseRenewer {
     /// Starts the task that sends the batches. Must be called inside a tokio runtime.
-    pub(crate) fn start(route: Route, proposer: Proposer) -> Renewer {
-        let (queue, waiting) = mpsc::channel(PENDING_MAX);
-        kv_process::spawn(run(route, proposer, waiting));
-        Renewer { queue }
+    pub(crate) fn start(router: LeaseRouter, proposer: Proposer) -> LeaseRenewer {
+        let (queue, receiver) = mpsc::channel(PENDING_MAX);
+        kv_process::spawn(run_batches(router, proposer, receiver));
+        LeaseRenewer { queue }
     }
 
     /// Restarts the lease's TTL and returns it in seconds, or 0 if there is no such lease.
@@ -52,66 +52,77 @@ impl Renewer {
     /// # Errors
     /// See [`ProposeError`]. If the outcome is unknown, the lease may have been renewed.
     pub(crate) async fn renew(&self, id: i64) -> Result<i64, ProposeError> {
-        let (answer, renewed) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         self.queue
-            .try_send(RenewRequest { id, answer })
+            .try_send(RenewRequest { id, result_tx })
             .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::TooManyRequests,
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
             })?;
-        renewed.await.unwrap_or(Err(ProposeError::Stopped))
+        result_rx.await.unwrap_or(Err(ProposeError::Stopped))
     }
 }
 
-async fn run(route: Route, proposer: Proposer, mut queue: mpsc::Receiver<RenewRequest>) {
-    let mut round = Vec::new();
-    while recv_batch(&mut queue, &mut round, IDS_MAX).await {
+async fn run_batches(
+    router: LeaseRouter,
+    proposer: Proposer,
+    mut queue: mpsc::Receiver<RenewRequest>,
+) {
+    let mut batch = Vec::new();
+    while recv_batch(&mut queue, &mut batch, IDS_MAX).await {
         // Renewals whose callers are gone are dropped.
-        round.retain(|waiting| !waiting.answer.is_closed());
+        batch.retain(|request| !request.result_tx.is_closed());
         // Each lease is renewed only once, even if several callers wait for it.
-        let mut ids: Vec<i64> = round.iter().map(|waiting| waiting.id).collect();
+        let mut ids: Vec<i64> = batch.iter().map(|request| request.id).collect();
         ids.sort_unstable();
         ids.dedup();
         if ids.is_empty() {
             continue;
         }
-        let renewed = renew(&route, &proposer, &ids).await;
-        for RenewRequest { id, answer } in round.drain(..) {
-            let ttl_s = match &renewed {
+
+        let result = renew_batch(&router, &proposer, &ids).await;
+        for RenewRequest { id, result_tx } in batch.drain(..) {
+            let ttl_s = match &result {
                 Ok(ttls_s) => Ok(ttls_s.get(&id).copied().unwrap_or(0)),
                 Err(error) => Err(*error),
             };
             // The caller may be gone.
-            let _ = answer.send(ttl_s);
+            let _ = result_tx.send(ttl_s);
         }
     }
 }
 
 /// Returns the TTLs by ID.
-async fn renew(
-    route: &Route,
+async fn renew_batch(
+    router: &LeaseRouter,
     proposer: &Proposer,
     ids: &[i64],
 ) -> Result<BTreeMap<i64, i64>, ProposeError> {
-    let deadline = route.deadline();
-    let told = route.ask(Question::Renew, ids, deadline).await;
-    let told = told.map_err(|error| match error {
+    let deadline = router.deadline();
+    let leader_ttls_s = router
+        .send_to_leader(LeaseOperation::Renew, ids, deadline)
+        .await;
+    let leader_ttls_s = leader_ttls_s.map_err(|error| match error {
         ReadBarrierError::NoLeader => ProposeError::NoLeader,
         ReadBarrierError::TooManyRequests => ProposeError::TooManyRequests,
         ReadBarrierError::TimedOut => ProposeError::TimedOut,
         ReadBarrierError::Stopped => ProposeError::Stopped,
     })?;
+
     let mut ttls_s = BTreeMap::new();
-    let mut rest = Vec::new();
-    for (&id, ttl_s) in ids.iter().zip(told) {
+    let mut deferred_ids = Vec::new();
+    for (&id, ttl_s) in ids.iter().zip(leader_ttls_s) {
         match ttl_s {
-            Some(ttl_s) => ttls_s.extend([(id, ttl_s.cast_signed())]),
-            None => rest.push(id),
+            Some(ttl_s) => {
+                ttls_s.insert(id, ttl_s.cast_signed());
+            }
+            None => deferred_ids.push(id),
         }
     }
-    if !rest.is_empty() {
-        match renew_in_log(proposer, rest, deadline).await {
-            Ok(logged) => ttls_s.extend(logged),
+
+    if !deferred_ids.is_empty() {
+        match renew_in_log(proposer, deferred_ids, deadline).await {
+            Ok(logged_ttls_s) => ttls_s.extend(logged_ttls_s),
             // The others were renewed, so the batch must not be reported as not executed.
             Err(error) if !error.is_unknown() && !ttls_s.is_empty() => {
                 return Err(ProposeError::LeaderLost);
@@ -135,6 +146,7 @@ async fn renew_in_log(
     let Outcome { result, .. } = proposer
         .propose(&command.by(Caller::Node), deadline)
         .await?;
+
     match result {
         Ok(Response::LeaseRenew { ttls_s }) if ttls_s.len() == ids.len() => {
             Ok(ids.into_iter().zip(ttls_s).collect())

@@ -26,7 +26,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::rules::{Peer, Refusal, Roster, quorum};
+use super::rules::{PeerState, Refusal, Roster, quorum_size};
 use crate::{consensus::health::limits, format::types::MemberRole};
 
 /// The settings for automatic membership changes.
@@ -54,7 +54,7 @@ impl Default for Policy {
 /// A membership change that the leader makes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
-pub(crate) enum Action {
+pub(crate) enum AutopilotAction {
     /// Learners become voters.
     Promote {
         /// The IDs of the learners.
@@ -77,7 +77,7 @@ pub(crate) enum Action {
 /// Why a member that has failed is not removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kept {
+pub(crate) enum KeepReason {
     /// No learner can replace the member, and removing it would leave too few voters.
     #[error("no learner has caught up, and fewer than --min-voters would be left")]
     TooFewVoters,
@@ -93,24 +93,28 @@ pub(crate) enum Kept {
     /// Silent members are never removed.
     #[error("--reap-after is 0")]
     ReapingIsOff,
-    /// See [`Peer::may_be_last_copy`].
+    /// See [`PeerState::may_be_last_copy`].
     #[error("its data differs from the cluster's, and may be the only copy of some writes")]
     MayBeLastCopy,
 }
 
 impl Roster {
     /// The next change, if one is due.
-    pub(crate) fn decide(&self) -> Option<Action> {
-        let wanted = self.ready(MemberRole::Voter);
-        if !wanted.is_empty() {
-            let ids = wanted.into_iter().chain(self.to_promote()).collect();
-            return Some(Action::Promote { ids });
+    pub(crate) fn next_action(&self) -> Option<AutopilotAction> {
+        let added_as_voters = self.ready_learners(MemberRole::Voter);
+        if !added_as_voters.is_empty() {
+            let ids = added_as_voters
+                .into_iter()
+                .chain(self.learners_to_promote())
+                .collect();
+            return Some(AutopilotAction::Promote { ids });
         }
+
         let mut due: Vec<u64> = self
             .peers
             .keys()
             .copied()
-            .filter(|id| self.is_due(*id))
+            .filter(|id| self.is_due_for_removal(*id))
             .collect();
         due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
         if let Some(action) = due
@@ -119,23 +123,24 @@ impl Roster {
         {
             return Some(action);
         }
-        let ids = self.to_promote();
-        (!ids.is_empty()).then_some(Action::Promote { ids })
+
+        let ids = self.learners_to_promote();
+        (!ids.is_empty()).then_some(AutopilotAction::Promote { ids })
     }
 
     /// Whether a member has been silent or stalled for long enough to be removed.
-    pub(crate) fn is_due(&self, id: u64) -> bool {
+    pub(crate) fn is_due_for_removal(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
         peer.member.is_started()
             && self
-                .due_after(id)
-                .is_some_and(|after| peer.failed_for() >= after)
+                .removal_timeout(id)
+                .is_some_and(|timeout| peer.failed_for() >= timeout)
     }
 
     /// How long a member must be silent before it is removed; `None` if silent members are never
     /// removed.
-    pub(crate) fn due_after(&self, id: u64) -> Option<Duration> {
-        if self.has_returned(id) {
+    pub(crate) fn removal_timeout(&self, id: u64) -> Option<Duration> {
+        if self.has_rejoined(id) {
             return Some(limits::REPLACED_MEMBER_SILENCE);
         }
         self.policy.reap_after
@@ -145,35 +150,44 @@ impl Roster {
     ///
     /// # Errors
     /// The reason if it is kept.
-    pub(crate) fn action_for_failed(&self, id: u64) -> Result<Action, Kept> {
+    pub(crate) fn action_for_failed(&self, id: u64) -> Result<AutopilotAction, KeepReason> {
         let peer = &self.peers[&id];
-        if peer.may_be_last_copy && !self.has_returned(id) {
-            return Err(Kept::MayBeLastCopy);
+        if peer.may_be_last_copy && !self.has_rejoined(id) {
+            return Err(KeepReason::MayBeLastCopy);
         }
-        if self.due_after(id).is_none() {
-            return Err(Kept::ReapingIsOff);
+        if self.removal_timeout(id).is_none() {
+            return Err(KeepReason::ReapingIsOff);
         }
-        if !peer.member.is_started() || (!peer.votes && peer.member.role != MemberRole::Joined) {
-            return Err(Kept::AddedByClient);
+        if !peer.member.is_started() || (!peer.has_vote && peer.member.role != MemberRole::Joined) {
+            return Err(KeepReason::AddedByClient);
         }
-        if peer.answers && !(peer.votes && self.replacement(id).is_some()) {
-            return Err(Kept::Responds);
+        if peer.is_responsive && !(peer.has_vote && self.find_replacement(id).is_some()) {
+            return Err(KeepReason::Responds);
         }
-        if !peer.votes {
-            return Ok(Action::Remove { id });
+
+        if !peer.has_vote {
+            return Ok(AutopilotAction::Remove { id });
         }
-        let waited_for = |(other, peer): (&u64, &Peer)| {
-            let is_absent =
-                || peer.failed_for() >= self.due_after(*other).unwrap_or(limits::MEMBER_ABSENCE);
-            *other != id && peer.votes && !peer.works() && !is_absent()
-        };
-        if self.peers.iter().any(waited_for) || self.failure_tolerance() < 0 {
-            return Err(Kept::QuorumInDoubt);
+
+        // Another voter that has failed only recently may still return.
+        let has_recent_failure = self.peers.iter().any(|(other, peer)| {
+            *other != id
+                && peer.has_vote
+                && !peer.is_working()
+                && peer.failed_for()
+                    < self
+                        .removal_timeout(*other)
+                        .unwrap_or(limits::MEMBER_ABSENCE)
+        });
+        if has_recent_failure || self.failure_tolerance() < 0 {
+            return Err(KeepReason::QuorumInDoubt);
         }
-        self.without(id).map_err(|refusal| match refusal {
-            Refusal::TooFewVoters => Kept::TooFewVoters,
-            _ => Kept::QuorumInDoubt,
-        })
+
+        self.plan_voter_removal(id)
+            .map_err(|refusal| match refusal {
+                Refusal::TooFewVoters => KeepReason::TooFewVoters,
+                _ => KeepReason::QuorumInDoubt,
+            })
     }
 
     /// The change by which a member can leave.
@@ -181,155 +195,172 @@ impl Roster {
     /// # Errors
     /// If it is not a member, if its data may be the last copy, if too few voters would remain, or
     /// if too few of them work.
-    pub(crate) fn leave(&self, id: u64) -> Result<Action, Refusal> {
+    pub(crate) fn plan_leave(&self, id: u64) -> Result<AutopilotAction, Refusal> {
         let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
         if peer.may_be_last_copy {
             return Err(Refusal::Unhealthy);
         }
-        if !peer.votes {
-            return Ok(Action::Remove { id });
+        if !peer.has_vote {
+            return Ok(AutopilotAction::Remove { id });
         }
-        self.without(id)
+        self.plan_voter_removal(id)
     }
 
     /// The change for a member that a client removes. A learner that would soon be promoted anyway
     /// replaces it at once.
-    pub(crate) fn removal(&self, id: u64) -> Action {
-        let votes = self.peers.get(&id).is_some_and(|peer| peer.votes);
-        match self.replacement(id).filter(|_| votes) {
-            Some(by) => Action::Replace { id, by },
-            None => Action::Remove { id },
+    pub(crate) fn plan_removal(&self, id: u64) -> AutopilotAction {
+        let has_vote = self.peers.get(&id).is_some_and(|peer| peer.has_vote);
+        match self.find_replacement(id) {
+            Some(by) if has_vote => AutopilotAction::Replace { id, by },
+            _ => AutopilotAction::Remove { id },
         }
     }
 
     /// The change that removes a voter: a learner replaces it, or enough voters remain without it.
-    fn without(&self, id: u64) -> Result<Action, Refusal> {
-        let others = self.voters().filter(|(other, _)| *other != id).count();
-        let (action, by) = match self.replacement(id) {
-            Some(by) => (Action::Replace { id, by }, Some(by)),
-            None if others < self.policy.min_voters.max(1) => return Err(Refusal::TooFewVoters),
-            None => (Action::Remove { id }, None),
+    fn plan_voter_removal(&self, id: u64) -> Result<AutopilotAction, Refusal> {
+        let remaining_count = self.voters().filter(|(other, _)| *other != id).count();
+        let (action, promoted_count) = match self.find_replacement(id) {
+            Some(by) => (AutopilotAction::Replace { id, by }, 1),
+            None if remaining_count < self.policy.min_voters.max(1) => {
+                return Err(Refusal::TooFewVoters);
+            }
+            None => (AutopilotAction::Remove { id }, 0),
         };
+
         let working = self
             .voters()
-            .filter(|(other, peer)| *other != id && peer.works());
-        let joining = usize::from(by.is_some());
-        if working.count() + joining < quorum(others + joining) {
+            .filter(|(other, peer)| *other != id && peer.is_working());
+        if working.count() + promoted_count < quorum_size(remaining_count + promoted_count) {
             return Err(Refusal::Unhealthy);
         }
         Ok(action)
     }
 
-    fn voters(&self) -> impl Iterator<Item = (u64, &Peer)> {
+    fn voters(&self) -> impl Iterator<Item = (u64, &PeerState)> {
         let peers = self.peers.iter().map(|(id, peer)| (*id, peer));
-        peers.filter(|(_, peer)| peer.votes)
+        peers.filter(|(_, peer)| peer.has_vote)
     }
 
     /// Whether a quorum responds. That preserves the leadership, even if nothing can be committed.
-    pub(crate) fn quorum_responds(&self) -> bool {
-        self.voters().filter(|(_, peer)| peer.answers).count() >= quorum(self.voters().count())
+    pub(crate) fn has_responsive_quorum(&self) -> bool {
+        self.voters().filter(|(_, peer)| peer.is_responsive).count()
+            >= quorum_size(self.voters().count())
     }
 
     /// How many more voters may fail before the quorum is lost; negative if it is already lost.
     pub(crate) fn failure_tolerance(&self) -> i64 {
-        let working = self.voters().filter(|(_, peer)| peer.works()).count();
-        working as i64 - quorum(self.voters().count()) as i64
+        let working = self.voters().filter(|(_, peer)| peer.is_working()).count();
+        working as i64 - quorum_size(self.voters().count()) as i64
     }
 
     /// Learners with this role that have caught up and respond. A dead one must not become a voter.
-    fn ready(&self, role: MemberRole) -> Vec<u64> {
-        let is_ready = |peer: &Peer| {
-            !peer.votes && peer.member.role == role && peer.is_in_sync && peer.answers
-        };
-        let peers = self.peers.iter().filter(|(_, peer)| is_ready(peer));
+    fn ready_learners(&self, role: MemberRole) -> Vec<u64> {
+        let peers = self.peers.iter().filter(|(_, peer)| {
+            !peer.has_vote && peer.member.role == role && peer.is_in_sync && peer.is_responsive
+        });
         peers.map(|(id, _)| *id).collect()
     }
 
     /// Whether two members are the same machine, because a node that lost its data has joined with
     /// a new ID.
-    fn is_same_machine(&self, a: u64, b: u64) -> bool {
-        let one = &self.peers[&a].member;
-        let other = &self.peers[&b].member;
-        a != b
-            && one.is_started()
-            && other.is_started()
-            && (one.name == other.name || one.shares_url(&other.peer_urls))
+    fn is_same_machine(&self, first_id: u64, second_id: u64) -> bool {
+        let first = &self.peers[&first_id].member;
+        let second = &self.peers[&second_id].member;
+        first_id != second_id
+            && first.is_started()
+            && second.is_started()
+            && (first.name == second.name || first.shares_url(&second.peer_urls))
     }
 
     /// Whether a member is silent and has returned with a new ID that is ready to replace it. A
     /// machine that loses its data twice leaves a learner behind, whose successor may be a voter
     /// already.
-    fn has_returned(&self, id: u64) -> bool {
+    fn has_rejoined(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
         let promoted = self
             .voters()
-            .filter(|(_, voter)| !peer.votes && voter.works());
-        let mut successors = self.ready(MemberRole::Joined);
+            .filter(|(_, voter)| !peer.has_vote && voter.is_working());
+        let mut successors = self.ready_learners(MemberRole::Joined);
         successors.extend(promoted.map(|(other, _)| other));
         if peer.may_be_last_copy {
             // A new container can get the address of a member whose directory still exists.
             successors.retain(|other| self.peers[other].member.name == peer.member.name);
         }
-        !peer.answers
+
+        !peer.is_responsive
             && successors
                 .into_iter()
                 .any(|other| self.is_same_machine(id, other))
     }
 
     /// The learner that replaces a voter.
-    fn replacement(&self, gone: u64) -> Option<u64> {
+    fn find_replacement(&self, removed_id: u64) -> Option<u64> {
         let remaining: BTreeSet<u64> = self
             .voters()
             .map(|(id, _)| id)
-            .filter(|id| *id != gone)
+            .filter(|id| *id != removed_id)
             .collect();
-        let is_free = |id: &u64| {
-            !remaining
-                .iter()
-                .any(|voter| self.is_same_machine(*id, *voter))
+        let ready = self
+            .ready_learners(MemberRole::Joined)
+            .into_iter()
+            .filter(|id| {
+                !remaining
+                    .iter()
+                    .any(|voter| self.is_same_machine(*id, *voter))
+            });
+
+        let (same_machine, others): (Vec<u64>, Vec<u64>) =
+            ready.partition(|id| self.is_same_machine(*id, removed_id));
+        let candidates = if same_machine.is_empty() {
+            others
+        } else {
+            same_machine
         };
-        let ready = self.ready(MemberRole::Joined).into_iter().filter(is_free);
-        let (doubles, others): (Vec<u64>, Vec<u64>) =
-            ready.partition(|id| self.is_same_machine(*id, gone));
-        let candidates = if doubles.is_empty() { others } else { doubles };
-        self.most_spread(&remaining, &candidates)
+        self.pick_by_zone(&remaining, &candidates)
     }
 
     /// The candidate whose zone has the fewest of the given voters.
-    fn most_spread(&self, voters: &BTreeSet<u64>, candidates: &[u64]) -> Option<u64> {
-        let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+    fn pick_by_zone(&self, voters: &BTreeSet<u64>, candidates: &[u64]) -> Option<u64> {
+        let mut voters_per_zone: BTreeMap<&str, usize> = BTreeMap::new();
         for voter in voters {
-            *votes.entry(&self.peers[voter].member.zone).or_default() += 1;
+            *voters_per_zone
+                .entry(&self.peers[voter].member.zone)
+                .or_default() += 1;
         }
-        let in_its_zone = |id: &&u64| votes.get(self.peers[id].member.zone.as_str()).copied();
-        candidates.iter().min_by_key(in_its_zone).copied()
+
+        candidates.iter().copied().min_by_key(|id| {
+            voters_per_zone
+                .get(self.peers[id].member.zone.as_str())
+                .copied()
+        })
     }
 
     /// Learners that joined through `--join` and become voters now: as many as fit, keeping the
     /// number of voters odd. A member that replaces its former self waits until that one is
     /// removed, because it would count twice.
-    fn to_promote(&self) -> BTreeSet<u64> {
+    fn learners_to_promote(&self) -> BTreeSet<u64> {
         let mut voters: BTreeSet<u64> = self.voters().map(|(id, _)| id).collect();
-        voters.extend(self.ready(MemberRole::Voter));
-        let is_free = |id: &u64| {
-            !self
-                .voters()
-                .any(|(voter, _)| self.is_same_machine(*id, voter))
-        };
+        voters.extend(self.ready_learners(MemberRole::Voter));
         let mut candidates: Vec<u64> = self
-            .ready(MemberRole::Joined)
+            .ready_learners(MemberRole::Joined)
             .into_iter()
-            .filter(is_free)
+            .filter(|id| {
+                !self
+                    .voters()
+                    .any(|(voter, _)| self.is_same_machine(*id, voter))
+            })
             .collect();
+
         let mut chosen = BTreeSet::new();
-        for _ in 0..room(voters.len(), candidates.len(), self.policy.max_voters) {
-            let Some(next) = self.most_spread(&voters, &candidates) else {
+        for _ in 0..promotion_count(voters.len(), candidates.len(), self.policy.max_voters) {
+            let Some(next) = self.pick_by_zone(&voters, &candidates) else {
                 break;
             };
             candidates.retain(|id| *id != next);
             voters.insert(next);
             chosen.insert(next);
         }
+
         assert!(
             chosen.is_empty() || (voters.len() % 2 == 1 && voters.len() <= self.policy.max_voters),
             "promotions leave an odd number of voters, within the maximum"
@@ -340,12 +371,12 @@ impl Roster {
 
 /// How many learners can become voters, so that there are at most `max_voters` and their number is
 /// odd.
-fn room(voters: usize, learners: usize, max_voters: usize) -> usize {
-    let room = max_voters.saturating_sub(voters).min(learners);
-    if (voters + room) % 2 == 1 {
-        room
+fn promotion_count(voters: usize, learners: usize, max_voters: usize) -> usize {
+    let vacancies = max_voters.saturating_sub(voters).min(learners);
+    if (voters + vacancies) % 2 == 1 {
+        vacancies
     } else {
-        room.saturating_sub(1)
+        vacancies.saturating_sub(1)
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        control::{ChangeAnswer, ChangeRequest, ControlError},
+        control::{ChangeRequest, ChangeResponse, ControlError},
         status::MemberInfo,
     },
     consensus::health::limits::LEAVING_LEADER_DELAY,
@@ -21,10 +21,10 @@ use crate::{
 };
 
 /// Pause before a request is retried, unless the leader changes earlier.
-pub(super) const REROUTE_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const REROUTE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
-const IN_FLIGHT_MIN: Duration = Duration::from_millis(200);
+const IN_FLIGHT_WAIT_MIN: Duration = Duration::from_millis(200);
 /// How long a promotion waits for the response of a learner that has all entries, which may have
 /// started since the last heartbeat.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,118 +57,134 @@ impl Membership {
         };
         let request = &request;
         let is_leaving = matches!(request.change, Change::Leave { .. });
-        let led_term = self.leadership.leading_term();
+        let initial_term = self.leadership.leading_term();
+
         let attempt = |leader| async move {
-            if is_leaving && leader == Leader::Local && self.leadership.leading_term() != led_term {
+            // This node has become the leader since the request began.
+            if is_leaving
+                && leader == Leader::Local
+                && self.leadership.leading_term() != initial_term
+            {
                 tokio::time::sleep(LEAVING_LEADER_DELAY).await;
             }
-            let answer = match leader {
-                Leader::Local => self.change_by(deadline, request.change.clone()).await,
-                Leader::Remote(_, leader) => self.ask_leader(&leader, request, deadline).await,
-                Leader::Unknown => ChangeAnswer::NotLeader,
+            let response = match leader {
+                Leader::Local => {
+                    self.change_with_deadline(deadline, request.change.clone())
+                        .await
+                }
+                Leader::Remote(_, leader) => self.forward_change(&leader, request, deadline).await,
+                Leader::Unknown => ChangeResponse::NotLeader,
             };
-            match answer {
-                ChangeAnswer::Done(changed) => Some(Ok(changed)),
-                ChangeAnswer::Refused(refusal) => Some(Err(refusal.into())),
-                ChangeAnswer::Unknown => Some(Err(ChangeError::Unknown)),
-                ChangeAnswer::NotLeader => None,
+            match response {
+                ChangeResponse::Done(changed) => Some(Ok(changed)),
+                ChangeResponse::Refused(refusal) => Some(Err(refusal.into())),
+                ChangeResponse::Unknown => Some(Err(ChangeError::Unknown)),
+                ChangeResponse::NotLeader => None,
             }
         };
+
         let mut leadership = self.leadership.clone();
-        let result = leadership.ask(deadline, REROUTE_PAUSE, attempt).await;
+        let result = leadership
+            .retry_on_leader(deadline, REROUTE_INTERVAL, attempt)
+            .await;
         result.unwrap_or(Err(ChangeError::NoLeader))
     }
 
-    async fn ask_leader(
+    async fn forward_change(
         &self,
         leader: &Member,
         request: &ChangeRequest,
         deadline: Instant,
-    ) -> ChangeAnswer {
-        let Some(at) = leader.address() else {
-            return ChangeAnswer::NotLeader;
+    ) -> ChangeResponse {
+        let Some(url) = leader.address() else {
+            return ChangeResponse::NotLeader;
         };
-        match timeout_at(deadline, self.client.change(at, request)).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(ControlError::Unreached { .. })) => ChangeAnswer::NotLeader,
+
+        match timeout_at(deadline, self.client.change_membership(url, request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(ControlError::NotExecuted { .. })) => ChangeResponse::NotLeader,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "lost the leader's response to a membership change");
-                ChangeAnswer::Unknown
+                ChangeResponse::Unknown
             }
-            Err(_) => ChangeAnswer::Unknown,
+            Err(_) => ChangeResponse::Unknown,
         }
     }
 
     /// Makes a change for a caller that waits until `deadline`.
-    async fn change_by(&self, deadline: Instant, change: Change) -> ChangeAnswer {
+    async fn change_with_deadline(&self, deadline: Instant, change: Change) -> ChangeResponse {
         // If the permit does not come in time, nothing has changed.
-        let Ok(Some(permit)) = timeout_at(deadline, self.begin()).await else {
-            return ChangeAnswer::NotLeader;
+        let Ok(Some(permit)) = timeout_at(deadline, self.acquire_change_permit()).await else {
+            return ChangeResponse::NotLeader;
         };
+
         // A separate task, so that the change is completed even if the client disconnects.
-        let task = tokio::spawn(self.clone().change_permitted(permit, change));
+        let task = tokio::spawn(self.clone().change_with_permit(permit, change));
         match timeout_at(deadline, task).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) => ChangeAnswer::Unknown,
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) | Err(_) => ChangeResponse::Unknown,
         }
     }
 
     /// Makes a change, if this node leads.
-    pub(super) async fn change_here(self, change: Change) -> ChangeAnswer {
+    pub(super) async fn change_if_leader(self, change: Change) -> ChangeResponse {
         if self.leadership.current() != Leader::Local {
-            return ChangeAnswer::NotLeader;
+            return ChangeResponse::NotLeader;
         }
-        match self.begin().await {
-            Some(permit) => self.change_permitted(permit, change).await,
-            None => ChangeAnswer::NotLeader,
+        match self.acquire_change_permit().await {
+            Some(permit) => self.change_with_permit(permit, change).await,
+            None => ChangeResponse::NotLeader,
         }
     }
 
-    async fn change_permitted(self, permit: ChangePermit, change: Change) -> ChangeAnswer {
+    async fn change_with_permit(self, permit: ChangePermit, change: Change) -> ChangeResponse {
         let new_id = rand::random::<u64>().max(1);
         let roster = match change {
-            Change::Promote { id } => self.roster_to_promote(id, permit.read_index).await,
+            Change::Promote { id } => self.roster_for_promotion(id, permit.read_index).await,
             _ => self.roster(),
         };
         if let Err(refusal) = roster.check(&change, new_id) {
             tracing::warn!(?change, %refusal, "membership change rejected");
-            return ChangeAnswer::Refused(refusal);
+            return ChangeResponse::Refused(refusal);
         }
-        let own = *self.raft.node_id();
-        if matches!(change, Change::Remove { id } | Change::Leave { id } if id == own) {
+
+        let local_id = *self.raft.node_id();
+        if matches!(change, Change::Remove { id } | Change::Leave { id } if id == local_id) {
             // The next leader removes this node. The caller retries there.
             transfer::transfer_to_best_voter(&self.raft, |_| 0).await;
-            return ChangeAnswer::NotLeader;
+            return ChangeResponse::NotLeader;
         }
+
         tracing::info!(?change, "changing the membership");
         let removed = match change {
             Change::Remove { id } => self.member(id),
             _ => None,
         };
-        let (id, done) = match change {
-            Change::Leave { id } => match roster.leave(id) {
-                Ok(action) => (id, self.carry_out(action).await),
-                Err(refusal) => return ChangeAnswer::Refused(refusal),
+        let (id, result) = match change {
+            Change::Leave { id } => match roster.plan_leave(id) {
+                Ok(action) => (id, self.execute_action(action).await),
+                Err(refusal) => return ChangeResponse::Refused(refusal),
             },
             change => {
-                let (id, steps) = self.steps(change, new_id, &roster);
-                (id, self.change(steps).await)
+                let (id, raft_change) = self.to_raft_change(change, new_id, &roster);
+                (id, self.commit_change(raft_change).await)
             }
         };
-        match done {
+
+        match result {
             Ok(()) => {
                 if let Some(member) = removed {
                     self.notify_removed(member);
                 }
-                ChangeAnswer::Done(Changed {
+                ChangeResponse::Done(Changed {
                     id,
-                    members: MemberInfo::all(&self.raft),
+                    members: MemberInfo::list(&self.raft),
                 })
             }
-            Err(ChangeFailure::NotMade) => ChangeAnswer::NotLeader,
+            Err(ChangeFailure::NotExecuted) => ChangeResponse::NotLeader,
             Err(ChangeFailure::Unknown(error)) => {
                 tracing::warn!(error, "the outcome of a membership change is unknown");
-                ChangeAnswer::Unknown
+                ChangeResponse::Unknown
             }
         }
     }
@@ -176,25 +192,28 @@ impl Membership {
     /// The members, among which a learner is only in sync if it has the entry at `read_index`. A
     /// few entries can take a slow learner long, and the promotion would wait for them, as would
     /// all writes behind it.
-    async fn roster_to_promote(&self, id: u64, read_index: u64) -> Roster {
+    async fn roster_for_promotion(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
-        let asked = Instant::now();
-        let in_flight = IN_FLIGHT_MIN.max(self.leadership.election_timeout() / 5);
+        let started_at = Instant::now();
+        let in_flight_wait = IN_FLIGHT_WAIT_MIN.max(self.leadership.election_timeout() / 5);
+
         loop {
             let mut roster = self.roster();
             let learner = roster.peers.get_mut(&id);
             let Some(learner) =
-                learner.filter(|peer| !peer.is_voting() && peer.member.is_started())
+                learner.filter(|peer| !peer.counts_as_voter() && peer.member.is_started())
             else {
                 return roster;
             };
-            learner.is_in_sync = super::matched(&metrics.borrow_watched(), id) >= Some(read_index);
+
+            learner.is_in_sync =
+                super::match_index(&metrics.borrow_watched(), id) >= Some(read_index);
             let timeout = if learner.is_in_sync {
                 LEARNER_TIMEOUT
             } else {
-                in_flight
+                in_flight_wait
             };
-            if (learner.is_in_sync && learner.answers) || asked.elapsed() >= timeout {
+            if (learner.is_in_sync && learner.is_responsive) || started_at.elapsed() >= timeout {
                 return roster;
             }
             tokio::time::sleep(LEARNER_CHECK_INTERVAL).await;
@@ -215,7 +234,7 @@ impl Membership {
     }
 
     /// Converts a change that was checked to openraft's type. Also returns the ID of the member.
-    fn steps(
+    fn to_raft_change(
         &self,
         change: Change,
         new_id: u64,
@@ -240,7 +259,7 @@ impl Membership {
                 (new_id, ChangeMembers::AddNodes([(new_id, member)].into()))
             }
             Change::Remove { id } | Change::Leave { id } => {
-                (id, roster.removal(id).steps(&self.raft))
+                (id, roster.plan_removal(id).to_raft_change(&self.raft))
             }
             Change::Update { id, peer_urls } => {
                 let member = self
@@ -252,9 +271,9 @@ impl Membership {
             Change::Promote { id } => {
                 let mut member = self.member(id).unwrap_or_default();
                 member.role = MemberRole::Voter;
-                let voter = ChangeMembers::SetNodes([(id, member)].into());
+                let role_update = ChangeMembers::SetNodes([(id, member)].into());
                 let promotion = ChangeMembers::AddVoterIds([id].into());
-                (id, ChangeMembers::Batch(vec![voter, promotion]))
+                (id, ChangeMembers::Batch(vec![role_update, promotion]))
             }
         }
     }

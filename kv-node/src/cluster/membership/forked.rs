@@ -12,26 +12,25 @@ use crate::format::types::Member;
 impl Membership {
     /// A member whose record is outdated, with the new one. A fork ends when the member has caught
     /// up with this leader's log.
-    pub(super) fn fork_update(&self, roster: &Roster) -> Option<(u64, Member)> {
+    pub(super) fn find_fork_update(&self, roster: &Roster) -> Option<(u64, Member)> {
         let conflicting = self.peer_logs.conflicting_reports();
-        roster.peers.iter().find_map(|(id, peer)| {
+        for (id, peer) in &roster.peers {
             let conflicts = conflicting.iter().any(|report| report.member_id == *id);
-            let follows = peer.answers && peer.is_in_sync;
-            let is_forked = !follows && (conflicts || peer.member.is_forked);
-            (is_forked != peer.member.is_forked).then(|| {
-                (
-                    *id,
-                    Member {
-                        is_forked,
-                        ..peer.member.clone()
-                    },
-                )
-            })
-        })
+            let has_caught_up = peer.is_responsive && peer.is_in_sync;
+            let is_forked = !has_caught_up && (conflicts || peer.member.is_forked);
+            if is_forked != peer.member.is_forked {
+                let member = Member {
+                    is_forked,
+                    ..peer.member.clone()
+                };
+                return Some((*id, member));
+            }
+        }
+        None
     }
 
-    /// Stores the result of [`Membership::fork_update`]. The caller must have permission to change
-    /// the membership.
+    /// Stores the result of [`Membership::find_fork_update`]. The caller must have permission to
+    /// change the membership.
     pub(super) async fn record_fork(&self, id: u64, member: Member) -> Result<(), ChangeFailure> {
         if member.is_forked {
             tracing::warn!(
@@ -39,7 +38,7 @@ impl Membership {
                 "the history of a member has forked: autopilot keeps it"
             );
         }
-        self.change(ChangeMembers::SetNodes([(id, member)].into()))
+        self.commit_change(ChangeMembers::SetNodes([(id, member)].into()))
             .await
     }
 }

@@ -14,24 +14,25 @@ use crate::consensus::health::{
 
 /// How long each member has been responding or silent, as seen by one leader.
 #[derive(Debug)]
-pub(super) struct Health {
+pub(super) struct HealthTracker {
     tick: Duration,
     term: Option<u64>,
     checked_at: Duration,
-    members: BTreeMap<u64, Seen>,
+    members: BTreeMap<u64, MemberState>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
-    answers: bool,
+struct MemberState {
+    is_responsive: bool,
+    /// When the member began to respond, or to be silent.
     since: Duration,
     progress: FollowerProgress,
 }
 
-impl Health {
-    /// `tick` is the interval at which [`Health::record`] is called.
-    pub(super) fn new(tick: Duration) -> Health {
-        Health {
+impl HealthTracker {
+    /// `tick` is the interval at which [`HealthTracker::record`] is called.
+    pub(super) fn new(tick: Duration) -> HealthTracker {
+        HealthTracker {
             tick,
             term: None,
             checked_at: Duration::ZERO,
@@ -46,10 +47,10 @@ impl Health {
         &mut self,
         now: Duration,
         term: Option<u64>,
-        answers: impl IntoIterator<Item = (u64, bool, ReplicationSample)>,
+        samples: impl IntoIterator<Item = (u64, bool, ReplicationSample)>,
     ) {
-        let passed = now.saturating_sub(self.checked_at);
-        if term.is_none() || term != self.term || passed > self.tick * limits::LEADER_PAUSE {
+        let elapsed = now.saturating_sub(self.checked_at);
+        if term.is_none() || term != self.term || elapsed > self.tick * limits::LEADER_PAUSE {
             self.members.clear();
         }
         self.term = term;
@@ -57,37 +58,39 @@ impl Health {
         if term.is_none() {
             return;
         }
-        let before = std::mem::take(&mut self.members);
-        for (id, answers, replication) in answers {
-            let mut seen = before.get(&id).copied().unwrap_or(Seen {
-                answers,
+
+        let previous = std::mem::take(&mut self.members);
+        for (id, is_responsive, replication) in samples {
+            let mut state = previous.get(&id).copied().unwrap_or(MemberState {
+                is_responsive,
                 since: now,
                 progress: FollowerProgress::new(now, replication),
             });
-            if seen.answers != answers {
-                seen.answers = answers;
-                seen.since = now;
+            if state.is_responsive != is_responsive {
+                state.is_responsive = is_responsive;
+                state.since = now;
             }
-            let responded_for = if answers {
-                passed.min(now - seen.since)
+
+            let responded_for = if is_responsive {
+                elapsed.min(now - state.since)
             } else {
                 Duration::ZERO
             };
-            seen.progress.record(now, responded_for, replication);
-            self.members.insert(id, seen);
+            state.progress.record(now, responded_for, replication);
+            self.members.insert(id, state);
         }
     }
 
     /// The progress of a member. `None` if this node does not lead, or does not know the member.
     pub(super) fn progress(&self, id: u64) -> Option<&FollowerProgress> {
-        self.members.get(&id).map(|seen| &seen.progress)
+        self.members.get(&id).map(|state| &state.progress)
     }
 
     /// Whether a member responded at the last check, and for how long this has been so at `now`.
     /// `None` if this node does not lead, or does not know the member.
-    pub(super) fn of(&self, id: u64, now: Duration) -> Option<(bool, Duration)> {
-        let seen = self.members.get(&id)?;
-        Some((seen.answers, now.saturating_sub(seen.since)))
+    pub(super) fn responsiveness(&self, id: u64, now: Duration) -> Option<(bool, Duration)> {
+        let state = self.members.get(&id)?;
+        Some((state.is_responsive, now.saturating_sub(state.since)))
     }
 }
 
@@ -97,38 +100,57 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn member(id: u64, answers: bool) -> (u64, bool, ReplicationSample) {
-        (id, answers, ReplicationSample::default())
+    fn sample(id: u64, is_responsive: bool) -> (u64, bool, ReplicationSample) {
+        (id, is_responsive, ReplicationSample::default())
     }
 
     #[test]
-    fn counts_while_one_leader_leads() {
-        let mut health = Health::new(SECOND / 10);
+    fn durations_accumulate_within_one_term() {
+        let mut health = HealthTracker::new(SECOND / 10);
         for second in 1..=10 {
             health.record(
                 SECOND * second,
                 Some(7),
-                [member(1, true), member(2, second < 4)],
+                [sample(1, true), sample(2, second < 4)],
             );
         }
-        assert_eq!(health.of(1, SECOND * 10), Some((true, SECOND * 9)));
-        assert_eq!(health.of(2, SECOND * 10), Some((false, SECOND * 6)));
-        assert_eq!(health.of(3, SECOND * 10), None);
-        health.record(SECOND * 11, Some(7), [member(1, true), member(2, true)]);
-        assert_eq!(health.of(2, SECOND * 11), Some((true, Duration::ZERO)));
+
+        assert_eq!(
+            health.responsiveness(1, SECOND * 10),
+            Some((true, SECOND * 9))
+        );
+        assert_eq!(
+            health.responsiveness(2, SECOND * 10),
+            Some((false, SECOND * 6))
+        );
+        assert_eq!(health.responsiveness(3, SECOND * 10), None);
+
+        health.record(SECOND * 11, Some(7), [sample(1, true), sample(2, true)]);
+        assert_eq!(
+            health.responsiveness(2, SECOND * 11),
+            Some((true, Duration::ZERO))
+        );
     }
 
     #[test]
     fn starts_over_after_a_new_term_a_lost_quorum_or_a_pause() {
         for (second, term) in [(4, Some(8)), (4, None), (40, Some(7))] {
-            let mut health = Health::new(SECOND / 10);
+            let mut health = HealthTracker::new(SECOND / 10);
             for second in 1..=3 {
-                health.record(SECOND * second, Some(7), [member(1, false)]);
+                health.record(SECOND * second, Some(7), [sample(1, false)]);
             }
-            assert_eq!(health.of(1, SECOND * 3), Some((false, SECOND * 2)));
-            health.record(SECOND * second, term, [member(1, false)]);
+            assert_eq!(
+                health.responsiveness(1, SECOND * 3),
+                Some((false, SECOND * 2))
+            );
+
+            health.record(SECOND * second, term, [sample(1, false)]);
             let expected = term.map(|_| (false, Duration::ZERO));
-            assert_eq!(health.of(1, SECOND * second), expected, "{second} {term:?}");
+            assert_eq!(
+                health.responsiveness(1, SECOND * second),
+                expected,
+                "{second} {term:?}"
+            );
         }
     }
 }

@@ -6,7 +6,7 @@ use kv_process::words::with_causes;
 use parking_lot::Mutex;
 
 use crate::{
-    cluster::control::Local,
+    cluster::control::LocalNode,
     consensus::raft::roles::RoleWatcher,
     consensus::{peer::network::Network, raft::Raft},
     format::types::Member,
@@ -15,7 +15,7 @@ use crate::{
 
 /// Passes the members' addresses and the set of voters to the network layer, and saves the members
 /// on disk, so that this node knows whom to ask if its store must be rebuilt.
-pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mutex<Local>>) {
+pub(crate) async fn run_member_cache(raft: Raft, network: Network, local: Arc<Mutex<LocalNode>>) {
     let mut metrics = RoleWatcher::new(&raft);
     loop {
         let (members, voters) = {
@@ -27,6 +27,7 @@ pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mu
                 membership.voter_ids().collect(),
             )
         };
+
         if !members.is_empty() {
             network.set_members(members.clone(), voters);
             let local = local.clone();
@@ -39,6 +40,7 @@ pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mu
                 tracing::warn!(error = with_causes(&error), "cannot save the member list");
             }
         }
+
         if metrics.changed().await.is_err() {
             return;
         }

@@ -12,7 +12,7 @@
 //! | `changes` | changes requested by clients, on any node |
 //! | `autopilot` | changes that the leader makes automatically (no I/O) |
 //! | `health` | how long members have been silent, and whether their logs keep up |
-//! | `pilot` | carries out the decisions of `autopilot` |
+//! | `autopilot_runner` | carries out the decisions of `autopilot` |
 //! | `report`, `reporting` | a report on the members and autopilot's decisions for operators |
 //! | `announce` | registers this node with the cluster, and detects when it was removed |
 //! | `incumbents` | keeps a node from taking the ID or the name of a member that still responds |
@@ -22,13 +22,13 @@
 
 mod announce;
 pub(crate) mod autopilot;
+mod autopilot_runner;
 pub(crate) mod changes;
 mod forked;
 mod health;
 mod incumbents;
 pub(crate) mod member_cache;
 mod moves;
-mod pilot;
 pub(crate) mod report;
 mod reporting;
 pub(crate) mod rules;
@@ -53,7 +53,9 @@ use tokio::{
     time::Instant,
 };
 
-use super::control::{ChangeAnswer, ControlClient, MemberAnswer, MemberRequest, Members, Speaks};
+use super::control::{
+    ChangeResponse, ControlClient, MemberRequest, MemberResponse, MembershipHandler, ProtocolRange,
+};
 use super::duplicates::DuplicateCheck;
 use crate::{
     consensus::health::limits,
@@ -69,19 +71,19 @@ use crate::{
     runtime::wall_clock::UnixClock,
 };
 use autopilot::Policy;
-use health::Health;
-use pilot::Decisions;
-use report::Report;
-use rules::{Change, Peer, Roster};
+use autopilot_runner::Decisions;
+use health::HealthTracker;
+use report::AutopilotReport;
+use rules::{Change, PeerState, Roster};
 
-pub(crate) use announce::{Announced, Refused};
+pub(crate) use announce::{Announcer, JoinRejection};
 
 /// How long a joining node waits for a live member with its name or address to stop responding.
 /// After a node has lost its data, that member is its former self.
 const NAME_CONFLICT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a change waits for the previous one to be committed.
-const COMMITTED_WITHIN: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Changes the membership on behalf of nodes and clients. Clones share the state.
 #[derive(Clone)]
@@ -97,9 +99,9 @@ pub struct Membership {
     learners_max: usize,
     policy: Policy,
     unix_time: UnixClock,
-    one_at_a_time: Arc<Mutex<()>>,
-    started: Instant,
-    health: Arc<parking_lot::Mutex<Health>>,
+    change_lock: Arc<Mutex<()>>,
+    started_at: Instant,
+    health: Arc<parking_lot::Mutex<HealthTracker>>,
     decisions: Arc<parking_lot::Mutex<Decisions>>,
     /// Wakes autopilot.
     change_due: Arc<Notify>,
@@ -119,14 +121,14 @@ pub(crate) struct MemberSources {
 /// Why a membership change did not succeed.
 enum ChangeFailure {
     /// Certainly not made: this node does not lead, or another change is in progress.
-    NotMade,
+    NotExecuted,
     /// The change may have been made, or may still be.
     Unknown(String),
 }
 
 /// The right to change the membership. While it is held, there are no other changes.
 struct ChangePermit {
-    _turn: OwnedMutexGuard<()>,
+    _guard: OwnedMutexGuard<()>,
     /// Covers every write that was acknowledged before the permit was requested. openraft's metrics
     /// do not: they can report an entry as applied only after its client has the response.
     read_index: u64,
@@ -143,7 +145,7 @@ impl Membership {
         policy: Policy,
         unix_time: UnixClock,
     ) -> Membership {
-        let health = Health::new(leadership.tick_interval());
+        let health = HealthTracker::new(leadership.tick_interval());
         Membership {
             cluster_id,
             raft,
@@ -156,8 +158,8 @@ impl Membership {
             learners_max,
             policy,
             unix_time,
-            one_at_a_time: Arc::default(),
-            started: Instant::now(),
+            change_lock: Arc::default(),
+            started_at: Instant::now(),
             health: Arc::new(health.into()),
             decisions: Arc::default(),
             change_due: Arc::default(),
@@ -167,50 +169,57 @@ impl Membership {
 
     /// Returns the right to change the membership, after earlier changes have been committed and
     /// completed. Returns `None` if this node does not lead with a quorum, or if it takes too long.
-    async fn begin(&self) -> Option<ChangePermit> {
-        let turn = self.one_at_a_time.clone().lock_owned().await;
+    async fn acquire_change_permit(&self) -> Option<ChangePermit> {
+        let guard = self.change_lock.clone().lock_owned().await;
+
         // A leader that does not know that it was replaced may have an old membership.
         let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
-        let (read, _) = run_until_shutdown(&self.raft, confirmed).await?.ok()?;
-        self.committed().await?;
-        if self.is_joint() {
+        let (read_log_id, _) = run_until_shutdown(&self.raft, confirmed).await?.ok()?;
+
+        self.wait_until_committed().await?;
+        if self.is_joint_config() {
             tracing::info!("finishing a membership change");
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::new()))
+            self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()))
                 .await
                 .ok()?;
         }
+
         Some(ChangePermit {
-            _turn: turn,
-            read_index: read.index(),
+            _guard: guard,
+            read_index: read_log_id.index(),
         })
     }
 
     /// On the leader: admits a node, or updates its name and addresses.
-    async fn admit(&self, request: MemberRequest) -> MemberAnswer {
-        if !request.speaks.is_understood() {
-            let theirs = request.speaks;
-            let ours = Speaks::OURS;
-            return MemberAnswer::Refused(format!(
-                "it supports versions {theirs} of the protocol between nodes, but the leader supports {ours}: upgrade \
+    async fn admit(&self, request: MemberRequest) -> MemberResponse {
+        if !request.speaks.is_compatible() {
+            let remote_versions = request.speaks;
+            let local_versions = ProtocolRange::CURRENT;
+            return MemberResponse::Refused(format!(
+                "it supports versions {remote_versions} of the protocol between nodes, but the leader supports {local_versions}: upgrade \
                  all nodes one release at a time"
             ));
         }
+
         if request.join
-            && let Some(why) = self.name_conflict(&request).await
+            && let Some(reason) = self.find_name_conflict(&request).await
         {
-            return MemberAnswer::Refused(why);
+            return MemberResponse::Refused(reason);
         }
-        let checked = self.member(request.node_id);
-        if let Some(answer) = self.objection_to(&request).await {
-            return answer;
+
+        let checked_member = self.member(request.node_id);
+        if let Some(response) = self.check_incumbent(&request).await {
+            return response;
         }
-        let Some(_permit) = self.begin().await else {
-            return MemberAnswer::Leader(None);
+
+        let Some(_permit) = self.acquire_change_permit().await else {
+            return MemberResponse::Leader(None);
         };
         // Another process may have announced itself as this member in the meantime.
-        if self.member(request.node_id) != checked {
-            return MemberAnswer::Leader(None);
+        if self.member(request.node_id) != checked_member {
+            return MemberResponse::Leader(None);
         }
+
         let MemberRequest {
             node_id,
             mut member,
@@ -218,30 +227,31 @@ impl Membership {
             ..
         } = request;
         let change = match self.member(node_id) {
-            Some(known) if known.is_started() && known.claim != member.claim => {
-                return MemberAnswer::Refused(format!(
+            Some(listed) if listed.is_started() && listed.claim != member.claim => {
+                return MemberResponse::Refused(format!(
                     "member {node_id:x} has been started before, with another data directory: remove the member and \
                      add it again"
                 ));
             }
-            Some(known) => {
-                member.role = known.role;
-                member.is_forked = known.is_forked;
-                let member = known.with_announcement(member);
-                if known == member {
-                    return MemberAnswer::Done;
+            Some(listed) => {
+                member.role = listed.role;
+                member.is_forked = listed.is_forked;
+                let member = listed.with_announcement(member);
+                if listed == member {
+                    return MemberResponse::Done;
                 }
                 ChangeMembers::SetNodes([(node_id, member)].into())
             }
-            None if join => self.newcomer(node_id, member),
-            None => return MemberAnswer::Removed,
+            None if join => self.plan_join(node_id, member),
+            None => return MemberResponse::Removed,
         };
-        match self.change(change).await {
-            Ok(()) => MemberAnswer::Done,
-            Err(ChangeFailure::NotMade) => MemberAnswer::Leader(None),
+
+        match self.commit_change(change).await {
+            Ok(()) => MemberResponse::Done,
+            Err(ChangeFailure::NotExecuted) => MemberResponse::Leader(None),
             Err(ChangeFailure::Unknown(error)) => {
                 tracing::warn!(error, "cannot change the membership");
-                MemberAnswer::Leader(None)
+                MemberResponse::Leader(None)
             }
         }
     }
@@ -249,21 +259,12 @@ impl Membership {
     /// Why a node must not join: a member with its address or name is alive. A machine that lost
     /// its data also returns with the same name and address, but its former self has stopped
     /// responding by then, or will soon.
-    async fn name_conflict(&self, request: &MemberRequest) -> Option<String> {
-        let taken = || {
-            let peers = self.roster().peers;
-            peers.into_iter().find_map(|(id, peer)| {
-                let shares = peer.member.shares_url(&request.member.peer_urls);
-                let is_other = id != request.node_id && peer.member.is_started() && peer.answers;
-                (is_other && (shares || peer.member.name == request.member.name))
-                    .then_some((id, peer.member))
-            })
-        };
-        let deadline = Instant::now() + NAME_CONFLICT_TIMEOUT.max(2 * self.answered_within());
+    async fn find_name_conflict(&self, request: &MemberRequest) -> Option<String> {
+        let deadline = Instant::now() + NAME_CONFLICT_TIMEOUT.max(2 * self.silence_timeout());
         loop {
-            let (id, member) = match taken() {
-                Some(taken) => taken,
-                None => self.running_namesake(request).await?,
+            let (id, member) = match self.find_conflicting_member(request) {
+                Some(conflict) => conflict,
+                None => self.find_running_member_by_name(request).await?,
             };
             if Instant::now() >= deadline {
                 return Some(format!(
@@ -277,24 +278,38 @@ impl Membership {
         }
     }
 
+    /// Another responsive member with the name or a peer URL of a joining node.
+    fn find_conflicting_member(&self, request: &MemberRequest) -> Option<(u64, Member)> {
+        for (id, peer) in self.roster().peers {
+            let has_same_url = peer.member.shares_url(&request.member.peer_urls);
+            let is_live_peer =
+                id != request.node_id && peer.member.is_started() && peer.is_responsive;
+            if is_live_peer && (has_same_url || peer.member.name == request.member.name) {
+                return Some((id, peer.member));
+            }
+        }
+        None
+    }
+
     /// Adds a node that joins through `--join`. If a client has added a member with its address,
     /// the node replaces that member and keeps its role.
-    fn newcomer(&self, node_id: u64, mut member: Member) -> ChangeMembers<u64, Member> {
+    fn plan_join(&self, node_id: u64, mut member: Member) -> ChangeMembers<u64, Member> {
         tracing::info!(
             node_id = format!("{node_id:x}"),
             name = member.name,
             "a node is joining as a learner"
         );
+
         let mut changes = Vec::new();
-        if let Some((unstarted, made)) = self.unstarted_at(&member.peer_urls) {
-            member.role = made.role;
-            changes.push(ChangeMembers::RemoveNodes([unstarted].into()));
+        if let Some((unstarted_id, placeholder)) = self.find_unstarted_member(&member.peer_urls) {
+            member.role = placeholder.role;
+            changes.push(ChangeMembers::RemoveNodes([unstarted_id].into()));
         }
         changes.push(ChangeMembers::AddNodes([(node_id, member)].into()));
         ChangeMembers::Batch(changes)
     }
 
-    fn unstarted_at(&self, peer_urls: &[String]) -> Option<(u64, Member)> {
+    fn find_unstarted_member(&self, peer_urls: &[String]) -> Option<(u64, Member)> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let mut nodes = metrics.membership_config.membership().nodes();
@@ -311,34 +326,32 @@ impl Membership {
         committed.get_node(&node_id).cloned()
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), ChangeFailure> {
-        use ChangeMembershipError as Refused;
+    async fn commit_change(&self, change: ChangeMembers<u64, Member>) -> Result<(), ChangeFailure> {
         assert!(
-            self.one_at_a_time.try_lock().is_err(),
+            self.change_lock.try_lock().is_err(),
             "a membership change needs the permit"
         );
-        let changed =
+
+        let result =
             run_until_shutdown(&self.raft, self.raft.change_membership(change, false)).await;
-        match changed.ok_or_else(|| ChangeFailure::Unknown("this node is stopping".to_owned()))? {
-            Ok(done) => {
-                self.until_reported(&done.log_id).await;
+        match result.ok_or_else(|| ChangeFailure::Unknown("this node is stopping".to_owned()))? {
+            Ok(response) => {
+                self.wait_for_metrics(&response.log_id).await;
                 Ok(())
             }
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                Refused::InProgress(_) | Refused::UncommittedLeaderLog(_),
-            ))) => Err(ChangeFailure::NotMade),
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            ))) => Err(ChangeFailure::NotExecuted),
             Err(error) => Err(ChangeFailure::Unknown(error.to_string())),
         }
     }
 
     /// Waits until openraft's metrics include a change. openraft completes the call first, and
     /// callers that are notified must see the change.
-    async fn until_reported(&self, change: &LogId) {
+    async fn wait_for_metrics(&self, change: &LogId) {
         let mut metrics = RoleWatcher::new(&self.raft);
-        let is_behind = |metrics: &RaftServerMetrics<TypeConfig>| {
-            metrics.membership_config.log_id().as_ref() < Some(change)
-        };
-        while is_behind(&metrics.borrow_watched()) {
+        while Self::lacks_change(&metrics.borrow_watched(), change) {
             // Raft has stopped, so nothing will change.
             if metrics.changed().await.is_err() {
                 return;
@@ -346,26 +359,29 @@ impl Membership {
         }
     }
 
+    fn lacks_change(metrics: &RaftServerMetrics<TypeConfig>, change: &LogId) -> bool {
+        metrics.membership_config.log_id().as_ref() < Some(change)
+    }
+
+    fn is_membership_committed(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
+        metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+    }
+
     /// Waits until the membership that this leader uses is committed. openraft uses a new
     /// membership immediately, although it may still be lost, and nodes must not learn that they
     /// joined or left before that. Returns `None` if it takes too long.
-    async fn committed(&self) -> Option<()> {
+    async fn wait_until_committed(&self) -> Option<()> {
         let mut metrics = RoleWatcher::new(&self.raft);
-        let is_committed = |metrics: &RaftServerMetrics<TypeConfig>| {
-            metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
-        };
         let committed = async {
-            while !is_committed(&metrics.borrow_watched()) {
+            while !Self::is_membership_committed(&metrics.borrow_watched()) {
                 metrics.changed().await.ok()?;
             }
             Some(())
         };
-        tokio::time::timeout(COMMITTED_WITHIN, committed)
-            .await
-            .ok()?
+        tokio::time::timeout(COMMIT_TIMEOUT, committed).await.ok()?
     }
 
-    fn is_joint(&self) -> bool {
+    fn is_joint_config(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics
@@ -379,68 +395,81 @@ impl Membership {
     /// Whether each started member responds, by ID. Leaves out those that have not been silent for
     /// long. Without a quorum, it is unknown which members are silent: this node may be the one
     /// that is cut off. This node must be the leader.
-    pub(crate) fn responds(&self) -> BTreeMap<u64, bool> {
+    pub(crate) fn responsiveness(&self) -> BTreeMap<u64, bool> {
         let roster = self.roster();
-        let has_quorum = roster.quorum_responds();
+        let has_quorum = roster.has_responsive_quorum();
         let started = roster
             .peers
             .into_iter()
             .filter(|(_, peer)| peer.member.is_started());
+
         // A new leader has not heard from the others yet.
-        let silent_after = self.answered_within();
-        let known = started
-            .filter(|(_, peer)| peer.answers || (has_quorum && peer.same_for >= silent_after));
-        known.map(|(id, peer)| (id, peer.answers)).collect()
+        let silent_after = self.silence_timeout();
+        let conclusive = started.filter(|(_, peer)| {
+            peer.is_responsive || (has_quorum && peer.state_duration >= silent_after)
+        });
+        conclusive
+            .map(|(id, peer)| (id, peer.is_responsive))
+            .collect()
     }
 
     /// A member that has not responded for longer may be dead. The last response of a live one is
     /// up to a heartbeat interval and a round trip old, and both may be as long as the election
     /// timeout allows.
-    fn answered_within(&self) -> Duration {
+    fn silence_timeout(&self) -> Duration {
         self.leadership.tick_interval() * limits::FOLLOWER_SILENCE
     }
 
     /// The members as this leader sees them.
     fn roster(&self) -> Roster {
-        let differing: BTreeSet<u64> = self.store.with_state(|state| {
+        let corrupt_ids: BTreeSet<u64> = self.store.with_state(|state| {
             let corrupt = state
                 .alarms()
                 .filter(|alarm| alarm.kind == AlarmKind::Corrupt);
             corrupt.map(|alarm| alarm.member_id).collect()
         });
+
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or(0);
+        let last_index = metrics.last_log_index.unwrap_or(0);
         let tick = self.leadership.tick_interval();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let health = self.health.lock();
-        let now = self.started.elapsed();
-        let within = self.answered_within();
-        let peer = |(id, member): (&u64, &Member)| {
-            let answers = answers(&metrics, *id, within);
-            let same_for = health.of(*id, now).filter(|(before, _)| *before == answers);
-            let is_own = *id == metrics.id;
+        let now = self.started_at.elapsed();
+        let silence_timeout = self.silence_timeout();
+
+        let peers = membership.nodes().map(|(id, member)| {
+            let is_responsive = has_responded(&metrics, *id, silence_timeout);
+            let state_duration = match health.responsiveness(*id, now) {
+                Some((was_responsive, duration)) if was_responsive == is_responsive => duration,
+                _ => Duration::ZERO,
+            };
+
+            let is_local = *id == metrics.id;
             let progress = health.progress(*id);
-            let keeps_up = matched(&metrics, *id).is_some_and(|matched| {
-                let is_recent =
-                    progress.is_none_or(|seen| seen.is_keeping_up(now, Some(matched), tick));
-                matched >= last || (last - matched <= limits::CAUGHT_UP_ENTRIES && is_recent)
+            let keeps_up = match_index(&metrics, *id).is_some_and(|matched| {
+                let is_recent = progress
+                    .is_none_or(|progress| progress.is_keeping_up(now, Some(matched), tick));
+                matched >= last_index
+                    || (last_index - matched <= limits::CAUGHT_UP_ENTRIES && is_recent)
             });
             let stalled_for = progress.and_then(|progress| progress.stalled_for(tick));
-            let peer = Peer {
+
+            let peer = PeerState {
                 member: member.clone(),
-                votes: voters.contains(id),
-                answers,
-                may_be_last_copy: member.is_forked || differing.contains(id),
-                is_in_sync: is_own || keeps_up,
-                stalled_for: stalled_for.filter(|_| answers && !is_own && !keeps_up),
-                same_for: same_for.map_or(Duration::ZERO, |(_, same_for)| same_for),
+                has_vote: voters.contains(id),
+                is_responsive,
+                may_be_last_copy: member.is_forked || corrupt_ids.contains(id),
+                is_in_sync: is_local || keeps_up,
+                stalled_for: stalled_for.filter(|_| is_responsive && !is_local && !keeps_up),
+                state_duration,
             };
             (*id, peer)
-        };
+        });
+
         Roster {
-            peers: membership.nodes().map(peer).collect(),
+            peers: peers.collect(),
             learners_max: self.learners_max,
             policy: self.policy,
         }
@@ -448,35 +477,35 @@ impl Membership {
 }
 
 /// The index of the last entry that a member has confirmed to this leader.
-fn matched(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
+fn match_index(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
     Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
 }
 
 /// Whether a member has responded to this leader in this time. Always `true` for the leader itself.
-fn answers(metrics: &RaftMetrics<TypeConfig>, id: u64, within: Duration) -> bool {
-    let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id));
-    id == metrics.id || matches!(heard, Some(Some(acked)) if acked.elapsed() < within)
+fn has_responded(metrics: &RaftMetrics<TypeConfig>, id: u64, silence_timeout: Duration) -> bool {
+    let last_ack = metrics.heartbeat.as_ref().and_then(|acks| acks.get(&id));
+    id == metrics.id || matches!(last_ack, Some(Some(acked)) if acked.elapsed() < silence_timeout)
 }
 
-impl Members for Membership {
-    fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer> {
+impl MembershipHandler for Membership {
+    fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse> {
         Box::pin(async move {
             match self.leadership.current() {
                 Leader::Local => Membership::admit(self, request).await,
                 Leader::Remote(_, member) => {
-                    MemberAnswer::Leader(Some(Arc::unwrap_or_clone(member)))
+                    MemberResponse::Leader(Some(Arc::unwrap_or_clone(member)))
                 }
-                Leader::Unknown => MemberAnswer::Leader(None),
+                Leader::Unknown => MemberResponse::Leader(None),
             }
         })
     }
 
-    fn change(&self, change: Change) -> BoxFuture<'_, ChangeAnswer> {
+    fn change(&self, change: Change) -> BoxFuture<'_, ChangeResponse> {
         let membership = self.clone();
-        Box::pin(membership.change_here(change))
+        Box::pin(membership.change_if_leader(change))
     }
 
-    fn listed(&self) -> BTreeMap<u64, Member> {
+    fn list_members(&self) -> BTreeMap<u64, Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership().nodes();
@@ -487,7 +516,7 @@ impl Members for Membership {
         self.recheck_membership.notify_one();
     }
 
-    fn autopilot(&self) -> Option<Report> {
-        (self.leadership.current() == Leader::Local).then(|| self.report())
+    fn autopilot_report(&self) -> Option<AutopilotReport> {
+        (self.leadership.current() == Leader::Local).then(|| self.build_report())
     }
 }

@@ -23,7 +23,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 impl Membership {
     /// Tells `network` where the members that are moving respond. The leader also completes their
     /// moves.
-    pub(super) async fn follow_moves(self, network: Network) {
+    pub(super) async fn track_moves(self, network: Network) {
         let mut metrics = RoleWatcher::new(&self.raft);
         loop {
             let moving: Vec<(u64, Member)> = {
@@ -32,11 +32,12 @@ impl Membership {
                 let moving = members.filter(|(_, member)| member.is_moving());
                 moving.map(|(id, member)| (*id, member.clone())).collect()
             };
+
             if !moving.is_empty() {
                 join_all(
                     moving
                         .iter()
-                        .map(|(id, member)| self.follow(*id, member, &network)),
+                        .map(|(id, member)| self.locate_member(*id, member, &network)),
                 )
                 .await;
                 tokio::time::sleep(SEARCH_INTERVAL).await;
@@ -51,11 +52,11 @@ impl Membership {
         self.member(id).unwrap_or_default().former_peer_urls
     }
 
-    async fn follow(&self, id: u64, member: &Member, network: &Network) {
+    async fn locate_member(&self, id: u64, member: &Member, network: &Network) {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
             let hello = self.client.hello(url).await;
             if hello.is_ok_and(|hello| {
-                (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id)
+                hello.seen.cluster_id == Some(self.cluster_id) && hello.seen.node_id == id
             }) {
                 network.record_discovered_urls(id, vec![url.clone()]);
                 // Once the move is complete, only the first URL is used.
@@ -72,22 +73,23 @@ impl Membership {
     /// Drops the former addresses of a member. If that fails, it is still moving, and is found
     /// again.
     async fn complete_move(&self, id: u64, member: &Member) {
-        let Some(_permit) = self.begin().await else {
+        let Some(_permit) = self.acquire_change_permit().await else {
             return;
         };
         if self.member(id).as_ref() != Some(member) {
             return;
         }
-        let arrived = Member {
+
+        let moved_member = Member {
             former_peer_urls: Vec::new(),
             ..member.clone()
         };
-        let change = ChangeMembers::SetNodes([(id, arrived)].into());
-        if self.change(change).await.is_ok() {
-            let at = member.peer_urls.join(",");
+        let change = ChangeMembers::SetNodes([(id, moved_member)].into());
+        if self.commit_change(change).await.is_ok() {
+            let peer_urls = member.peer_urls.join(",");
             tracing::info!(
                 name = member.name,
-                at,
+                at = peer_urls,
                 "a member responds at its new address"
             );
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The state of the membership. Ids are hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct AutopilotReport {
     /// The cluster.
     pub cluster_id: String,
     /// The leader, which made this report.
@@ -32,9 +32,9 @@ pub struct Report {
     pub decisions: Vec<DecisionReport>,
 }
 
-impl Report {
+impl AutopilotReport {
     /// The report for clients, in which the health of a member says whether it is stalled.
-    pub(crate) fn with_stalls(mut self) -> Report {
+    pub(crate) fn with_stalled_health(mut self) -> AutopilotReport {
         for member in &mut self.members {
             if std::mem::take(&mut member.is_stalled) {
                 member.health = MemberHealth::Stalled;
@@ -58,7 +58,8 @@ pub struct MemberReport {
     /// The member's health.
     pub health: MemberHealth,
     /// Whether the member is stalled. Releases without [`MemberHealth::Stalled`] could not read
-    /// that variant, so between nodes its health is `catching_up`: see [`Report::with_stalls`].
+    /// that variant, so between nodes its health is `catching_up`: see
+    /// [`AutopilotReport::with_stalled_health`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stalled: bool,
     /// Whether the member's history was found to have forked.
@@ -119,7 +120,7 @@ pub struct DecisionReport {
 
 /// Why there is no report.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoReport {
+pub enum ReportError {
     /// There is no leader.
     #[error("no leader")]
     NoLeader,

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::{
     Membership,
-    autopilot::{Action, Kept},
-    changes::REROUTE_PAUSE,
-    pilot::Decision,
-    report::{DecisionReport, MemberHealth, MemberReport, NoReport, Report, Role},
-    rules::{Peer, Roster},
+    autopilot::{AutopilotAction, KeepReason},
+    autopilot_runner::Decision,
+    changes::REROUTE_INTERVAL,
+    report::{AutopilotReport, DecisionReport, MemberHealth, MemberReport, ReportError, Role},
+    rules::{PeerState, Roster},
 };
 use crate::{
     cluster::control::ControlError, consensus::raft::leader::Leader, format::types::MemberRole,
@@ -23,24 +23,30 @@ impl Roster {
     /// Whether all members respond and have caught up.
     pub(crate) fn is_healthy(&self) -> bool {
         let mut started = self.peers.values().filter(|peer| peer.member.is_started());
-        started.all(|peer| peer.answers && peer.is_in_sync)
+        started.all(|peer| peer.is_responsive && peer.is_in_sync)
     }
 
-    fn state(peer: &Peer) -> MemberHealth {
-        match peer {
-            peer if !peer.member.is_started() => MemberHealth::Unstarted,
-            peer if !peer.answers => MemberHealth::Silent,
-            peer if !peer.is_in_sync => MemberHealth::CatchingUp,
-            _ => MemberHealth::Healthy,
+    fn member_health(peer: &PeerState) -> MemberHealth {
+        if !peer.member.is_started() {
+            MemberHealth::Unstarted
+        } else if !peer.is_responsive {
+            MemberHealth::Silent
+        } else if !peer.is_in_sync {
+            MemberHealth::CatchingUp
+        } else {
+            MemberHealth::Healthy
         }
     }
 
-    fn next(&self, id: u64) -> Option<Next> {
+    /// What autopilot will do with a member if nothing changes.
+    fn predict_action(&self, id: u64) -> Option<Next> {
         let peer = &self.peers[&id];
-        match Self::state(peer) {
-            MemberHealth::Silent => Some(self.next_of_failed(id)),
-            _ if peer.stalled_for.is_some() => Some(self.next_of_failed(id)),
-            MemberHealth::CatchingUp if !peer.votes && peer.member.role != MemberRole::Learner => {
+        match Self::member_health(peer) {
+            MemberHealth::Silent => Some(self.predict_for_failed(id)),
+            _ if peer.stalled_for.is_some() => Some(self.predict_for_failed(id)),
+            MemberHealth::CatchingUp
+                if !peer.has_vote && peer.member.role != MemberRole::Learner =>
+            {
                 Some(Next {
                     action: "promote".to_owned(),
                     in_ms: None,
@@ -48,15 +54,15 @@ impl Roster {
                     why: Some("once it has caught up, and if there is room".to_owned()),
                 })
             }
-            MemberHealth::Healthy => match self.decide() {
-                Some(Action::Promote { ids }) if ids.contains(&id) => Some(Next {
+            MemberHealth::Healthy => match self.next_action() {
+                Some(AutopilotAction::Promote { ids }) if ids.contains(&id) => Some(Next {
                     action: "promote".to_owned(),
                     in_ms: Some(0),
                     by: None,
                     why: None,
                 }),
-                None if !peer.votes && peer.member.role == MemberRole::Joined => {
-                    self.next_of_spare_learner()
+                None if !peer.has_vote && peer.member.role == MemberRole::Joined => {
+                    self.predict_for_spare_learner()
                 }
                 _ => None,
             },
@@ -66,8 +72,8 @@ impl Roster {
 
     /// What a learner that has caught up waits for, if it only lacks a second one to keep the
     /// number of voters odd.
-    fn next_of_spare_learner(&self) -> Option<Next> {
-        let voters = self.peers.values().filter(|peer| peer.votes).count();
+    fn predict_for_spare_learner(&self) -> Option<Next> {
+        let voters = self.peers.values().filter(|peer| peer.has_vote).count();
         let has_room_for_two = voters % 2 == 1 && voters + 2 <= self.policy.max_voters;
         (has_room_for_two && self.is_healthy()).then(|| Next {
             action: "promote".to_owned(),
@@ -81,30 +87,47 @@ impl Roster {
     }
 
     /// What autopilot will decide if the member remains silent or stalled.
-    fn next_of_failed(&self, id: u64) -> Next {
-        let keep = |kept: Kept| Next {
+    fn predict_for_failed(&self, id: u64) -> Next {
+        let keep = |reason: KeepReason| Next {
             action: "keep".to_owned(),
             in_ms: None,
             by: None,
-            why: Some(kept.to_string()),
+            why: Some(reason.to_string()),
         };
-        let Some(due_after) = self.due_after(id) else {
-            return keep(Kept::ReapingIsOff);
+        let Some(due_after) = self.removal_timeout(id) else {
+            return keep(KeepReason::ReapingIsOff);
         };
-        let mut then = self.clone();
+
+        // Advance the time of all failed members until this one is due.
+        let mut future_roster = self.clone();
         let wait = due_after.saturating_sub(self.peers[&id].failed_for());
-        for peer in then.peers.values_mut().filter(|peer| !peer.works()) {
-            *peer.stalled_for.as_mut().unwrap_or(&mut peer.same_for) += wait;
+        for peer in future_roster
+            .peers
+            .values_mut()
+            .filter(|peer| !peer.is_working())
+        {
+            match &mut peer.stalled_for {
+                Some(stalled_for) => *stalled_for += wait,
+                None => peer.state_duration += wait,
+            }
         }
-        let by = match then.action_for_failed(id) {
-            Ok(Action::Replace { by, .. }) => Some(format!("{by:x}")),
+
+        let replacement_id = match future_roster.action_for_failed(id) {
+            Ok(AutopilotAction::Replace {
+                by: replacement_id, ..
+            }) => Some(format!("{replacement_id:x}")),
             Ok(_) => None,
-            Err(kept) => return keep(kept),
+            Err(reason) => return keep(reason),
         };
         Next {
-            action: if by.is_some() { "replace" } else { "remove" }.to_owned(),
+            action: if replacement_id.is_some() {
+                "replace"
+            } else {
+                "remove"
+            }
+            .to_owned(),
             in_ms: Some(millis(wait)),
-            by,
+            by: replacement_id,
             why: None,
         }
     }
@@ -119,74 +142,82 @@ impl Membership {
     ///
     /// # Errors
     /// If there is no leader by the deadline, or it cannot be reached.
-    pub async fn ask_for_report(&self, deadline: Instant) -> Result<Report, NoReport> {
-        let failure = &Mutex::new(NoReport::NoLeader);
+    pub async fn ask_for_report(&self, deadline: Instant) -> Result<AutopilotReport, ReportError> {
+        let last_error = &Mutex::new(ReportError::NoLeader);
         let attempt = |leader| async move {
             let leader = match leader {
-                Leader::Local => return Some(Ok(self.report())),
+                Leader::Local => return Some(Ok(self.build_report())),
                 Leader::Remote(_, leader) => leader,
                 Leader::Unknown => return None,
             };
-            match self.ask_leader_for_report(leader.address()).await {
+            match self.fetch_report(leader.address()).await {
                 Ok(report) => report.map(Ok),
                 Err(error) => {
-                    *failure.lock() = NoReport::Unavailable(error.to_string());
+                    *last_error.lock() = ReportError::Unavailable(error.to_string());
                     None
                 }
             }
         };
+
         let mut leadership = self.leadership.clone();
-        let result = leadership.ask(deadline, REROUTE_PAUSE, attempt).await;
-        result.unwrap_or_else(|| Err(failure.lock().clone()))
+        let result = leadership
+            .retry_on_leader(deadline, REROUTE_INTERVAL, attempt)
+            .await;
+        result.unwrap_or_else(|| Err(last_error.lock().clone()))
     }
 
-    async fn ask_leader_for_report(
+    async fn fetch_report(
         &self,
         url: Option<&String>,
-    ) -> Result<Option<Report>, ControlError> {
+    ) -> Result<Option<AutopilotReport>, ControlError> {
         let Some(url) = url else { return Ok(None) };
-        let report = self.client.autopilot(url).await?;
+        let report = self.client.autopilot_report(url).await?;
         // Another cluster may have reused the leader's old address.
-        let is_ours = |report: &Report| report.cluster_id == format!("{:x}", self.cluster_id);
-        Ok(report.filter(is_ours))
+        Ok(report.filter(|report| report.cluster_id == format!("{:x}", self.cluster_id)))
     }
 
     /// Whether the cluster is healthy, and how many more voters may fail. `None` if this node does
     /// not lead.
-    pub(crate) fn health_here(&self) -> Option<(bool, i64)> {
-        (self.leadership.current() == Leader::Local).then(|| {
-            let roster = self.roster();
-            (roster.is_healthy(), roster.failure_tolerance())
-        })
+    pub(crate) fn cluster_health(&self) -> Option<(bool, i64)> {
+        if self.leadership.current() != Leader::Local {
+            return None;
+        }
+
+        let roster = self.roster();
+        Some((roster.is_healthy(), roster.failure_tolerance()))
     }
 
     /// Creates the report. This node must be the leader.
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn build_report(&self) -> AutopilotReport {
         let roster = self.roster();
-        let own = *self.raft.node_id();
+        let local_id = *self.raft.node_id();
         let policy = roster.policy;
-        let member = |(id, peer): (&u64, &Peer)| MemberReport {
+
+        let members = roster.peers.iter().map(|(id, peer)| MemberReport {
             id: format!("{id:x}"),
             name: peer.member.name.clone(),
             zone: peer.member.zone.clone(),
-            role: match peer {
-                _ if *id == own => Role::Leader,
-                peer if peer.votes => Role::Voter,
-                _ => Role::Learner,
+            role: if *id == local_id {
+                Role::Leader
+            } else if peer.has_vote {
+                Role::Voter
+            } else {
+                Role::Learner
             },
-            health: if *id == own && !roster.quorum_responds() {
+            health: if *id == local_id && !roster.has_responsive_quorum() {
                 MemberHealth::NoQuorum
             } else {
-                Roster::state(peer)
+                Roster::member_health(peer)
             },
             is_stalled: peer.stalled_for.is_some(),
             is_forked: peer.member.is_forked,
-            for_ms: millis(peer.stalled_for.unwrap_or(peer.same_for)),
-            next: roster.next(*id),
-        };
-        Report {
+            for_ms: millis(peer.stalled_for.unwrap_or(peer.state_duration)),
+            next: roster.predict_action(*id),
+        });
+
+        AutopilotReport {
             cluster_id: format!("{:x}", self.cluster_id),
-            leader: format!("{own:x}"),
+            leader: format!("{local_id:x}"),
             term: self
                 .raft
                 .server_metrics()
@@ -199,21 +230,21 @@ impl Membership {
             min_voters: policy.min_voters,
             max_voters: policy.max_voters,
             reap_after_ms: policy.reap_after.map_or(0, millis),
-            members: roster.peers.iter().map(member).collect(),
+            members: members.collect(),
             decisions: self
                 .decisions
                 .lock()
                 .iter()
-                .map(DecisionReport::of)
+                .map(DecisionReport::from_decision)
                 .collect(),
         }
     }
 }
 
 impl DecisionReport {
-    fn of(decision: &Decision) -> DecisionReport {
+    fn from_decision(decision: &Decision) -> DecisionReport {
         DecisionReport {
-            at_unix_ms: millis(decision.at),
+            at_unix_ms: millis(decision.started_at),
             action: decision.action.name().to_owned(),
             members: decision.names.clone(),
             ids: decision

@@ -98,14 +98,14 @@ pub enum Refusal {
 
 /// A member as the leader sees it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Peer {
+pub(crate) struct PeerState {
     /// The member's entry in the membership.
     pub member: Member,
     /// Whether the member has a vote in Raft.
-    pub votes: bool,
+    pub has_vote: bool,
     /// Whether the member has responded to the leader recently. Always `true` for the leader
     /// itself.
-    pub answers: bool,
+    pub is_responsive: bool,
     /// Whether the member's data is known to differ from the leader's: its history has forked, or
     /// it has the alarm CORRUPT.
     pub may_be_last_copy: bool,
@@ -115,18 +115,18 @@ pub(crate) struct Peer {
     /// lasted too long.
     pub stalled_for: Option<Duration>,
     /// For how long the member has been responding or silent, as seen by this leader.
-    pub same_for: Duration,
+    pub state_duration: Duration,
 }
 
-impl Peer {
+impl PeerState {
     /// Whether clients see it as a voter: it has a vote, or gets one as soon as it has caught up.
-    pub(crate) fn is_voting(&self) -> bool {
-        self.votes || self.member.role == MemberRole::Voter
+    pub(crate) fn counts_as_voter(&self) -> bool {
+        self.has_vote || self.member.role == MemberRole::Voter
     }
 
     /// Whether the member helps to commit entries, or will once it has caught up.
-    pub(crate) fn works(&self) -> bool {
-        self.answers && self.stalled_for.is_none()
+    pub(crate) fn is_working(&self) -> bool {
+        self.is_responsive && self.stalled_for.is_none()
     }
 
     /// For how long the member has been silent or stalled; zero if it works.
@@ -136,10 +136,10 @@ impl Peer {
 
     /// For how long the member has been silent; zero if it responds.
     pub(crate) fn silent_for(&self) -> Duration {
-        if self.answers {
+        if self.is_responsive {
             Duration::ZERO
         } else {
-            self.same_for
+            self.state_duration
         }
     }
 }
@@ -148,7 +148,7 @@ impl Peer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Roster {
     /// The members, by ID.
-    pub peers: BTreeMap<u64, Peer>,
+    pub peers: BTreeMap<u64, PeerState>,
     /// Maximum number of learners that clients may add.
     pub learners_max: usize,
     /// The settings for autopilot.
@@ -156,7 +156,7 @@ pub(crate) struct Roster {
 }
 
 /// The size of a quorum among this many voters.
-pub(super) fn quorum(voters: usize) -> usize {
+pub(super) fn quorum_size(voters: usize) -> usize {
     voters / 2 + 1
 }
 
@@ -175,10 +175,10 @@ impl Roster {
             Change::Update { id, peer_urls } => {
                 self.peers.get(id).ok_or(Refusal::NotFound)?;
                 check_urls(peer_urls)?;
-                self.check_free(peer_urls, Some(*id))
+                self.check_urls_unused(peer_urls, Some(*id))
             }
             Change::Promote { id } => self.check_promote(*id),
-            Change::Leave { id } => self.leave(*id).map(|_| ()),
+            Change::Leave { id } => self.plan_leave(*id).map(|_| ()),
         }
     }
 
@@ -189,27 +189,34 @@ impl Roster {
         new_id: u64,
     ) -> Result<(), Refusal> {
         check_urls(peer_urls)?;
+
         if !is_learner {
-            let (voting, started) = self.voting(None);
+            let (voter_count, started) = self.count_voters(None);
             // Otherwise, a cluster with one member could not get a second one.
-            let is_second = started == 1 && voting == 1;
-            if !is_second && started < quorum(voting + 1) {
+            let is_second_member = started == 1 && voter_count == 1;
+            if !is_second_member && started < quorum_size(voter_count + 1) {
                 return Err(Refusal::NotEnoughStarted);
             }
-            let answering = self
+
+            let responsive = self
                 .peers
                 .values()
-                .filter(|peer| peer.is_voting() && peer.answers);
-            if !is_second && answering.count() < quorum(voting + 1) {
+                .filter(|peer| peer.counts_as_voter() && peer.is_responsive);
+            if !is_second_member && responsive.count() < quorum_size(voter_count + 1) {
                 return Err(Refusal::Unhealthy);
             }
         }
+
         if self.peers.contains_key(&new_id) {
             return Err(Refusal::IdExists);
         }
-        self.check_free(peer_urls, None)?;
-        let added = |peer: &&Peer| !peer.votes && peer.member.role == MemberRole::Learner;
-        if is_learner && self.peers.values().filter(added).count() >= self.learners_max {
+        self.check_urls_unused(peer_urls, None)?;
+
+        let added_learners = self
+            .peers
+            .values()
+            .filter(|peer| !peer.has_vote && peer.member.role == MemberRole::Learner);
+        if is_learner && added_learners.count() >= self.learners_max {
             return Err(Refusal::TooManyLearners);
         }
         Ok(())
@@ -217,24 +224,27 @@ impl Roster {
 
     fn check_remove(&self, id: u64) -> Result<(), Refusal> {
         let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
-        if !peer.is_voting() {
+        if !peer.counts_as_voter() {
             return Ok(());
         }
-        let (voting, started) = self.voting(Some(id));
-        if started < quorum(voting) {
+
+        let (voter_count, started) = self.count_voters(Some(id));
+        if started < quorum_size(voter_count) {
             return Err(Refusal::NotEnoughStarted);
         }
+
         // Removing a voter that is down or stalled does not reduce the number of working voters.
-        if !peer.votes || !peer.works() {
+        if !peer.has_vote || !peer.is_working() {
             return Ok(());
         }
+
         let others = self.peers.iter().filter(|(other, _)| **other != id);
-        let voters: Vec<&Peer> = others
+        let voters: Vec<&PeerState> = others
             .map(|(_, peer)| peer)
-            .filter(|peer| peer.votes)
+            .filter(|peer| peer.has_vote)
             .collect();
-        let working = voters.iter().filter(|peer| peer.works()).count();
-        if working < quorum(voters.len()) {
+        let working = voters.iter().filter(|peer| peer.is_working()).count();
+        if working < quorum_size(voters.len()) {
             return Err(Refusal::Unhealthy);
         }
         Ok(())
@@ -242,49 +252,52 @@ impl Roster {
 
     fn check_promote(&self, id: u64) -> Result<(), Refusal> {
         let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
-        if peer.is_voting() {
+        if peer.counts_as_voter() {
             return Err(Refusal::NotLearner);
         }
-        if !peer.is_in_sync || !peer.answers {
+        if !peer.is_in_sync || !peer.is_responsive {
             return Err(Refusal::LearnerNotReady);
         }
-        let (voting, started) = self.voting(None);
-        if started + 1 < quorum(voting + 1) {
+
+        let (voter_count, started) = self.count_voters(None);
+        if started + 1 < quorum_size(voter_count + 1) {
             return Err(Refusal::NotEnoughStarted);
         }
         Ok(())
     }
 
-    fn check_free(&self, peer_urls: &[String], except: Option<u64>) -> Result<(), Refusal> {
+    fn check_urls_unused(&self, peer_urls: &[String], except: Option<u64>) -> Result<(), Refusal> {
         let others = self.peers.iter().filter(|(id, _)| Some(**id) != except);
-        let mut taken = others.flat_map(|(_, peer)| &peer.member.peer_urls);
-        if taken.any(|url| peer_urls.contains(url)) {
+        let mut used_urls = others.flat_map(|(_, peer)| &peer.member.peer_urls);
+        if used_urls.any(|url| peer_urls.contains(url)) {
             return Err(Refusal::PeerUrlsExist);
         }
         Ok(())
     }
 
     /// The number of voters as seen by clients, and how many of them have been started. The member
-    /// `without` is not counted.
-    fn voting(&self, without: Option<u64>) -> (usize, usize) {
-        let others = self.peers.iter().filter(|(id, _)| Some(**id) != without);
-        let voting: Vec<&Peer> = others
+    /// `except` is not counted.
+    fn count_voters(&self, except: Option<u64>) -> (usize, usize) {
+        let others = self.peers.iter().filter(|(id, _)| Some(**id) != except);
+        let voters: Vec<&PeerState> = others
             .map(|(_, peer)| peer)
-            .filter(|peer| peer.is_voting())
+            .filter(|peer| peer.counts_as_voter())
             .collect();
-        let started = voting
+        let started = voters
             .iter()
             .filter(|peer| peer.member.is_started())
             .count();
-        (voting.len(), started)
+        (voters.len(), started)
     }
 }
 
 /// etcd's rule: a scheme, a host and a port, and nothing else.
 fn check_urls(urls: &[String]) -> Result<(), Refusal> {
     // Only the normal form is accepted, because members are compared by their URLs.
-    let is_valid = |url: &String| normalize(url, "peer URL").is_ok_and(|text| text == *url);
-    if urls.is_empty() || !urls.iter().all(is_valid) {
+    let all_valid = urls
+        .iter()
+        .all(|url| normalize(url, "peer URL").is_ok_and(|text| text == *url));
+    if urls.is_empty() || !all_valid {
         return Err(Refusal::BadUrls);
     }
     Ok(())
@@ -303,8 +316,8 @@ mod tests {
     /// `v`: voter, `d`: dead voter, `p`: member added as a voter but not started, `w`: member added
     /// as a voter that has no vote yet, `l`: learner, `b`: learner that is behind, `j`: learner
     /// that joined through `--join`.
-    fn roster(kinds: &str) -> Roster {
-        let peer = |(id, kind): (usize, char)| {
+    fn parse_roster(kinds: &str) -> Roster {
+        let peers = kinds.chars().enumerate().map(|(id, kind)| {
             let role = match kind {
                 'p' | 'w' => MemberRole::Voter,
                 'l' | 'b' => MemberRole::Learner,
@@ -321,17 +334,18 @@ mod tests {
                 role,
                 ..Member::default()
             };
-            let peer = Peer {
+            let peer = PeerState {
                 member,
-                votes: matches!(kind, 'v' | 'd'),
-                answers: !matches!(kind, 'd' | 'p'),
+                has_vote: matches!(kind, 'v' | 'd'),
+                is_responsive: !matches!(kind, 'd' | 'p'),
                 is_in_sync: kind != 'b',
-                ..Peer::default()
+                ..PeerState::default()
             };
             (id as u64, peer)
-        };
+        });
+
         Roster {
-            peers: kinds.chars().enumerate().map(peer).collect(),
+            peers: peers.collect(),
             learners_max: 1,
             policy: Policy::default(),
         }
@@ -345,16 +359,17 @@ mod tests {
     }
 
     #[test]
-    fn same_checks_as_etcd() {
+    fn changes_are_checked_as_in_etcd() {
         use Refusal::*;
         let voter = add(false);
         let learner = add(true);
         let promote = |id| Change::Promote { id };
         let remove = |id| Change::Remove { id };
-        let update = |id, of| Change::Update {
+        let update = |id, url_id| Change::Update {
             id,
-            peer_urls: url(of),
+            peer_urls: url(url_id),
         };
+
         for (kinds, change, expected) in [
             ("v", voter.clone(), Ok(())),
             ("vp", voter.clone(), Err(NotEnoughStarted)),
@@ -389,17 +404,21 @@ mod tests {
             ("vppl", promote(3), Err(NotEnoughStarted)),
         ] {
             assert_eq!(
-                roster(kinds).check(&change, 98),
+                parse_roster(kinds).check(&change, 98),
                 expected,
                 "{kinds}: {change:?}"
             );
         }
-        assert_eq!(roster("v").check(&voter, 0), Err(IdExists));
-        let taken = Change::Add {
+
+        assert_eq!(parse_roster("v").check(&voter, 0), Err(IdExists));
+        let duplicate_url = Change::Add {
             peer_urls: url(0),
             is_learner: false,
         };
-        assert_eq!(roster("v").check(&taken, 98), Err(PeerUrlsExist));
+        assert_eq!(
+            parse_roster("v").check(&duplicate_url, 98),
+            Err(PeerUrlsExist)
+        );
     }
 
     #[test]
@@ -423,6 +442,7 @@ mod tests {
             );
         }
         assert_eq!(check_urls(&[]), Err(Refusal::BadUrls));
+
         for good in ["http://n1:2380", "https://[::1]:2380"] {
             assert_eq!(check_urls(&[good.to_owned()]), Ok(()), "{good}");
         }
@@ -432,10 +452,10 @@ mod tests {
         /// If a quorum responds before an allowed removal, a quorum also responds after it.
         #[test]
         fn a_removal_never_costs_the_quorum(kinds in "[vdpwljb]{1,7}", id in 0u64..7) {
-            let before = roster(&kinds);
+            let before = parse_roster(&kinds);
             let has_quorum = |roster: &Roster| {
-                let voters: Vec<&Peer> = roster.peers.values().filter(|peer| peer.votes).collect();
-                voters.iter().filter(|peer| peer.answers).count() >= quorum(voters.len())
+                let voters: Vec<&PeerState> = roster.peers.values().filter(|peer| peer.has_vote).collect();
+                voters.iter().filter(|peer| peer.is_responsive).count() >= quorum_size(voters.len())
             };
             if has_quorum(&before) && before.check(&Change::Remove { id }, 99).is_ok() {
                 let mut after = before.clone();

@@ -51,7 +51,7 @@ use crate::{
         read_index::ReadIndex,
         write::propose::Proposer,
     },
-    data_dir::quota::Space,
+    data_dir::quota::SpaceMonitor,
     format::{
         self, FormatError, Record,
         entry::position,
@@ -80,7 +80,7 @@ pub struct PeerService {
     pub(crate) leader_contact: LeaderContact,
     pub(crate) promises: Promises,
     pub(crate) peer_logs: PeerLogs,
-    pub(crate) space: Space,
+    pub(crate) space: SpaceMonitor,
     pub(crate) heartbeats: HeartbeatResponder,
     pub(crate) snapshot_receiver: SnapshotReceiver,
     pub(crate) transfers: SnapshotTransfers,
@@ -414,7 +414,7 @@ impl Peer for PeerService {
             let error_slot = error_slot.clone();
             async move {
                 // Not reading slows the leader down until the disk has caught up.
-                space.log_has_caught_up().await;
+                space.wait_for_log_queue().await;
                 match leader.next().await? {
                     Ok(request) => Some((request, leader)),
                     Err(status) => {

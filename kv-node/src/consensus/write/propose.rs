@@ -29,7 +29,7 @@ use crate::{
         },
         read_index::ReadIndex,
     },
-    data_dir::quota::Space,
+    data_dir::quota::SpaceMonitor,
     format::{
         self,
         types::{Attempt, EntryOutcome, Proposal, ProposeError},
@@ -62,7 +62,7 @@ pub(crate) struct Proposer {
     /// Calls from other nodes that are in progress.
     forwarded_calls: TaskTracker,
     write_stats: WriteStats,
-    space: Space,
+    space: SpaceMonitor,
     clock: ClusterClock,
     unix_time: UnixClock,
     request_timeout: Duration,
@@ -75,7 +75,7 @@ impl Proposer {
         leadership: Leadership,
         network: Network,
         read_index: ReadIndex,
-        space: Space,
+        space: SpaceMonitor,
         (clock, unix_time): (ClusterClock, UnixClock),
         request_timeout: Duration,
     ) -> Proposer {
@@ -236,7 +236,7 @@ impl Proposer {
         term: u64,
         deadline: Instant,
     ) -> Result<EntryOutcome, ProposeError> {
-        if self.space.log_is_behind() {
+        if self.space.is_log_queue_full() {
             return Err(ProposeError::TooManyRequests);
         }
 
@@ -266,7 +266,7 @@ impl Proposer {
             return Attempt::Failed(ProposeError::TooLarge);
         };
         if command.is_some_and(Command::grows) && self.space.is_exhausted() {
-            self.space.quota_alarm_is_raised(deadline).await;
+            self.space.wait_for_quota_alarm(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
         }
 
@@ -276,7 +276,7 @@ impl Proposer {
         let Ok(_size_permit) = self.pending_kib.try_acquire_many(kib) else {
             return Attempt::Failed(ProposeError::TooManyRequests);
         };
-        if self.space.log_is_behind() {
+        if self.space.is_log_queue_full() {
             return Attempt::Failed(ProposeError::TooManyRequests);
         }
 

@@ -1,12 +1,12 @@
 //! JSON with a checksum and a serial number. Both are in its first field, which earlier releases
 //! ignore, and leave out when they write the file. No I/O.
 
-const BEFORE_SEAL: &[u8] = b"{\n  \"seal\": \"";
-const AFTER_SEAL: &[u8] = b"\",";
+const SEAL_PREFIX: &[u8] = b"{\n  \"seal\": \"";
+const SEAL_SUFFIX: &[u8] = b"\",";
 
 /// What the seal says about a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Seal {
+pub(super) enum SealStatus {
     /// The text is unchanged, and has this serial number.
     Intact(u64),
     Broken,
@@ -19,35 +19,37 @@ pub(super) enum Seal {
 pub(super) fn seal(object: &[u8], serial: u64) -> Vec<u8> {
     let fields = &object[1..];
     [
-        BEFORE_SEAL,
-        seal_of(fields, serial).as_bytes(),
-        AFTER_SEAL,
+        SEAL_PREFIX,
+        format_seal(fields, serial).as_bytes(),
+        SEAL_SUFFIX,
         fields,
     ]
     .concat()
 }
 
-fn seal_of(fields: &[u8], serial: u64) -> String {
+fn format_seal(fields: &[u8], serial: u64) -> String {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&serial.to_le_bytes()), fields);
     format!("{serial} {} {checksum:08x}", fields.len())
 }
 
-pub(super) fn check(text: &[u8]) -> Seal {
-    let Some((seal, fields)) = split(text) else {
-        return Seal::Absent;
+pub(super) fn verify(text: &[u8]) -> SealStatus {
+    let Some((seal, fields)) = split_seal(text) else {
+        return SealStatus::Absent;
     };
+
     let mut numbers = seal
         .split(' ')
         .map_while(|number| number.parse::<u64>().ok());
     match (numbers.next(), numbers.next()) {
-        (Some(serial), _) if seal == seal_of(fields, serial) => Seal::Intact(serial),
-        (_, Some(length)) if length != fields.len() as u64 => Seal::Absent,
-        _ => Seal::Broken,
+        (Some(serial), _) if seal == format_seal(fields, serial) => SealStatus::Intact(serial),
+        (_, Some(length)) if length != fields.len() as u64 => SealStatus::Absent,
+        _ => SealStatus::Broken,
     }
 }
 
-fn split(text: &[u8]) -> Option<(&str, &[u8])> {
-    let rest = text.strip_prefix(BEFORE_SEAL)?;
+/// Splits a sealed text into its seal and the remaining fields.
+fn split_seal(text: &[u8]) -> Option<(&str, &[u8])> {
+    let rest = text.strip_prefix(SEAL_PREFIX)?;
     let (seal, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'"')?);
-    Some((str::from_utf8(seal).ok()?, rest.strip_prefix(AFTER_SEAL)?))
+    Some((str::from_utf8(seal).ok()?, rest.strip_prefix(SEAL_SUFFIX)?))
 }

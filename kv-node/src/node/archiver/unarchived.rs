@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::control::{Calls, ControlClient, ControlError},
+    cluster::control::{CallRegistry, ControlClient, ControlError},
     consensus::raft::leader::Leader,
     data_dir::quota::FREE_BYTES_MIN,
     node::{
@@ -55,9 +55,13 @@ struct ArchivedRevisionRequest {
 }
 
 /// Lets peers ask how far the archive has got.
-pub(crate) fn register_rpc(calls: Calls, node: &Node, options: &CopyOptions) -> Calls {
+pub(crate) fn register_rpc(
+    calls: CallRegistry,
+    node: &Node,
+    options: &CopyOptions,
+) -> CallRegistry {
     let state = (node.clone(), options.clone());
-    calls.with(
+    calls.with_handler(
         RPC_NAME,
         &state,
         |(node, options), request: ArchivedRevisionRequest| async move {

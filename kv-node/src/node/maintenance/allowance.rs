@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
-    cluster::control::{Calls, ControlClient, ControlError, Local},
+    cluster::control::{CallRegistry, ControlClient, ControlError, LocalNode},
     consensus::raft::leader::Leader,
     consensus::raft::roles::RoleWatcher,
-    data_dir::{allowance::Allowance, quota::Space},
+    data_dir::{allowance::Allowance, quota::SpaceMonitor},
     format::types::Member,
     node::Node,
     runtime::blocking::spawn_blocking,
@@ -33,8 +33,12 @@ struct AllowanceRequest {
 }
 
 /// Lets peers ask for the allowance.
-pub(crate) fn register_rpc(calls: Calls, cluster_id: u64, space: &Space) -> Calls {
-    calls.with(
+pub(crate) fn register_rpc(
+    calls: CallRegistry,
+    cluster_id: u64,
+    space: &SpaceMonitor,
+) -> CallRegistry {
+    calls.with_handler(
         RPC_NAME,
         space,
         move |space, request: AllowanceRequest| async move {
@@ -50,9 +54,9 @@ pub(crate) fn register_rpc(calls: Calls, cluster_id: u64, space: &Space) -> Call
 pub(crate) fn start(
     node: Node,
     client: ControlClient,
-    local: Arc<Mutex<Local>>,
+    local: Arc<Mutex<LocalNode>>,
 ) -> impl Future<Output = ()> {
-    let saved = Allowance::of(local.lock().identity().quota_allowance);
+    let saved = Allowance::from_bytes(local.lock().identity().quota_allowance);
     node.inner.space.set_allowance(saved);
     sync_with_leader(node, client, local, saved)
 }
@@ -60,7 +64,7 @@ pub(crate) fn start(
 async fn sync_with_leader(
     node: Node,
     client: ControlClient,
-    local: Arc<Mutex<Local>>,
+    local: Arc<Mutex<LocalNode>>,
     mut saved: Allowance,
 ) {
     let mut roles = RoleWatcher::new(&node.inner.raft);
@@ -100,7 +104,7 @@ async fn compute_as_leader(node: &Node) -> Option<Allowance> {
         let deadline = Instant::now() + node.limits().request_timeout;
         node.read_barrier(deadline).await.ok()?;
     }
-    Some(space.reviewed_allowance())
+    Some(space.needed_allowance())
 }
 
 /// The decision of the leader; `None` if it has made none yet, or does not respond.
@@ -120,7 +124,7 @@ async fn fetch_from_leader(
             .await
         {
             Ok(bytes) => return bytes.map(Allowance::Fixed),
-            Err(ControlError::Unsupported { .. }) => return Some(Allowance::Open),
+            Err(ControlError::Unsupported { .. }) => return Some(Allowance::Unlimited),
             Err(error) => tracing::debug!(%error, "cannot ask the leader for the quota exemption"),
         }
     }
@@ -128,7 +132,7 @@ async fn fetch_from_leader(
 }
 
 /// Persists the allowance. Returns `false` on failure, such as on a full disk.
-async fn save(local: &Arc<Mutex<Local>>, allowance: Allowance) -> bool {
+async fn save(local: &Arc<Mutex<LocalNode>>, allowance: Allowance) -> bool {
     let local = local.clone();
     let result = spawn_blocking(move || {
         local

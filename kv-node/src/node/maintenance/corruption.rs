@@ -20,7 +20,7 @@ use tonic::Status;
 
 use crate::{
     cluster::{
-        control::{Calls, ControlClient, ControlError, WithLog},
+        control::{CallRegistry, ControlClient, ControlError, RequestWithLog},
         status::MemberInfo,
     },
     consensus::raft::{leader::Leader, term_history::TermHistory},
@@ -106,19 +106,19 @@ struct HashService {
 /// Lets peers ask for hashes. A member whose history has forked gets none, because the alarm would
 /// stop the majority.
 pub(crate) fn register_rpcs(
-    calls: Calls,
+    calls: CallRegistry,
     cluster_id: u64,
     store: Store,
     history: &TermHistory,
-) -> Calls {
+) -> CallRegistry {
     let service = Arc::new(HashService {
         cluster_id,
         store,
         semaphore: Semaphore::new(1),
     });
     calls
-        .within_history(HASH_RPC, history, &service, hash_for_peer)
-        .within_history(HASH_SLICE_RPC, history, &service, hash_for_peer)
+        .with_history_check(HASH_RPC, history, &service, hash_for_peer)
+        .with_history_check(HASH_SLICE_RPC, history, &service, hash_for_peer)
 }
 
 async fn hash_for_peer(
@@ -321,7 +321,7 @@ impl Comparison<'_> {
             revision: local.revision,
             from: (!is_whole_store).then_some(self.next_revision),
         };
-        let request = WithLog::of(self.node.inner.peer_logs.history(), request);
+        let request = RequestWithLog::new(self.node.inner.peer_logs.history(), request);
 
         for (id, response) in request_hashes(self.client, self.responsive_peers(), &request).await {
             match response {
@@ -353,7 +353,7 @@ enum HashOutcome {
 async fn request_hashes(
     client: &ControlClient,
     members: Vec<MemberInfo>,
-    request: &WithLog<HashRequest>,
+    request: &RequestWithLog<HashRequest>,
 ) -> Vec<(u64, HashOutcome)> {
     let requests: Vec<_> = members
         .into_iter()
@@ -368,7 +368,7 @@ async fn request_hashes(
 async fn request_hash(
     client: &ControlClient,
     member: MemberInfo,
-    request: &WithLog<HashRequest>,
+    request: &RequestWithLog<HashRequest>,
 ) -> (u64, HashOutcome) {
     let rpc_name = if request.request.from.is_some() {
         HASH_SLICE_RPC

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::{control::Local, log_survey::LogSurvey},
+    cluster::{control::LocalNode, log_survey::LogSurvey},
     consensus::raft::{forks::LogReport, term_history::TermHistory},
     data_dir::identity::Identity,
     format::types::LogSummary,
@@ -41,7 +41,7 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Durat
         }
 
         surveyed_at = Instant::now();
-        survey.round().await;
+        survey.query_all().await;
         peers.update_outvoted(&node.log_report().voters, has_live_leader(&node));
         persist_fork_state(&survey, &mut stored);
 
@@ -108,7 +108,7 @@ fn has_live_leader(node: &Node) -> bool {
 }
 
 /// Saves the terms of the log in the identity, so that they outlive their entries.
-pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<Local>>) {
+pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<LocalNode>>) {
     loop {
         // The end of the log changes with each write, and is read from the log at a start.
         let terms = history.full_summary().map(|log| LogSummary {

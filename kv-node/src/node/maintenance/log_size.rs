@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{
     consensus::{peer::network::Network, raft::Raft},
-    data_dir::quota::Space,
+    data_dir::quota::SpaceMonitor,
 };
 
 /// How often the size of the log is checked.
@@ -43,7 +43,7 @@ pub(crate) async fn limit_log_size(
     raft: Raft,
     wal: Wal,
     store: Store,
-    space: Space,
+    space: SpaceMonitor,
     network: Network,
     bytes_max: u64,
 ) {
@@ -59,7 +59,7 @@ pub(crate) async fn limit_log_size(
         let available_bytes = if is_disk_low {
             0
         } else {
-            space.log_room_bytes()
+            space.log_capacity_bytes()
         };
         let kept_bytes = bytes_to_keep(store_bytes, available_bytes, bytes_max);
         let Some(mut purge_index) = purge_boundary.last_purgeable_index(&wal, kept_bytes) else {

@@ -28,10 +28,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::{
-        control::{ControlClient, Local},
-        peer_repair::Peers,
+        control::{ControlClient, LocalNode},
+        peer_repair::RepairPeers,
     },
-    data_dir::storage::{SALVAGE, has_whole_log},
+    data_dir::storage::{SALVAGE_HINT, can_rebuild_from_log},
     format::types::Member,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
@@ -78,7 +78,7 @@ pub(crate) struct RepairRound {
 }
 
 impl RepairRound {
-    pub(crate) async fn run(store: &Store, peers: &Peers) -> Result<RepairRound, StoreFault> {
+    pub(crate) async fn run(store: &Store, peers: &RepairPeers) -> Result<RepairRound, StoreFault> {
         let applied = store.applied().map_or(0, |point| point.index);
         let mut round = RepairRound::default();
         let mut next = Some(Revision::default());
@@ -88,7 +88,7 @@ impl RepairRound {
             let mut donors = Vec::new();
             let mut progress = round.repair_batch(store, from, &copies).await?;
 
-            let mut offers = peers.offers();
+            let mut offers = peers.request_offers();
             while !progress.missing_spans.is_empty()
                 && let Some((id, member, offer)) = offers.next().await
             {
@@ -154,7 +154,7 @@ enum RepairOutcome {
 pub(crate) struct Repairer {
     pub(crate) node: Node,
     pub(crate) client: ControlClient,
-    pub(crate) local: Arc<Mutex<Local>>,
+    pub(crate) local: Arc<Mutex<LocalNode>>,
     /// How long a repair may make no progress before the store is replaced. In the meantime, a peer
     /// may return, or a compaction may discard the damaged records.
     pub(crate) repair_timeout: Duration,
@@ -203,7 +203,8 @@ impl Repairer {
         let mut repaired = 0;
         while repair::damaged_piece_count(store) > 0 {
             let identity = block_in_place(|| self.local.lock().identity().clone());
-            let peers = Peers::of(&identity, &self.client, self.node.inner.peer_logs.history());
+            let peers =
+                RepairPeers::new(&identity, &self.client, self.node.inner.peer_logs.history());
             let round = RepairRound::run(store, &peers).await;
             let round = round.unwrap_or_else(|fault| {
                 tracing::warn!(%fault, "cannot repair the store yet");
@@ -220,7 +221,7 @@ impl Repairer {
                 && last_progress_at.elapsed() >= self.repair_timeout
             {
                 let is_log_complete =
-                    block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
+                    block_in_place(|| can_rebuild_from_log(self.node.wal(), store, &identity));
                 if RecoveryAction::choose(is_log_complete, !round.donors.is_empty())
                     != RecoveryAction::KeepStore
                 {
@@ -230,7 +231,7 @@ impl Repairer {
 
             if round.missing_keys != reported_keys && !round.missing_keys.is_empty() {
                 reported_keys = round.missing_keys;
-                tracing::error!(keys = ?reported_keys, "no other member has supplied damaged values of these keys. {SALVAGE}");
+                tracing::error!(keys = ?reported_keys, "no other member has supplied damaged values of these keys. {SALVAGE_HINT}");
             }
             self.wait_before_retry((last_progress_at.elapsed() / 4).min(RETRY_INTERVAL_MAX))
                 .await;
@@ -305,7 +306,7 @@ impl Node {
 
     fn record_disk_error(&self, error: String) {
         let now = Duration::from_millis(self.unix_ms());
-        self.inner.last_error.note(error, now);
+        self.inner.last_error.record(error, now);
         metrics::set_last_error_time(now.as_secs());
     }
 }

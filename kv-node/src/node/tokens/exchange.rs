@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use crate::{
-    cluster::control::{Calls, ControlClient, ControlError, for_another_member},
+    cluster::control::{CallRegistry, ControlClient, ControlError, wrong_member_error},
     format::types::Member,
     node::Node,
 };
@@ -58,14 +58,14 @@ struct PeerState {
 }
 
 /// Lets other members exchange their tables with this one.
-pub(crate) fn register_rpc(calls: Calls, node: &Node) -> Calls {
-    calls.with(RPC_NAME, node, handle_request)
+pub(crate) fn register_rpc(calls: CallRegistry, node: &Node) -> CallRegistry {
+    calls.with_handler(RPC_NAME, node, handle_request)
 }
 
 async fn handle_request(node: Node, request: ExchangeRequest) -> Result<ExchangeResponse, Status> {
     let local = node.identity();
     if (request.cluster_id, request.member_id) != (local.cluster_id, local.member_id) {
-        return Err(for_another_member());
+        return Err(wrong_member_error());
     }
 
     let extensions = node.authenticator().extensions();

@@ -16,7 +16,7 @@ use super::{
     probe::{LinkProber, PING_RPC, Ping, ProbeTarget},
 };
 use crate::{
-    cluster::control::{Calls, ControlClient, Members, for_another_member},
+    cluster::control::{CallRegistry, ControlClient, MembershipHandler, wrong_member_error},
     consensus::{
         health::{
             limits,
@@ -89,12 +89,12 @@ impl LinkMonitor {
     }
 
     /// Answers the probes of other members.
-    pub(in crate::overview) fn register_handlers(&self, calls: Calls) -> Calls {
-        calls.with(PING_RPC, self, async |links: LinkMonitor, ping: Ping| {
+    pub(in crate::overview) fn register_handlers(&self, calls: CallRegistry) -> CallRegistry {
+        calls.with_handler(PING_RPC, self, async |links: LinkMonitor, ping: Ping| {
             let node = &links.0.prober.node;
             let identity = node.identity();
             if (ping.cluster_id, ping.to) != (identity.cluster_id, identity.member_id) {
-                return Err(for_another_member());
+                return Err(wrong_member_error());
             }
 
             let mut peers = links.0.peers.lock();
@@ -206,7 +206,7 @@ impl LinkMonitor {
     /// All addresses of the other members, each with the member's name, and whether it is used.
     fn addresses(&self) -> BTreeMap<(u64, String), (String, bool)> {
         let LinkProber { node, network, .. } = &self.0.prober;
-        let mut members = node.membership().listed();
+        let mut members = node.membership().list_members();
         members.remove(&node.identity().member_id);
 
         let mut addresses = BTreeMap::new();

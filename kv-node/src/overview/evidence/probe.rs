@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use crate::{
     cluster::{
-        control::{CLIENT_PORT, ControlClient, Members, innermost_cause, send},
+        control::{CLIENT_PORT_ERROR, ControlClient, MembershipHandler, innermost_cause, send},
         probe::{self, LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
     },
     consensus::{
@@ -179,7 +179,7 @@ impl LinkProber {
         bytes: usize,
         time_limit: Duration,
     ) -> Option<Duration> {
-        let receiver = probe::Receiver {
+        let receiver = probe::ProbeTarget {
             cluster_id: self.node.identity().cluster_id,
             member_id: target.id,
         };
@@ -232,7 +232,7 @@ impl LinkProber {
     ) -> Result<Option<i64>, ProbeFailure> {
         let wrong_endpoint = |reason: String| Err((ProbeFault::Foreign, reason));
         match status.code() {
-            _ if status.message() == CLIENT_PORT => {
+            _ if status.message() == CLIENT_PORT_ERROR => {
                 return wrong_endpoint("that is a port for clients".to_owned());
             }
             Code::Unimplemented => return Ok(None),
@@ -246,7 +246,7 @@ impl LinkProber {
         let name = hello.seen.member.name;
         // The node of a new member has an ID of its own until it has joined.
         let is_joining =
-            target.name.is_empty() && !self.node.membership().listed().contains_key(&node_id);
+            target.name.is_empty() && !self.node.membership().list_members().contains_key(&node_id);
 
         match hello.seen.cluster_id {
             Some(other) if other != self.node.identity().cluster_id => Err((

@@ -66,7 +66,7 @@ fn three_voters() -> PollResults {
     members[2].age = Duration::from_secs(60);
     let leader = members[1].latest.as_mut().unwrap();
     leader.round_trips_us = BTreeMap::from([(1, 210)]);
-    leader.report = Some(Report {
+    leader.report = Some(AutopilotReport {
         cluster_id: "c".to_owned(),
         leader: "2".to_owned(),
         term: 5,

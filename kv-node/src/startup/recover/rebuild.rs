@@ -54,7 +54,7 @@ pub(super) fn rebuild(
     target_dir: &Path,
     unfinished: PendingRestore,
 ) -> Result<RecoveredMember, RebuildError> {
-    let dir = DataDir::open_unfinished(target_dir).map_err(|error| match error {
+    let dir = DataDir::open_for_restore(target_dir).map_err(|error| match error {
         DirError::Io { path, source } => RebuildError::Into(path, source.into()),
         error => error.into(),
     })?;
@@ -110,7 +110,7 @@ pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: Stri
     let founders = BTreeMap::from([(node_id, founder)]);
 
     let mut identity = Identity::new(node_id);
-    identity.hold(Ballot {
+    identity.accept_ballot(Ballot {
         author: node_id,
         cluster_id,
         founders: founders.clone(),

@@ -13,7 +13,7 @@ use kv_wal::Position;
 use crate::{
     data_dir::{
         identity::{DataDir, Identity},
-        log_dir::LOG,
+        log_dir::LOG_DIR,
     },
     format::{
         self, FormatError,
@@ -137,7 +137,7 @@ impl SurvivorDir {
     }
 
     fn lock_and_read(path: &Path) -> Result<SurvivorDir, SurvivorError> {
-        if !DataDir::is_used(path) {
+        if !DataDir::has_identity(path) {
             return Err(SurvivorError::NoIdentity);
         }
         let source = SalvageSource::lock(path, None).map_err(|error| match error {
@@ -175,7 +175,7 @@ impl SurvivorDir {
             applied_index: data.stored_index,
             log_summary: summarize_log(identity, last_position, data.stored_index),
             revision: data.stored_revision,
-            last_written_at: latest_modification_time(&path.join(LOG))?,
+            last_written_at: latest_modification_time(&path.join(LOG_DIR))?,
             voter_sets: membership.get_joint_config().clone(),
             members: membership
                 .nodes()

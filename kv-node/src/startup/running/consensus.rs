@@ -17,9 +17,9 @@ use crate::{
     cluster::{
         control::ControlClient,
         leader_transfer::LeaderTransfer,
-        lease::{keeper::Keeper, renew::Renewer, route::Route},
+        lease::{keeper::LeaseKeeper, renew::LeaseRenewer, route::LeaseRouter},
         membership::{MemberSources, Membership},
-        releases::Releases,
+        releases::VersionTracker,
     },
     consensus::{
         clock::ClusterClock,
@@ -35,7 +35,7 @@ use crate::{
         read_index::ReadIndex,
         write::propose::Proposer,
     },
-    data_dir::{quota::Space, storage::StorageError},
+    data_dir::{quota::SpaceMonitor, storage::StorageError},
     node::{Ids, LEADER_WAITS_MAX, Node, NodeInner},
     runtime::{shared::Shared, wall_clock::UnixClock},
     security::auth::Authenticator,
@@ -112,7 +112,7 @@ impl Running {
         .map_err(|error| RunError::Raft(error.into()))?;
 
         // Reads and writes.
-        let space = Space::new(wal.clone(), store.clone(), self.settings.quota_bytes);
+        let space = SpaceMonitor::new(wal.clone(), store.clone(), self.settings.quota_bytes);
         let request_timeout = self.settings.limits.request_timeout;
         let leader_contact = LeaderContact::new();
         let (_, election_timeout) = self.settings.raft_timing();
@@ -135,13 +135,13 @@ impl Running {
         );
 
         // Protocol versions, leases and leader transfer.
-        let releases = Releases::new(
+        let releases = VersionTracker::new(
             ids.cluster_id,
             self.settings.formats.protocol,
             &raft,
             client.clone(),
         );
-        let lease_keeper = Keeper::new(
+        let lease_keeper = LeaseKeeper::new(
             store.clone(),
             clock.clone(),
             leadership.clone(),
@@ -157,13 +157,13 @@ impl Running {
             heartbeat_interval,
             priority,
         );
-        let lease_route = Route::new(
+        let lease_route = LeaseRouter::new(
             ids.cluster_id,
             lease_keeper,
             network.clone(),
             request_timeout,
         );
-        let renewer = Renewer::start(lease_route.clone(), proposer.clone());
+        let renewer = LeaseRenewer::start(lease_route.clone(), proposer.clone());
 
         // Membership.
         let duplicate_check = self.duplicate_check(&client);

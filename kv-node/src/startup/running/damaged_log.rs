@@ -75,7 +75,7 @@ impl Running {
     /// Opens the log of this node. The store must not be open.
     pub(super) async fn open_log(&self, env: &Env) -> Result<Wal, RunError> {
         let identity = self.local.lock().identity().clone();
-        let log_path = self.settings.data_dir.join(log_dir::LOG);
+        let log_path = self.settings.data_dir.join(log_dir::LOG_DIR);
         let open =
             || storage::open_log(&env.log, &log_path, &identity, metrics::wal_sync_observer());
         let error = match open() {
@@ -93,7 +93,7 @@ impl Running {
 
         match repair_task.await? {
             Ok(()) => {
-                self.last_error.note(
+                self.last_error.record(
                     "the log was damaged, and has been repaired".to_owned(),
                     (env.unix_time)(),
                 );
@@ -157,7 +157,7 @@ fn repair_log(
     identity: &Identity,
     open_store: &OpenStore,
 ) -> Result<(), RepairError> {
-    let dir = data_dir.join(log_dir::LOG);
+    let dir = data_dir.join(log_dir::LOG_DIR);
     let log = salvage_with_id(&dir, identity.node_id).map_err(StorageError::Log)?;
     let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
 

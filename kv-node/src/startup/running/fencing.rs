@@ -11,9 +11,9 @@ use super::error::RunError;
 use crate::{
     cluster::{
         bootstrap::listening,
-        control::{ControlClient, Local},
+        control::{ControlClient, LocalNode},
         fencing,
-        membership::Refused,
+        membership::JoinRejection,
     },
     consensus::raft::leader::Leader,
     node::Node,
@@ -25,7 +25,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Records that a cluster has replaced this member's. Returns the error with which the node must
 /// stop, even if that cannot be recorded.
-pub(super) fn fence(local: &Mutex<Local>, successor: u64) -> RunError {
+pub(super) fn fence(local: &Mutex<LocalNode>, successor: u64) -> RunError {
     let saved = block_in_place(|| {
         local
             .lock()
@@ -43,7 +43,7 @@ pub(super) fn fence(local: &Mutex<Local>, successor: u64) -> RunError {
 pub(super) async fn watch_missing_members(
     node: Node,
     client: ControlClient,
-    local: Arc<Mutex<Local>>,
+    local: Arc<Mutex<LocalNode>>,
 ) {
     let period = listening::call_interval(node.inner.leadership.election_timeout());
     let mut ticks = interval_at(Instant::now() + period, period);
@@ -64,12 +64,16 @@ pub(super) async fn watch_missing_members(
     let error = fence(&local, successor);
     node.inner
         .rejection
-        .send_replace(Some(Refused::Never(error.to_string())));
+        .send_replace(Some(JoinRejection::Denied(error.to_string())));
 }
 
-async fn find_successor(node: &Node, client: &ControlClient, local: &Mutex<Local>) -> Option<u64> {
+async fn find_successor(
+    node: &Node,
+    client: &ControlClient,
+    local: &Mutex<LocalNode>,
+) -> Option<u64> {
     let responsive_by_id = match node.inner.leadership.current() {
-        Leader::Local => node.inner.membership.responds(),
+        Leader::Local => node.inner.membership.responsiveness(),
         Leader::Remote(..) => return None,
         Leader::Unknown => BTreeMap::new(),
     };
@@ -79,11 +83,11 @@ async fn find_successor(node: &Node, client: &ControlClient, local: &Mutex<Local
     }
 
     let identity = block_in_place(|| local.lock().identity().clone());
-    let responses = fencing::ask_members(client, &identity, is_missing, RESPONSE_TIMEOUT).await;
-    fencing::successor(&identity, &responses)?;
+    let responses = fencing::query_members(client, &identity, is_missing, RESPONSE_TIMEOUT).await;
+    fencing::find_successor(&identity, &responses)?;
 
     // The member whose data the recovery used may be among those that were not asked.
     let remaining_responses =
-        fencing::ask_members(client, &identity, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
-    fencing::successor(&identity, &[responses, remaining_responses].concat())
+        fencing::query_members(client, &identity, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
+    fencing::find_successor(&identity, &[responses, remaining_responses].concat())
 }

@@ -49,7 +49,7 @@ impl Running {
 
         let survey = self.new_log_survey(client, network).await;
         let (promise_check, ()) =
-            tokio::join!(self.check_promises(client, wal, store), survey.round());
+            tokio::join!(self.check_promises(client, wal, store), survey.query_all());
         promise_check?;
 
         let outvoted_by = self.local.lock().identity().outvoted_by.clone();
@@ -78,7 +78,7 @@ impl Running {
         );
 
         let survey = self.new_log_survey(&client, &network).await;
-        survey.round().await;
+        survey.query_all().await;
         if survey.peers.has_rival() {
             return None;
         }
@@ -111,7 +111,7 @@ impl Running {
             client: client.clone(),
             network: network.clone(),
             local: self.local.clone(),
-            listed: discovery_urls.unwrap_or_default(),
+            configured_urls: discovery_urls.unwrap_or_default(),
             timeout: election_timeout / 2,
         }
     }

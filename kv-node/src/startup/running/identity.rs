@@ -8,7 +8,7 @@ use super::{Running, error::RunError};
 use crate::{
     cli::settings::Settings,
     cluster::{
-        bootstrap::{self, Bootstrap, BootstrapError, Start, founding},
+        bootstrap::{self, Bootstrap, BootstrapError, StartMode, creation},
         control::ControlClient,
     },
     data_dir::identity::{DataDir, Identity},
@@ -30,7 +30,7 @@ pub(super) fn load_or_create(
         Some(identity) if is_outdated(&identity, settings)? => {
             // Only the identity: a log or a store beside it belongs to an earlier identity whose
             // file was lost, and may be the last copy.
-            dir.forget()?;
+            dir.remove_identity()?;
             None
         }
         stored => stored,
@@ -38,7 +38,7 @@ pub(super) fn load_or_create(
 
     let Some(mut identity) = stored else {
         let mut identity = new_identity(settings, backup_hash)?;
-        dir.check_owner(Some(identity.node_id))?;
+        dir.check_log_owner(Some(identity.node_id))?;
         identity.last_start = start_settings;
         // Stored before anything is created under this ID, in particular the log. The ID of a
         // founder comes from the static list. It is only stored once the node may use it: a member
@@ -60,7 +60,7 @@ pub(super) fn load_or_create(
 
     if identity.last_start != start_settings {
         // A wrong ID must not get a checksum.
-        dir.check_owner(Some(identity.node_id))?;
+        dir.check_log_owner(Some(identity.node_id))?;
         identity.last_start = start_settings;
         // A full disk must not keep a member from starting. The next change of the identity stores
         // this as well.
@@ -99,9 +99,9 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
 /// How a node continues that stopped after it had found its cluster, but before its log had an
 /// entry. `None` if its flags lead there as well; others, such as none at all, could describe a new
 /// cluster.
-fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Option<Start> {
+fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Option<StartMode> {
     if let Some(ballot) = identity.ballot {
-        return Some(Start::Found(ballot.founders));
+        return Some(StartMode::CreateCluster(ballot.founders));
     }
 
     // A member has client URLs once it has announced itself, which needs a log.
@@ -114,7 +114,8 @@ fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Opti
         Bootstrap::Static { existing: true, .. } => !is_founder,
         Bootstrap::Static { members, token, .. } => {
             let token = backup::bootstrap_token(token, identity.restored.as_deref());
-            let ids = bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls);
+            let ids =
+                bootstrap::derive_static_ids(members, &token, &settings.name, &settings.peer_urls);
             ids.is_ok_and(|ids| {
                 (Some(ids.cluster_id), ids.node_id) == (identity.cluster_id, identity.node_id)
             })
@@ -125,9 +126,9 @@ fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Opti
     if has_same_flags {
         None
     } else if is_founder {
-        Some(Start::Found(identity.members))
+        Some(StartMode::CreateCluster(identity.members))
     } else {
-        Some(Start::Join)
+        Some(StartMode::Join)
     }
 }
 
@@ -180,7 +181,7 @@ pub(super) fn check_initial_cluster(settings: &Settings) -> Result<(), Bootstrap
         existing: false,
     } = &settings.bootstrap
     {
-        bootstrap::static_ids(members, token, &settings.name, &settings.peer_urls)?;
+        bootstrap::derive_static_ids(members, token, &settings.name, &settings.peer_urls)?;
     }
     Ok(())
 }
@@ -194,7 +195,8 @@ fn new_identity(settings: &Settings, backup_hash: Option<String>) -> Result<Iden
             existing: false,
         } => {
             let token = backup::bootstrap_token(token, backup_hash.as_deref());
-            bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls)?.node_id
+            bootstrap::derive_static_ids(members, &token, &settings.name, &settings.peer_urls)?
+                .node_id
         }
         _ if backup_hash.is_some() => return Err(RestoreError::NotFounding.into()),
         Bootstrap::Static { .. } | Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => {
@@ -215,7 +217,7 @@ impl Running {
         client: &ControlClient,
         log_is_empty: bool,
         had_cluster_id: bool,
-    ) -> Result<Start, RunError> {
+    ) -> Result<StartMode, RunError> {
         if !log_is_empty {
             if !had_cluster_id {
                 return Err(RunError::IdentityLost(
@@ -223,7 +225,7 @@ impl Running {
                 ));
             }
             self.check_peers(client).await?;
-            return Ok(Start::Restart);
+            return Ok(StartMode::Restart);
         }
 
         let identity = self.local.lock().identity().clone();
@@ -241,7 +243,7 @@ impl Running {
                 ..
             } => {
                 let peer_urls: Vec<String> = members.values().flatten().cloned().collect();
-                Ok(founding::found_or_join(
+                Ok(creation::create_or_join(
                     &self.local,
                     client,
                     &peer_urls,
@@ -253,7 +255,7 @@ impl Running {
             }
             Bootstrap::Static { members, token, .. } => {
                 let token = backup::bootstrap_token(token, identity.restored.as_deref());
-                let ids = bootstrap::static_ids(
+                let ids = bootstrap::derive_static_ids(
                     members,
                     &token,
                     &self.settings.name,
@@ -261,7 +263,7 @@ impl Running {
                 )?;
                 let replaces_cluster =
                     identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
-                Ok(founding::found_static(
+                Ok(creation::create_static_cluster(
                     &self.local,
                     client,
                     ids,
@@ -271,7 +273,7 @@ impl Running {
                 )
                 .await?)
             }
-            Bootstrap::Dynamic { join, expect } => Ok(founding::found_or_join(
+            Bootstrap::Dynamic { join, expect } => Ok(creation::create_or_join(
                 &self.local,
                 client,
                 join,
@@ -285,13 +287,13 @@ impl Running {
                 suffix,
                 existing,
             } => {
-                let srv_urls = founding::listed(domain, suffix, &self.progress).await;
+                let srv_urls = creation::wait_for_srv_urls(domain, suffix, &self.progress).await;
                 let expected_members = if *existing {
                     None
                 } else {
                     Some(srv_urls.len())
                 };
-                Ok(founding::found_or_join(
+                Ok(creation::create_or_join(
                     &self.local,
                     client,
                     &srv_urls,
@@ -310,7 +312,7 @@ impl Running {
         &self,
         wal: &Wal,
         store: &Store,
-        start: &Start,
+        start: &StartMode,
     ) -> Result<(), RunError> {
         if self.local.lock().identity().restored.is_none() {
             return Ok(());
@@ -320,7 +322,7 @@ impl Running {
         let dir = self.settings.data_dir.clone();
         let store = store.clone();
         let founders = match start {
-            Start::Found(founders) if is_new => Some(founders.clone()),
+            StartMode::CreateCluster(founders) if is_new => Some(founders.clone()),
             _ => None,
         };
         if founders.is_some() {
@@ -349,9 +351,9 @@ impl Running {
     pub(super) async fn initialize_cluster(
         &self,
         node: &Node,
-        start: &Start,
+        start: &StartMode,
     ) -> Result<(), RunError> {
-        let Start::Found(members) = start else {
+        let StartMode::CreateCluster(members) = start else {
             return Ok(());
         };
         use openraft::errors::{InitializeError, RaftError};

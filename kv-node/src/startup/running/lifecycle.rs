@@ -13,7 +13,7 @@ use super::{REPAIR_INTERVAL_MIN, RunError, Running, open, service_manager};
 use crate::{
     cli::settings::Settings,
     cluster::bootstrap::Bootstrap,
-    data_dir::storage::SALVAGE,
+    data_dir::storage::SALVAGE_HINT,
     node::{Node, env::Env},
     runtime::blocking::block_in_place,
 };
@@ -58,7 +58,7 @@ async fn run_with_restarts(
             }
             Ok(StopReason::StoreDamaged(fault)) => {
                 if last_repair_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
-                    return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
+                    return Err(RunError::Failed(format!("{fault}. {SALVAGE_HINT}")));
                 }
                 tracing::error!(
                     "restarting to verify the store, and to repair it if necessary: {fault}"
@@ -122,7 +122,7 @@ async fn start_and_run(
     running.close_ports().await;
     // The task of a request can outlive its connection, and would keep the directory locked until
     // it ends.
-    block_in_place(|| running.local.lock().release());
+    block_in_place(|| running.local.lock().unlock_dir());
     outcome
 }
 

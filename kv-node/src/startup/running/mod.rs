@@ -61,10 +61,10 @@ use crate::{
     cli::{ConfigError, settings::Settings},
     cluster::{
         bootstrap::{
-            Start,
-            listening::{Caller, Callers},
+            StartMode,
+            listening::{CallerTracker, PeerCaller},
         },
-        control::{self, Calls, Control, ControlClient, Local},
+        control::{self, CallRegistry, ControlClient, ControlState, LocalNode},
         log_survey,
         peer_repair::RepairServer,
         quorum_check::QuorumCheck,
@@ -107,8 +107,8 @@ pub struct Running {
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
     audit: Option<AuditLog>,
-    local: Arc<Mutex<Local>>,
-    control: Control,
+    local: Arc<Mutex<LocalNode>>,
+    control: ControlState,
     repair_server: RepairServer,
     history: TermHistory,
     last_error: LastError,
@@ -211,14 +211,14 @@ impl Running {
         for warning in settings.tls.peer_port_warnings(&settings.listen_peer)? {
             tracing::warn!("{warning}");
         }
-        if !DataDir::is_used(&settings.data_dir) {
+        if !DataDir::has_identity(&settings.data_dir) {
             identity::check_initial_cluster(&settings).map_err(RunError::NotListed)?;
         }
         let audit = open_audit(&settings)?;
 
         let mut dir = if settings.shares_data_dir {
             let (path, dir) =
-                shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
+                shared::acquire_subdir(&settings.data_dir, &settings.name, &settings.peer_urls)?;
             tracing::info!(data_dir = %path.display(), "using a data directory");
             settings.data_dir = path;
             dir
@@ -226,7 +226,7 @@ impl Running {
             DataDir::open(&settings.data_dir)?
         };
         let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
-        dir.hold(log_dir::place(
+        dir.keep_log_lock(log_dir::set_up(
             &settings.data_dir,
             settings.wal_dir.as_deref(),
             has_log,
@@ -337,7 +337,7 @@ impl Running {
             zone: settings.zone.clone(),
             ..Member::default()
         };
-        let local = Arc::new(Mutex::new(Local::new(
+        let local = Arc::new(Mutex::new(LocalNode::new(
             dir,
             identity,
             member,
@@ -345,8 +345,8 @@ impl Running {
         )));
 
         let (_, election_timeout) = settings.raft_timing();
-        let callers = Callers::new(election_timeout);
-        let control = Control {
+        let callers = CallerTracker::new(election_timeout);
+        let control = ControlState {
             callers: callers.clone(),
             local: local.clone(),
             members: Arc::new(OnceLock::new()),
@@ -358,20 +358,20 @@ impl Running {
 
         let repair_server = RepairServer::default();
         let history = TermHistory::default();
-        let calls = repair_server.add_to(Calls::while_starting(), &history);
-        let calls = log_survey::add_while_starting(calls, &history, &local);
+        let calls = repair_server.register_calls(CallRegistry::for_starting_node(), &history);
+        let calls = log_survey::register_startup_calls(calls, &history, &local);
 
         Ok(Running {
             peers: Port::new(
                 control
-                    .add_to(calls)
-                    .router()
+                    .register_calls(calls)
+                    .into_router()
                     .merge(api::version_route(settings.etcd_version))
                     .fallback(move |headers: http::HeaderMap| async move {
-                        if let Some(caller) = Caller::from_headers(&headers) {
+                        if let Some(caller) = PeerCaller::from_headers(&headers) {
                             callers.record(caller);
                         }
-                        control::starting().into_http::<axum::body::Body>()
+                        control::node_starting_error().into_http::<axum::body::Body>()
                     }),
             ),
             clients: Port::new(admission.router()),
@@ -453,7 +453,7 @@ impl Running {
                     .await?
             }
         };
-        if start == Start::Join {
+        if start == StartMode::Join {
             self.local
                 .lock()
                 .update(|identity| identity.joining = true)?;

@@ -7,7 +7,7 @@ use super::{Running, error::RunError, fencing::fence};
 use crate::{
     cluster::{
         bootstrap::{Bootstrap, BootstrapError, discover},
-        control::{ControlClient, Hello},
+        control::{ControlClient, HelloResponse},
         duplicates::DuplicateCheck,
         fencing,
     },
@@ -21,7 +21,7 @@ impl Running {
             client: client.clone(),
             local: self.local.clone(),
             history: self.history.clone(),
-            election: election_timeout,
+            election_timeout,
         }
     }
 
@@ -37,8 +37,8 @@ impl Running {
         let urls = self.settings.bootstrap.discovery_urls().await;
         let duplicate_check = self.duplicate_check(client);
         let (listed_peers, mut responses, duplicate_result) = tokio::join!(
-            discover::ask_each(client, &urls),
-            fencing::ask_members(client, &identity, |_| true, election_timeout),
+            discover::send_hellos(client, &urls),
+            fencing::query_members(client, &identity, |_| true, election_timeout),
             duplicate_check.check_stored_address(),
         );
 
@@ -47,7 +47,7 @@ impl Running {
         if !matches!(self.settings.bootstrap, Bootstrap::Static { .. }) {
             responses.extend(listed_peers.iter().map(|(_, hello)| hello.clone()));
         }
-        if let Some(successor) = fencing::successor(&identity, &responses) {
+        if let Some(successor) = fencing::find_successor(&identity, &responses) {
             return Err(fence(&self.local, successor));
         }
 
@@ -64,7 +64,7 @@ impl Running {
         client: &ControlClient,
         identity: &Identity,
         url: &str,
-        peer: &Hello,
+        peer: &HelloResponse,
     ) -> Result<(), RunError> {
         let Some((local_cluster, peer_cluster)) = identity.cluster_id.zip(peer.seen.cluster_id)
         else {

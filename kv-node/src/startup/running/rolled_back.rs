@@ -16,8 +16,8 @@ use super::{Running, error::RunError};
 use crate::{
     cluster::{
         bootstrap::Bootstrap,
-        control::{Calls, ControlClient, WithLog},
-        membership::Refused,
+        control::{CallRegistry, ControlClient, RequestWithLog},
+        membership::JoinRejection,
     },
     consensus::{
         peer::network::Network,
@@ -47,8 +47,12 @@ struct PromiseRequest {
 }
 
 /// Adds the call with which starting members ask for their promises.
-pub(super) fn register_handler(calls: Calls, cluster_id: u64, network: &Network) -> Calls {
-    calls.within_history(
+pub(super) fn register_handler(
+    calls: CallRegistry,
+    cluster_id: u64,
+    network: &Network,
+) -> CallRegistry {
+    calls.with_history_check(
         CALL_NAME,
         network.history(),
         network.promises(),
@@ -96,13 +100,13 @@ impl Running {
         self.advance_vote_past_applied_term(wal, store).await?;
         // Only now have the log and the store confirmed the IDs, which an earlier release has
         // stored without a checksum.
-        self.local.lock().heal();
+        self.local.lock().repair_identity_files();
 
         let request = PromiseRequest {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
         };
-        let request = &WithLog::of(&self.history, request);
+        let request = &RequestWithLog::new(&self.history, request);
         let (_, election_timeout) = self.settings.raft_timing();
         let call_timeout = election_timeout / 2;
         let responses = join_all(
@@ -159,7 +163,7 @@ impl Running {
             {
                 tracing::warn!(%error, "cannot record that the data directory is an older copy");
             }
-            rejection_tx.send_replace(Some(Refused::Never(reason)));
+            rejection_tx.send_replace(Some(JoinRejection::Denied(reason)));
         }
     }
 

@@ -12,11 +12,11 @@ use super::{Running, fencing, readiness, rolled_back, service_manager, tasks};
 use crate::{
     api::{self, server::switch::Front},
     cluster::{
-        control::{Calls, ControlClient, MemberRequest, Speaks},
-        lease::expire::Expiry,
+        control::{CallRegistry, ControlClient, MemberRequest, ProtocolRange},
+        lease::expire::LeaseExpirer,
         log_survey::{self, LogSurvey},
-        membership::{Announced, Refused, member_cache},
-        monitor::Monitor,
+        membership::{Announcer, JoinRejection, member_cache},
+        monitor::HealthMonitor,
     },
     consensus::{
         peer::{network::Network, service::PeerService},
@@ -25,7 +25,7 @@ use crate::{
             snapshot_transfer::receive::SnapshotReceiver,
         },
     },
-    data_dir::quota::FreeBytes,
+    data_dir::quota::FreeBytesFn,
     format::types::Member,
     node::{
         Ids, Node, archiver,
@@ -44,7 +44,7 @@ pub(super) struct ServingDependencies {
     pub(super) network: Network,
     pub(super) client: ControlClient,
     pub(super) survey: LogSurvey,
-    pub(super) free_bytes: FreeBytes,
+    pub(super) free_bytes: FreeBytesFn,
     pub(super) unix_time: UnixClock,
     /// How long the [`Repairer`] may make no progress before the store is replaced.
     pub(super) repair_timeout: Duration,
@@ -65,7 +65,7 @@ impl Running {
         block_in_place(|| tokens::file::load(node, &self.settings.data_dir));
 
         self.serve_peers(node, deps, &overview);
-        let member = self.local.lock().seen().member;
+        let member = self.local.lock().bootstrap_status().member;
         let client_urls = member.client_urls.clone();
         self.announce(node, deps, member, is_joining);
 
@@ -126,15 +126,17 @@ impl Running {
             stop: closing::shutdown_token(&inner.raft),
         };
 
-        let calls = self.control.add_to(Calls::when_up());
+        let calls = self
+            .control
+            .register_calls(CallRegistry::for_running_node());
         let calls =
             corruption::register_rpcs(calls, cluster_id, inner.store.clone(), &self.history);
         let calls = rolled_back::register_handler(calls, cluster_id, &deps.network);
         let calls = self.start_fork_detection(node, &deps.survey, calls);
-        let calls = self.duplicate_check(&deps.client).add_to(calls);
-        let calls = inner.lease_route.add_to(calls);
-        let calls = inner.leader_transfer.add_to(calls);
-        let calls = self.repair_server.add_to(calls, &self.history);
+        let calls = self.duplicate_check(&deps.client).register_calls(calls);
+        let calls = inner.lease_route.register_calls(calls);
+        let calls = inner.leader_transfer.register_calls(calls);
+        let calls = self.repair_server.register_calls(calls, &self.history);
         let calls = overview.register_handlers(calls);
         let calls = allowance::register_rpc(calls, cluster_id, &inner.space);
         let calls = archiver::unarchived::register_rpc(calls, node, &self.settings.copies);
@@ -148,7 +150,7 @@ impl Running {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer_service.into_server(cluster_id, member_id),
             rest: calls
-                .router()
+                .into_router()
                 .merge(api::version_route(self.settings.etcd_version))
                 .merge(deps.faults.clone().unwrap_or_default()),
         });
@@ -179,19 +181,19 @@ impl Running {
             member_id,
         } = inner.ids;
         let request = MemberRequest {
-            speaks: Speaks::OURS,
+            speaks: ProtocolRange::CURRENT,
             cluster_id,
             node_id: member_id,
             member,
             join: is_joining,
             receives_heartbeats: false,
         };
-        let announcer = Announced {
+        let announcer = Announcer {
             membership: inner.membership.clone(),
             request,
             local: self.local.clone(),
             bootstrap: self.settings.bootstrap.clone(),
-            heard: inner.leader_contact.clone(),
+            leader_contact: inner.leader_contact.clone(),
             network: deps.network.clone(),
             survey: deps.survey.clone(),
         };
@@ -200,9 +202,9 @@ impl Running {
         let local = self.local.clone();
         let read_index = inner.read_index.clone();
         tasks::spawn_finite(node, "announcement", async move {
-            let reason = announcer.keep().await;
+            let reason = announcer.run().await;
             read_index.mark_removed();
-            if reason == Refused::Removed
+            if reason == JoinRejection::Removed
                 && let Err(error) = block_in_place(|| {
                     // If this node had asked to leave, and stopped before the response arrived, it
                     // has left.
@@ -234,7 +236,7 @@ impl Running {
             ),
         );
 
-        tasks::spawn(node, "autopilot", inner.membership.clone().pilot());
+        tasks::spawn(node, "autopilot", inner.membership.clone().run_autopilot());
     }
 
     /// Starts the tasks that monitor, verify, repair and compact the store.
@@ -251,7 +253,7 @@ impl Running {
         tasks::spawn(
             node,
             "disk-space",
-            inner.space.clone().watch(dir, deps.free_bytes.clone()),
+            inner.space.clone().run(dir, deps.free_bytes.clone()),
         );
         tasks::spawn(node, "alarms", alarms::run(node.clone()));
         tasks::spawn(
@@ -385,10 +387,10 @@ impl Running {
             fencing::watch_missing_members(node.clone(), deps.client.clone(), self.local.clone()),
         );
 
-        tasks::spawn(node, "protocol-versions", inner.releases.clone().follow());
+        tasks::spawn(node, "protocol-versions", inner.releases.clone().run());
         tasks::spawn_finite(node, "format-upgrade", format::upgrade(node.clone()));
 
-        let expiry = Expiry {
+        let expiry = LeaseExpirer {
             keeper: inner.lease_route.keeper().clone(),
             proposer: inner.proposer.clone(),
             leader_transfer: inner.leader_transfer.clone(),
@@ -400,13 +402,13 @@ impl Running {
             leader_changes::detect_leader_loss(inner.leadership.clone()),
         );
 
-        let monitor = Monitor {
+        let monitor = HealthMonitor {
             raft: inner.raft.clone(),
             network: deps.network.clone(),
             wal: inner.wal.clone(),
             store: inner.store.clone(),
             space: inner.space.clone(),
-            heard: inner.leader_contact.clone(),
+            leader_contact: inner.leader_contact.clone(),
             leadership: inner.leadership.clone(),
             read_index: inner.read_index.clone(),
             progress: inner.progress.clone(),
@@ -456,7 +458,7 @@ impl Running {
         tasks::spawn(
             node,
             "member-cache",
-            member_cache::remember_members(
+            member_cache::run_member_cache(
                 inner.raft.clone(),
                 deps.network.clone(),
                 self.local.clone(),
@@ -510,7 +512,7 @@ impl Running {
         tasks::spawn(node, "token-file", save_task);
     }
 
-    fn machine_info(&self, free_bytes: FreeBytes) -> NodeEnvironment {
+    fn machine_info(&self, free_bytes: FreeBytesFn) -> NodeEnvironment {
         NodeEnvironment {
             data_dir: self.settings.data_dir.clone(),
             shares_data_dir: self.settings.shares_data_dir,
@@ -527,7 +529,12 @@ impl Running {
 
     /// Starts the tasks that compare the log with those of the other members, and adds the call
     /// with which they do the same.
-    fn start_fork_detection(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
+    fn start_fork_detection(
+        &self,
+        node: &Node,
+        survey: &LogSurvey,
+        calls: CallRegistry,
+    ) -> CallRegistry {
         let (heartbeat_interval, _) = self.settings.raft_timing();
         tasks::spawn(
             node,
@@ -541,7 +548,7 @@ impl Running {
         );
 
         let node = node.clone();
-        log_survey::add_to(calls, &self.history, &self.local, move |cluster_id| {
+        log_survey::register_calls(calls, &self.history, &self.local, move |cluster_id| {
             (cluster_id == node.identity().cluster_id).then(|| node.log_report())
         })
     }

@@ -93,7 +93,7 @@ impl Running {
     /// data directory.
     pub async fn stop(self, node: &Node) {
         record_leadership(node);
-        node.inner.leader_transfer.leave().await;
+        node.inner.leader_transfer.step_down().await;
 
         self.stop.cancel();
         self.client_servers.close();
@@ -149,7 +149,7 @@ impl Running {
                 tracing::warn!(%error, "cannot save the key index; the next start reads more values");
             }
             wal.close();
-            local.lock().release();
+            local.lock().unlock_dir();
             sync_result
         });
 
@@ -173,7 +173,7 @@ impl Running {
     pub async fn abandon(self, node: Option<Node>) {
         self.stop.cancel();
         self.stop_peers.cancel();
-        self.repair_server.withdraw().await;
+        self.repair_server.stop_serving().await;
         if let Some(node) = node {
             closing::shutdown_token(&node.inner.raft).cancel();
             // If the log has failed, this returns an error, but Raft stops nevertheless.
@@ -188,7 +188,7 @@ impl Running {
             servers.close();
             servers.wait().await;
         }
-        self.repair_server.withdraw().await;
+        self.repair_server.stop_serving().await;
     }
 }
 

@@ -18,11 +18,11 @@ use kv_wal::Wal;
 
 use super::{Running, error::RunError};
 use crate::{
-    cluster::{control::ControlClient, peer_repair::Peers},
+    cluster::{control::ControlClient, peer_repair::RepairPeers},
     consensus::{peer::network::Network, reconcile::fetch_from_any},
     data_dir::{
         identity::Identity,
-        storage::{SALVAGE, StorageError, has_whole_log},
+        storage::{SALVAGE_HINT, StorageError, can_rebuild_from_log},
     },
     format::types::Member,
     node::{
@@ -70,13 +70,13 @@ impl Running {
             cluster_id: identity
                 .cluster_id
                 .expect("bootstrap stores the cluster ID"),
-            peers: Peers::of(&identity, client, &self.history),
+            peers: RepairPeers::new(&identity, client, &self.history),
             identity,
         };
 
         let store = opener.open().await?;
         if let Some(damage) = store.damage() {
-            self.last_error.note(damage, (env.unix_time)());
+            self.last_error.record(damage, (env.unix_time)());
         }
 
         match repair::load_error(&store) {
@@ -96,7 +96,7 @@ struct StoreOpener<'a> {
     dir: PathBuf,
     cluster_id: u64,
     identity: Identity,
-    peers: Peers,
+    peers: RepairPeers,
 }
 
 impl StoreOpener<'_> {
@@ -105,7 +105,10 @@ impl StoreOpener<'_> {
         let dir = self.dir.clone();
         let cluster_id = self.cluster_id;
         let store = spawn_blocking(move || open(&dir, cluster_id)).await??;
-        self.running.repair_server.offer(cluster_id, &store).await;
+        self.running
+            .repair_server
+            .start_serving(cluster_id, &store)
+            .await;
         Ok(store)
     }
 
@@ -138,7 +141,7 @@ impl StoreOpener<'_> {
     async fn recover_unloadable(&self, store: Store, reason: String) -> Result<Store, RunError> {
         tracing::error!(
             reason,
-            "the store is damaged, and its key index is incomplete. {SALVAGE}"
+            "the store is damaged, and its key index is incomplete. {SALVAGE_HINT}"
         );
 
         let has_log = self.wal.last().is_some() || self.wal.vote().is_some();
@@ -171,7 +174,7 @@ impl StoreOpener<'_> {
             }
 
             let status = "the store is damaged: waiting for a member that has the damaged records";
-            tracing::warn!("{status}. {SALVAGE}");
+            tracing::warn!("{status}. {SALVAGE_HINT}");
             self.running.progress.send_replace(status.to_owned());
             tokio::time::sleep(retry_delay).await;
             retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
@@ -190,7 +193,7 @@ impl StoreOpener<'_> {
             return Ok(true);
         };
 
-        let mut offers = self.peers.offers();
+        let mut offers = self.peers.request_offers();
         while let Some((id, member, offer)) = offers.next().await {
             let count_before = records.count();
             if offer.has_records() {
@@ -219,13 +222,14 @@ impl StoreOpener<'_> {
     }
 
     fn choose_recovery(&self, store: &Store, snapshot_sources: &[(u64, Member)]) -> RecoveryAction {
-        let is_log_complete = block_in_place(|| has_whole_log(self.wal, store, &self.identity));
+        let is_log_complete =
+            block_in_place(|| can_rebuild_from_log(self.wal, store, &self.identity));
         RecoveryAction::choose(is_log_complete, !snapshot_sources.is_empty())
     }
 
     /// Moves the damaged store to another directory, and returns a new, empty one.
     async fn set_aside(&self, store: Store) -> Result<Store, RunError> {
-        self.running.repair_server.withdraw().await;
+        self.running.repair_server.stop_serving().await;
         let new_path = block_in_place(|| {
             drop(store);
             Store::set_aside(&self.dir).map_err(StorageError::SetAside)
@@ -252,10 +256,10 @@ impl StoreOpener<'_> {
         } = self.running;
         progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
 
-        repair_server.withdraw().await;
+        repair_server.stop_serving().await;
         let is_replaced =
             fetch_from_any(store, self.network, snapshot_sources, self.purged_index()).await;
-        repair_server.offer(self.cluster_id, store).await;
+        repair_server.start_serving(self.cluster_id, store).await;
         is_replaced
     }
 

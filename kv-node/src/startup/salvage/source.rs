@@ -18,7 +18,7 @@ use kv_wal::{
 use super::{error::Error, progress::Progress};
 use crate::data_dir::{
     identity::{DataDir, Identity},
-    log_dir::LOG,
+    log_dir::LOG_DIR,
 };
 
 /// A node releases its data directory a moment before its store has closed.
@@ -64,7 +64,7 @@ impl SalvageSource {
             Some(wal_dir) => Some(
                 resolve_log_dir(wal_dir).map_err(|error| Error::Read(wal_dir.to_owned(), error))?,
             ),
-            None => data_dir.join(LOG).canonicalize().ok(),
+            None => data_dir.join(LOG_DIR).canonicalize().ok(),
         };
         if stores.is_empty() && log_dir.is_none() {
             return Err(Error::NoData(path.to_owned()));
@@ -79,7 +79,7 @@ impl SalvageSource {
         }
 
         Ok(SalvageSource {
-            identity: DataDir::peek(data_dir),
+            identity: DataDir::peek_identity(data_dir),
             dir,
             is_store,
             stores,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kv_core::{Command, Put};
 use kv_node::{
     Node,
-    internals::{MemberHealth, Report, Role},
+    internals::{AutopilotReport, MemberHealth, Role},
 };
 use kv_proto::cluster::Next;
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ fn reaping(world: &World, count: usize, founders: usize) -> Cluster {
 }
 
 impl Up {
-    async fn report(&self) -> Report {
+    async fn report(&self) -> AutopilotReport {
         self.node
             .membership()
             .ask_for_report(deadline())
@@ -47,7 +47,7 @@ impl Up {
     pub(super) async fn until_reported<T>(
         &self,
         what: &str,
-        find: impl Fn(&Report) -> Option<T>,
+        find: impl Fn(&AutopilotReport) -> Option<T>,
     ) -> T {
         let deadline = deadline();
         loop {
@@ -77,7 +77,7 @@ impl Up {
 }
 
 /// For how many milliseconds a member has been silent, and what the leader will do about it.
-pub(super) fn silent(report: &Report) -> Option<(u64, Option<Next>)> {
+pub(super) fn silent(report: &AutopilotReport) -> Option<(u64, Option<Next>)> {
     let mut members = report.members.iter();
     let member = members.find(|member| member.health == MemberHealth::Silent)?;
     Some((member.for_ms, member.next.clone()))
@@ -189,7 +189,8 @@ fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
         let load = Load::start(&nodes[1..], "replaced");
         nodes.remove(0).stop().await;
         // Until the learner has caught up, the dead voter is kept.
-        let replaced = |report: &Report| silent(report)?.1.filter(|next| next.action == "replace");
+        let replaced =
+            |report: &AutopilotReport| silent(report)?.1.filter(|next| next.action == "replace");
         let next = nodes[0].until_reported("a replacement", replaced).await;
         // The cluster does not need the dead voter for its quorum.
         load.until_progress().await;
@@ -219,7 +220,8 @@ fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
         nodes.remove(0).stop().await;
         // The leader has had several opportunities to remove the member.
         let long_ms = (REAP_AFTER + Duration::from_secs(1)).as_millis() as u64;
-        let kept = |report: &Report| silent(report).filter(|(for_ms, _)| *for_ms > long_ms);
+        let kept =
+            |report: &AutopilotReport| silent(report).filter(|(for_ms, _)| *for_ms > long_ms);
         let (_, next) = nodes[0].until_reported("a silent member", kept).await;
         let report = nodes[0].report().await;
         let why = next.unwrap();

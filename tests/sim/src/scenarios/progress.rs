@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, Request, Response, StatusCode};
-use kv_node::internals::{Dial, MemberHealth, Report};
+use kv_node::internals::{AutopilotReport, Dial, MemberHealth};
 use kv_proto::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient};
 use serde_json::Value;
 use tokio::{
@@ -75,10 +75,10 @@ impl Three {
     }
 
     /// Waits until the last node has this health, and returns the report.
-    async fn until_health(&self, wanted: MemberHealth) -> Report {
+    async fn until_health(&self, wanted: MemberHealth) -> AutopilotReport {
         let has_it = |text: &str| {
-            let members =
-                serde_json::from_str(text).map_or(Vec::new(), |report: Report| report.members);
+            let members = serde_json::from_str(text)
+                .map_or(Vec::new(), |report: AutopilotReport| report.members);
             members
                 .iter()
                 .any(|member| member.name == "n2" && member.health == wanted)

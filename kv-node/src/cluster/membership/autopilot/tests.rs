@@ -3,27 +3,28 @@ use proptest::prelude::*;
 use super::*;
 use crate::{cluster::membership::rules::Change, format::types::Member};
 
-const LONG: Duration = Duration::from_secs(600);
+const REAP_AFTER: Duration = Duration::from_secs(600);
 
 /// Each word is a member, `kind[zone]`: `v` a voter, `V` a voter that a client added, `l` a learner
 /// that joined through `--join` and has caught up, `b` one that is behind, `w` a learner that will
 /// become a voter, `s` one that stays a learner, `p` a member that was never started. Suffixes: `!`
 /// silent for the whole of `--reap-after`, `?` silent for a few seconds, `#` and `~` stalled for as
 /// long, `=N` has the address of member N.
-fn roster(words: &str) -> Roster {
-    let peer = |(id, word): (usize, &str)| {
+fn parse_roster(words: &str) -> Roster {
+    let peers = words.split_whitespace().enumerate().map(|(id, word)| {
         let kind = word.chars().next().unwrap();
         let (word, address) = word.split_once('=').unwrap_or((word, ""));
         let silent_for = match word.chars().last() {
-            Some('!') => Some(LONG),
+            Some('!') => Some(REAP_AFTER),
             Some('?') => Some(Duration::from_secs(6)),
             _ => None,
         };
         let stalled_for = match word.chars().last() {
-            Some('#') => Some(LONG),
+            Some('#') => Some(REAP_AFTER),
             Some('~') => Some(Duration::from_secs(6)),
             _ => None,
         };
+
         let id = id as u64;
         let member = Member {
             name: if kind == 'p' {
@@ -40,37 +41,39 @@ fn roster(words: &str) -> Roster {
             zone: word[1..].trim_end_matches(['!', '?', '#', '~']).to_owned(),
             ..Member::default()
         };
-        let peer = Peer {
+        let peer = PeerState {
             member,
-            votes: matches!(kind, 'v' | 'V'),
-            answers: silent_for.is_none() && kind != 'p',
+            has_vote: matches!(kind, 'v' | 'V'),
+            is_responsive: silent_for.is_none() && kind != 'p',
             may_be_last_copy: false,
             is_in_sync: kind != 'b' && stalled_for.is_none(),
             stalled_for: stalled_for.filter(|_| kind != 'p'),
-            same_for: silent_for.unwrap_or_default(),
+            state_duration: silent_for.unwrap_or_default(),
         };
         (id, peer)
-    };
+    });
+
     Roster {
-        peers: words.split_whitespace().enumerate().map(peer).collect(),
+        peers: peers.collect(),
         learners_max: 1,
         policy: Policy {
             min_voters: 3,
             max_voters: 5,
-            reap_after: Some(LONG),
+            reap_after: Some(REAP_AFTER),
         },
     }
 }
 
-fn promote(ids: &[u64]) -> Option<Action> {
+fn promote(ids: &[u64]) -> Option<AutopilotAction> {
     let ids = ids.iter().copied().collect();
-    Some(Action::Promote { ids })
+    Some(AutopilotAction::Promote { ids })
 }
 
 #[test]
-fn decisions() {
-    let replace = |id, by| Some(Action::Replace { id, by });
-    let remove = |id| Some(Action::Remove { id });
+fn next_action_promotes_replaces_or_removes_members() {
+    let replace = |id, by| Some(AutopilotAction::Replace { id, by });
+    let remove = |id| Some(AutopilotAction::Remove { id });
+
     for (members, expected) in [
         ("v v v", None),
         // Learners become voters in pairs, up to the maximum.
@@ -127,117 +130,140 @@ fn decisions() {
         ("va la la lb lb lc", promote(&[1, 3, 4, 5])),
         ("va vb vc la lb lc", promote(&[3, 4])),
     ] {
-        assert_eq!(roster(members).decide(), expected, "{members}");
+        assert_eq!(parse_roster(members).next_action(), expected, "{members}");
     }
 }
 
 #[test]
 fn a_silent_member_is_removed_after_exactly_the_configured_time() {
-    let just_before = LONG - Duration::from_millis(1);
-    for (silent_for, expected) in [(just_before, None), (LONG, Some(Action::Remove { id: 3 }))] {
-        let mut roster = roster("v v v v!");
-        roster.peers.get_mut(&3).unwrap().same_for = silent_for;
-        assert_eq!(roster.decide(), expected, "{silent_for:?}");
+    let just_before = REAP_AFTER - Duration::from_millis(1);
+    for (silent_for, expected) in [
+        (just_before, None),
+        (REAP_AFTER, Some(AutopilotAction::Remove { id: 3 })),
+    ] {
+        let mut roster = parse_roster("v v v v!");
+        roster.peers.get_mut(&3).unwrap().state_duration = silent_for;
+        assert_eq!(roster.next_action(), expected, "{silent_for:?}");
     }
 }
 
 #[test]
 fn a_last_copy_stays_until_a_node_with_its_name_has_joined() {
     for members in ["v v v! l", "v v v# l", "v v v! v", "v v l! v", "v v v! l=2"] {
-        let mut roster = roster(members);
+        let mut roster = parse_roster(members);
         roster.peers.get_mut(&2).unwrap().may_be_last_copy = true;
-        assert_eq!(roster.decide(), None, "{members}");
-        assert_eq!(roster.action_for_failed(2), Err(Kept::MayBeLastCopy));
-        assert_eq!(roster.leave(2), Err(Refusal::Unhealthy));
+        assert_eq!(roster.next_action(), None, "{members}");
+        assert_eq!(roster.action_for_failed(2), Err(KeepReason::MayBeLastCopy));
+        assert_eq!(roster.plan_leave(2), Err(Refusal::Unhealthy));
     }
 
-    let mut roster = roster("v v v? l");
+    let mut roster = parse_roster("v v v? l");
     roster.peers.get_mut(&2).unwrap().may_be_last_copy = true;
     roster.peers.get_mut(&3).unwrap().member.name = "n2".to_owned();
-    assert_eq!(roster.decide(), Some(Action::Replace { id: 2, by: 3 }));
+    assert_eq!(
+        roster.next_action(),
+        Some(AutopilotAction::Replace { id: 2, by: 3 })
+    );
 }
 
 #[test]
-fn why_a_member_stays() {
+fn failed_member_is_kept_with_a_reason() {
     for (members, id, expected) in [
-        ("v v v!", 2, Kept::TooFewVoters),
-        ("v v? v! l", 2, Kept::QuorumInDoubt),
-        ("v v v v#", 3, Kept::Responds),
-        ("v v v p", 3, Kept::AddedByClient),
-        ("v v v s!", 3, Kept::AddedByClient),
+        ("v v v!", 2, KeepReason::TooFewVoters),
+        ("v v? v! l", 2, KeepReason::QuorumInDoubt),
+        ("v v v v#", 3, KeepReason::Responds),
+        ("v v v p", 3, KeepReason::AddedByClient),
+        ("v v v s!", 3, KeepReason::AddedByClient),
     ] {
         assert_eq!(
-            roster(members).action_for_failed(id),
+            parse_roster(members).action_for_failed(id),
             Err(expected),
             "{members}"
         );
     }
-    let mut off = roster("v v v! l");
-    off.policy.reap_after = None;
+
+    let mut without_reaping = parse_roster("v v v! l");
+    without_reaping.policy.reap_after = None;
     assert_eq!(
-        (off.decide(), off.action_for_failed(2)),
-        (None, Err(Kept::ReapingIsOff))
+        (
+            without_reaping.next_action(),
+            without_reaping.action_for_failed(2)
+        ),
+        (None, Err(KeepReason::ReapingIsOff))
     );
+
     // A voter that is long gone does not keep a member that lost its data from replacing itself.
-    let mut off = roster("v v v v! v? l=4");
-    off.policy.reap_after = None;
-    assert_eq!(off.decide(), Some(Action::Replace { id: 4, by: 5 }));
+    let mut without_reaping = parse_roster("v v v v! v? l=4");
+    without_reaping.policy.reap_after = None;
+    assert_eq!(
+        without_reaping.next_action(),
+        Some(AutopilotAction::Replace { id: 4, by: 5 })
+    );
 }
 
 #[test]
 fn a_leaving_voter_is_replaced_or_leaves_enough_voters() {
     for (members, id, expected) in [
         ("v v v", 2, Err(Refusal::TooFewVoters)),
-        ("v v v l", 2, Ok(Action::Replace { id: 2, by: 3 })),
-        ("v v v l", 3, Ok(Action::Remove { id: 3 })),
-        ("v v v v", 0, Ok(Action::Remove { id: 0 })),
+        ("v v v l", 2, Ok(AutopilotAction::Replace { id: 2, by: 3 })),
+        ("v v v l", 3, Ok(AutopilotAction::Remove { id: 3 })),
+        ("v v v v", 0, Ok(AutopilotAction::Remove { id: 0 })),
         ("v v v? v?", 0, Err(Refusal::Unhealthy)),
         ("v v v~ v~", 0, Err(Refusal::Unhealthy)),
         ("v v v", 7, Err(Refusal::NotFound)),
     ] {
-        assert_eq!(roster(members).leave(id), expected, "{members}");
+        assert_eq!(parse_roster(members).plan_leave(id), expected, "{members}");
     }
 }
 
 #[test]
 fn a_voter_removed_by_a_client_is_replaced_if_possible() {
     for (members, id, expected) in [
-        ("v v v! l", 2, Action::Replace { id: 2, by: 3 }),
-        ("v v v", 2, Action::Remove { id: 2 }),
-        ("v v v s", 2, Action::Remove { id: 2 }),
-        ("v v v l l", 3, Action::Remove { id: 3 }),
+        ("v v v! l", 2, AutopilotAction::Replace { id: 2, by: 3 }),
+        ("v v v", 2, AutopilotAction::Remove { id: 2 }),
+        ("v v v s", 2, AutopilotAction::Remove { id: 2 }),
+        ("v v v l l", 3, AutopilotAction::Remove { id: 3 }),
     ] {
-        assert_eq!(roster(members).removal(id), expected, "{members}");
+        assert_eq!(
+            parse_roster(members).plan_removal(id),
+            expected,
+            "{members}"
+        );
     }
 }
 
 #[test]
-fn a_stalled_voter_does_not_count() {
+fn stalled_voter_does_not_count_towards_the_quorum() {
     for (members, tolerance) in [
         ("v v v", 1),
         ("v v v~", 0),
         ("v v~ v?", -1),
         ("v v v l~", 1),
     ] {
-        assert_eq!(roster(members).failure_tolerance(), tolerance, "{members}");
+        assert_eq!(
+            parse_roster(members).failure_tolerance(),
+            tolerance,
+            "{members}"
+        );
     }
-    let remove = |id| roster("v v v~").check(&Change::Remove { id }, 9);
+
+    let remove = |id| parse_roster("v v v~").check(&Change::Remove { id }, 9);
     assert_eq!((remove(1), remove(2)), (Err(Refusal::Unhealthy), Ok(())));
 }
 
 /// Applies a decision to the members.
-fn apply(roster: &mut Roster, action: &Action) {
+fn apply(roster: &mut Roster, action: &AutopilotAction) {
     match action {
-        Action::Promote { ids } => {
+        AutopilotAction::Promote { ids } => {
             for id in ids {
-                roster.peers.get_mut(id).unwrap().votes = true;
+                roster.peers.get_mut(id).unwrap().has_vote = true;
             }
         }
-        Action::Replace { id, by } => {
+        AutopilotAction::Replace { id, by } => {
             roster.peers.remove(id);
-            roster.peers.get_mut(by).unwrap().votes = true;
+            roster.peers.get_mut(by).unwrap().has_vote = true;
         }
-        Action::Remove { id } => drop(roster.peers.remove(id)),
+        AutopilotAction::Remove { id } => drop(roster.peers.remove(id)),
     }
 }
 
@@ -248,13 +274,14 @@ fn any_roster() -> impl Strategy<Value = Roster> {
         "[!?!?#~]?",
         prop::option::weighted(0.2, 0u8..8),
     )
-        .prop_map(|(kind, zone, silent, double)| {
-            let double = double.map(|of| format!("={of}")).unwrap_or_default();
-            format!("{kind}{zone}{silent}{double}")
+        .prop_map(|(kind, zone, failure, same_address)| {
+            let same_address = same_address.map(|id| format!("={id}")).unwrap_or_default();
+            format!("{kind}{zone}{failure}{same_address}")
         });
+
     (prop::collection::vec(word, 1..9), 1usize..6, 1usize..8).prop_map(|(words, min, max)| {
         // The first member is the leader, which always responds.
-        let mut roster = roster(&format!("v {}", words.join(" ")));
+        let mut roster = parse_roster(&format!("v {}", words.join(" ")));
         roster.policy.min_voters = min;
         roster.policy.max_voters = max;
         roster
@@ -263,36 +290,39 @@ fn any_roster() -> impl Strategy<Value = Roster> {
 
 proptest! {
     #[test]
-    fn changes_are_safe_and_come_to_an_end(roster in any_roster()) {
+    fn changes_are_safe_and_terminate(roster in any_roster()) {
         let mut roster = roster;
         for _ in 0..20 {
             let before = roster.clone();
-            let Some(action) = before.decide() else { return Ok(()) };
+            let Some(action) = before.next_action() else { return Ok(()) };
             apply(&mut roster, &action);
-            let votes = |roster: &Roster| roster.voters().map(|(id, _)| id).collect::<BTreeSet<u64>>();
-            let old = votes(&before);
-            let new = votes(&roster);
+
+            let voter_ids = |roster: &Roster| roster.voters().map(|(id, _)| id).collect::<BTreeSet<u64>>();
+            let old = voter_ids(&before);
+            let new = voter_ids(&roster);
             for id in old.difference(&new) {
-                prop_assert!(!before.peers[id].works(), "{id} works: {action:?}");
-                prop_assert!(!before.peers[id].answers || new.len() == old.len(), "{id} answers: {action:?}");
-                prop_assert!(before.is_due(*id), "{id} is not due: {action:?}");
+                prop_assert!(!before.peers[id].is_working(), "{id} works: {action:?}");
+                prop_assert!(!before.peers[id].is_responsive || new.len() == old.len(), "{id} answers: {action:?}");
+                prop_assert!(before.is_due_for_removal(*id), "{id} is not due: {action:?}");
             }
             for id in new.difference(&old) {
                 let peer = &before.peers[id];
-                prop_assert!(peer.answers && peer.is_in_sync, "{id} is not ready: {action:?}");
+                prop_assert!(peer.is_responsive && peer.is_in_sync, "{id} is not ready: {action:?}");
                 prop_assert!(peer.member.role != MemberRole::Learner, "{id} was to stay a learner");
             }
-            if let Action::Promote { ids } = &action {
-                let unasked = ids.iter().any(|id| before.peers[id].member.role == MemberRole::Joined);
-                prop_assert!(!unasked || new.len() % 2 == 1 && new.len() <= before.policy.max_voters);
+
+            if let AutopilotAction::Promote { ids } = &action {
+                let is_automatic = ids.iter().any(|id| before.peers[id].member.role == MemberRole::Joined);
+                prop_assert!(!is_automatic || new.len() % 2 == 1 && new.len() <= before.policy.max_voters);
                 continue;
             }
+
             // The number of voters never falls below the minimum, and the number that may fail
             // never decreases.
             prop_assert!(new.len() >= old.len() || new.len() >= before.policy.min_voters, "{action:?}");
             prop_assert!(roster.failure_tolerance() >= before.failure_tolerance(), "{action:?}");
             let is_in_doubt = before.failure_tolerance() < 0
-                || before.voters().any(|(id, peer)| !peer.works() && !before.is_due(id));
+                || before.voters().any(|(id, peer)| !peer.is_working() && !before.is_due_for_removal(id));
             prop_assert!(!is_in_doubt || new == old, "the quorum was in doubt: {action:?}");
             prop_assert!(old.difference(&new).count() <= 1 && new.difference(&old).count() <= 1);
         }

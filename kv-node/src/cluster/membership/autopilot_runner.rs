@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 
-use super::{ChangeFailure, Membership, autopilot::Action};
+use super::{ChangeFailure, Membership, autopilot::AutopilotAction};
 use crate::{
     consensus::{
         health::follower::ReplicationSample,
@@ -22,8 +22,8 @@ const DECISIONS_MAX: usize = 32;
 #[derive(Debug, Clone)]
 pub(super) struct Decision {
     /// When the change began, as Unix time.
-    pub(super) at: Duration,
-    pub(super) action: Action,
+    pub(super) started_at: Duration,
+    pub(super) action: AutopilotAction,
     /// The names of the members concerned, some of which may have been removed.
     pub(super) names: Vec<String>,
     /// Why the change may have failed.
@@ -33,112 +33,128 @@ pub(super) struct Decision {
 /// The last decisions of this node, the newest first.
 pub(super) type Decisions = VecDeque<Decision>;
 
-impl Action {
+impl AutopilotAction {
     pub(super) fn name(&self) -> &'static str {
         match self {
-            Action::Promote { .. } => "promote",
-            Action::Replace { .. } => "replace",
-            Action::Remove { .. } => "remove",
+            AutopilotAction::Promote { .. } => "promote",
+            AutopilotAction::Replace { .. } => "replace",
+            AutopilotAction::Remove { .. } => "remove",
         }
     }
 
     /// The IDs of the members concerned.
     pub(super) fn ids(&self) -> Vec<u64> {
         match self {
-            Action::Promote { ids } => ids.iter().copied().collect(),
-            Action::Replace { id, by } => vec![*id, *by],
-            Action::Remove { id } => vec![*id],
+            AutopilotAction::Promote { ids } => ids.iter().copied().collect(),
+            AutopilotAction::Replace { id, by } => vec![*id, *by],
+            AutopilotAction::Remove { id } => vec![*id],
         }
     }
 
     /// Converts the action to a single openraft change, which uses a joint configuration if several
     /// voters change.
-    pub(super) fn steps(&self, raft: &Raft) -> ChangeMembers<u64, Member> {
+    pub(super) fn to_raft_change(&self, raft: &Raft) -> ChangeMembers<u64, Member> {
         match self {
-            Action::Promote { ids } => ChangeMembers::AddVoterIds(ids.clone()),
-            Action::Replace { id, by } => ChangeMembers::Batch(vec![
+            AutopilotAction::Promote { ids } => ChangeMembers::AddVoterIds(ids.clone()),
+            AutopilotAction::Replace { id, by } => ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds([*by].into()),
                 ChangeMembers::RemoveVoters([*id].into()),
             ]),
-            Action::Remove { id } if raft.voter_ids().any(|voter| voter == *id) => {
+            AutopilotAction::Remove { id } if raft.voter_ids().any(|voter| voter == *id) => {
                 ChangeMembers::RemoveVoters([*id].into())
             }
-            Action::Remove { id } => ChangeMembers::RemoveNodes([*id].into()),
+            AutopilotAction::Remove { id } => ChangeMembers::RemoveNodes([*id].into()),
         }
     }
 }
 
 impl Membership {
     /// Makes automatic membership changes while this node leads.
-    pub(crate) async fn pilot(self) {
+    pub(crate) async fn run_autopilot(self) {
         loop {
             self.change_due.notified().await;
-            if self.act().await.is_err() {
+            if self.execute_next_action().await.is_err() {
                 // The change would otherwise be repeated and logged at each tick.
                 tokio::time::sleep(self.leadership.election_timeout() / 4).await;
             }
         }
     }
 
-    /// Must be called at each tick. `sends_snapshot` is whether a transfer has made progress since
-    /// the last one.
-    pub(crate) fn tick(&self, sends_snapshot: bool) {
-        self.record_progress(sends_snapshot);
+    /// Must be called at each tick. `is_sending_snapshot` is whether a transfer has made progress
+    /// since the last one.
+    pub(crate) fn tick(&self, is_sending_snapshot: bool) {
+        self.record_progress(is_sending_snapshot);
         if self.leadership.current() != Leader::Local {
             return;
         }
+
         let roster = self.roster();
-        if self.is_joint() || self.fork_update(&roster).is_some() || roster.decide().is_some() {
+        if self.is_joint_config()
+            || self.find_fork_update(&roster).is_some()
+            || roster.next_action().is_some()
+        {
             self.change_due.notify_waiters();
         }
     }
 
     /// Records which members respond, and how far their logs reach.
-    fn record_progress(&self, sends_snapshot: bool) {
+    fn record_progress(&self, is_sending_snapshot: bool) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let leads = self.leadership.live_leader_id(&metrics) == Some(metrics.id);
-        let term = self.leadership.leading_term().filter(|_| leads);
+        let is_leader = self.leadership.live_leader_id(&metrics) == Some(metrics.id);
+        let term = self.leadership.leading_term().filter(|_| is_leader);
+
         let members = metrics.membership_config.membership();
-        let within = self.answered_within();
-        let answers = members.nodes().map(|(id, _)| {
-            let matched = super::matched(&metrics, *id);
+        let silence_timeout = self.silence_timeout();
+        let samples = members.nodes().map(|(id, _)| {
+            let matched = super::match_index(&metrics, *id);
             let replication = ReplicationSample {
                 matched,
                 leader_last: metrics.last_log_index,
-                is_receiving_snapshot: sends_snapshot
+                is_receiving_snapshot: is_sending_snapshot
                     && matched < metrics.purged.map(|purged| purged.index),
             };
-            (*id, super::answers(&metrics, *id, within), replication)
+            (
+                *id,
+                super::has_responded(&metrics, *id, silence_timeout),
+                replication,
+            )
         });
+
         self.health
             .lock()
-            .record(self.started.elapsed(), term, answers);
+            .record(self.started_at.elapsed(), term, samples);
     }
 
-    async fn act(&self) -> Result<(), ChangeFailure> {
-        let Some(_permit) = self.begin().await else {
+    async fn execute_next_action(&self) -> Result<(), ChangeFailure> {
+        let Some(_permit) = self.acquire_change_permit().await else {
             return Ok(());
         };
+
         // Decide again, because the members may have changed while waiting for the permit.
         let roster = self.roster();
-        if let Some((id, member)) = self.fork_update(&roster) {
+        if let Some((id, member)) = self.find_fork_update(&roster) {
             return self.record_fork(id, member).await;
         }
-        match roster.decide() {
-            Some(action) => self.carry_out(action).await,
+        match roster.next_action() {
+            Some(action) => self.execute_action(action).await,
             None => Ok(()),
         }
     }
 
     /// Executes a planned change, and records it in the log and the report. The caller must have
     /// permission to change the membership.
-    pub(super) async fn carry_out(&self, action: Action) -> Result<(), ChangeFailure> {
-        let name_of = |id: u64| {
-            self.member(id)
-                .map_or_else(|| format!("{id:x}"), |member| member.name)
-        };
-        let names: Vec<String> = action.ids().into_iter().map(name_of).collect();
+    pub(super) async fn execute_action(
+        &self,
+        action: AutopilotAction,
+    ) -> Result<(), ChangeFailure> {
+        let mut names = Vec::new();
+        for id in action.ids() {
+            names.push(match self.member(id) {
+                Some(member) => member.name,
+                None => format!("{id:x}"),
+            });
+        }
         let ids: Vec<String> = action.ids().iter().map(|id| format!("{id:x}")).collect();
         let names_text = names.join(",");
         let ids_text = ids.join(",");
@@ -148,11 +164,12 @@ impl Membership {
             ids = ids_text,
             "autopilot is changing the membership"
         );
-        let at = (self.unix_time)();
-        let done = self.change(action.steps(&self.raft)).await;
-        let error = match &done {
+
+        let started_at = (self.unix_time)();
+        let result = self.commit_change(action.to_raft_change(&self.raft)).await;
+        let error = match &result {
             Ok(()) => None,
-            Err(ChangeFailure::NotMade) => Some(
+            Err(ChangeFailure::NotExecuted) => Some(
                 "skipped: this node is no longer the leader, or another change is in progress"
                     .to_owned(),
             ),
@@ -166,15 +183,16 @@ impl Membership {
                 "autopilot's change may have failed"
             );
         }
+
         metrics::autopilot_actions(action.name()).increment(1);
         let mut decisions = self.decisions.lock();
         decisions.truncate(DECISIONS_MAX - 1);
         decisions.push_front(Decision {
-            at,
+            started_at,
             action,
             names,
             error,
         });
-        done
+        result
     }
 }

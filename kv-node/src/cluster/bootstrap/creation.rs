@@ -1,0 +1,482 @@
+//! Carries out the decisions of [`super::agree`], and creates clusters from a static list.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use kv_process::internals::srv_urls;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{
+    BootstrapError, SRV_SERVICE, StartMode, StaticIds,
+    agree::{self, BootstrapStatus, NextAction},
+    discover::{self, HelloResponses},
+    listening::{CallerTracker, PeerCaller},
+    unstarted,
+};
+use crate::{
+    cluster::control::{ControlClient, HelloResponse, LocalNode},
+    data_dir::identity::Predecessor,
+    format::types::{Ballot, Member},
+};
+
+/// Pause between two rounds of requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+
+/// Pause before DNS is asked again for a list of members.
+const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shows in `/readyz` and the log what a starting node is waiting for.
+pub(crate) type ProgressSender = watch::Sender<String>;
+
+/// Reports what the node is waiting for, and logs it if it has changed.
+fn report_progress(progress: &ProgressSender, message: String) {
+    progress.send_if_modified(|current| {
+        let is_new = *current != message;
+        if is_new {
+            tracing::info!("{message}");
+            *current = message;
+        }
+        is_new
+    });
+}
+
+/// Creates the cluster of a static list, once a majority of the list responds and none of them
+/// remembers this node as an active or removed member. With `replaces_cluster`, the members of an
+/// older cluster may still run at their addresses: members are often restored one after the other.
+///
+/// # Errors
+/// See [`BootstrapError`].
+pub(crate) async fn create_static_cluster(
+    local: &Arc<Mutex<LocalNode>>,
+    client: &ControlClient,
+    ids: StaticIds,
+    replaces_cluster: bool,
+    callers: &CallerTracker,
+    progress: &ProgressSender,
+) -> Result<StartMode, BootstrapError> {
+    let urls: Vec<String> = ids
+        .members
+        .values()
+        .flat_map(|member| member.peer_urls.clone())
+        .collect();
+    let majority = ids.members.len() / 2 + 1;
+
+    // A restored node has data, and is meant to replace the cluster that may still call it.
+    let is_empty = local.lock().identity().restored.is_none();
+    if is_empty {
+        callers.listen().await;
+    }
+
+    let mut caller = None;
+    loop {
+        let mut responses = discover::discover_peers(client, &urls, ids.node_id).await?;
+        let is_other_cluster =
+            |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
+        let other_cluster_url = responses
+            .values()
+            .find(|(_, hello)| is_other_cluster(hello.seen.cluster_id))
+            .map(|(url, _)| url.clone());
+        if replaces_cluster {
+            responses.retain(|_, (_, hello)| !is_other_cluster(hello.seen.cluster_id));
+        }
+
+        let backup = local.lock().identity().restored.clone();
+        let other_backup_url = exclude_other_backups(&mut responses, &ids, backup.as_deref());
+        check_same_backup(&responses, &ids, backup)?;
+        check_id_not_reused(&responses, &ids)?;
+
+        // If a node of the list belongs to a cluster already, the others must not create a second
+        // one, unless that is what they have done before. Its ID may differ from that in the list:
+        // a single node that is to be extended often had the URL of localhost.
+        let listed_responses = || {
+            responses
+                .iter()
+                .filter(|(id, _)| ids.members.contains_key(id))
+        };
+        let cluster_exists =
+            listed_responses().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
+        let found_count = 1 + listed_responses().count();
+
+        // A call from a member that joined later proves that this very cluster exists. That remains
+        // true when the calls end because this member is removed.
+        let later_member = caller.filter(|caller: &PeerCaller| {
+            caller.cluster_id == ids.cluster_id && !ids.members.contains_key(&caller.member_id)
+        });
+        caller = later_member.or(callers.active_caller());
+        if let Some(caller) = caller
+            && is_empty
+            && !cluster_exists
+            && other_cluster_url.is_none()
+        {
+            report_progress(progress, caller.describe_conflict());
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+
+        if found_count >= majority
+            && (other_cluster_url.is_none() || cluster_exists || replaces_cluster)
+        {
+            local.lock().update(|identity| {
+                identity.cluster_id = Some(ids.cluster_id);
+                identity.members = ids.members.clone();
+            })?;
+            return Ok(StartMode::CreateCluster(ids.members));
+        }
+
+        let mut message = describe_wait(other_cluster_url, replaces_cluster, found_count, majority);
+        if let Some(url) = other_backup_url {
+            message += &format!(
+                ". The node at {url} has another backup or none: restore the same backup on every member"
+            );
+        }
+        report_progress(progress, message + &client.describe_failures(&urls));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Tells the operator why the cluster of a static list cannot be created yet.
+fn describe_wait(
+    other_cluster_url: Option<String>,
+    replaces_cluster: bool,
+    found_count: usize,
+    majority: usize,
+) -> String {
+    match other_cluster_url {
+        Some(url) if replaces_cluster => format!(
+            "waiting for a majority of the restored members: {found_count} of {majority} found. The node at {url} belongs \
+             to another cluster: either it or this node has another backup, other members or another token. If most \
+             members serve already from the same backup, restore this node again. To repair one member of a running cluster, \
+             do not restore it: let it join with an empty data directory"
+        ),
+        Some(url) => format!(
+            "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \
+             --initial-cluster-state existing; to create a new cluster without its data, move the data directory of \
+             that node aside"
+        ),
+        None => format!(
+            "waiting for a majority of --initial-cluster: {found_count} of {majority} nodes found"
+        ),
+    }
+}
+
+/// Removes the answers of founders that lack this node's backup, if the others can still form a
+/// majority. Returns the URL of one.
+///
+/// A node without a backup excludes nobody: it would help to create an empty cluster beside the
+/// data.
+fn exclude_other_backups(
+    responses: &mut HelloResponses,
+    ids: &StaticIds,
+    local_backup: Option<&str>,
+) -> Option<String> {
+    let local_backup = local_backup?;
+    let has_other_backup = |hello: &HelloResponse| {
+        hello.seen.cluster_id.is_none() && hello.restored.as_deref() != Some(local_backup)
+    };
+    let differing = responses
+        .values()
+        .filter(|(_, hello)| has_other_backup(hello));
+    let url = differing.clone().next()?.0.clone();
+    if differing.count() * 2 >= ids.members.len() {
+        return None;
+    }
+
+    responses.retain(|_, (_, hello)| !has_other_backup(hello));
+    Some(url)
+}
+
+/// Founders with different backups would create different clusters, each with a part of the list.
+fn check_same_backup(
+    responses: &HelloResponses,
+    ids: &StaticIds,
+    local_backup: Option<String>,
+) -> Result<(), BootstrapError> {
+    // The cluster's ID contains the hash of the backup. Members that have joined since have none.
+    let mismatches = responses.values().filter(|(_, hello)| {
+        hello.restored != local_backup && hello.seen.cluster_id != Some(ids.cluster_id)
+    });
+    let Some((url, hello)) = mismatches.clone().next() else {
+        return Ok(());
+    };
+
+    // If the cluster runs already, this node may be a member that has lost its data, and the backup
+    // with them. Only a majority is certain to know that it has started.
+    for (_, hello) in mismatches.filter(|(_, hello)| hello.seen.cluster_id.is_some()) {
+        let name = &ids.members[&ids.node_id].name;
+        let former = hello
+            .members
+            .iter()
+            .find(|(_, member)| member.name == *name);
+        check_never_started(
+            name,
+            former.map_or(ids.node_id, |(id, _)| *id),
+            former.map(|(_, member)| member),
+        )?;
+    }
+
+    Err(BootstrapError::OtherBackup {
+        url: url.clone(),
+        ours: local_backup,
+        theirs: hello.restored.clone(),
+    })
+}
+
+/// A member that has announced itself may have voted and acknowledged entries. If it has lost its
+/// data, it must not return with the same ID, even if it was removed. A list that was changed since
+/// describes another cluster, but the ID of this node may still be the same.
+fn check_id_not_reused(responses: &HelloResponses, ids: &StaticIds) -> Result<(), BootstrapError> {
+    let name = &ids.members[&ids.node_id].name;
+    let node_id = ids.node_id;
+
+    for (_, hello) in responses.values() {
+        let member = hello.members.get(&node_id);
+        if hello.seen.cluster_id == Some(ids.cluster_id) || member.is_some() {
+            check_never_started(name, node_id, member)?;
+        }
+    }
+    Ok(())
+}
+
+/// `member` is what a running cluster knows about this node, which was one of its founders.
+fn check_never_started(
+    name: &str,
+    node_id: u64,
+    member: Option<&Member>,
+) -> Result<(), BootstrapError> {
+    let name = name.to_owned();
+    match member {
+        Some(member) if member.client_urls.is_empty() => Ok(()),
+        Some(_) => Err(BootstrapError::AlreadyBootstrapped { name, node_id }),
+        None => Err(BootstrapError::RemovedBefore { name, node_id }),
+    }
+}
+
+/// Waits until the SRV records of a domain list members, and returns their peer URLs.
+pub(crate) async fn wait_for_srv_urls(
+    domain: &str,
+    suffix: &str,
+    progress: &ProgressSender,
+) -> Vec<String> {
+    loop {
+        let cause = match srv_urls(SRV_SERVICE, domain, suffix).await {
+            Ok(urls) if !urls.is_empty() => return urls,
+            Ok(_) => "there are none".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        report_progress(
+            progress,
+            format!(
+                "waiting for SRV records of {domain} that list the members (--discovery-srv): {cause}"
+            ),
+        );
+        tokio::time::sleep(DNS_RETRY_INTERVAL).await;
+    }
+}
+
+/// Creates a cluster with the discovered nodes, or joins an existing one.
+///
+/// # Errors
+/// See [`BootstrapError`].
+pub(crate) async fn create_or_join(
+    local: &Arc<Mutex<LocalNode>>,
+    client: &ControlClient,
+    join: &[String],
+    founder_count: Option<usize>,
+    callers: &CallerTracker,
+    progress: &ProgressSender,
+) -> Result<StartMode, BootstrapError> {
+    let mut has_listened = false;
+    loop {
+        let local_status = local.lock().bootstrap_status();
+        let (urls, unresolved) = discover::resolve(join).await;
+        let responses = discover::discover_peers(client, &urls, local_status.node_id).await?;
+        check_single_cluster(&responses)?;
+
+        let peers: BTreeMap<u64, BootstrapStatus> = responses
+            .iter()
+            .map(|(id, (_, hello))| (*id, hello.seen.clone()))
+            .collect();
+        let action = match founder_count {
+            Some(founder_count) => agree::next_action(&local_status, &peers, founder_count),
+            None => next_action_for_joiner(&peers, join),
+        };
+
+        match action {
+            NextAction::Join { cluster_id } => {
+                let members = collect_members(&responses, cluster_id);
+                let reserved_id = unstarted::find_reserved_id(
+                    &members,
+                    local.lock().identity(),
+                    &local_status.member,
+                );
+                if let Some(id) = reserved_id
+                    && !unstarted::claim_id(client, cluster_id, id, &local_status, &members).await?
+                {
+                    report_progress(
+                        progress,
+                        format!(
+                            "waiting for the cluster to confirm the member ID {id:x} that was reserved for this node"
+                        ),
+                    );
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+
+                let mut local = local.lock();
+                // Start over if this node has agreed to another ballot in the meantime.
+                if local.identity().ballot == local_status.ballot {
+                    local.update(|identity| {
+                        identity.cluster_id = Some(cluster_id);
+                        identity.ballot = None;
+                        identity.members = members;
+                        identity.predecessors = find_predecessors(&responses);
+                        if let Some(reserved_id) = reserved_id {
+                            unstarted::adopt_id(identity, reserved_id);
+                        }
+                    })?;
+                    return Ok(StartMode::Join);
+                }
+            }
+            // The responses are outdated after listening, so the ballot is left to the next round.
+            NextAction::WriteBallot(_) if !has_listened => {
+                callers.listen().await;
+                has_listened = true;
+            }
+            NextAction::WriteBallot(founders) => match callers.active_caller() {
+                None => write_ballot(local, founders)?,
+                Some(caller) => {
+                    report_progress(progress, caller.describe_conflict());
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            },
+            NextAction::RequestAgreement(ids) => {
+                request_agreement(client, &local_status.ballot, &responses, &ids).await;
+            }
+            NextAction::DropBallot => local.lock().update(|identity| identity.ballot = None)?,
+            NextAction::CreateCluster => {
+                if let Some(start) = create_from_ballot(local, &local_status)? {
+                    return Ok(start);
+                }
+            }
+            NextAction::Wait(mut message) => {
+                if !unresolved.is_empty() {
+                    message += &format!("; cannot resolve {} (--join)", unresolved.join(", "));
+                }
+                report_progress(progress, message + &client.describe_failures(&urls));
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// A node must not guess which of two clusters it should join.
+fn check_single_cluster(responses: &HelloResponses) -> Result<(), BootstrapError> {
+    let mut members = responses
+        .values()
+        .filter_map(|(url, hello)| hello.seen.cluster_id.map(|cluster_id| (cluster_id, url)));
+    let Some((first, url)) = members.next() else {
+        return Ok(());
+    };
+
+    match members.find(|(other, _)| *other != first) {
+        Some((second, other_url)) => Err(BootstrapError::TwoClusters {
+            first,
+            url: url.clone(),
+            second,
+            other_url: other_url.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Decides the next step of a node without `--bootstrap-expect`, which never creates a cluster.
+fn next_action_for_joiner(peers: &BTreeMap<u64, BootstrapStatus>, join: &[String]) -> NextAction {
+    match peers.values().find_map(|other| other.cluster_id) {
+        Some(cluster_id) => NextAction::Join { cluster_id },
+        None => NextAction::Wait(format!(
+            "no member of a cluster answers at {} (--join)",
+            join.join(", ")
+        )),
+    }
+}
+
+/// The members of a cluster: those that responded, and all others that they know.
+fn collect_members(responses: &HelloResponses, cluster_id: u64) -> BTreeMap<u64, Member> {
+    let cluster_responses = responses
+        .values()
+        .filter(|(_, hello)| hello.seen.cluster_id == Some(cluster_id));
+    let mut members = BTreeMap::new();
+    for (_, hello) in cluster_responses {
+        members.extend(hello.members.clone());
+        members.insert(hello.seen.node_id, hello.seen.member.clone());
+    }
+    members
+}
+
+/// The clusters that the responding cluster has replaced. Members that run an earlier release
+/// report none.
+fn find_predecessors(responses: &HelloResponses) -> Vec<Predecessor> {
+    let mut lists = responses.values().map(|(_, hello)| &hello.predecessors);
+    lists
+        .find(|list| !list.is_empty())
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// Stores a new ballot, unless this node has agreed to another node's ballot in the meantime.
+fn write_ballot(
+    local: &Arc<Mutex<LocalNode>>,
+    founders: BTreeMap<u64, Member>,
+) -> Result<(), BootstrapError> {
+    let mut local = local.lock();
+    if local.identity().ballot.is_none() {
+        let author = local.identity().node_id;
+        let ballot = Ballot {
+            author,
+            cluster_id: rand::random::<u64>().max(1),
+            founders,
+        };
+        local.update(|identity| identity.accept_ballot(ballot))?;
+    }
+    Ok(())
+}
+
+async fn request_agreement(
+    client: &ControlClient,
+    ballot: &Option<Ballot>,
+    responses: &HelloResponses,
+    ids: &[u64],
+) {
+    let Some(ballot) = ballot else { return };
+    for id in ids {
+        let (url, _) = &responses[id];
+        if let Err(error) = client.agree(url, ballot).await {
+            tracing::debug!(url, %error, "cannot ask an initial member to agree");
+        }
+    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+}
+
+/// Founds the cluster, unless this node's ballot has changed since `local_status` was read.
+fn create_from_ballot(
+    local: &Arc<Mutex<LocalNode>>,
+    local_status: &BootstrapStatus,
+) -> Result<Option<StartMode>, BootstrapError> {
+    let mut local = local.lock();
+    let Some(ballot) = local_status.ballot.clone() else {
+        return Ok(None);
+    };
+    if local.identity().ballot.as_ref() != Some(&ballot) {
+        return Ok(None);
+    }
+
+    tracing::info!(
+        cluster_id = format!("{:x}", ballot.cluster_id),
+        "all initial members agree to bootstrap the cluster"
+    );
+    local.update(|identity| {
+        identity.cluster_id = Some(ballot.cluster_id);
+        identity.members = ballot.founders.clone();
+    })?;
+    Ok(Some(StartMode::CreateCluster(ballot.founders)))
+}
