@@ -6,7 +6,7 @@ use std::{env, fs, io};
 fn main() -> io::Result<()> {
     // The function must replace that of the C library even if it is looked up by name. Apple's
     // linker lacks the option.
-    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux") {
+    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
         println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol=getrandom");
     }
 
@@ -14,11 +14,11 @@ fn main() -> io::Result<()> {
     let out_dir = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
     fs::write(
         Path::new(&out_dir).join("regressions.rs"),
-        regression_tests()?,
+        generate_regression_tests()?,
     )
 }
 
-fn regression_tests() -> io::Result<String> {
+fn generate_regression_tests() -> io::Result<String> {
     let mut tests = Vec::new();
     for entry in fs::read_dir("regressions")? {
         let file = entry?.file_name().to_string_lossy().into_owned();

@@ -3,7 +3,7 @@
 
 use crate::{
     net::Weather,
-    plan::{ClusterSettings, Fault, LeaderCrash, Load, Plan, Scheduled},
+    plan::{ClusterSettings, Fault, LeaderCrash, Load, Plan, ScheduledFault},
     random::Random,
 };
 
@@ -12,36 +12,38 @@ pub const AIMED_EVERY: u64 = 20;
 
 impl Plan {
     /// The plan of a seed.
-    pub(crate) fn of(seed: u64, duration_s: u64) -> Plan {
-        aim(Plan::random(seed, duration_s))
+    pub(crate) fn from_seed(seed: u64, duration_s: u64) -> Plan {
+        substitute_aimed_faults(Plan::random(seed, duration_s))
     }
 }
 
 /// A short plan that repeats one fault under heavy load, so that nearly every seed hits the
 /// critical moment.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub(crate) enum Aim {
+pub(crate) enum AimedFault {
     /// The power fails right after a write was acknowledged, with slow syncs
     PowerCuts,
     /// A follower receives its read index late, while the others acknowledge writes
     LateReadIndex,
 }
 
-impl Aim {
+impl AimedFault {
     /// The name on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Aim::PowerCuts => "power-cuts",
-            Aim::LateReadIndex => "late-read-index",
+            AimedFault::PowerCuts => "power-cuts",
+            AimedFault::LateReadIndex => "late-read-index",
         }
     }
 
     /// The plan of a seed.
     pub(crate) fn plan(self, seed: u64) -> Plan {
-        let mut plan = without_faults(seed);
+        let mut plan = plan_without_faults(seed);
         plan.faults = match self {
-            Aim::PowerCuts => power_cuts(&mut Random::of(seed, "aimed"), &mut plan),
-            Aim::LateReadIndex => late_read_index(&mut plan),
+            AimedFault::PowerCuts => {
+                schedule_power_cuts(&mut Random::for_purpose(seed, "aimed"), &mut plan)
+            }
+            AimedFault::LateReadIndex => schedule_late_read_index(&mut plan),
         };
         plan
     }
@@ -49,7 +51,7 @@ impl Aim {
 
 /// Three nodes with the default timeouts, fast disks and a fast network, whose clients share one
 /// key.
-fn without_faults(seed: u64) -> Plan {
+fn plan_without_faults(seed: u64) -> Plan {
     let plan = Plan::random(seed, 0);
     Plan {
         cluster: ClusterSettings {
@@ -81,55 +83,60 @@ fn without_faults(seed: u64) -> Plan {
 /// A write that is acknowledged before its sync is lost if the power fails in between. A sync takes
 /// much longer than the response to the client, and the cluster has one node, so that no other copy
 /// hides the loss.
-fn power_cuts(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
+fn schedule_power_cuts(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
     plan.duration_s = 16;
     plan.cluster.nodes = 1;
     plan.cluster.sync_ms_max = 100;
-    let cut = |second| Scheduled {
-        at_ms: second * 1000,
-        fault: Fault::PowerCut {
-            nodes: vec![0],
-            for_ms: 10,
-            chance: random.next(),
-            after_write: true,
-        },
-    };
-    (1..plan.duration_s).map(cut).collect()
+
+    (1..plan.duration_s)
+        .map(|second| ScheduledFault {
+            at_ms: second * 1000,
+            fault: Fault::PowerCut {
+                nodes: vec![0],
+                for_ms: 10,
+                chance: random.next(),
+                after_write: true,
+            },
+        })
+        .collect()
 }
 
 /// Messages to one node at a time are delayed. If it is a follower, the leader's response with a
 /// read index is in transit while the other two commit writes. Reads that reach the follower after
 /// such a write must not use that index.
-fn late_read_index(plan: &mut Plan) -> Vec<Scheduled> {
+fn schedule_late_read_index(plan: &mut Plan) -> Vec<ScheduledFault> {
     plan.duration_s = 6;
     // A client that reaches the delayed node waits, and enough others must remain to write and then
     // to read.
     plan.load.clients = 16;
-    let delay = |turn: u64| {
-        let to = turn as usize % 3;
+
+    // Many short delays, because a stale read needs an index that was requested before the first
+    // write of its delay.
+    let mut faults = Vec::new();
+    for round in 1..plan.duration_s * 4 {
+        let to = round as usize % 3;
         let fault = Fault::Cut {
             links: vec![((to + 1) % 3, to), ((to + 2) % 3, to)],
             // Too short for an election or a leader transfer.
             for_ms: 180,
         };
-        Scheduled {
-            at_ms: turn * 250,
+        faults.push(ScheduledFault {
+            at_ms: round * 250,
             fault,
-        }
-    };
-    // Many short delays, because a stale read needs an index that was requested before the first
-    // write of its delay.
-    (1..plan.duration_s * 4).map(delay).collect()
+        });
+    }
+    faults
 }
 
 /// Replaces the faults of some seeds.
-fn aim(mut plan: Plan) -> Plan {
-    let aimed = match plan.seed % AIMED_EVERY {
-        6 => outages,
-        7 => crashed_changes,
-        8 => rollback,
+fn substitute_aimed_faults(mut plan: Plan) -> Plan {
+    let schedule_faults = match plan.seed % AIMED_EVERY {
+        6 => schedule_follower_outages,
+        7 => schedule_crashed_changes,
+        8 => schedule_rollback,
         _ => return plan,
     };
+
     // With at least 2 ms, a crash can come between an append and its arrival.
     plan.cluster.weather = Weather {
         delay_ms_min: 2,
@@ -137,80 +144,85 @@ fn aim(mut plan: Plan) -> Plan {
         lost_percent: 0,
     };
     plan.cluster.sync_ms_max = plan.cluster.sync_ms_max.min(5);
-    plan.faults = aimed(&mut Random::of(plan.seed, "aimed"), &mut plan);
+    plan.faults = schedule_faults(&mut Random::for_purpose(plan.seed, "aimed"), &mut plan);
     plan
 }
 
 /// Followers lose the leader, one at a time. The others still hear it, and that is too short for a
 /// handover, so it must stay.
-fn outages(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
+fn schedule_follower_outages(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
     plan.keeps_leader = true;
     let election_ms = plan.cluster.election_ms;
+
     let mut faults = Vec::new();
     let mut at_ms = 0;
     loop {
         // Enough for the previous follower to connect again.
-        at_ms += random.among(2000..4000);
+        at_ms += random.in_range(2000..4000);
         if at_ms >= plan.duration_s * 1000 {
             return faults;
         }
-        let for_ms = random.among(50..election_ms * 5 / 4);
+
+        let for_ms = random.in_range(50..election_ms * 5 / 4);
         let fault = Fault::Outage {
             follower: random.below(plan.cluster.nodes as u64 - 1) as usize,
-            both_ways: random.percent(50),
+            both_ways: random.chance_percent(50),
             for_ms,
         };
-        faults.push(Scheduled { at_ms, fault });
+        faults.push(ScheduledFault { at_ms, fault });
         at_ms += for_ms;
     }
 }
 
 /// Members are removed and added, and the leaders crash at the steps of these changes. In small
 /// clusters, each voter counts.
-fn crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
+fn schedule_crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
     let nodes = *random.pick(&[2, 2, 3]);
     plan.cluster.nodes = nodes;
     let heartbeat_ms = plan.cluster.heartbeat_ms;
     let removal = Fault::Remove {
         node: random.below(nodes as u64) as usize,
     };
-    let mut crashed = |at_ms, change| {
-        let mut blow = |sent_percent| LeaderCrash {
-            is_sent: random.percent(sent_percent),
+
+    let mut with_leader_crashes = |at_ms, change| {
+        let mut draw_crash = |sent_percent| LeaderCrash {
+            is_sent: random.chance_percent(sent_percent),
             // Often short enough to be back for the first campaign of a follower.
             for_ms: heartbeat_ms * *random.pick(&[1, 1, 3, 30]),
         };
         let fault = Fault::CrashedChange {
             change: Box::new(change),
             // The later steps are only reached if the earlier ones arrive.
-            blows: vec![blow(80), blow(30), blow(50)],
+            blows: vec![draw_crash(80), draw_crash(30), draw_crash(50)],
         };
-        Scheduled { at_ms, fault }
+        ScheduledFault { at_ms, fault }
     };
+
     let half_ms = plan.duration_s * 500;
     vec![
-        crashed(1000, removal),
-        crashed(half_ms, Fault::Join { node: nodes }),
+        with_leader_crashes(1000, removal),
+        with_leader_crashes(half_ms, Fault::Join { node: nodes }),
     ]
 }
 
 /// A disk is rolled back, perhaps to an earlier term. Raft does not survive that together with
 /// other faults.
-fn rollback(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
+fn schedule_rollback(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
     let nodes = plan.cluster.nodes as u64;
-    let at_ms = random.among(1000..5000);
+    let at_ms = random.in_range(1000..5000);
     let fault = Fault::RollBack {
         node: random.below(nodes) as usize,
-        by_ms: random.among(8000..12_000),
+        by_ms: random.in_range(8000..12_000),
         // If it was the leader, the others elect a new one meanwhile.
         for_ms: plan.cluster.election_ms * 3,
-        is_cut_off: random.percent(30),
+        is_cut_off: random.chance_percent(30),
     };
-    let mut faults = vec![Scheduled { at_ms, fault }];
-    if random.percent(50) {
+    let mut faults = vec![ScheduledFault { at_ms, fault }];
+
+    if random.chance_percent(50) {
         let to = random.below(nodes) as usize;
-        faults.push(Scheduled {
-            at_ms: at_ms + random.among(500..4000),
+        faults.push(ScheduledFault {
+            at_ms: at_ms + random.in_range(500..4000),
             fault: Fault::Transfer { to },
         });
     }

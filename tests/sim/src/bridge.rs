@@ -18,15 +18,16 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// From now on, the client's requests come from this process.
 pub(crate) fn attach(client: &Client, net: Arc<Net>, process: Process) {
     kv_client::internals::set_connector(client, move |host| {
-        let transport = net.client_in(process, host);
-        let carry = service_fn(move |request: Request<Incoming>| {
+        let transport = net.client_in_process(process, host);
+        let service = service_fn(move |request: Request<Incoming>| {
             transport.clone().oneshot(request.map(Body::new))
         });
-        let (near, far) = tokio::io::duplex(BUFFER_BYTES);
+
+        let (client_io, server_io) = tokio::io::duplex(BUFFER_BYTES);
         let mut server = http2::Builder::new(TokioExecutor::new());
         // The date would be that of the real clock.
         server.auto_date_header(false);
-        tokio::spawn(server.serve_connection(TokioIo::new(far), carry));
-        Box::new(near)
+        tokio::spawn(server.serve_connection(TokioIo::new(server_io), service));
+        Box::new(client_io)
     });
 }

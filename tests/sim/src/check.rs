@@ -8,23 +8,28 @@ use crate::run::Outcome;
 const ACKNOWLEDGED_MIN: u64 = 20;
 
 /// Adds the violations that the checkers find to those found during the run. An undecided verdict
-/// counts as a violation. With `has_strangers`, the history lacks the writes of operators or
-/// observers, which have checks of their own.
-pub(crate) fn check(outcome: &mut Outcome, history: &[Record], has_strangers: bool) {
+/// counts as a violation. With `has_unrecorded_writes`, the history lacks the writes of operators
+/// or observers, which have checks of their own.
+pub(crate) fn check_history(
+    outcome: &mut Outcome,
+    history: &[Record],
+    has_unrecorded_writes: bool,
+) {
     let settings = Settings {
         operations_min: ACKNOWLEDGED_MIN,
-        strangers: has_strangers,
+        strangers: has_unrecorded_writes,
         ..Settings::default()
     };
     let report = quorate_checkers::check(history, &settings);
+
     for check in report.checks {
-        let what = match check.verdict {
+        let description = match check.verdict {
             Verdict::Ok => continue,
             Verdict::Violation { explanation } => explanation,
             Verdict::Undecided { why } => format!("undecided: {why}"),
         };
         outcome
             .violations
-            .push(format!("{}: {what}", check.checker));
+            .push(format!("{}: {description}", check.checker));
     }
 }

@@ -17,16 +17,16 @@ use clap::{Parser, Subcommand};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::{
-    check::check,
+    check::check_history,
     entropy,
-    mode::{DURATION_S, Mode},
+    mode::{DURATION_S, PlanMode},
     plan::Plan,
     process::{ChildRun, PROGRAM},
     restores::Situation,
     run::{Outcome, Run},
-    settings::Outside,
+    settings::ExternalStorage,
     shrink::shrink,
-    simulate::Simulate,
+    simulate::SimulateArgs,
     trace::SimulatedTime,
 };
 
@@ -34,17 +34,17 @@ use crate::{
 #[derive(Debug, Parser)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    command: SimCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum SimCommand {
     /// Run many seeds and print a summary
-    Simulate(Simulate),
+    Simulate(SimulateArgs),
     /// Run one seed
     Run {
         #[command(flatten)]
-        choice: Choice,
+        selection: PlanSelection,
         /// Enable a planted mistake, see tests/planted
         #[arg(long)]
         plant: Option<String>,
@@ -71,7 +71,7 @@ enum What {
     /// Find the fewest faults with which a seed still fails
     Shrink {
         #[command(flatten)]
-        choice: Choice,
+        selection: PlanSelection,
         /// File to write the remaining plan to
         #[arg(long, default_value = "failing.json")]
         out: PathBuf,
@@ -100,17 +100,17 @@ enum What {
         /// The seed
         seed: u64,
         #[command(flatten)]
-        mode: Mode,
+        mode: PlanMode,
     },
 }
 
 /// Selects the plan of a run.
 #[derive(Debug, clap::Args)]
-struct Choice {
+struct PlanSelection {
     /// The seed
     seed: u64,
     #[command(flatten)]
-    mode: Mode,
+    mode: PlanMode,
     /// File with a plan to run instead of the seed's
     #[arg(long, conflicts_with = "kind")]
     plan: Option<PathBuf>,
@@ -134,11 +134,12 @@ struct Choice {
     standby_flags: Option<String>,
 }
 
-impl Choice {
+impl PlanSelection {
     fn plan(&self) -> anyhow::Result<Plan> {
         if let Some(path) = &self.plan {
             return Ok(serde_json::from_slice(&fs::read(path)?)?);
         }
+
         let mut plan = self.mode.plan(self.seed);
         plan.cluster.flags = self.node_flags.clone().unwrap_or_default();
         plan.cluster.standby_flags.clone_from(&self.standby_flags);
@@ -147,10 +148,10 @@ impl Choice {
 }
 
 /// Limit for the CPU time of a run. A run that takes longer hangs.
-const RUN_MAX: Duration = Duration::from_secs(600);
+const CPU_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The message of the first panic, in a task or in the run itself.
-static PANIC: OnceLock<String> = OnceLock::new();
+static FIRST_PANIC: OnceLock<String> = OnceLock::new();
 
 impl Args {
     /// Executes the command. The exit code is a failure if a run fails.
@@ -158,10 +159,10 @@ impl Args {
     /// # Errors
     /// If a run cannot be started.
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        match self.what {
-            What::Simulate(simulate) => simulate.run(),
-            What::Run {
-                choice,
+        match self.command {
+            SimCommand::Simulate(simulate) => simulate.run(),
+            SimCommand::Run {
+                selection,
                 plant,
                 verbose,
                 log,
@@ -182,22 +183,23 @@ impl Args {
                         .with(filter.parse::<Targets>()?)
                         .init();
                 }
-                let seed = choice.seed;
+
+                let seed = selection.seed;
                 let outcome = if sites {
-                    in_simulation(seed, async |files| {
-                        Box::pin(crate::sites::play(seed, files, verbose)).await
+                    run_in_simulation(seed, async |temp_dir| {
+                        Box::pin(crate::sites::run(seed, temp_dir, verbose)).await
                     })?
                 } else if let Some(situation) = restores {
-                    in_simulation(seed, async |files| {
-                        Box::pin(crate::restores::play(seed, situation, files, verbose)).await
+                    run_in_simulation(seed, async |temp_dir| {
+                        Box::pin(crate::restores::run(seed, situation, temp_dir, verbose)).await
                     })?
                 } else {
-                    one(choice.plan()?, verbose, history.as_deref())?
+                    run_plan(selection.plan()?, verbose, history.as_deref())?
                 };
-                report(&outcome, json)
+                print_outcome(&outcome, json)
             }
-            What::Shrink { choice, out } => {
-                let plan = shrink(choice.plan()?, &out)?;
+            SimCommand::Shrink { selection, out } => {
+                let plan = shrink(selection.plan()?, &out)?;
                 let seed = plan.seed;
                 let faults = plan.faults.len();
                 let out = out.display();
@@ -206,14 +208,14 @@ impl Args {
                 );
                 Ok(ExitCode::SUCCESS)
             }
-            What::Replay { folder } => replay(&folder),
-            What::Planted {
+            SimCommand::Replay { folder } => replay(&folder),
+            SimCommand::Planted {
                 names,
                 from,
                 seeds,
                 seconds,
-            } => crate::planted::find(&names, from, seeds, seconds),
-            What::Plan { seed, mode } => {
+            } => crate::planted::measure_detection(&names, from, seeds, seconds),
+            SimCommand::Plan { seed, mode } => {
                 print!("{}", mode.plan(seed).to_json()?);
                 Ok(ExitCode::SUCCESS)
             }
@@ -221,57 +223,68 @@ impl Args {
     }
 }
 
-/// Runs `play` in simulated time, with a temporary folder. Can only be called once per process.
-pub(crate) fn in_simulation(
+/// Runs `scenario` in simulated time, with a temporary folder. Can only be called once per process.
+pub(crate) fn run_in_simulation(
     seed: u64,
-    play: impl AsyncFnOnce(&Path) -> Outcome,
+    scenario: impl AsyncFnOnce(&Path) -> Outcome,
 ) -> anyhow::Result<Outcome> {
     // Before the seed, which would give runs at the same time the same name.
-    let files = tempfile::tempdir()?;
-    entropy::seed(seed);
-    let default = std::panic::take_hook();
+    let temp_dir = tempfile::tempdir()?;
+    entropy::set_seed(seed);
+
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         // Only the first one is reported, because it can cause others.
-        let _ = PANIC.set(info.to_string());
-        default(info);
+        let _ = FIRST_PANIC.set(info.to_string());
+        default_hook(info);
     }));
-    std::thread::spawn(|| {
-        // On a busy machine, much more time may pass.
-        while Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))
-            .is_ok_and(|used| used < RUN_MAX)
-        {
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        eprintln!("the run hangs: tasks keep running, but simulated time does not advance");
-        std::process::exit(3);
-    });
+    std::thread::spawn(exit_at_cpu_time_limit);
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()?;
-    let mut outcome =
-        catch_unwind(AssertUnwindSafe(|| runtime.block_on(play(files.path())))).unwrap_or_default();
-    if let Some(panic) = PANIC.get() {
+    let mut outcome = catch_unwind(AssertUnwindSafe(|| {
+        runtime.block_on(scenario(temp_dir.path()))
+    }))
+    .unwrap_or_default();
+    if let Some(panic) = FIRST_PANIC.get() {
         outcome.violations.insert(0, panic.replace('\n', " "));
     }
+
     // Dropping the runtime would take longer than ending the process.
     std::mem::forget(runtime);
     Ok(outcome)
 }
 
+/// Ends the process once it has used [`CPU_TIME_MAX`].
+fn exit_at_cpu_time_limit() {
+    // On a busy machine, much more time may pass.
+    while Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))
+        .is_ok_and(|used| used < CPU_TIME_MAX)
+    {
+        std::thread::sleep(Duration::from_secs(1));
+    }
+
+    eprintln!("the run hangs: tasks keep running, but simulated time does not advance");
+    std::process::exit(3);
+}
+
 /// Runs a plan in this process.
-fn one(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result<Outcome> {
-    let has_strangers = plan.has_strangers();
+fn run_plan(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result<Outcome> {
+    let has_unrecorded_writes = plan.has_unrecorded_writes();
     let mut history = Vec::new();
-    let mut outcome = in_simulation(plan.seed, async |files| {
-        let outside = Outside::new(files.to_owned());
-        let (outcome, records) = Box::pin(Run::new(plan, &outside, verbose).play()).await;
+    let mut outcome = run_in_simulation(plan.seed, async |temp_dir| {
+        let storage = ExternalStorage::new(temp_dir.to_owned());
+        let (outcome, records) = Box::pin(Run::new(plan, &storage, verbose).execute()).await;
         history = records;
         outcome
     })?;
+
     if !history.is_empty() {
-        check(&mut outcome, &history, has_strangers);
+        check_history(&mut outcome, &history, has_unrecorded_writes);
     }
+
     if let Some(path) = history_path {
         let mut file = BufWriter::new(File::create(path)?);
         for record in &history {
@@ -281,12 +294,13 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result
     Ok(outcome)
 }
 
-fn report(outcome: &Outcome, json: bool) -> anyhow::Result<ExitCode> {
+fn print_outcome(outcome: &Outcome, json: bool) -> anyhow::Result<ExitCode> {
     if json {
         println!("{}", serde_json::to_string(outcome)?);
     } else {
         println!("{outcome:#?}");
     }
+
     Ok(if outcome.violations.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -295,9 +309,9 @@ fn report(outcome: &Outcome, json: bool) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs all plans in a folder, each of which failed in the past.
-fn replay(folder: &Path) -> anyhow::Result<ExitCode> {
-    let mut plans: Vec<PathBuf> = fs::read_dir(folder)
-        .with_context(|| format!("cannot read {}", folder.display()))?
+fn replay(dir: &Path) -> anyhow::Result<ExitCode> {
+    let mut plans: Vec<PathBuf> = fs::read_dir(dir)
+        .with_context(|| format!("cannot read {}", dir.display()))?
         .map(|entry| Ok(entry?.path()))
         .collect::<std::io::Result<_>>()?;
     plans.retain(|path| {
@@ -305,13 +319,19 @@ fn replay(folder: &Path) -> anyhow::Result<ExitCode> {
             .is_some_and(|extension| extension == "json")
     });
     plans.sort();
+
     let mut failed = 0;
     for path in &plans {
-        if let Some(first) = ChildRun::of_plan(path)?.outcome()?.violations.first() {
+        if let Some(violation) = ChildRun::spawn_plan(path)?
+            .wait_for_outcome()?
+            .violations
+            .first()
+        {
             failed += 1;
-            println!("{}: {first}", path.display());
+            println!("{}: {violation}", path.display());
         }
     }
+
     println!("{} plans, {failed} failed", plans.len());
     Ok(if failed == 0 {
         ExitCode::SUCCESS

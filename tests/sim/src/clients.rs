@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::{
-    net::{CLIENTS, Host, Net},
+    net::{FIRST_CLIENT_HOST, Host, Net},
     plan::Load,
     random::Random,
     trace::Trace,
-    wire::{call, is_certain, is_write},
+    wire::{call, is_certainly_not_executed, is_write},
 };
 
 /// The client's timeout for a request, which is longer than the node's.
@@ -38,10 +38,10 @@ pub(crate) struct Client {
     pub history: History,
     /// Cancelled when the client must send no further requests. Requests in flight are completed,
     /// because the history must contain them.
-    pub enough: CancellationToken,
+    pub shutdown: CancellationToken,
     load: Load,
     nodes: Arc<Mutex<Vec<Host>>>,
-    written: u64,
+    value_count: u64,
 }
 
 impl Client {
@@ -59,150 +59,165 @@ impl Client {
             number,
             net,
             trace,
-            random: Random::of(seed, &format!("client {number}")),
+            random: Random::for_purpose(seed, &format!("client {number}")),
             history,
-            enough: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
             load,
             nodes,
-            written: 0,
+            value_count: 0,
         }
     }
 
-    /// Makes the client stop when `enough` is cancelled. By default it never stops.
-    pub(crate) fn until(self, enough: &CancellationToken) -> Client {
+    /// Makes the client stop when `shutdown` is cancelled. By default it never stops.
+    pub(crate) fn with_shutdown(self, shutdown: &CancellationToken) -> Client {
         Client {
-            enough: enough.clone(),
+            shutdown: shutdown.clone(),
             ..self
         }
     }
 
-    /// Sends random requests until `enough` is cancelled.
+    /// Sends random requests until `shutdown` is cancelled.
     pub(crate) async fn run(mut self) {
         loop {
             self.pause(Duration::from_millis(self.load.pause_ms_max))
                 .await;
-            if self.enough.is_cancelled() {
+            if self.shutdown.is_cancelled() {
                 return;
             }
-            let request = self.draw();
-            self.ask_any(request).await;
+
+            let request = self.draw_request();
+            self.send_to_any_node(request).await;
         }
     }
 
-    /// Compacts at random intervals until `enough` is cancelled.
-    pub(crate) async fn compact(mut self) {
+    /// Compacts at random intervals until `shutdown` is cancelled.
+    pub(crate) async fn run_compactions(mut self) {
         loop {
             self.pause(Duration::from_millis(self.load.compaction_ms_max))
                 .await;
-            if self.enough.is_cancelled() {
+            if self.shutdown.is_cancelled() {
                 return;
             }
-            let revision = self.past();
-            self.ask_any(Request::Compact { revision }).await;
+
+            let revision = self.recent_revision();
+            self.send_to_any_node(Request::Compact { revision }).await;
         }
     }
 
     /// A random node.
-    pub(crate) fn node(&mut self) -> Host {
+    pub(crate) fn random_node(&mut self) -> Host {
         let nodes = self.nodes.lock();
         *self.random.pick(&nodes)
     }
 
-    /// Waits for a random time of up to `at_most`, or until `enough` is cancelled.
-    pub(crate) async fn pause(&mut self, at_most: Duration) {
-        let pause = self.random.time(Duration::from_millis(1)..at_most);
+    /// Waits for a random time of up to `pause_max`, or until `shutdown` is cancelled.
+    pub(crate) async fn pause(&mut self, pause_max: Duration) {
+        let pause = self.random.duration_in(Duration::from_millis(1)..pause_max);
         tokio::select! {
             biased;
-            () = self.enough.cancelled() => {}
+            () = self.shutdown.cancelled() => {}
             () = sleep(pause) => {}
         }
     }
 
     /// Sends a request to a random node.
-    pub(crate) async fn ask_any(&mut self, request: Request) -> Outcome {
-        let node = self.node();
-        self.ask(node, request).await
+    pub(crate) async fn send_to_any_node(&mut self, request: Request) -> Outcome {
+        let node = self.random_node();
+        self.send(node, request).await
     }
 
     /// A recent revision.
-    pub(crate) fn past(&mut self) -> u64 {
-        let ago = self.random.below(30);
+    pub(crate) fn recent_revision(&mut self) -> u64 {
+        let revisions_back = self.random.below(30);
         let history = self.history.lock();
-        let answers = history.iter().rev().filter_map(Record::answer);
-        let newest = answers.take(20).map(|answer| answer.revision).max();
-        newest.unwrap_or(1).saturating_sub(ago).max(1)
+        let responses = history.iter().rev().filter_map(Record::answer);
+        let newest = responses.take(20).map(|response| response.revision).max();
+        newest.unwrap_or(1).saturating_sub(revisions_back).max(1)
     }
 
-    fn key(&mut self) -> String {
+    fn random_key(&mut self) -> String {
         format!("r/{}", self.random.below(self.load.keys))
     }
 
     /// A unique value.
-    pub(crate) fn value(&mut self) -> String {
-        self.written += 1;
-        format!("{}-{}", self.number, self.written)
+    pub(crate) fn unique_value(&mut self) -> String {
+        self.value_count += 1;
+        format!("{}-{}", self.number, self.value_count)
     }
 
     /// A value that a client recently wrote to a key or read from it, so that comparisons can
     /// succeed.
-    fn expected(&mut self, key: &str) -> Option<String> {
+    fn recent_value(&mut self, key: &str) -> Option<String> {
         let history = self.history.lock();
         let recent = history.iter().rev().take(20);
-        let seen = recent.filter_map(|record| match (&record.request, &record.outcome) {
-            (Request::Put { key: of, value, .. }, _) if of == key => Some(Some(value.clone())),
-            (Request::CompareAndSet { key: of, value, .. }, _) if of == key => {
-                Some(Some(value.clone()))
-            }
+        let recent_values = recent.filter_map(|record| match (&record.request, &record.outcome) {
+            (
+                Request::Put {
+                    key: record_key,
+                    value,
+                    ..
+                },
+                _,
+            ) if record_key == key => Some(Some(value.clone())),
+            (
+                Request::CompareAndSet {
+                    key: record_key,
+                    value,
+                    ..
+                },
+                _,
+            ) if record_key == key => Some(Some(value.clone())),
             (
                 Request::Read {
-                    keys: Keys::Key(of),
+                    keys: Keys::Key(record_key),
                     ..
                 },
                 Outcome::Ok(Answer {
                     reply: Reply::Read(read),
                     ..
                 }),
-            ) if of == key => Some(read.first().map(|kv| kv.value.clone())),
+            ) if record_key == key => Some(read.first().map(|kv| kv.value.clone())),
             _ => None,
         });
-        let seen: Vec<Option<String>> = seen.take(3).collect();
+        let recent_values: Vec<Option<String>> = recent_values.take(3).collect();
         drop(history);
-        if seen.is_empty() {
+
+        if recent_values.is_empty() {
             None
         } else {
-            self.random.pick(&seen).clone()
+            self.random.pick(&recent_values).clone()
         }
     }
 
-    fn draw(&mut self) -> Request {
-        let key = self.key();
+    fn draw_request(&mut self) -> Request {
+        let key = self.random_key();
         match self.random.below(100) {
             0..32 => Request::Read {
                 keys: Keys::Key(key),
-                serializable: self.random.percent(15),
+                serializable: self.random.chance_percent(15),
                 revision: None,
             },
             32..35 => Request::Read {
                 keys: Keys::Prefix("r/".to_owned()),
-                serializable: self.random.percent(50),
-                revision: Some(self.past()),
+                serializable: self.random.chance_percent(50),
+                revision: Some(self.recent_revision()),
             },
             35..60 => Request::Put {
                 key,
-                value: self.value(),
+                value: self.unique_value(),
                 lease: None,
             },
             60..80 => Request::CompareAndSet {
-                expected: self.expected(&key),
+                expected: self.recent_value(&key),
                 key,
-                value: self.value(),
+                value: self.unique_value(),
             },
             80..86 => Request::Delete {
                 keys: Keys::Key(key),
             },
             86..90 => Request::Read {
                 keys: Keys::Prefix("r/".to_owned()),
-                serializable: self.random.percent(50),
+                serializable: self.random.chance_percent(50),
                 revision: None,
             },
             _ => self.draw_txn(key),
@@ -211,47 +226,56 @@ impl Client {
 
     /// A transaction that changes two keys.
     fn draw_txn(&mut self, key: String) -> Request {
-        let other = self.key();
-        let is = match self.expected(&key) {
+        let other_key = self.random_key();
+        let condition = match self.recent_value(&key) {
             Some(value) => Test::Value(value),
             None => Test::Version(0),
         };
+
         let put = |key: &str, value| Op::Put {
             key: key.to_owned(),
             value,
             lease: None,
         };
-        let mut then = vec![put(&key, self.value()), Op::Read(Keys::Key(other.clone()))];
-        if other != key {
-            then.push(put(&other, self.value()));
+        let mut then = vec![
+            put(&key, self.unique_value()),
+            Op::Read(Keys::Key(other_key.clone())),
+        ];
+        if other_key != key {
+            then.push(put(&other_key, self.unique_value()));
         }
+
         Request::Txn(Txn {
             compares: vec![Compare {
                 key: key.clone(),
-                is,
+                is: condition,
             }],
             then,
-            otherwise: vec![Op::Read(Keys::Key(key)), Op::Read(Keys::Key(other))],
+            otherwise: vec![Op::Read(Keys::Key(key)), Op::Read(Keys::Key(other_key))],
         })
     }
 
     /// Sends a request to a node, and records the outcome.
-    pub(crate) async fn ask(&mut self, node: Host, request: Request) -> Outcome {
-        let transport = self.net.client(CLIENTS + self.number as usize, node);
+    pub(crate) async fn send(&mut self, node: Host, request: Request) -> Outcome {
+        let transport = self
+            .net
+            .client(FIRST_CLIENT_HOST + self.number as usize, node);
         let start_ns = self.trace.now_ns();
-        let answered = match timeout(CLIENT_TIMEOUT, call(transport, &request)).await {
-            Ok(answered) => answered,
+        let result = match timeout(CLIENT_TIMEOUT, call(transport, &request)).await {
+            Ok(result) => result,
             Err(_) => Err(Status::deadline_exceeded("the client timed out")),
         };
-        let changes = is_write(&request);
-        let outcome = match answered {
-            Ok(answer) => Outcome::Ok(answer),
-            Err(status) if !changes || is_certain(&request, &status) => {
+
+        let may_write = is_write(&request);
+        let outcome = match result {
+            Ok(response) => Outcome::Ok(response),
+            Err(status) if !may_write || is_certainly_not_executed(&request, &status) => {
                 Outcome::Failed(status.message().to_owned())
             }
             Err(status) => Outcome::Unknown(status.message().to_owned()),
         };
-        self.trace.say(format_args!(
+
+        self.trace.log(format_args!(
             "client {} sent to node {node} {request:?}: {outcome:?}",
             self.number
         ));

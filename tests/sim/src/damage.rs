@@ -6,15 +6,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    host::{Ending, Machine},
-    injector::Injector,
+    host::{CrashKind, Machine},
+    injector::FaultInjector,
     net::Host,
-    plan::{Fault, Plan, Scheduled},
+    plan::{Fault, Plan, ScheduledFault},
     random::Random,
 };
 
 /// Long enough for any other fault to end.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(300);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Plan {
@@ -27,7 +27,8 @@ impl Plan {
             )
         });
         self.keeps_leader = false;
-        let mut random = Random::of(self.seed, "damage");
+
+        let mut random = Random::for_purpose(self.seed, "damage");
         let seconds = if self.cluster.nodes > 1 {
             self.duration_s
         } else {
@@ -36,45 +37,49 @@ impl Plan {
         for second in 0..seconds {
             let fault = Fault::Damage {
                 node: random.below(self.cluster.nodes as u64) as usize,
-                blocks: (0..random.among(1..6))
+                blocks: (0..random.in_range(1..6))
                     .map(|_| random.below(1 << 20) as usize)
                     .collect(),
-                is_killed: random.percent(30),
+                is_killed: random.chance_percent(30),
             };
             let at_ms = second * 1000 + random.below(1000);
-            self.faults.push(Scheduled { at_ms, fault });
+            self.faults.push(ScheduledFault { at_ms, fault });
         }
+
         self.faults.sort_by_key(|scheduled| scheduled.at_ms);
         self
     }
 }
 
-impl Injector {
-    /// Returns once the store is whole again.
-    pub(crate) async fn damage(&self, node: Host, blocks: &[usize], is_killed: bool) {
+impl FaultInjector {
+    /// Corrupts blocks in the store of a node, and returns once they are repaired.
+    pub(crate) async fn corrupt_store(&self, node: Host, blocks: &[usize], is_killed: bool) {
         {
             let mut cluster = self.cluster.lock().await;
-            if cluster.iter().any(Machine::is_damaged) || !cluster[node].damage(blocks) {
+            if cluster.iter().any(Machine::is_store_corrupt) || !cluster[node].corrupt_store(blocks)
+            {
                 return;
             }
             if is_killed && cluster[node].node().is_some() {
-                cluster[node].crash(Ending::Process);
+                cluster[node].crash(CrashKind::Process);
                 cluster[node].start();
             }
         }
-        let give_up = Instant::now() + REPAIRED_WITHIN;
-        while self.cluster.lock().await[node].is_damaged() {
-            if Instant::now() > give_up {
+
+        let deadline = Instant::now() + REPAIR_TIMEOUT;
+        while self.cluster.lock().await[node].is_store_corrupt() {
+            if Instant::now() > deadline {
                 return self
                     .verdict
-                    .violated(format!("the store of node {node} stays damaged"));
+                    .add_violation(format!("the store of node {node} stays damaged"));
             }
             sleep(POLL_INTERVAL).await;
-            if self.verdict.take_restart(node) {
-                Box::pin(self.strike(Fault::Restart { node, for_ms: 0 })).await;
+            if self.verdict.take_restart_request(node) {
+                Box::pin(self.inject(Fault::Restart { node, for_ms: 0 })).await;
             }
         }
+
         self.trace
-            .say(format_args!("the store of node {node} is whole again"));
+            .log(format_args!("the store of node {node} is whole again"));
     }
 }

@@ -13,12 +13,12 @@ use std::{
 use crate::random::Random;
 
 /// The seed of the next call.
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_SEED: AtomicU64 = AtomicU64::new(0);
 
 /// Sets the seed on which all random numbers of this process depend. Must be called once, before
 /// any random number is used.
-pub(crate) fn seed(seed: u64) {
-    NEXT.store(seed, Ordering::Relaxed);
+pub(crate) fn set_seed(seed: u64) {
+    NEXT_SEED.store(seed, Ordering::Relaxed);
 }
 
 /// Replaces getrandom(2): fills a buffer.
@@ -35,10 +35,10 @@ pub(crate) unsafe extern "C" fn getrandom(
     length: usize,
     _flags: c_uint,
 ) -> isize {
-    let mut random = Random::new(NEXT.fetch_add(1, Ordering::Relaxed));
-    for at in 0..length {
+    let mut random = Random::new(NEXT_SEED.fetch_add(1, Ordering::Relaxed));
+    for offset in 0..length {
         // SAFETY: guaranteed by the caller.
-        unsafe { buffer.cast::<u8>().add(at).write(random.next() as u8) };
+        unsafe { buffer.cast::<u8>().add(offset).write(random.next() as u8) };
     }
     length.cast_signed()
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     clients::History,
-    host::{Ending, Machine, Machines},
+    host::{CrashKind, Machine, Machines},
     net::{Host, Net},
     plan::{Fault, LeaderCrash},
     random::Random,
@@ -18,37 +18,41 @@ use crate::{
 };
 
 /// A power cut that follows a write waits for one no longer than this.
-const NEXT_WRITE: Duration = Duration::from_secs(2);
+const NEXT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A crash that is aimed at a step of a membership change waits for one no longer than this.
-const NEXT_STEP: Duration = Duration::from_secs(15);
+const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Enough time for a leader to store an entry and to send it, in a plan with aimed faults.
-const STORED: Duration = Duration::from_millis(15);
+const APPEND_DELAY: Duration = Duration::from_millis(15);
 /// Enough time for a node to start, and to ask the others about its disk.
-const NOTICED: Duration = Duration::from_secs(5);
+const ROLLBACK_DETECTION_DELAY: Duration = Duration::from_secs(5);
 
 /// Injects faults into the machines and the network.
-pub(crate) struct Injector {
+pub(crate) struct FaultInjector {
     pub seed: u64,
     pub trace: Arc<Trace>,
     pub verdict: Arc<Verdict>,
     pub net: Arc<Net>,
     pub cluster: Machines,
     pub history: History,
-    pub serving: Arc<Mutex<Vec<Host>>>,
+    pub serving_hosts: Arc<Mutex<Vec<Host>>>,
 }
 
-impl Injector {
+impl FaultInjector {
     /// Causes a fault, and returns when it is over.
-    pub(crate) async fn strike(&self, fault: Fault) {
-        self.trace.say(format_args!("fault: {fault:?}"));
-        let lasting = fault.duration();
+    pub(crate) async fn inject(&self, fault: Fault) {
+        self.trace.log(format_args!("fault: {fault:?}"));
+        let duration = fault.duration();
+
         match fault {
             Fault::Cut { links, .. } => {
                 self.net.cut(&links);
-                sleep(lasting).await;
+                sleep(duration).await;
                 self.net.heal(&links);
             }
-            Fault::Kill { node, .. } => self.crash(&[node], Ending::Process, lasting).await,
+            Fault::Kill { node, .. } => {
+                self.crash_and_restart(&[node], CrashKind::Process, duration)
+                    .await
+            }
             Fault::PowerCut {
                 nodes,
                 chance,
@@ -56,55 +60,65 @@ impl Injector {
                 ..
             } => {
                 if after_write {
-                    self.next_write().await;
+                    self.wait_for_next_write().await;
                 }
-                self.crash(&nodes, Ending::Power(chance), lasting).await;
+                self.crash_and_restart(&nodes, CrashKind::Power(chance), duration)
+                    .await;
             }
             Fault::Restart { node, .. } => {
                 let stopped = self.cluster.lock().await[node].stop();
                 if let Some(stopped) = stopped {
                     // A panic in the task is detected elsewhere.
                     let _ = stopped.await;
-                    sleep(lasting).await;
+                    sleep(duration).await;
                     self.cluster.lock().await[node].start();
                 }
             }
             Fault::Freeze { node, .. } => {
                 self.net.freeze(node);
                 self.cluster.lock().await[node].freeze_disk();
-                sleep(lasting).await;
+                sleep(duration).await;
                 self.cluster.lock().await[node].thaw_disk();
                 self.net.thaw(node);
             }
             Fault::SlowDisk { node, by_ms, .. } => {
-                self.cluster.lock().await[node].slow_disk(by_ms);
-                sleep(lasting).await;
-                self.cluster.lock().await[node].slow_disk(0);
+                self.cluster.lock().await[node].set_extra_sync_delay(by_ms);
+                sleep(duration).await;
+                self.cluster.lock().await[node].set_extra_sync_delay(0);
             }
             Fault::Weather { weather, .. } => {
-                let storm = self.net.storm(weather);
-                sleep(lasting).await;
-                self.net.calm(storm);
+                let override_id = self.net.override_weather(weather);
+                sleep(duration).await;
+                self.net.end_weather_override(override_id);
             }
             Fault::Damage {
                 node,
                 blocks,
                 is_killed,
-            } => self.damage(node, &blocks, is_killed).await,
-            Fault::Reset { node } => self.net.reset(node),
-            Fault::Transfer { to } => self.transfer(to).await,
+            } => self.corrupt_store(node, &blocks, is_killed).await,
+            Fault::Reset { node } => self.net.reset_connections(node),
+            Fault::Transfer { to } => self.transfer_leader(to).await,
             Fault::Join { node } => {
                 self.cluster.lock().await[node].start();
-                self.serving.lock().push(node);
+                self.serving_hosts.lock().push(node);
             }
-            Fault::Remove { node } => self.remove(node).await,
+            Fault::Remove { node } => self.remove_member(node).await,
             Fault::Outage {
                 follower,
                 both_ways,
                 ..
-            } => self.outage(follower, both_ways, lasting).await,
-            Fault::CrashedChange { change, blows } => {
-                tokio::join!(self.crash_at_steps(&blows), Box::pin(self.strike(*change)));
+            } => {
+                self.disconnect_follower(follower, both_ways, duration)
+                    .await
+            }
+            Fault::CrashedChange {
+                change,
+                blows: crashes,
+            } => {
+                tokio::join!(
+                    self.crash_leader_at_membership_steps(&crashes),
+                    Box::pin(self.inject(*change))
+                );
             }
             Fault::RollBack {
                 node,
@@ -125,79 +139,92 @@ impl Injector {
         let nodes = cluster
             .iter()
             .filter_map(|machine| Some((machine.host, machine.node()?)));
-        let leads = |node: &Node| {
-            node.led()
-                .is_some_and(|(_, id)| id == node.identity().member_id)
-        };
         nodes
-            .filter(|(_, node)| leads(node))
+            .filter(|(_, node)| {
+                node.led()
+                    .is_some_and(|(_, id)| id == node.identity().member_id)
+            })
             .max_by_key(|(_, node)| node.term())
     }
 
-    async fn outage(&self, follower: usize, both_ways: bool, lasting: Duration) {
+    async fn disconnect_follower(&self, follower: usize, both_ways: bool, duration: Duration) {
         let Some((leader, _)) = self.leader().await else {
             return;
         };
-        let follower = follower + usize::from(follower >= leader);
+
+        // Followers are numbered without the leader.
+        let follower = if follower >= leader {
+            follower + 1
+        } else {
+            follower
+        };
         let links = [(leader, follower), (follower, leader)];
-        let links = &links[..1 + usize::from(both_ways)];
+        let links = if both_ways { &links[..] } else { &links[..1] };
+
         self.net.cut(links);
         self.net.reset_between(leader, follower);
-        sleep(lasting).await;
+        sleep(duration).await;
         self.net.heal(links);
     }
 
-    async fn crash_at_steps(&self, blows: &[LeaderCrash]) {
+    async fn crash_leader_at_membership_steps(&self, crashes: &[LeaderCrash]) {
         let Some((_, leader)) = self.leader().await else {
             return;
         };
-        let mut seen = leader.wal().last().map_or(0, |last| last.index);
+        let mut seen_index = leader.wal().last().map_or(0, |last| last.index);
         drop(leader);
-        for blow in blows {
-            let Ok(leader) = timeout(NEXT_STEP, self.next_step(&mut seen)).await else {
+
+        for crash in crashes {
+            let Ok(leader) = timeout(
+                MEMBERSHIP_STEP_TIMEOUT,
+                self.wait_for_membership_step(&mut seen_index),
+            )
+            .await
+            else {
                 return;
             };
-            let others = self
-                .serving
-                .lock()
-                .clone()
-                .into_iter()
-                .filter(|other| *other != leader);
-            let links = others.flat_map(|other| {
-                [
-                    Some((other, leader)),
-                    (!blow.is_sent).then_some((leader, other)),
-                ]
-            });
-            let links: Vec<_> = links.flatten().collect();
+
+            let hosts = self.serving_hosts.lock().clone();
+            let mut links = Vec::new();
+            for peer in hosts.into_iter().filter(|host| *host != leader) {
+                links.push((peer, leader));
+                if !crash.is_sent {
+                    links.push((leader, peer));
+                }
+            }
+
             self.net.cut(&links);
-            sleep(STORED).await;
-            self.cluster.lock().await[leader].crash(Ending::Process);
+            sleep(APPEND_DELAY).await;
+            self.cluster.lock().await[leader].crash(CrashKind::Process);
+
             // Delayed messages must not arrive after the crash.
-            sleep(STORED).await;
+            sleep(APPEND_DELAY).await;
             self.net.heal(&links);
-            self.crash(
+            self.crash_and_restart(
                 &[leader],
-                Ending::Process,
-                Duration::from_millis(blow.for_ms),
+                CrashKind::Process,
+                Duration::from_millis(crash.for_ms),
             )
             .await;
         }
     }
 
-    /// Waits until a leader has a membership after the index `seen` in its log, and returns that
-    /// leader.
-    async fn next_step(&self, seen: &mut u64) -> Host {
+    /// Waits until a leader has a membership after the index `seen_index` in its log, and returns
+    /// that leader.
+    async fn wait_for_membership_step(&self, seen_index: &mut u64) -> Host {
         loop {
             sleep(Duration::from_millis(1)).await;
             let Some((host, leader)) = self.leader().await else {
                 continue;
             };
+
             let entries = leader
                 .wal()
-                .read(*seen + 1..u64::MAX, usize::MAX)
+                .read(*seen_index + 1..u64::MAX, usize::MAX)
                 .unwrap_or_default();
-            *seen = entries.last().map_or(*seen, |last| last.position.index);
+            *seen_index = entries
+                .last()
+                .map_or(*seen_index, |last| last.position.index);
             if entries.iter().any(is_membership) {
                 return host;
             }
@@ -212,13 +239,15 @@ impl Injector {
                 .node()
                 .map(|node| node.term())
         };
-        let copied_in = term().await;
+
+        let term_at_copy = term().await;
         let copy = self.cluster.lock().await[node].copy_disks();
         sleep(age).await;
-        let has_voted = term().await > copied_in;
-        self.verdict.may_be_rolled_back(node);
+        let has_voted = term().await > term_at_copy;
+
+        self.verdict.allow_rollback(node);
         let mut cluster = self.cluster.lock().await;
-        cluster[node].crash(Ending::Process);
+        cluster[node].crash(CrashKind::Process);
         cluster[node].restore_disks(copy);
         has_voted
     }
@@ -229,12 +258,13 @@ impl Injector {
         self.cluster.lock().await[node].start();
         if is_cut_off {
             self.net.freeze(node);
-            sleep(NOTICED).await;
+            sleep(ROLLBACK_DETECTION_DELAY).await;
             return self.net.thaw(node);
         }
-        sleep(NOTICED).await;
+
+        sleep(ROLLBACK_DETECTION_DELAY).await;
         if has_voted && !self.verdict.was_removed(node) {
-            self.verdict.violated(format!(
+            self.verdict.add_violation(format!(
                 "node {node} goes on although it has forgotten a vote"
             ));
         }
@@ -242,34 +272,35 @@ impl Injector {
 
     /// Waits until a client has received the response to a write, but not for long, because there
     /// may be none.
-    async fn next_write(&self) {
-        let give_up = Instant::now() + NEXT_WRITE;
-        let mut seen = self.history.lock().len();
-        while Instant::now() < give_up {
+    async fn wait_for_next_write(&self) {
+        let deadline = Instant::now() + NEXT_WRITE_TIMEOUT;
+        let mut checked_len = self.history.lock().len();
+        while Instant::now() < deadline {
             sleep(Duration::from_millis(1)).await;
             let history = self.history.lock();
-            let mut new = history[seen..].iter();
-            if new.any(|record| is_write(&record.request) && record.answer().is_some()) {
+            let mut new_records = history[checked_len..].iter();
+            if new_records.any(|record| is_write(&record.request) && record.answer().is_some()) {
                 return;
             }
-            seen = history.len();
+            checked_len = history.len();
         }
     }
 
-    async fn crash(&self, nodes: &[Host], ending: Ending, lasting: Duration) {
+    async fn crash_and_restart(&self, nodes: &[Host], kind: CrashKind, duration: Duration) {
         for &node in nodes {
-            self.cluster.lock().await[node].crash(ending);
+            self.cluster.lock().await[node].crash(kind);
         }
-        sleep(lasting).await;
+        sleep(duration).await;
+
         for &node in nodes {
             // A node that has not joined yet is not started.
-            if self.serving.lock().contains(&node) {
+            if self.serving_hosts.lock().contains(&node) {
                 self.cluster.lock().await[node].start();
             }
         }
     }
 
-    async fn transfer(&self, to: Host) {
+    async fn transfer_leader(&self, to: Host) {
         let (leader, to) = {
             let cluster = self.cluster.lock().await;
             let nodes = || cluster.iter().filter_map(Machine::node);
@@ -277,6 +308,7 @@ impl Injector {
             let to = cluster[to].node().map(|node| node.identity().member_id);
             (leader, to)
         };
+
         if let (Some(leader), Some(to)) = (leader, to)
             && leader.identity().member_id != to
         {
@@ -286,24 +318,23 @@ impl Injector {
         }
     }
 
-    async fn remove(&self, node: Host) {
-        let mut random = Random::of(self.seed, &format!("remove {node}"));
-        let (asked, id) = {
+    async fn remove_member(&self, node: Host) {
+        let mut random = Random::for_purpose(self.seed, &format!("remove {node}"));
+        let (coordinator, id) = {
             let cluster = self.cluster.lock().await;
             let nodes: Vec<_> = cluster.iter().filter_map(Machine::node).collect();
             let id = cluster[node].node().map(|node| node.identity().member_id);
-            (
-                nodes
-                    .get(random.below(nodes.len().max(1) as u64) as usize)
-                    .cloned(),
-                id,
-            )
+            let index = random.below(nodes.len().max(1) as u64) as usize;
+            (nodes.get(index).cloned(), id)
         };
-        if let (Some(asked), Some(id)) = (asked, id) {
-            self.verdict.may_be_removed(node);
+
+        if let (Some(coordinator), Some(id)) = (coordinator, id) {
+            self.verdict.allow_removal(node);
             let deadline = Instant::now() + Duration::from_secs(10);
-            let changed = asked.change_members(Change::Remove { id }, deadline).await;
-            self.trace.say(format_args!(
+            let changed = coordinator
+                .change_members(Change::Remove { id }, deadline)
+                .await;
+            self.trace.log(format_args!(
                 "removal of node {node}: {:?}",
                 changed.map(|changed| changed.id)
             ));

@@ -11,32 +11,32 @@ use tokio::{sync::Mutex as AsyncMutex, time::sleep};
 use crate::{host::Machine, verdict::Verdict};
 
 /// Interval between checks.
-const INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The complete state of a node is compared in every n-th check, where n grows by one for each so
 /// many revisions. This way the checks take the same share of the time in long and short runs.
-const STATE_REVISIONS: i64 = 250;
+const REVISIONS_PER_SKIPPED_CHECK: i64 = 250;
 /// Maximum number of log bytes that are compared in one check.
-const CHECK_BYTES: usize = 1 << 20;
+const CHECK_BYTES_MAX: usize = 1 << 20;
 
 /// Checks all nodes. Clones share what they have seen.
 #[derive(Clone)]
 pub(crate) struct Invariants {
     cluster: Arc<AsyncMutex<Vec<Machine>>>,
     verdict: Arc<Verdict>,
-    seen: Arc<Mutex<Seen>>,
+    observations: Arc<Mutex<Observations>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct Observations {
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     /// Term and checksum of each entry that a node has applied.
     entries: BTreeMap<u64, (u64, u32)>,
     /// The last compared entry of each node.
-    compared: BTreeMap<u64, u64>,
+    last_compared: BTreeMap<u64, u64>,
     /// Checksum of the state at each applied index.
     states: BTreeMap<u64, u32>,
-    checks: i64,
+    check_count: i64,
 }
 
 impl Invariants {
@@ -45,14 +45,14 @@ impl Invariants {
         Invariants {
             cluster,
             verdict,
-            seen: Arc::default(),
+            observations: Arc::default(),
         }
     }
 
     /// Checks all nodes at regular intervals.
-    pub(crate) async fn watch(self) {
+    pub(crate) async fn check_periodically(self) {
         loop {
-            sleep(INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
             self.check(false).await;
         }
     }
@@ -67,72 +67,78 @@ impl Invariants {
             .iter()
             .filter_map(Machine::node)
             .collect();
-        self.seen.lock().checks += 1;
+
+        self.observations.lock().check_count += 1;
         for node in nodes {
-            let found = self.seen.lock().check(&node, is_last);
-            if let Err(what) = found {
-                self.verdict.violated(what);
+            let result = self.observations.lock().check(&node, is_last);
+            if let Err(violation) = result {
+                self.verdict.add_violation(violation);
             }
         }
     }
 }
 
-impl Seen {
+impl Observations {
     fn check(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
-        self.one_leader(node)?;
-        self.same_entries(node)?;
-        if is_last || self.is_state_due(node) {
-            self.same_state(node, is_last)?;
+        self.check_single_leader(node)?;
+        self.check_entries_match(node)?;
+        if is_last || self.is_state_check_due(node) {
+            self.check_states_match(node, is_last)?;
         }
         Ok(())
     }
 
-    fn is_state_due(&self, node: &Node) -> bool {
-        let kept = node
+    fn is_state_check_due(&self, node: &Node) -> bool {
+        let retained_revisions = node
             .store()
             .with_state(|state| state.revision() - state.compacted());
-        self.checks % (1 + kept / STATE_REVISIONS) == 0
+        self.check_count % (1 + retained_revisions / REVISIONS_PER_SKIPPED_CHECK) == 0
     }
 
     /// At most one leader in a term.
-    fn one_leader(&mut self, node: &Node) -> Result<(), String> {
+    fn check_single_leader(&mut self, node: &Node) -> Result<(), String> {
         let Some((term, leader)) = node.led() else {
             return Ok(());
         };
-        let first = *self.leaders.entry(term).or_insert(leader);
-        if first == leader {
+
+        let expected = *self.leaders.entry(term).or_insert(leader);
+        if expected == leader {
             Ok(())
         } else {
-            Err(format!("term {term} is led by {first:x} and by {leader:x}"))
+            Err(format!(
+                "term {term} is led by {expected:x} and by {leader:x}"
+            ))
         }
     }
 
     /// All nodes apply the same entry at an index, and it never changes.
-    fn same_entries(&mut self, node: &Node) -> Result<(), String> {
+    fn check_entries_match(&mut self, node: &Node) -> Result<(), String> {
         let id = node.identity().member_id;
         let applied = node.store().applied().map_or(0, |point| point.index);
-        let from = self.compared.get(&id).map_or(0, |last| last + 1);
-        let entries = node.wal().read(from..applied + 1, CHECK_BYTES);
+        let from = self.last_compared.get(&id).map_or(0, |last| last + 1);
+        let entries = node.wal().read(from..applied + 1, CHECK_BYTES_MAX);
+
         for entry in entries.map_err(|error| format!("cannot read the log of {id:x}: {error}"))? {
             let index = entry.position.index;
-            let ours = (entry.position.term, crc32c::crc32c(&entry.payload));
-            let first = *self.entries.entry(index).or_insert(ours);
-            if first != ours {
+            let actual = (entry.position.term, crc32c::crc32c(&entry.payload));
+            let expected = *self.entries.entry(index).or_insert(actual);
+            if expected != actual {
                 return Err(format!(
-                    "entry {index} is {first:?} and, on {id:x}, {ours:?}"
+                    "entry {index} is {expected:?} and, on {id:x}, {actual:?}"
                 ));
             }
-            self.compared.insert(id, index);
+            self.last_compared.insert(id, index);
         }
         Ok(())
     }
 
     /// Equal states at equal indexes.
-    fn same_state(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
+    fn check_states_match(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
         let id = node.identity().member_id;
         let Some(point) = node.store().applied() else {
             return Ok(());
         };
+
         let hashed = match node.store().hash_kv(0) {
             // The node now knows of the damage, and has until the end to repair it.
             Err(ReadError::StoreFault(StoreFault::Damaged(_))) if !is_last => return Ok(()),
@@ -144,19 +150,21 @@ impl Seen {
                 crc32c::crc32c_append(crc, &entry.to_bytes())
             })
         });
-        let authors = authors_of(node).map_err(|why| format!("the authors of {id:x}: {why}"))?;
+        let authors =
+            authors_checksum(node).map_err(|reason| format!("the authors of {id:x}: {reason}"))?;
         let raft = crc32c::crc32c(&point.raft);
-        let ours = hashed.hash
+        let actual = hashed.hash
             ^ raft.rotate_left(3)
             ^ metadata.rotate_left(7)
             ^ authors.rotate_left(11)
             ^ (hashed.revision as u32).rotate_left(13);
-        let first = *self.states.entry(point.index).or_insert(ours);
-        if first == ours {
+
+        let expected = *self.states.entry(point.index).or_insert(actual);
+        if expected == actual {
             Ok(())
         } else {
             Err(format!(
-                "the states at entry {} differ: {first:08x} and, on {id:x}, {ours:08x}",
+                "the states at entry {} differ: {expected:08x} and, on {id:x}, {actual:08x}",
                 point.index
             ))
         }
@@ -164,11 +172,12 @@ impl Seen {
 }
 
 /// A checksum of the authors of all revisions that are not compacted. Each of them must have one.
-fn authors_of(node: &Node) -> Result<u32, String> {
+fn authors_checksum(node: &Node) -> Result<u32, String> {
     let revisions = node.store().compacted().max(2)..=node.store().revision();
     let authors = node.store().authors(revisions.clone(), usize::MAX);
     let authors = authors.map_err(|fault| fault.to_string())?;
-    if !authors.iter().map(|one| one.revision).eq(revisions) {
+
+    if !authors.iter().map(|author| author.revision).eq(revisions) {
         return Err("some are missing".to_owned());
     }
     Ok(crc32c::crc32c(&Authorship::encode(&authors)))

@@ -1,13 +1,13 @@
 //! The flags that choose which kind of plan a seed stands for.
 
-use crate::{aimed::Aim, plan::Plan};
+use crate::{aimed::AimedFault, plan::Plan};
 
 /// With this duration, ten thousand seeds simulate a thousand hours.
 pub(crate) const DURATION_S: u64 = 360;
 
 /// The kind of plan. The flags of the group `kind` exclude each other.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Mode {
+pub(crate) struct PlanMode {
     /// Seconds of simulated time with faults. --outage, --aimed, --sites and --restores choose
     /// their own
     #[arg(long, default_value_t = DURATION_S)]
@@ -26,19 +26,19 @@ pub(crate) struct Mode {
     outage: bool,
     /// Repeat one fault that random plans rarely cause at the right moment
     #[arg(long, group = "kind", value_name = "FAULT")]
-    aimed: Option<Aim>,
+    aimed: Option<AimedFault>,
 }
 
-impl Mode {
+impl PlanMode {
     /// The plan of a seed.
     pub(crate) fn plan(&self, seed: u64) -> Plan {
         match self.aimed {
             Some(aim) => aim.plan(seed),
-            None if self.outage => Plan::of_outage(seed),
-            None if self.busy => Plan::busy(seed, self.seconds),
-            None if self.operators => Plan::of(seed, self.seconds).with_operators(),
-            None if self.damage => Plan::of(seed, self.seconds).with_damage(),
-            None => Plan::of(seed, self.seconds),
+            None if self.outage => Plan::for_outage(seed),
+            None if self.busy => Plan::for_busy_machine(seed, self.seconds),
+            None if self.operators => Plan::from_seed(seed, self.seconds).with_operators(),
+            None if self.damage => Plan::from_seed(seed, self.seconds).with_damage(),
+            None => Plan::from_seed(seed, self.seconds),
         }
     }
 

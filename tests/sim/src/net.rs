@@ -32,7 +32,7 @@ use tonic::{ConnectError, Status, body::Body};
 use tower::{Service, service_fn, util::BoxCloneSyncService};
 
 use crate::{
-    flaws::{Flaw, Flaws, Link, Lookups},
+    link_faults::{DnsBehavior, Link, LinkFault, NetworkFaults},
     random::Random,
     trace::Trace,
 };
@@ -41,22 +41,22 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection without a sign of life breaks after this time, as with the probes on the real
 /// network.
-const KEEPALIVE: Duration = Duration::from_secs(2);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time until a lost packet is sent again. It doubles with each further loss.
-const RETRANSMISSION: Duration = Duration::from_millis(200);
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The minimum delay of a message.
 const DELAY_MIN: Duration = Duration::from_micros(50);
 /// Bytes that a connection sends on a low-bandwidth link before the others get their turns.
-const TURN_BYTES: usize = 4 << 10;
+const SEND_CHUNK_BYTES: usize = 4 << 10;
 /// The time that a slow lookup takes.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of frames of a stream in transit.
 const WINDOW_FRAMES: usize = 64;
 
-/// The number of a host. Nodes count from 0, clients from [`CLIENTS`].
+/// The number of a host. Nodes count from 0, clients from [`FIRST_CLIENT_HOST`].
 pub(crate) type Host = usize;
 /// The number of the first client.
-pub(crate) const CLIENTS: Host = 1000;
+pub(crate) const FIRST_CLIENT_HOST: Host = 1000;
 
 /// The delay and packet loss of the network.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -88,7 +88,7 @@ pub(crate) struct Ports {
 }
 
 #[derive(Clone, Copy)]
-enum To {
+enum PortKind {
     Peers,
     Clients,
 }
@@ -98,25 +98,26 @@ pub(crate) struct Net {
     trace: Arc<Trace>,
     state: Mutex<NetState>,
     /// Notified when links are restored.
-    changed: Notify,
+    links_restored: Notify,
 }
 
 struct NetState {
     random: Random,
     weather: Weather,
     /// Faults that change the weather, in the order in which they began. The last one applies.
-    storms: Vec<(u64, Weather)>,
-    up: BTreeMap<Host, (u64, Ports)>,
+    weather_overrides: Vec<(u64, Weather)>,
+    /// The boot number and the ports of the process that runs on each host.
+    processes: BTreeMap<Host, (u64, Ports)>,
     /// The number of faults that cut the link from one host to another.
-    cut: BTreeMap<(Host, Host), u32>,
+    cut_links: BTreeMap<(Host, Host), u32>,
     /// The number of faults that freeze a host.
-    still: BTreeMap<Host, u32>,
+    frozen_hosts: BTreeMap<Host, u32>,
     /// How many faults that isolated a host have ended.
-    freed: BTreeMap<Host, u64>,
+    heal_counts: BTreeMap<Host, u64>,
     connections: Vec<Weak<Connection>>,
-    flaws: Flaws,
+    faults: NetworkFaults,
     /// The number of snapshots that leaders have begun to send.
-    snapshots: u64,
+    snapshot_count: u64,
 }
 
 /// An open connection.
@@ -125,55 +126,59 @@ struct Connection {
     to: Process,
     broken: CancellationToken,
     /// The direction in which it is stuck behind a message that the link drops.
-    clogged: Mutex<Option<Link>>,
+    blocked_link: Mutex<Option<Link>>,
 }
 
 impl Connection {
-    fn opened(&self) -> Link {
+    fn dial_direction(&self) -> Link {
         (self.from.host, self.to.host)
     }
 
-    /// Whether a flaw blocks this connection in one direction.
-    fn is_blocked(&self, flaws: &Flaws, link: Link) -> bool {
-        flaws.is_closed(self.opened())
-            || (*self.clogged.lock() == Some(link) && flaws.drops(link, usize::MAX))
+    /// Whether a link fault blocks this connection in one direction.
+    fn is_blocked(&self, faults: &NetworkFaults, link: Link) -> bool {
+        faults.is_closed(self.dial_direction())
+            || (*self.blocked_link.lock() == Some(link) && faults.should_drop(link, usize::MAX))
     }
 }
 
 impl NetState {
     fn is_cut(&self, from: Host, to: Host) -> bool {
-        let is_still = |host| self.still.contains_key(&host);
-        self.cut.contains_key(&(from, to)) || is_still(from) || is_still(to)
+        let is_frozen = |host| self.frozen_hosts.contains_key(&host);
+        self.cut_links.contains_key(&(from, to)) || is_frozen(from) || is_frozen(to)
     }
 
-    fn free(&mut self, hosts: impl IntoIterator<Item = Host>) {
+    fn record_heal(&mut self, hosts: impl IntoIterator<Item = Host>) {
         for host in hosts {
-            *self.freed.entry(host).or_default() += 1;
+            *self.heal_counts.entry(host).or_default() += 1;
         }
     }
 
     fn is_up(&self, process: Process) -> bool {
-        process.host >= CLIENTS
+        process.host >= FIRST_CLIENT_HOST
             || self
-                .up
+                .processes
                 .get(&process.host)
                 .is_some_and(|(boot, _)| *boot == process.boot)
     }
 
-    fn delay(&mut self, link: Link) -> Duration {
+    fn draw_delay(&mut self, link: Link) -> Duration {
         let Weather {
             delay_ms_min,
             delay_ms_max,
             lost_percent,
-        } = *self.storms.last().map_or(&self.weather, |(_, storm)| storm);
+        } = *self
+            .weather_overrides
+            .last()
+            .map_or(&self.weather, |(_, weather)| weather);
         let mut delay =
-            DELAY_MIN + Duration::from_millis(self.random.among(delay_ms_min..delay_ms_max + 1));
-        let mut wait = RETRANSMISSION;
-        while self.random.percent(lost_percent) && wait < 8 * RETRANSMISSION {
+            DELAY_MIN + Duration::from_millis(self.random.in_range(delay_ms_min..delay_ms_max + 1));
+
+        let mut wait = RETRANSMISSION_TIMEOUT;
+        while self.random.chance_percent(lost_percent) && wait < 8 * RETRANSMISSION_TIMEOUT {
             delay += wait;
             wait *= 2;
         }
-        delay + self.flaws.delay(link)
+        delay + self.faults.delay(link)
     }
 }
 
@@ -185,22 +190,22 @@ impl Net {
             state: Mutex::new(NetState {
                 random,
                 weather,
-                storms: Vec::new(),
-                up: BTreeMap::new(),
-                cut: BTreeMap::new(),
-                still: BTreeMap::new(),
-                freed: BTreeMap::new(),
+                weather_overrides: Vec::new(),
+                processes: BTreeMap::new(),
+                cut_links: BTreeMap::new(),
+                frozen_hosts: BTreeMap::new(),
+                heal_counts: BTreeMap::new(),
                 connections: Vec::new(),
-                flaws: Flaws::default(),
-                snapshots: 0,
+                faults: NetworkFaults::default(),
+                snapshot_count: 0,
             }),
-            changed: Notify::new(),
+            links_restored: Notify::new(),
         })
     }
 
     /// The number of snapshots that leaders have begun to send.
-    pub(crate) fn snapshots(&self) -> u64 {
-        self.state.lock().snapshots
+    pub(crate) fn snapshot_count(&self) -> u64 {
+        self.state.lock().snapshot_count
     }
 
     /// The peer URL of a node.
@@ -214,18 +219,19 @@ impl Net {
     }
 
     /// A resolver for one process.
-    pub(crate) fn names(self: &Arc<Net>) -> Arc<CachingResolver> {
+    pub(crate) fn resolver(self: &Arc<Net>) -> Arc<CachingResolver> {
         let net = self.clone();
         CachingResolver::new(move |name| net.clone().look_up(name).boxed())
     }
 
     async fn look_up(self: Arc<Net>, name: String) -> io::Result<Vec<SocketAddr>> {
-        let lookups = self.state.lock().flaws.lookups;
+        let lookups = self.state.lock().faults.dns;
         match lookups {
-            Lookups::Healthy => sleep(DELAY_MIN).await,
-            Lookups::Slow => sleep(LOOKUP_TIMEOUT).await,
-            Lookups::Failing => return Err(io::Error::other("the name server has failed")),
+            DnsBehavior::Healthy => sleep(DELAY_MIN).await,
+            DnsBehavior::Slow => sleep(LOOKUP_TIMEOUT).await,
+            DnsBehavior::Failing => return Err(io::Error::other("the name server has failed")),
         }
+
         let host: Option<u8> = name
             .trim_matches(|c: char| !c.is_ascii_digit())
             .parse()
@@ -239,7 +245,7 @@ impl Net {
         format!("http://10.0.0.{}:2379", host + 1)
     }
 
-    fn host_of(authority: &str) -> Option<Host> {
+    fn parse_host(authority: &str) -> Option<Host> {
         let number: usize = authority
             .strip_prefix("10.0.0.")?
             .split(':')
@@ -249,30 +255,33 @@ impl Net {
         number.checked_sub(1)
     }
 
-    /// Changes the weather until [`Net::calm`] is called with the returned number.
-    pub(crate) fn storm(&self, weather: Weather) -> u64 {
+    /// Changes the weather until [`Net::end_weather_override`] is called with the returned number.
+    pub(crate) fn override_weather(&self, weather: Weather) -> u64 {
         let mut state = self.state.lock();
-        let number = state.storms.last().map_or(0, |(last, _)| last + 1);
-        state.storms.push((number, weather));
+        let number = state
+            .weather_overrides
+            .last()
+            .map_or(0, |(last, _)| last + 1);
+        state.weather_overrides.push((number, weather));
         number
     }
 
-    /// Ends one [`Net::storm`]. Others continue.
-    pub(crate) fn calm(&self, number: u64) {
+    /// Ends one [`Net::override_weather`]. Others continue.
+    pub(crate) fn end_weather_override(&self, number: u64) {
         self.state
             .lock()
-            .storms
-            .retain(|(storm, _)| *storm != number);
+            .weather_overrides
+            .retain(|(id, _)| *id != number);
     }
 
     /// Connects a process to the network.
     pub(crate) fn attach(&self, process: Process, ports: Ports) {
-        let before = self
+        let previous = self
             .state
             .lock()
-            .up
+            .processes
             .insert(process.host, (process.boot, ports));
-        assert!(before.is_none(), "a host runs only one process");
+        assert!(previous.is_none(), "a host runs only one process");
     }
 
     /// Disconnects a process. If `closes_connections`, its kernel still runs and closes the
@@ -283,21 +292,22 @@ impl Net {
             if !state.is_up(process) {
                 return;
             }
-            state.up.remove(&process.host);
+            state.processes.remove(&process.host);
         }
-        let after = if closes_connections {
+
+        let delay = if closes_connections {
             Duration::ZERO
         } else {
-            KEEPALIVE
+            KEEPALIVE_TIMEOUT
         };
-        self.break_later(after, move |net, connection| {
+        self.break_connections_after(delay, move |net, connection| {
             let state = net.state.lock();
             !state.is_up(connection.from) || !state.is_up(connection.to)
         });
     }
 
     /// Breaks all connections of a host.
-    pub(crate) fn reset(&self, host: Host) {
+    pub(crate) fn reset_connections(&self, host: Host) {
         for connection in self.connections() {
             if connection.from.host == host || connection.to.host == host {
                 connection.broken.cancel();
@@ -306,9 +316,11 @@ impl Net {
     }
 
     /// Breaks the connections between two hosts.
-    pub(crate) fn reset_between(&self, one: Host, other: Host) {
+    pub(crate) fn reset_between(&self, first: Host, second: Host) {
         for connection in self.connections() {
-            if [(one, other), (other, one)].contains(&(connection.from.host, connection.to.host)) {
+            if [(first, second), (second, first)]
+                .contains(&(connection.from.host, connection.to.host))
+            {
                 connection.broken.cancel();
             }
         }
@@ -319,10 +331,10 @@ impl Net {
         {
             let mut state = self.state.lock();
             for link in links {
-                *state.cut.entry(*link).or_default() += 1;
+                *state.cut_links.entry(*link).or_default() += 1;
             }
         }
-        self.break_silent();
+        self.break_silent_connections();
     }
 
     /// Ends a [`Net::cut`].
@@ -330,72 +342,73 @@ impl Net {
         {
             let mut state = self.state.lock();
             for link in links {
-                decrement(&mut state.cut, *link);
+                decrement(&mut state.cut_links, *link);
             }
-            state.free(links.iter().flat_map(|(from, to)| [*from, *to]));
+            state.record_heal(links.iter().flat_map(|(from, to)| [*from, *to]));
         }
-        self.changed.notify_waiters();
-        self.break_silent();
+        self.links_restored.notify_waiters();
+        self.break_silent_connections();
     }
 
     /// Cuts all links of a host.
     pub(crate) fn freeze(self: &Arc<Net>, host: Host) {
-        *self.state.lock().still.entry(host).or_default() += 1;
-        self.break_silent();
+        *self.state.lock().frozen_hosts.entry(host).or_default() += 1;
+        self.break_silent_connections();
     }
 
     /// Ends a [`Net::freeze`].
     pub(crate) fn thaw(self: &Arc<Net>, host: Host) {
         {
             let mut state = self.state.lock();
-            decrement(&mut state.still, host);
-            state.free([host]);
+            decrement(&mut state.frozen_hosts, host);
+            state.record_heal([host]);
         }
-        self.changed.notify_waiters();
-        self.break_silent();
+        self.links_restored.notify_waiters();
+        self.break_silent_connections();
     }
 
-    /// Gives a link a flaw, until [`Net::repair`].
-    pub(crate) fn impair(self: &Arc<Net>, link: Link, flaw: Flaw) {
-        self.state.lock().flaws.links.insert(link, flaw);
-        self.break_blocked(link);
+    /// Gives a link a fault, until [`Net::clear_faults`].
+    pub(crate) fn impair(self: &Arc<Net>, link: Link, fault: LinkFault) {
+        self.state.lock().faults.links.insert(link, fault);
+        self.break_blocked_connections(link);
     }
 
-    /// Changes how name servers answer, until [`Net::repair`].
-    pub(crate) fn set_lookups(&self, lookups: Lookups) {
-        self.state.lock().flaws.lookups = lookups;
+    /// Changes how name servers answer, until [`Net::clear_faults`].
+    pub(crate) fn set_dns_behavior(&self, lookups: DnsBehavior) {
+        self.state.lock().faults.dns = lookups;
     }
 
-    /// Ends all flaws.
-    pub(crate) fn repair(&self) {
-        self.state.lock().flaws = Flaws::default();
-        self.changed.notify_waiters();
+    /// Ends all link faults and DNS faults.
+    pub(crate) fn clear_faults(&self) {
+        self.state.lock().faults = NetworkFaults::default();
+        self.links_restored.notify_waiters();
     }
 
-    fn break_blocked(self: &Arc<Net>, link: Link) {
-        self.break_later(KEEPALIVE, move |net, connection| {
-            connection.is_blocked(&net.state.lock().flaws, link)
+    fn break_blocked_connections(self: &Arc<Net>, link: Link) {
+        self.break_connections_after(KEEPALIVE_TIMEOUT, move |net, connection| {
+            connection.is_blocked(&net.state.lock().faults, link)
         });
     }
 
-    /// Waits until the flaws of a link have let a message of a connection pass.
+    /// Waits until the faults of a link have let a message of a connection pass.
     async fn transmit(self: &Arc<Net>, connection: &Connection, link: Link, bytes: usize) {
-        let is_dropped = self.state.lock().flaws.drops(link, bytes);
+        let is_dropped = self.state.lock().faults.should_drop(link, bytes);
         if is_dropped {
-            *connection.clogged.lock() = Some(link);
-            self.break_blocked(link);
+            *connection.blocked_link.lock() = Some(link);
+            self.break_blocked_connections(link);
         }
-        while connection.is_blocked(&self.state.lock().flaws, link) {
-            self.changed.notified().await;
+        while connection.is_blocked(&self.state.lock().faults, link) {
+            self.links_restored.notified().await;
         }
-        for done in (0..bytes).step_by(TURN_BYTES) {
-            let sent = self
+
+        for sent_bytes in (0..bytes).step_by(SEND_CHUNK_BYTES) {
+            let sent_at = self
                 .state
                 .lock()
-                .flaws
-                .queue(link, TURN_BYTES.min(bytes - done));
-            let Some(sent) = sent else { return };
-            sleep_until(sent).await;
+                .faults
+                .enqueue(link, SEND_CHUNK_BYTES.min(bytes - sent_bytes));
+            let Some(sent_at) = sent_at else { return };
+            sleep_until(sent_at).await;
         }
     }
 
@@ -407,32 +420,35 @@ impl Net {
         state.connections.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Breaks the connections whose links stay cut until [`KEEPALIVE`] is over.
-    fn break_silent(self: &Arc<Net>) {
-        let freed = self.state.lock().freed.clone();
-        let is_silent = move |net: &Net, connection: &Connection| {
+    /// Breaks the connections whose links stay cut until [`KEEPALIVE_TIMEOUT`] is over.
+    fn break_silent_connections(self: &Arc<Net>) {
+        let heal_counts = self.state.lock().heal_counts.clone();
+        self.break_connections_after(KEEPALIVE_TIMEOUT, move |net, connection| {
             let from = connection.from.host;
             let to = connection.to.host;
             let state = net.state.lock();
-            let is_same = |host| state.freed.get(host) == freed.get(host);
-            is_same(&from) && is_same(&to) && (state.is_cut(from, to) || state.is_cut(to, from))
-        };
-        self.break_later(KEEPALIVE, is_silent);
+            let is_unchanged = |host| state.heal_counts.get(host) == heal_counts.get(host);
+            is_unchanged(&from)
+                && is_unchanged(&to)
+                && (state.is_cut(from, to) || state.is_cut(to, from))
+        });
     }
 
-    fn break_later(
+    /// Breaks the connections for which `is_lost` holds both now and after the delay.
+    fn break_connections_after(
         self: &Arc<Net>,
-        after: Duration,
+        delay: Duration,
         is_lost: impl Fn(&Net, &Connection) -> bool + Send + 'static,
     ) {
         let net = self.clone();
         let lost: Vec<_> = self
             .connections()
             .into_iter()
-            .filter(|one| is_lost(&net, one))
+            .filter(|connection| is_lost(&net, connection))
             .collect();
+
         tokio::spawn(async move {
-            sleep(after).await;
+            sleep(delay).await;
             for connection in lost {
                 if is_lost(&net, &connection) {
                     connection.broken.cancel();
@@ -442,48 +458,47 @@ impl Net {
     }
 
     /// Waits while a link is cut.
-    async fn passable(&self, from: Host, to: Host) {
+    async fn wait_while_cut(&self, from: Host, to: Host) {
         while self.state.lock().is_cut(from, to) {
-            self.changed.notified().await;
+            self.links_restored.notified().await;
         }
     }
 
     /// Waits for as long as a message takes.
-    async fn travel(&self, from: Host, to: Host) {
-        let delay = self.state.lock().delay((from, to));
+    async fn wait_for_transit(&self, from: Host, to: Host) {
+        let delay = self.state.lock().draw_delay((from, to));
         sleep(delay).await;
-        self.passable(from, to).await;
+        self.wait_while_cut(from, to).await;
     }
 
     async fn connect(&self, from: Process, route: &Route) -> io::Result<Arc<Connection>> {
-        let to = route.host().await?;
-        let there_and_back = async {
-            while self.state.lock().flaws.is_closed((from.host, to)) {
-                self.changed.notified().await;
+        let to = route.resolve_host().await?;
+        let handshake = async {
+            while self.state.lock().faults.is_closed((from.host, to)) {
+                self.links_restored.notified().await;
             }
-            self.travel(from.host, to).await;
-            self.travel(to, from.host).await;
+            self.wait_for_transit(from.host, to).await;
+            self.wait_for_transit(to, from.host).await;
         };
-        if timeout(route.connect_timeout, there_and_back)
-            .await
-            .is_err()
-        {
+        if timeout(route.connect_timeout, handshake).await.is_err() {
             return Err(io::ErrorKind::TimedOut.into());
         }
+
         let mut state = self.state.lock();
         if !state.is_up(from) {
             return Err(io::Error::other("this process has ended"));
         }
         let boot = state
-            .up
+            .processes
             .get(&to)
             .map(|(boot, _)| *boot)
             .ok_or(io::ErrorKind::ConnectionRefused)?;
+
         let connection = Arc::new(Connection {
             from,
             to: Process { host: to, boot },
             broken: CancellationToken::new(),
-            clogged: Mutex::default(),
+            blocked_link: Mutex::default(),
         });
         state.connections.push(Arc::downgrade(&connection));
         Ok(connection)
@@ -493,20 +508,21 @@ impl Net {
     async fn exchange(
         self: Arc<Net>,
         connection: Arc<Connection>,
-        to: To,
+        port_kind: PortKind,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let here = connection.from.host;
-        let there = connection.to.host;
-        self.travel(here, there).await;
-        self.transmit(&connection, (here, there), 0).await;
+        let source = connection.from.host;
+        let target = connection.to.host;
+        self.wait_for_transit(source, target).await;
+        self.transmit(&connection, (source, target), 0).await;
+
         let ports = {
             let state = self.state.lock();
-            let both = state.is_up(connection.from) && state.is_up(connection.to);
+            let are_both_up = state.is_up(connection.from) && state.is_up(connection.to);
             state
-                .up
-                .get(&there)
-                .filter(|_| both)
+                .processes
+                .get(&target)
+                .filter(|_| are_both_up)
                 .map(|(_, ports)| ports.clone())
         };
         let Some(Ports {
@@ -517,56 +533,60 @@ impl Net {
             // The caller notices when the connection breaks.
             return std::future::pending().await;
         };
+
         let request = request.map(|body| {
             self.clone()
-                .carried(connection.clone(), (here, there), body)
+                .transfer_body(connection.clone(), (source, target), body)
         });
-        self.trace.note(&[
-            here as u64,
-            there as u64,
+        self.trace.record(&[
+            source as u64,
+            target as u64,
             u64::from(crc32c::crc32c(request.uri().path().as_bytes())),
         ]);
-        self.state.lock().snapshots +=
-            u64::from(request.uri().path().ends_with("/InstallSnapshot"));
+        if request.uri().path().ends_with("/InstallSnapshot") {
+            self.state.lock().snapshot_count += 1;
+        }
+
         // A separate task, because a caller that stops waiting does not always cancel the request.
-        let answering = tokio::spawn(match to {
-            To::Peers => peers.call(request).boxed(),
-            To::Clients => clients.call(request).boxed(),
+        let handler = tokio::spawn(match port_kind {
+            PortKind::Peers => peers.call(request).boxed(),
+            PortKind::Clients => clients.call(request).boxed(),
         });
-        let response = match answering.await {
+        let response = match handler.await {
             Ok(Ok(response)) => response,
             Ok(Err(never)) => match never {},
-            Err(_) => return Err(lost()),
+            Err(_) => return Err(connection_lost_error()),
         };
-        self.travel(there, here).await;
-        self.transmit(&connection, (there, here), 0).await;
-        self.trace.note(&[
-            there as u64,
-            here as u64,
+
+        self.wait_for_transit(target, source).await;
+        self.transmit(&connection, (target, source), 0).await;
+        self.trace.record(&[
+            target as u64,
+            source as u64,
             u64::from(response.status().as_u16()),
         ]);
-        Ok(response.map(|body| self.carried(connection, (there, here), Body::new(body))))
+        Ok(response.map(|body| self.transfer_body(connection, (target, source), Body::new(body))))
     }
 
     /// A body as it arrives at the other end.
-    fn carried(
+    fn transfer_body(
         self: Arc<Net>,
         connection: Arc<Connection>,
         link: (Host, Host),
         body: Body,
     ) -> Body {
-        let carrier = Carrier {
+        let transfer = BodyTransfer {
             net: self,
             connection,
             link,
             body: Some(body),
-            on_its_way: VecDeque::new(),
-            last: Instant::now(),
+            in_flight: VecDeque::new(),
+            last_arrival: Instant::now(),
             is_first: true,
         };
-        let frames = stream::unfold(carrier, |mut carrier| async move {
-            let frame = carrier.next().await?;
-            Some((frame, carrier))
+        let frames = stream::unfold(transfer, |mut transfer| async move {
+            let frame = transfer.next().await?;
+            Some((frame, transfer))
         });
         Body::new(StreamBody::new(frames))
     }
@@ -580,7 +600,7 @@ impl Net {
                 names: Some(names.clone()),
                 connect_timeout: endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT),
             };
-            net.transport(process, route, To::Peers)
+            net.transport(process, route, PortKind::Peers)
         })
     }
 
@@ -590,48 +610,49 @@ impl Net {
             host: client,
             boot: 0,
         };
-        self.client_in(process, &format!("10.0.0.{}", node + 1))
+        self.client_in_process(process, &format!("10.0.0.{}", node + 1))
     }
 
     /// Connects a client inside a node's process to the node at an address.
-    pub(crate) fn client_in(self: &Arc<Net>, process: Process, address: &str) -> Transport {
+    pub(crate) fn client_in_process(self: &Arc<Net>, process: Process, address: &str) -> Transport {
         let route = Route {
             address: address.to_owned(),
             names: None,
             connect_timeout: CONNECT_TIMEOUT,
         };
-        self.transport(process, route, To::Clients)
+        self.transport(process, route, PortKind::Clients)
     }
 
-    fn transport(self: &Arc<Net>, from: Process, route: Route, to: To) -> Transport {
+    fn transport(self: &Arc<Net>, from: Process, route: Route, port_kind: PortKind) -> Transport {
         let route = Arc::new(route);
         let net = self.clone();
-        let open: Arc<Mutex<Option<Arc<Connection>>>> = Arc::default();
+        let connection_slot: Arc<Mutex<Option<Arc<Connection>>>> = Arc::default();
+
         BoxCloneSyncService::new(service_fn(move |request: Request<Body>| {
             let net = net.clone();
-            let open = open.clone();
+            let connection_slot = connection_slot.clone();
             let route = route.clone();
             async move {
-                let known = open
+                let existing = connection_slot
                     .lock()
                     .clone()
                     .filter(|connection| !connection.broken.is_cancelled());
-                let connection = match known {
+                let connection = match existing {
                     Some(connection) => connection,
                     None => {
                         let connected = net.connect(from, &route).await;
-                        let refused =
-                            |error: io::Error| TransportError(ConnectError(error.into()).into());
-                        let connection = connected.map_err(refused)?;
-                        *open.lock() = Some(connection.clone());
+                        let connection = connected
+                            .map_err(|error| TransportError(ConnectError(error.into()).into()))?;
+                        *connection_slot.lock() = Some(connection.clone());
                         connection
                     }
                 };
+
                 let broken = connection.broken.clone();
                 tokio::select! {
                     biased;
-                    answer = net.exchange(connection, to, request) => answer.map_err(|status| TransportError(status.into())),
-                    () = broken.cancelled() => Err(TransportError(lost().into())),
+                    response = net.exchange(connection, port_kind, request) => response.map_err(|status| TransportError(status.into())),
+                    () = broken.cancelled() => Err(TransportError(connection_lost_error().into())),
                 }
             }
         }))
@@ -647,50 +668,51 @@ struct Route {
 }
 
 impl Route {
-    async fn host(&self) -> io::Result<Host> {
+    async fn resolve_host(&self) -> io::Result<Host> {
         let host = match &self.names {
             Some(names) if self.address.ends_with(".test") => {
-                let found = names.clone().resolve(self.address.clone()).await;
-                Net::host_of(&found?[0].to_string())
+                let addresses = names.clone().resolve(self.address.clone()).await;
+                Net::parse_host(&addresses?[0].to_string())
             }
-            _ => Net::host_of(&self.address),
+            _ => Net::parse_host(&self.address),
         };
-        Ok(host.unwrap_or(CLIENTS))
+        Ok(host.unwrap_or(FIRST_CLIENT_HOST))
     }
 }
 
 /// Transfers a body frame by frame.
-struct Carrier {
+struct BodyTransfer {
     net: Arc<Net>,
     connection: Arc<Connection>,
     link: (Host, Host),
     body: Option<Body>,
-    on_its_way: VecDeque<(Instant, Result<Frame<Bytes>, Status>)>,
-    last: Instant,
+    in_flight: VecDeque<(Instant, Result<Frame<Bytes>, Status>)>,
+    last_arrival: Instant,
     /// The first frame arrives together with the head.
     is_first: bool,
 }
 
-impl Carrier {
+impl BodyTransfer {
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let broken = self.connection.broken.clone();
         loop {
-            let due = self.on_its_way.front().map(|(due, _)| *due);
+            let due = self.in_flight.front().map(|(due, _)| *due);
             if self.body.is_none() && due.is_none() {
                 return None;
             }
+
             tokio::select! {
                 biased;
-                frame = take(&mut self.body), if self.on_its_way.len() < WINDOW_FRAMES && self.body.is_some() => {
+                frame = read_frame(&mut self.body), if self.in_flight.len() < WINDOW_FRAMES && self.body.is_some() => {
                     match frame {
                         Some(frame) => self.send(frame),
                         None => self.body = None,
                     }
                 }
-                () = sleep_until(due.unwrap_or(self.last)), if due.is_some() => {
+                () = sleep_until(due.unwrap_or(self.last_arrival)), if due.is_some() => {
                     return self.deliver().await;
                 }
-                () = broken.cancelled() => return self.give_up(),
+                () = broken.cancelled() => return self.abort(),
             }
         }
     }
@@ -702,64 +724,68 @@ impl Carrier {
         let delay = if is_first || is_end {
             Duration::ZERO
         } else {
-            self.net.state.lock().delay(self.link)
+            self.net.state.lock().draw_delay(self.link)
         };
-        self.last = self.last.max(Instant::now() + delay);
-        self.on_its_way.push_back((self.last, frame));
+
+        self.last_arrival = self.last_arrival.max(Instant::now() + delay);
+        self.in_flight.push_back((self.last_arrival, frame));
     }
 
     async fn deliver(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let (from, to) = self.link;
         let broken = self.connection.broken.clone();
         let frame = self
-            .on_its_way
+            .in_flight
             .front()
             .and_then(|(_, frame)| frame.as_ref().ok());
         let bytes = frame.and_then(Frame::data_ref).map_or(0, Bytes::len);
+
         let net = self.net.clone();
         let connection = self.connection.clone();
-        let passed = async {
+        let transmission = async {
             net.transmit(&connection, (from, to), bytes).await;
-            net.passable(from, to).await;
+            net.wait_while_cut(from, to).await;
         };
         tokio::select! {
             biased;
-            () = broken.cancelled() => return self.give_up(),
-            () = passed => {}
+            () = broken.cancelled() => return self.abort(),
+            () = transmission => {}
         }
+
         let is_up = {
             let state = self.net.state.lock();
             state.is_up(self.connection.from) && state.is_up(self.connection.to)
         };
         if !is_up {
             broken.cancelled().await;
-            return self.give_up();
+            return self.abort();
         }
-        let (_, frame) = self.on_its_way.pop_front()?;
+
+        let (_, frame) = self.in_flight.pop_front()?;
         if let Ok(frame) = &frame {
             let data = frame.data_ref().map_or(0, |data| crc32c::crc32c(data));
             self.net
                 .trace
-                .note(&[from as u64, to as u64, u64::from(data)]);
+                .record(&[from as u64, to as u64, u64::from(data)]);
         }
         Some(frame)
     }
 
-    fn give_up(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+    fn abort(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         self.body = None;
-        self.on_its_way = VecDeque::new();
-        Some(Err(lost()))
+        self.in_flight = VecDeque::new();
+        Some(Err(connection_lost_error()))
     }
 }
 
-async fn take(body: &mut Option<Body>) -> Option<Result<Frame<Bytes>, Status>> {
+async fn read_frame(body: &mut Option<Body>) -> Option<Result<Frame<Bytes>, Status>> {
     match body {
         Some(body) => body.frame().await,
         None => None,
     }
 }
 
-fn lost() -> Status {
+fn connection_lost_error() -> Status {
     Status::unavailable("the connection broke")
 }
 

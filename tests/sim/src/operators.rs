@@ -15,66 +15,70 @@ use tower::ServiceExt;
 
 use crate::{
     clients::{CLIENT_TIMEOUT, Client},
-    net::CLIENTS,
+    net::FIRST_CLIENT_HOST,
 };
 
 const PREFIX: &str = "u/";
-const KEYS: u64 = 6;
+const KEY_COUNT: u64 = 6;
 /// With fewer rewrites that have written, a run proves nothing.
-const WRITTEN_MIN: usize = 5;
+const APPLIED_REWRITES_MIN: usize = 5;
 
 /// What operators have done so far.
-pub(crate) type Requests = Arc<Mutex<Vec<(Rewrite, Ending)>>>;
+pub(crate) type RewriteHistory = Arc<Mutex<Vec<(Rewrite, Ending)>>>;
 
 /// Sends random rewrites until the client is told to stop.
-pub(crate) async fn run(mut client: Client, requests: Requests) {
+pub(crate) async fn run(mut client: Client, requests: RewriteHistory) {
     loop {
         client.pause(Duration::from_millis(200)).await;
-        if client.enough.is_cancelled() {
+        if client.shutdown.is_cancelled() {
             return;
         }
-        let rewrite = draw(&mut client, &requests);
-        let answer = timeout(CLIENT_TIMEOUT, send(&mut client, &rewrite)).await;
-        let answer = answer.ok().flatten().unwrap_or_default();
-        let ending = match (answer["applied"].as_bool(), answer["revision"].as_u64()) {
+
+        let rewrite = draw_rewrite(&mut client, &requests);
+        let response = timeout(CLIENT_TIMEOUT, send(&mut client, &rewrite)).await;
+        let response = response.ok().flatten().unwrap_or_default();
+        let outcome = match (response["applied"].as_bool(), response["revision"].as_u64()) {
             (Some(true), Some(revision)) => Ending::Wrote(revision),
             (Some(false), Some(revision)) => Ending::Needless(revision),
-            _ if answer["outcome"] == "not executed" => Ending::Refused,
+            _ if response["outcome"] == "not executed" => Ending::Refused,
             _ => Ending::Unknown,
         };
+
         let number = client.number;
-        client.trace.say(format_args!(
-            "operator {number} sent {rewrite:?}: {ending:?}"
+        client.trace.log(format_args!(
+            "operator {number} sent {rewrite:?}: {outcome:?}"
         ));
-        requests.lock().push((rewrite, ending));
+        requests.lock().push((rewrite, outcome));
     }
 }
 
-fn draw(client: &mut Client, requests: &Requests) -> Rewrite {
+fn draw_rewrite(client: &mut Client, requests: &RewriteHistory) -> Rewrite {
     let requests = requests.lock();
     let written = requests
         .iter()
         .rev()
-        .filter_map(|(_, ending)| match ending {
+        .filter_map(|(_, outcome)| match outcome {
             Ending::Wrote(revision) => Some(*revision),
             _ => None,
         });
     let recent: Vec<u64> = written.take(3).collect();
+
     match client.random.below(3) {
-        0 if !recent.is_empty() => {
-            Rewrite::Undo(*client.random.pick(&recent), client.random.percent(30))
-        }
+        0 if !recent.is_empty() => Rewrite::Undo(
+            *client.random.pick(&recent),
+            client.random.chance_percent(30),
+        ),
         1 if !recent.is_empty() => {
             Rewrite::Revert(*client.random.pick(&recent) - client.random.below(2))
         }
         _ => {
             let keys = (0..3).map(|_| {
                 (
-                    format!("{PREFIX}{}", client.random.below(KEYS)),
-                    client.value(),
+                    format!("{PREFIX}{}", client.random.below(KEY_COUNT)),
+                    client.unique_value(),
                 )
             });
-            Rewrite::Import(keys.collect(), client.random.percent(30))
+            Rewrite::Import(keys.collect(), client.random.chance_percent(30))
         }
     }
 }
@@ -99,18 +103,22 @@ async fn send(client: &mut Client, rewrite: &Rewrite) -> Option<Value> {
         }
         _ => unreachable!("not drawn"),
     };
+
     let body = Body::new(Full::new(bytes::Bytes::from(body.to_string())));
     let request = http::Request::post(format!("/v1/{target}"))
         .body(body)
         .ok()?;
-    let node = client.node();
-    let transport = client.net.client(CLIENTS + client.number as usize, node);
+
+    let node = client.random_node();
+    let transport = client
+        .net
+        .client(FIRST_CLIENT_HOST + client.number as usize, node);
     let response = transport.oneshot(request).await.ok()?;
     serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
 }
 
 /// Compares the requests with the history in the store of a node, which must not be compacted.
-pub(crate) fn check(requests: &Requests, node: &Node) -> Result<(), String> {
+pub(crate) fn check(requests: &RewriteHistory, node: &Node) -> Result<(), String> {
     let limits = HistoryLimits {
         bytes_max: usize::MAX,
         records_max: usize::MAX,
@@ -118,17 +126,19 @@ pub(crate) fn check(requests: &Requests, node: &Node) -> Result<(), String> {
     let history = node
         .store()
         .history(1, |key| key.starts_with(PREFIX.as_bytes()), limits);
+
     let mut writes = Writes::new();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    for (at, record) in history.map_err(|error| error.to_string())?.records {
+    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    for (revision, record) in history.map_err(|error| error.to_string())?.records {
         let value = match &record {
-            Record::Put(kv) => Some(text(&kv.value)),
+            Record::Put(kv) => Some(to_text(&kv.value)),
             Record::Delete { .. } => None,
         };
-        let of_revision = writes.entry(at.main.cast_unsigned()).or_default();
-        of_revision.push((text(record.key()), value));
+        let revision_writes = writes.entry(revision.main.cast_unsigned()).or_default();
+        revision_writes.push((to_text(record.key()), value));
     }
-    if writes.len() < WRITTEN_MIN {
+
+    if writes.len() < APPLIED_REWRITES_MIN {
         return Err(format!("only {} rewrites have written", writes.len()));
     }
     rewrites::check(&requests.lock(), &writes)

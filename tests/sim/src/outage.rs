@@ -6,14 +6,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    flaws::{Flaw, Link, Lookups},
+    link_faults::{DnsBehavior, Link, LinkFault},
     random::Random,
 };
 
 /// The observers work for this long before the faults begin.
-pub(crate) const CALM: Duration = Duration::from_secs(2);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(2);
 /// The duration of the faults, within which the status must report them.
-pub(crate) const LASTS: Duration = Duration::from_secs(15);
+pub(crate) const FAULT_DURATION: Duration = Duration::from_secs(15);
 
 /// The faults of a run. Members are numbered from the one that leads when they begin.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -23,45 +23,53 @@ pub(crate) struct Outage {
     /// election.
     #[serde(rename = "sound")]
     pub healthy: Vec<usize>,
-    pub faults: Vec<Partial>,
+    pub faults: Vec<OutageFault>,
 }
 
+/// One fault of an outage. A number identifies a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Partial {
-    Flawed(Link, Flaw),
+pub(crate) enum OutageFault {
+    Flawed(Link, LinkFault),
     Cut(Link),
     Killed(usize),
     PoweredOff(usize),
     Frozen(usize),
     LogStalls(usize),
     StoreStalls(usize),
-    Lookups(Lookups),
+    Lookups(DnsBehavior),
 }
 
 impl Outage {
     /// The duration of a run, in seconds.
-    pub(crate) const RUN_S: u64 = CALM.as_secs() + LASTS.as_secs();
+    pub(crate) const RUN_S: u64 = WARM_UP.as_secs() + FAULT_DURATION.as_secs();
 
     pub(crate) fn draw(random: &mut Random, nodes: usize) -> Outage {
-        if random.percent(10) {
-            return Outage::shared(random, nodes);
+        if random.chance_percent(10) {
+            return Outage::draw_shared(random, nodes);
         }
+
         // Faults of the leader matter most.
-        let mut others: Vec<usize> = (1..nodes).collect();
-        let mut faulty = Vec::from_iter(random.percent(80).then_some(0));
+        let mut followers: Vec<usize> = (1..nodes).collect();
+        let mut faulty = if random.chance_percent(80) {
+            vec![0]
+        } else {
+            Vec::new()
+        };
         while faulty.len() < nodes / 2 {
-            faulty.push(others.swap_remove(random.below(others.len() as u64) as usize));
+            faulty.push(followers.swap_remove(random.below(followers.len() as u64) as usize));
         }
+
         let mut faults = Vec::new();
         for node in &faulty {
-            faults.extend(faults_of(random, *node, nodes));
+            faults.extend(draw_member_faults(random, *node, nodes));
         }
-        if random.percent(25) {
-            faults.push(Partial::Lookups(
-                *random.pick(&[Lookups::Slow, Lookups::Failing]),
+        if random.chance_percent(25) {
+            faults.push(OutageFault::Lookups(
+                *random.pick(&[DnsBehavior::Slow, DnsBehavior::Failing]),
             ));
         }
+
         Outage {
             nodes,
             healthy: (0..nodes).filter(|node| !faulty.contains(node)).collect(),
@@ -69,21 +77,23 @@ impl Outage {
         }
     }
 
-    fn shared(random: &mut Random, nodes: usize) -> Outage {
-        let flawed = |flaw| {
+    /// Draws a fault that affects all members alike.
+    fn draw_shared(random: &mut Random, nodes: usize) -> Outage {
+        let on_all_links = |fault| {
             let links = (0..nodes).flat_map(|node| links_from(node, nodes));
-            links.map(|link| Partial::Flawed(link, flaw)).collect()
+            links.map(|link| OutageFault::Flawed(link, fault)).collect()
         };
         let faults = match random.below(5) {
-            0 | 1 => flawed(Flaw::Far {
-                ms: random.among(100..320),
+            0 | 1 => on_all_links(LinkFault::Far {
+                ms: random.in_range(100..320),
             }),
-            2 => flawed(Flaw::LowBandwidth {
-                bytes_per_s: random.among(500_000..3_000_000),
+            2 => on_all_links(LinkFault::LowBandwidth {
+                bytes_per_s: random.in_range(500_000..3_000_000),
             }),
-            3 => flawed(Flaw::DropsLarge),
-            _ => (0..nodes).map(Partial::LogStalls).collect(),
+            3 => on_all_links(LinkFault::DropsLarge),
+            _ => (0..nodes).map(OutageFault::LogStalls).collect(),
         };
+
         Outage {
             nodes,
             healthy: Vec::new(),
@@ -91,24 +101,32 @@ impl Outage {
         }
     }
 
+    /// Whether all members have the same fault.
     pub(crate) fn is_shared(&self) -> bool {
         self.healthy.is_empty()
     }
 
     pub(crate) fn is_down(&self, node: usize) -> bool {
-        let faults = [Partial::Killed, Partial::PoweredOff, Partial::Frozen];
+        let faults = [
+            OutageFault::Killed,
+            OutageFault::PoweredOff,
+            OutageFault::Frozen,
+        ];
         faults
             .iter()
             .any(|fault| self.faults.contains(&fault(node)))
     }
 
     pub(crate) fn has_low_bandwidth_link(&self) -> bool {
-        let is_low_bandwidth =
-            |fault: &Partial| matches!(fault, Partial::Flawed(_, Flaw::LowBandwidth { .. }));
-        self.faults.iter().any(is_low_bandwidth)
+        self.faults.iter().any(|fault| {
+            matches!(
+                fault,
+                OutageFault::Flawed(_, LinkFault::LowBandwidth { .. })
+            )
+        })
     }
 
-    pub(crate) fn faults(&self) -> usize {
+    pub(crate) fn fault_count(&self) -> usize {
         self.faults.len()
     }
 }
@@ -120,47 +138,60 @@ fn links_from(node: usize, nodes: usize) -> impl Iterator<Item = Link> {
 }
 
 /// The faults of a member outside the majority.
-fn faults_of(random: &mut Random, node: usize, nodes: usize) -> Vec<Partial> {
+fn draw_member_faults(random: &mut Random, node: usize, nodes: usize) -> Vec<OutageFault> {
     let outgoing: Vec<Link> = links_from(node, nodes).collect();
     let incoming: Vec<Link> = outgoing.iter().map(|(from, to)| (*to, *from)).collect();
     let both = [&outgoing[..], &incoming[..]].concat();
+
     match random.below(10) {
-        0 => vec![Partial::LogStalls(node)],
+        0 => vec![OutageFault::LogStalls(node)],
         1 | 2 => {
-            let whole = [
-                Partial::Killed,
-                Partial::PoweredOff,
-                Partial::Frozen,
-                Partial::StoreStalls,
+            let node_faults = [
+                OutageFault::Killed,
+                OutageFault::PoweredOff,
+                OutageFault::Frozen,
+                OutageFault::StoreStalls,
             ];
-            vec![random.pick(&whole)(node)]
+            vec![random.pick(&node_faults)(node)]
         }
         3..=6 => {
             let links = random.pick(&[outgoing, incoming, both]).clone();
-            links.into_iter().map(link_fault(random)).collect()
+            links.into_iter().map(draw_link_fault(random)).collect()
         }
         7 => {
             let (from, to) = *random.pick(&outgoing);
-            [(from, to), (to, from)].map(link_fault(random)).to_vec()
+            [(from, to), (to, from)]
+                .map(draw_link_fault(random))
+                .to_vec()
         }
         _ => {
-            let draw = |link| random.percent(40).then(|| link_fault(random)(link));
-            both.into_iter().filter_map(draw).collect()
+            let mut faults = Vec::new();
+            for link in both {
+                if random.chance_percent(40) {
+                    faults.push(draw_link_fault(random)(link));
+                }
+            }
+            faults
         }
     }
 }
 
-fn link_fault(random: &mut Random) -> impl Fn(Link) -> Partial + use<> {
-    let flaw = match random.below(5) {
-        0 => Some(Flaw::DropsLarge),
-        1 => Some(Flaw::Closed),
-        2 => Some(Flaw::Far {
-            ms: random.among(100..1500),
+/// Draws a kind of fault, and returns a function that creates it for a link.
+fn draw_link_fault(random: &mut Random) -> impl Fn(Link) -> OutageFault + use<> {
+    let fault = match random.below(5) {
+        0 => Some(LinkFault::DropsLarge),
+        1 => Some(LinkFault::Closed),
+        2 => Some(LinkFault::Far {
+            ms: random.in_range(100..1500),
         }),
-        3 => Some(Flaw::LowBandwidth {
-            bytes_per_s: random.among(50_000..500_000),
+        3 => Some(LinkFault::LowBandwidth {
+            bytes_per_s: random.in_range(50_000..500_000),
         }),
         _ => None,
     };
-    move |link| flaw.map_or(Partial::Cut(link), |flaw| Partial::Flawed(link, flaw))
+    move |link| {
+        fault.map_or(OutageFault::Cut(link), |fault| {
+            OutageFault::Flawed(link, fault)
+        })
+    }
 }

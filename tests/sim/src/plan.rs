@@ -23,7 +23,7 @@ pub(crate) struct Plan {
     /// The clients.
     pub load: Load,
     /// The faults, in the order in which they begin.
-    pub faults: Vec<Scheduled>,
+    pub faults: Vec<ScheduledFault>,
     /// Whether the plan contains no fault that justifies replacing a leader.
     #[serde(default)]
     pub keeps_leader: bool,
@@ -93,7 +93,7 @@ pub(crate) struct Load {
 
 /// A fault, and the time at which it begins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Scheduled {
+pub(crate) struct ScheduledFault {
     /// Milliseconds after the start of the load.
     pub at_ms: u64,
     /// The fault.
@@ -240,20 +240,21 @@ impl Plan {
     }
 
     /// The seed's cluster with the default timeouts, and an outage instead of the scheduled faults.
-    pub(crate) fn of_outage(seed: u64) -> Plan {
-        let mut random = Random::of(seed, "outage");
+    pub(crate) fn for_outage(seed: u64) -> Plan {
+        let mut random = Random::for_purpose(seed, "outage");
         let mut plan = Plan::random(seed, Outage::RUN_S);
         plan.cluster.nodes = *random.pick(&[3, 5]);
         let outage = Outage::draw(&mut random, plan.cluster.nodes);
+
         plan.cluster = ClusterSettings {
             heartbeat_ms: 100,
             election_ms: 1000,
             // Catching up from a snapshot has no time limit.
             snapshot_count: 1000,
-            sync_ms_max: random.among(1..10),
+            sync_ms_max: random.in_range(1..10),
             weather: Weather {
                 delay_ms_min: 0,
-                delay_ms_max: random.among(1..5),
+                delay_ms_max: random.in_range(1..5),
                 lost_percent: 0,
             },
             has_names: true,
@@ -261,6 +262,7 @@ impl Plan {
             has_large_values: outage.has_low_bandwidth_link(),
             ..plan.cluster
         };
+
         // The observers write keys too, so no watcher can have all, and explain what tenants have
         // done without a response.
         plan.load = Load {
@@ -271,6 +273,7 @@ impl Plan {
             compaction_ms_max: 0,
             ..plan.load
         };
+
         Plan {
             faults: Vec::new(),
             keeps_leader: outage.is_shared(),
@@ -280,34 +283,38 @@ impl Plan {
     }
 
     /// Whether keys are written that the history does not mention.
-    pub(crate) fn has_strangers(&self) -> bool {
+    pub(crate) fn has_unrecorded_writes(&self) -> bool {
         self.load.operators > 0 || self.outage.is_some()
     }
 
     /// Shortens the run so that it ends soon after the last fault.
-    pub(crate) fn end_after_the_last(&mut self) {
-        let end_ms =
-            |scheduled: &Scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64;
-        let last_ms = self.faults.iter().map(end_ms).max().unwrap_or(0);
+    pub(crate) fn end_after_last_fault(&mut self) {
+        let last_ms = self
+            .faults
+            .iter()
+            .map(|scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64)
+            .max()
+            .unwrap_or(0);
         self.duration_s = self.duration_s.min(last_ms / 1000 + 30);
     }
 
     /// A plan with faults of any kind at any time.
     pub(crate) fn random(seed: u64, duration_s: u64) -> Plan {
-        let mut random = Random::of(seed, "plan");
+        let mut random = Random::for_purpose(seed, "plan");
         let cluster = ClusterSettings::draw(&mut random);
         let load = Load {
-            clients: random.among(3..7) as usize,
+            clients: random.in_range(3..7) as usize,
             // At least one client watches all keys. Otherwise too little may be known about
             // operations with an unknown outcome.
-            watchers: random.among(1..5),
+            watchers: random.in_range(1..5),
             tenants: random.below(4),
-            keys: random.among(1..6),
+            keys: random.in_range(1..6),
             pause_ms_max: *random.pick(&[100, 300, 1000, 3000, 8000]),
             compaction_ms_max: *random.pick(&[0, 2_000, 20_000]),
             operators: 0,
         };
-        let faults = faults(&mut random, &cluster, duration_s * 1000);
+        let faults = draw_faults(&mut random, &cluster, duration_s * 1000);
+
         Plan {
             seed,
             duration_s,
@@ -321,27 +328,29 @@ impl Plan {
 
     /// A cluster with the default timeouts on a machine that other programs keep busy: threads are
     /// delayed, and syncs are slow.
-    pub(crate) fn busy(seed: u64, duration_s: u64) -> Plan {
-        let mut random = Random::of(seed, "busy");
+    pub(crate) fn for_busy_machine(seed: u64, duration_s: u64) -> Plan {
+        let mut random = Random::for_purpose(seed, "busy");
         let mut faults = Vec::new();
         for node in 0..3 {
             let for_ms = duration_s * 1000;
-            let by_ms = random.among(100..BUSY_SYNC_MS_MAX);
+            let by_ms = random.in_range(100..BUSY_SYNC_MS_MAX);
             let fault = Fault::SlowDisk {
                 node,
                 by_ms,
                 for_ms,
             };
-            faults.push(Scheduled { at_ms: 0, fault });
+            faults.push(ScheduledFault { at_ms: 0, fault });
+
             let mut at_ms = random.below(1000);
             while at_ms < for_ms {
-                let for_ms = random.among(10..BUSY_LATE_MS_MAX);
+                let for_ms = random.in_range(10..BUSY_DELAY_MS_MAX);
                 let fault = Fault::Freeze { node, for_ms };
-                faults.push(Scheduled { at_ms, fault });
-                at_ms += for_ms + random.among(50..1000);
+                faults.push(ScheduledFault { at_ms, fault });
+                at_ms += for_ms + random.in_range(50..1000);
             }
         }
         faults.sort_by_key(|scheduled| scheduled.at_ms);
+
         Plan {
             cluster: ClusterSettings {
                 nodes: 3,
@@ -372,7 +381,7 @@ impl Plan {
 }
 
 /// Maximum delay of a thread, and maximum duration of a sync, on a busy machine.
-const BUSY_LATE_MS_MAX: u64 = 400;
+const BUSY_DELAY_MS_MAX: u64 = 400;
 const BUSY_SYNC_MS_MAX: u64 = 600;
 
 impl ClusterSettings {
@@ -402,8 +411,9 @@ impl ClusterSettings {
         let nodes = *random.pick(&[3, 3, 3, 5]);
         // Slower clusters do the same work in more simulated time.
         let heartbeat_ms = *random.pick(&[100, 200, 400]);
-        let election_ms = heartbeat_ms * random.among(3..8);
-        let delay_ms_min = random.among(0..4);
+        let election_ms = heartbeat_ms * random.in_range(3..8);
+        let delay_ms_min = random.in_range(0..4);
+
         ClusterSettings {
             first_host: 0,
             nodes,
@@ -419,7 +429,7 @@ impl ClusterSettings {
                 .collect(),
             weather: Weather {
                 delay_ms_min,
-                delay_ms_max: delay_ms_min + random.among(1..heartbeat_ms / 10),
+                delay_ms_max: delay_ms_min + random.in_range(1..heartbeat_ms / 10),
                 lost_percent: *random.pick(&[0, 0, 1]),
             },
             flags: String::new(),
@@ -440,53 +450,63 @@ const SLOW_PPM_MAX: u64 = 500;
 const FAST_PPM_MAX: u64 = 20;
 
 /// Chooses the kinds of faults in a run, their number and their times.
-fn faults(random: &mut Random, cluster: &ClusterSettings, duration_ms: u64) -> Vec<Scheduled> {
-    let kinds: Vec<u64> = (0..KINDS).filter(|_| random.percent(40)).collect();
+fn draw_faults(
+    random: &mut Random,
+    cluster: &ClusterSettings,
+    duration_ms: u64,
+) -> Vec<ScheduledFault> {
+    let kinds: Vec<u64> = (0..FAULT_KINDS)
+        .filter(|_| random.chance_percent(40))
+        .collect();
     if kinds.is_empty() {
         return Vec::new();
     }
+
     let pause_ms = *random.pick(&[2_000, 5_000, 15_000, 30_000]);
     let longest_ms = *random.pick(&[1_000, 5_000, 20_000]);
-    let mut joined = cluster.nodes;
+    let mut node_count = cluster.nodes;
     let mut faults = Vec::new();
-    let mut at_ms = random.among(1..pause_ms);
+    let mut at_ms = random.in_range(1..pause_ms);
+
     while at_ms < duration_ms {
         let kind = *random.pick(&kinds);
-        let for_ms = random.among(50..longest_ms);
-        if let Some(fault) = fault(random, kind, cluster, &mut joined, for_ms) {
-            faults.push(Scheduled { at_ms, fault });
+        let for_ms = random.in_range(50..longest_ms);
+        if let Some(fault) = draw_fault(random, kind, cluster, &mut node_count, for_ms) {
+            faults.push(ScheduledFault { at_ms, fault });
         }
-        at_ms += random.among(1..2 * pause_ms);
+        at_ms += random.in_range(1..2 * pause_ms);
     }
     faults
 }
 
-const KINDS: u64 = 15;
+const FAULT_KINDS: u64 = 15;
 
-fn fault(
+/// Draws a fault of a `kind` below [`FAULT_KINDS`]. A join increases `node_count`.
+fn draw_fault(
     random: &mut Random,
     kind: u64,
     cluster: &ClusterSettings,
-    joined: &mut usize,
+    node_count: &mut usize,
     for_ms: u64,
 ) -> Option<Fault> {
-    let nodes = *joined;
+    let nodes = *node_count;
     let node = random.below(nodes as u64) as usize;
+
     Some(match kind {
         0 => Fault::Cut {
-            links: split(nodes, &some_of(random, nodes), true),
+            links: partition_links(nodes, &draw_node_subset(random, nodes), true),
             for_ms,
         },
         1 => Fault::Cut {
-            links: split(nodes, &some_of(random, nodes), false),
+            links: partition_links(nodes, &draw_node_subset(random, nodes), false),
             for_ms,
         },
         2 => Fault::Cut {
-            links: bridge(nodes, node),
+            links: bridge_partition_links(nodes, node),
             for_ms,
         },
         3 => Fault::Cut {
-            links: split(nodes, &[node], true),
+            links: partition_links(nodes, &[node], true),
             for_ms,
         },
         4 | 5 => Fault::Kill { node, for_ms },
@@ -494,13 +514,13 @@ fn fault(
             nodes: vec![node],
             for_ms,
             chance: random.next(),
-            after_write: random.percent(50),
+            after_write: random.chance_percent(50),
         },
         7 => Fault::PowerCut {
             nodes: (0..nodes).collect(),
             for_ms: for_ms / 4,
             chance: random.next(),
-            after_write: random.percent(50),
+            after_write: random.chance_percent(50),
         },
         8 => Fault::Restart { node, for_ms },
         9 => Fault::Freeze { node, for_ms },
@@ -519,8 +539,8 @@ fn fault(
         },
         12 => Fault::Reset { node },
         13 => Fault::Transfer { to: node },
-        _ if nodes < cluster.nodes + JOINERS_MAX && random.percent(60) => {
-            *joined += 1;
+        _ if nodes < cluster.nodes + JOINERS_MAX && random.chance_percent(60) => {
+            *node_count += 1;
             Fault::Join { node: nodes }
         }
         _ => Fault::Remove { node },
@@ -528,21 +548,21 @@ fn fault(
 }
 
 /// A random selection of at least one node, but not all.
-fn some_of(random: &mut Random, nodes: usize) -> Vec<usize> {
+fn draw_node_subset(random: &mut Random, nodes: usize) -> Vec<usize> {
     let mut all: Vec<usize> = (0..nodes).collect();
-    let count = random.among(1..nodes as u64) as usize;
+    let count = random.in_range(1..nodes as u64) as usize;
     (0..count)
         .map(|_| all.swap_remove(random.below(all.len() as u64) as usize))
         .collect()
 }
 
-/// The links from `side` to all other nodes, and if `both`, also in the other direction.
-fn split(nodes: usize, side: &[usize], both: bool) -> Vec<(usize, usize)> {
+/// The links from `side` to all other nodes, and if `both_ways`, also in the other direction.
+fn partition_links(nodes: usize, side: &[usize], both_ways: bool) -> Vec<(usize, usize)> {
     let mut links = Vec::new();
     for &from in side {
         for to in (0..nodes).filter(|node| !side.contains(node)) {
             links.push((from, to));
-            if both {
+            if both_ways {
                 links.push((to, from));
             }
         }
@@ -550,9 +570,9 @@ fn split(nodes: usize, side: &[usize], both: bool) -> Vec<(usize, usize)> {
     links
 }
 
-/// The links between two halves of a cluster. Only the node `seen_by` still reaches both.
-fn bridge(nodes: usize, seen_by: usize) -> Vec<(usize, usize)> {
-    let others: Vec<usize> = (0..nodes).filter(|node| *node != seen_by).collect();
+/// The links between two halves of a cluster. Only the node `bridge_node` still reaches both.
+fn bridge_partition_links(nodes: usize, bridge_node: usize) -> Vec<(usize, usize)> {
+    let others: Vec<usize> = (0..nodes).filter(|node| *node != bridge_node).collect();
     let (left, right) = others.split_at(others.len() / 2);
     let pairs = left
         .iter()
@@ -572,7 +592,7 @@ impl Fault {
             | Fault::SlowDisk { for_ms, .. }
             | Fault::Weather { for_ms, .. }
             | Fault::Outage { for_ms, .. } => *for_ms,
-            Fault::CrashedChange { blows, .. } => blows.iter().map(|blow| blow.for_ms).sum(),
+            Fault::CrashedChange { blows, .. } => blows.iter().map(|crash| crash.for_ms).sum(),
             Fault::RollBack { by_ms, for_ms, .. } => by_ms + for_ms,
             Fault::Reset { .. }
             | Fault::Transfer { .. }

@@ -40,11 +40,15 @@ fn indentation(line: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Scheduled;
+    use crate::plan::ScheduledFault;
 
     #[test]
     fn a_plan_survives_a_round_trip() {
-        for mut plan in [Plan::of(1, 60), Plan::busy(1, 60), Plan::of_outage(1)] {
+        for mut plan in [
+            Plan::from_seed(1, 60),
+            Plan::for_busy_machine(1, 60),
+            Plan::for_outage(1),
+        ] {
             plan.cluster.flags = "\"quoted\"\n  {\n  }".to_owned();
 
             let parsed: Plan = serde_json::from_str(&plan.to_json().unwrap()).unwrap();
@@ -54,11 +58,11 @@ mod tests {
 
     #[test]
     fn each_fault_is_on_its_own_line() {
-        let plan = Plan::busy(1, 60);
+        let plan = Plan::for_busy_machine(1, 60);
         assert!(plan.faults.len() > 1);
 
         let json = plan.to_json().unwrap();
-        let faults: Vec<Scheduled> = json
+        let faults: Vec<ScheduledFault> = json
             .lines()
             .filter_map(|line| serde_json::from_str(line.trim_end_matches(',')).ok())
             .collect();

@@ -11,7 +11,7 @@ use crate::process::ChildRun;
 ///
 /// # Errors
 /// If there is no mistake with this name.
-pub(crate) fn named(name: &str) -> anyhow::Result<Mistake> {
+pub(crate) fn find_mistake(name: &str) -> anyhow::Result<Mistake> {
     let mut all = MISTAKES.into_iter().chain(quorate_planted::OF_SITES);
     all.find(|mistake| mistake.name == name)
         .with_context(|| format!("there is no mistake {name}"))
@@ -22,7 +22,7 @@ pub(crate) fn named(name: &str) -> anyhow::Result<Mistake> {
 /// # Errors
 /// If there is no mistake with this name.
 pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
-    quorate_planted::plant(named(name)?);
+    quorate_planted::plant(find_mistake(name)?);
     Ok(())
 }
 
@@ -31,34 +31,42 @@ pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a run cannot be started.
-pub(crate) fn find(
+pub(crate) fn measure_detection(
     names: &[String],
-    from: u64,
+    first_seed: u64,
     seeds: u64,
     seconds: u64,
 ) -> anyhow::Result<ExitCode> {
     println!("| mistake | description | similar to | found by | runs | seconds | seed |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
+
     let mut missed = 0;
-    let asked =
-        |mistake: &&Mistake| names.is_empty() || names.iter().any(|name| name == mistake.name);
-    for Mistake { name, what, like } in MISTAKES.iter().filter(asked) {
-        let began = Instant::now();
-        let found =
-            (from..from + seeds).find_map(|seed| violation(seed, seconds, name).transpose());
-        let took_s = began.elapsed().as_secs_f64();
+    let selected = MISTAKES
+        .iter()
+        .filter(|mistake| names.is_empty() || names.iter().any(|name| name == mistake.name));
+    for Mistake { name, what, like } in selected {
+        let started_at = Instant::now();
+        let found = (first_seed..first_seed + seeds)
+            .find_map(|seed| find_violation(seed, seconds, name).transpose());
+        let elapsed_s = started_at.elapsed().as_secs_f64();
+
         match found.transpose()? {
-            Some((seed, by)) => {
-                let runs = seed - from + 1;
-                let by = short(&by);
-                println!("| `{name}` | {what} | {like} | {by} | {runs} | {took_s:.1} | {seed} |");
+            Some((seed, violation)) => {
+                let runs = seed - first_seed + 1;
+                let violation = abbreviate(&violation);
+                println!(
+                    "| `{name}` | {what} | {like} | {violation} | {runs} | {elapsed_s:.1} | {seed} |"
+                );
             }
             None => {
                 missed += 1;
-                println!("| `{name}` | {what} | {like} | **nothing** | {seeds} | {took_s:.1} | |");
+                println!(
+                    "| `{name}` | {what} | {like} | **nothing** | {seeds} | {elapsed_s:.1} | |"
+                );
             }
         }
     }
+
     Ok(if missed == 0 {
         ExitCode::SUCCESS
     } else {
@@ -67,28 +75,33 @@ pub(crate) fn find(
 }
 
 /// The first violation in a run with a mistake, if the same run without it has none.
-fn violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u64, String)>> {
+fn find_violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u64, String)>> {
     let mut flags = vec![format!("--seconds={seconds}")];
     flags.extend(flag_for(mistake).map(str::to_owned));
-    let mut planted = flags.clone();
-    planted.push(format!("--plant={mistake}"));
-    let outcome = ChildRun::of_seed(seed, &planted)?.outcome()?;
-    let Some(first) = outcome.violations.into_iter().next() else {
+    let mut planted_flags = flags.clone();
+    planted_flags.push(format!("--plant={mistake}"));
+
+    let outcome = ChildRun::spawn_seed(seed, &planted_flags)?.wait_for_outcome()?;
+    let Some(first_violation) = outcome.violations.into_iter().next() else {
         return Ok(None);
     };
-    let without = ChildRun::of_seed(seed, &flags)?.outcome()?;
-    Ok(without.violations.is_empty().then_some((seed, first)))
+
+    let baseline = ChildRun::spawn_seed(seed, &flags)?.wait_for_outcome()?;
+    Ok(baseline
+        .violations
+        .is_empty()
+        .then_some((seed, first_violation)))
 }
 
 /// The first line, shortened for the table.
-fn short(violation: &str) -> String {
+fn abbreviate(violation: &str) -> String {
     let line = violation
         .lines()
         .next()
         .unwrap_or_default()
         .replace('|', "/");
     match line.char_indices().nth(90) {
-        Some((at, _)) => format!("{}…", &line[..at]),
+        Some((offset, _)) => format!("{}…", &line[..offset]),
         None => line,
     }
 }

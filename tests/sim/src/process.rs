@@ -28,7 +28,7 @@ impl ChildRun {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub(crate) fn of_seed(seed: u64, flags: &[impl AsRef<OsStr>]) -> anyhow::Result<ChildRun> {
+    pub(crate) fn spawn_seed(seed: u64, flags: &[impl AsRef<OsStr>]) -> anyhow::Result<ChildRun> {
         let program = std::env::current_exe().context("cannot find this program's executable")?;
         let mut command = Command::new(program);
         command
@@ -42,16 +42,16 @@ impl ChildRun {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub(crate) fn of_plan(path: &Path) -> anyhow::Result<ChildRun> {
-        ChildRun::of_seed(0, &[OsStr::new("--plan"), path.as_os_str()])
+    pub(crate) fn spawn_plan(path: &Path) -> anyhow::Result<ChildRun> {
+        ChildRun::spawn_seed(0, &[OsStr::new("--plan"), path.as_os_str()])
     }
 
     /// Waits for the outcome, for up to [`TIMEOUT`].
     ///
     /// # Errors
     /// If the output cannot be read.
-    pub(crate) fn outcome(self) -> anyhow::Result<Outcome> {
-        self.outcome_within(TIMEOUT)
+    pub(crate) fn wait_for_outcome(self) -> anyhow::Result<Outcome> {
+        self.wait_with_timeout(TIMEOUT)
     }
 
     /// Waits for the outcome, and kills the process after `timeout`. A crash or a timeout is
@@ -59,28 +59,32 @@ impl ChildRun {
     ///
     /// # Errors
     /// If the output cannot be read.
-    pub(crate) fn outcome_within(mut self, timeout: Duration) -> anyhow::Result<Outcome> {
+    pub(crate) fn wait_with_timeout(mut self, timeout: Duration) -> anyhow::Result<Outcome> {
         let mut output = self.0.stdout.take().context("the run has no output")?;
-        let (sender, ended) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::spawn(move || {
             let mut json = Vec::new();
             let read = output.read_to_end(&mut json);
             // After a timeout, nobody receives the output.
             let _ = sender.send(read.map(|_| json));
         });
-        let Ok(json) = ended.recv_timeout(timeout) else {
+
+        let Ok(json) = receiver.recv_timeout(timeout) else {
             self.0.kill()?;
             self.0.wait()?;
-            return Ok(Outcome::died(&format!(
+            return Ok(Outcome::from_abnormal_exit(&format!(
                 "killed after the timeout of {} s",
                 timeout.as_secs()
             )));
         };
+
         let status = self.0.wait()?;
         Ok(match serde_json::from_slice::<Outcome>(&json?) {
             Ok(outcome) if outcome.violations.is_empty() == status.success() => outcome,
-            Ok(_) => Outcome::died(&format!("{status}, which does not match its outcome")),
-            Err(_) => Outcome::died(&status.to_string()),
+            Ok(_) => {
+                Outcome::from_abnormal_exit(&format!("{status}, which does not match its outcome"))
+            }
+            Err(_) => Outcome::from_abnormal_exit(&status.to_string()),
         })
     }
 }

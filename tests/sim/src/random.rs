@@ -13,7 +13,7 @@ impl Random {
     }
 
     /// A separate stream for each purpose, which does not depend on how the others are used.
-    pub(crate) fn of(seed: u64, purpose: &str) -> Random {
+    pub(crate) fn for_purpose(seed: u64, purpose: &str) -> Random {
         let mut mixed = Random(seed);
         for byte in purpose.bytes() {
             mixed.0 ^= u64::from(byte).wrapping_mul(0x0100_0000_01b3);
@@ -41,18 +41,22 @@ impl Random {
     }
 
     /// A number in a range, which must not be empty.
-    pub(crate) fn among(&mut self, range: Range<u64>) -> u64 {
+    pub(crate) fn in_range(&mut self, range: Range<u64>) -> u64 {
         range.start + self.below(range.end - range.start)
     }
 
     /// A duration in a range, which must not be empty, in whole microseconds.
-    pub(crate) fn time(&mut self, range: Range<Duration>) -> Duration {
-        let us = |duration: Duration| duration.as_micros() as u64;
-        Duration::from_micros(self.among(us(range.start)..us(range.end).max(us(range.start) + 1)))
+    pub(crate) fn duration_in(&mut self, range: Range<Duration>) -> Duration {
+        let to_micros = |duration: Duration| duration.as_micros() as u64;
+        Duration::from_micros(
+            self.in_range(
+                to_micros(range.start)..to_micros(range.end).max(to_micros(range.start) + 1),
+            ),
+        )
     }
 
     /// True with a probability of `percent`.
-    pub(crate) fn percent(&mut self, percent: u64) -> bool {
+    pub(crate) fn chance_percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 

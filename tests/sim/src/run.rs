@@ -15,30 +15,31 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     clients::{Client, History},
     host::{Machine, Machines},
-    injector::Injector,
+    injector::FaultInjector,
     invariants::Invariants,
+    lease_clients,
     net::{Host, Net},
-    operators::{self, Requests},
+    operators::{self, RewriteHistory},
     outage::Outage,
     plan::{Fault, JOINERS_MAX, Plan},
     random::Random,
-    settings::Outside,
-    standby, tenants,
+    settings::ExternalStorage,
+    standby,
     trace::Trace,
     verdict::Verdict,
-    watchers::{Seen, Watcher},
+    watchers::{WatchProgress, Watcher},
 };
 
 /// Every node must serve reads within this time of the start, and of the last fault.
-const SETTLE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// First client number of each kind.
-const TENANTS: u32 = 100;
-const WATCHERS: u32 = 200;
-const OPERATORS: u32 = 300;
+const FIRST_LEASE_CLIENT: u32 = 100;
+const FIRST_WATCHER: u32 = 200;
+const FIRST_OPERATOR: u32 = 300;
 const COMPACTOR: u32 = 800;
 const READER: u32 = 900;
 /// Each watch must receive the last write within this time.
-const LAST_EVENT: Duration = Duration::from_secs(60);
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a run.
 #[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -67,9 +68,9 @@ pub struct Outcome {
 
 impl Outcome {
     /// The outcome of a process that ended without reporting one.
-    pub(crate) fn died(how: &str) -> Outcome {
+    pub(crate) fn from_abnormal_exit(reason: &str) -> Outcome {
         Outcome {
-            violations: vec![format!("the run died: {how}")],
+            violations: vec![format!("the run died: {reason}")],
             ..Outcome::default()
         }
     }
@@ -85,19 +86,20 @@ pub(crate) struct Run {
     /// The standby's machine, which no fault targets.
     standby: Option<Machine>,
     history: History,
-    rewrites: Requests,
+    rewrites: RewriteHistory,
     /// The nodes to which clients send requests.
-    serving: Arc<Mutex<Vec<Host>>>,
+    serving_hosts: Arc<Mutex<Vec<Host>>>,
 }
 
 impl Run {
     /// Prepares a run without starting it. Must be called inside the simulation's runtime.
-    pub(crate) fn new(plan: Plan, outside: &Outside, shown: bool) -> Run {
-        let trace = Arc::new(Trace::new(shown));
+    pub(crate) fn new(plan: Plan, storage: &ExternalStorage, is_verbose: bool) -> Run {
+        let trace = Arc::new(Trace::new(is_verbose));
         let verdict = Verdict::new(trace.clone());
-        let random = Random::of(plan.seed, "network");
+        let random = Random::for_purpose(plan.seed, "network");
         let net = Net::new(trace.clone(), random, plan.cluster.weather.clone());
-        let machine = |host| {
+
+        let new_machine = |host| {
             let net = net.clone();
             let trace = trace.clone();
             let verdict = verdict.clone();
@@ -107,21 +109,24 @@ impl Run {
                 trace,
                 verdict,
                 plan.cluster.clone(),
-                outside.clone(),
+                storage.clone(),
                 plan.seed,
             )
         };
-        let machines = (0..plan.cluster.nodes + JOINERS_MAX).map(machine).collect();
+        let machines = (0..plan.cluster.nodes + JOINERS_MAX)
+            .map(new_machine)
+            .collect();
+
         Run {
             standby: plan
                 .cluster
                 .standby_flags
                 .as_ref()
-                .map(|_| machine(plan.cluster.standby_host())),
+                .map(|_| new_machine(plan.cluster.standby_host())),
             cluster: Arc::new(AsyncMutex::new(machines)),
-            serving: Arc::new(Mutex::new((0..plan.cluster.nodes).collect())),
+            serving_hosts: Arc::new(Mutex::new((0..plan.cluster.nodes).collect())),
             history: History::default(),
-            rewrites: Requests::default(),
+            rewrites: RewriteHistory::default(),
             trace,
             verdict,
             net,
@@ -130,7 +135,7 @@ impl Run {
     }
 
     /// Executes the plan and returns the outcome with the history.
-    pub(crate) async fn play(mut self) -> (Outcome, Vec<Record>) {
+    pub(crate) async fn execute(mut self) -> (Outcome, Vec<Record>) {
         let founders = self.plan.cluster.nodes;
         for machine in self.cluster.lock().await.iter_mut().take(founders) {
             machine.start();
@@ -138,29 +143,34 @@ impl Run {
         if let Some(standby) = &mut self.standby {
             standby.start();
         }
+
         if self.wait_until_all_serve("the start").await {
             let invariants = Invariants::new(self.cluster.clone(), self.verdict.clone());
-            let checking = tokio::spawn(invariants.clone().watch());
-            let enough = CancellationToken::new();
-            let (mut watchers, seen) = self.watchers(&enough);
-            let began = self.term().await;
+            let checker = tokio::spawn(invariants.clone().check_periodically());
+            let shutdown = CancellationToken::new();
+            let (mut watchers, watch_progress) = self.start_watchers(&shutdown);
+
+            let term_before = self.latest_term().await;
             self.run_with_faults().await;
-            let ended = self.term().await;
-            if self.plan.keeps_leader && ended != began {
-                self.verdict.violated(format!(
-                    "the leader of term {began} was replaced in term {ended}, although no leader has failed"
+            let term_after = self.latest_term().await;
+            if self.plan.keeps_leader && term_after != term_before {
+                self.verdict.add_violation(format!(
+                    "the leader of term {term_before} was replaced in term {term_after}, although no leader has failed"
                 ));
             }
-            if self.come_back().await {
-                self.last_event(&seen).await;
+
+            if self.recover_cluster().await {
+                self.check_watches_receive_last_write(&watch_progress).await;
                 self.check_rewrites().await;
                 self.check_standby().await;
             }
-            enough.cancel();
+
+            shutdown.cancel();
             while watchers.join_next().await.is_some() {}
-            checking.abort();
+            checker.abort();
             invariants.check(true).await;
         }
+
         let history = std::mem::take(&mut *self.history.lock());
         (self.outcome(&history), history)
     }
@@ -170,68 +180,77 @@ impl Run {
         let nodes = cluster.iter().filter_map(Machine::node);
         if let Some(node) = nodes.max_by_key(|node| node.store().revision())
             && self.plan.load.operators > 0
-            && let Err(what) = operators::check(&self.rewrites, &node)
+            && let Err(violation) = operators::check(&self.rewrites, &node)
         {
-            self.verdict.violated(format!("rewrites: {what}"));
+            self.verdict.add_violation(format!("rewrites: {violation}"));
         }
     }
 
     async fn check_standby(&self) {
         if let Some(standby) = &self.standby
-            && let Err(what) = standby::check(standby, &self.cluster).await
+            && let Err(violation) = standby::check(standby, &self.cluster).await
         {
-            self.verdict.violated(what);
+            self.verdict.add_violation(violation);
         }
     }
 
     /// The latest term with a leader.
-    async fn term(&self) -> u64 {
+    async fn latest_term(&self) -> u64 {
         let cluster = self.cluster.lock().await;
-        let led = cluster
+        let leaderships = cluster
             .iter()
             .filter_map(Machine::node)
             .filter_map(|node| node.led());
-        led.map(|(term, _)| term).max().unwrap_or(0)
+        leaderships.map(|(term, _)| term).max().unwrap_or(0)
     }
 
     /// Runs the load and the faults.
     async fn run_with_faults(&self) {
-        let begin = Instant::now();
+        let started_at = Instant::now();
         let mut clients = JoinSet::new();
-        let enough = CancellationToken::new();
+        let shutdown = CancellationToken::new();
         for number in 0..self.plan.load.clients {
-            clients.spawn(self.client(number as u32).until(&enough).run());
+            clients.spawn(self.client(number as u32).with_shutdown(&shutdown).run());
         }
         for number in 0..self.plan.load.tenants {
-            clients.spawn(tenants::live(
-                self.client(TENANTS + number as u32).until(&enough),
+            clients.spawn(lease_clients::run(
+                self.client(FIRST_LEASE_CLIENT + number as u32)
+                    .with_shutdown(&shutdown),
             ));
         }
         for number in 0..self.plan.load.operators {
-            let client = self.client(OPERATORS + number).until(&enough);
+            let client = self
+                .client(FIRST_OPERATOR + number)
+                .with_shutdown(&shutdown);
             clients.spawn(operators::run(client, self.rewrites.clone()));
         }
         if self.plan.load.compaction_ms_max > 0 {
-            clients.spawn(self.client(COMPACTOR).until(&enough).compact());
+            clients.spawn(
+                self.client(COMPACTOR)
+                    .with_shutdown(&shutdown)
+                    .run_compactions(),
+            );
         }
+
         let mut faults = JoinSet::new();
         for scheduled in &self.plan.faults {
-            let at = begin + Duration::from_millis(scheduled.at_ms);
-            let run = self.injector();
+            let due_at = started_at + Duration::from_millis(scheduled.at_ms);
+            let injector = self.injector();
             let fault = scheduled.fault.clone();
             faults.spawn(async move {
-                sleep_until(at).await;
-                run.strike(fault).await;
+                sleep_until(due_at).await;
+                injector.inject(fault).await;
             });
         }
         if let Some(outage) = self.plan.outage.clone() {
-            let election = Duration::from_millis(self.plan.cluster.election_ms);
-            faults.spawn(outage.play(self.injector(), election));
+            let election_timeout = Duration::from_millis(self.plan.cluster.election_ms);
+            faults.spawn(outage.run(self.injector(), election_timeout));
         }
-        sleep_until(begin + Duration::from_secs(self.plan.duration_s)).await;
+
+        sleep_until(started_at + Duration::from_secs(self.plan.duration_s)).await;
         // Faults that have begun last for their full duration.
         while faults.join_next().await.is_some() {}
-        enough.cancel();
+        shutdown.cancel();
         while clients.join_next().await.is_some() {}
     }
 
@@ -243,25 +262,25 @@ impl Run {
             self.plan.seed,
             self.history.clone(),
             self.plan.load.clone(),
-            self.serving.clone(),
+            self.serving_hosts.clone(),
         )
     }
 
-    fn injector(&self) -> Injector {
-        Injector {
+    fn injector(&self) -> FaultInjector {
+        FaultInjector {
             seed: self.plan.seed,
             trace: self.trace.clone(),
             verdict: self.verdict.clone(),
             net: self.net.clone(),
             cluster: self.cluster.clone(),
             history: self.history.clone(),
-            serving: self.serving.clone(),
+            serving_hosts: self.serving_hosts.clone(),
         }
     }
 
     /// Starts all nodes that were not removed, and waits until each of them serves reads.
-    async fn come_back(&self) -> bool {
-        self.trace.say(format_args!("peace"));
+    async fn recover_cluster(&self) -> bool {
+        self.trace.log(format_args!("peace"));
         for machine in self
             .cluster
             .lock()
@@ -275,52 +294,56 @@ impl Run {
     }
 
     /// Starts the clients that watch: one for all keys, others for a part.
-    fn watchers(&self, enough: &CancellationToken) -> (JoinSet<()>, Seen) {
+    fn start_watchers(&self, shutdown: &CancellationToken) -> (JoinSet<()>, WatchProgress) {
         let mut watchers = JoinSet::new();
-        let seen = Seen::default();
+        let watch_progress = WatchProgress::default();
         for number in 0..self.plan.load.watchers {
             let keys = match number {
-                0 if !self.plan.has_strangers() => Keys::Prefix(String::new()),
+                0 if !self.plan.has_unrecorded_writes() => Keys::Prefix(String::new()),
                 0 | 1 => Keys::Prefix("r/".to_owned()),
                 _ => Keys::Key("r/0".to_owned()),
             };
-            let client = self.client(WATCHERS + number as u32).until(enough);
-            watchers.spawn(Watcher::new(client, keys, seen.clone(), enough.clone()).run());
+            let client = self
+                .client(FIRST_WATCHER + number as u32)
+                .with_shutdown(shutdown);
+            watchers
+                .spawn(Watcher::new(client, keys, watch_progress.clone(), shutdown.clone()).run());
         }
-        (watchers, seen)
+        (watchers, watch_progress)
     }
 
     /// Makes one more write, which every watch must receive.
-    async fn last_event(&self, seen: &Seen) {
+    async fn check_watches_receive_last_write(&self, watch_progress: &WatchProgress) {
         let mut writer = self.client(READER + 1);
         let request = Request::Put {
             key: "r/0".to_owned(),
-            value: writer.value(),
+            value: writer.unique_value(),
             lease: None,
         };
         let node = self
-            .serving
+            .serving_hosts
             .lock()
             .iter()
             .copied()
             .find(|node| !self.verdict.was_removed(*node));
-        let history::Outcome::Ok(written) = writer.ask(node.unwrap_or(0), request).await else {
+        let history::Outcome::Ok(written) = writer.send(node.unwrap_or(0), request).await else {
             return self
                 .verdict
-                .violated("the last write failed, without any fault".to_owned());
+                .add_violation("the last write failed, without any fault".to_owned());
         };
-        let give_up = Instant::now() + LAST_EVENT;
+
+        let deadline = Instant::now() + LAST_EVENT_TIMEOUT;
         for number in 0..self.plan.load.watchers {
-            let watch = u64::from(WATCHERS) + number;
-            while seen
+            let watch = u64::from(FIRST_WATCHER) + number;
+            while watch_progress
                 .lock()
                 .get(&watch)
-                .is_none_or(|seen| *seen < written.revision)
+                .is_none_or(|revision| *revision < written.revision)
             {
-                if Instant::now() > give_up {
+                if Instant::now() > deadline {
                     return self
                         .verdict
-                        .violated(format!("watch {watch} has not received the last write"));
+                        .add_violation(format!("watch {watch} has not received the last write"));
                 }
                 sleep(Duration::from_millis(100)).await;
             }
@@ -329,18 +352,22 @@ impl Run {
 
     /// Waits until every member responds to a linearizable read.
     async fn wait_until_all_serve(&self, since: &str) -> bool {
-        let give_up = Instant::now() + SETTLE;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut reader = self.client(READER);
-        let mut left: Vec<Host> = self.serving.lock().clone();
-        while let Some(&node) = left.first() {
-            let answers = matches!(reader.ask(node, read_all()).await, history::Outcome::Ok(_));
+        let mut pending: Vec<Host> = self.serving_hosts.lock().clone();
+
+        while let Some(&node) = pending.first() {
+            let has_responded = matches!(
+                reader.send(node, read_all_request()).await,
+                history::Outcome::Ok(_)
+            );
             let is_removed =
                 self.cluster.lock().await[node].is_removed || self.verdict.was_removed(node);
-            if answers || is_removed {
-                left.remove(0);
-            } else if Instant::now() > give_up {
-                let after_s = SETTLE.as_secs();
-                self.verdict.violated(format!(
+            if has_responded || is_removed {
+                pending.remove(0);
+            } else if Instant::now() > deadline {
+                let after_s = RECOVERY_TIMEOUT.as_secs();
+                self.verdict.add_violation(format!(
                     "node {node} does not respond {after_s} s after {since}"
                 ));
                 return false;
@@ -352,7 +379,7 @@ impl Run {
     }
 
     fn outcome(&self, history: &[Record]) -> Outcome {
-        let (trace, notes) = self.trace.hash();
+        let (trace, event_count) = self.trace.hash_and_event_count();
         let acknowledged = history
             .iter()
             .filter(|record| record.answer().is_some())
@@ -365,23 +392,25 @@ impl Run {
                 Fault::PowerCut { nodes, .. } => nodes.len() as u64,
                 _ => 0,
             });
+
         Outcome {
             seed: self.plan.seed,
             trace,
-            notes,
+            notes: event_count,
             simulated_ms: self.trace.now_ns() / 1_000_000,
             operations: history.len() as u64,
             acknowledged,
-            faults: (self.plan.faults.len() + self.plan.outage.as_ref().map_or(0, Outage::faults))
+            faults: (self.plan.faults.len()
+                + self.plan.outage.as_ref().map_or(0, Outage::fault_count))
                 as u64,
             power_cuts: power_cuts.sum(),
             counts: BTreeMap::new(),
-            violations: self.verdict.all(),
+            violations: self.verdict.violations(),
         }
     }
 }
 
-fn read_all() -> Request {
+fn read_all_request() -> Request {
     Request::Read {
         keys: Keys::Prefix("r/".to_owned()),
         serializable: false,

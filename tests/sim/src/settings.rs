@@ -17,31 +17,31 @@ use crate::{
 
 #[derive(Parser)]
 #[command(no_binary_name = true, args_override_self = true)]
-struct Line {
+struct CommandLine {
     #[command(flatten)]
     args: kv_node::cli::Args,
 }
 
 /// The object store as a host sees it.
-pub(crate) type Objects = Arc<dyn Fn(Host) -> Arc<dyn ObjectStore> + Send + Sync>;
+pub(crate) type ObjectStoreFactory = Arc<dyn Fn(Host) -> Arc<dyn ObjectStore> + Send + Sync>;
 
 /// What the nodes of a run store outside their logs and stores.
 #[derive(Clone)]
-pub(crate) struct Outside {
+pub(crate) struct ExternalStorage {
     /// Stands for the object store at every URL.
-    objects: Objects,
+    objects: ObjectStoreFactory,
     /// Real files, which no fault affects: the times of auto-compaction, and downloaded backups.
-    files: PathBuf,
+    root_dir: PathBuf,
 }
 
-impl Outside {
-    pub(crate) fn new(files: PathBuf) -> Outside {
+impl ExternalStorage {
+    pub(crate) fn new(root_dir: PathBuf) -> ExternalStorage {
         let store = Arc::new(InMemory::new());
-        Outside::with_store(files, Arc::new(move |_| store.clone()))
+        ExternalStorage::with_store(root_dir, Arc::new(move |_| store.clone()))
     }
 
-    pub(crate) fn with_store(files: PathBuf, objects: Objects) -> Outside {
-        Outside { objects, files }
+    pub(crate) fn with_store(root_dir: PathBuf, objects: ObjectStoreFactory) -> ExternalStorage {
+        ExternalStorage { objects, root_dir }
     }
 
     /// Removes the real files of a host.
@@ -51,47 +51,50 @@ impl Outside {
 
     /// The real data directory of a host.
     pub(crate) fn data_dir(&self, host: Host) -> std::io::Result<PathBuf> {
-        let dir = self.files.join(host.to_string());
+        let dir = self.root_dir.join(host.to_string());
         std::fs::create_dir_all(&dir).map(|()| dir)
     }
 
-    fn simulate(&self, archive: &mut Archive, host: Host) {
+    fn attach_object_store(&self, archive: &mut Archive, host: Host) {
         kv_archive::internals::replace_store(archive, (self.objects)(host));
     }
 }
 
 /// The settings of a process, with the simulated object store and network in place of the real
 /// ones.
-pub(crate) fn of(
+pub(crate) fn node_settings(
     process: Process,
     cluster: &ClusterSettings,
-    outside: &Outside,
+    storage: &ExternalStorage,
     net: &Arc<Net>,
 ) -> anyhow::Result<Settings> {
-    let mut args = Line::try_parse_from(flags(process.host, cluster).split_whitespace())?.args;
+    let mut args =
+        CommandLine::try_parse_from(node_flags(process.host, cluster).split_whitespace())?.args;
     ensure!(args.data_dir.is_none(), "each node gets its own --data-dir");
-    args.data_dir = Some(outside.data_dir(process.host)?);
+    args.data_dir = Some(storage.data_dir(process.host)?);
+
     let mut settings = kv_node::internals::settings(args)?;
     settings.log_bytes_max = 256 << 20;
     settings.copies.entry_bytes_max = cluster.record_bytes_max() / 2;
-    settings.names = net.names();
+    settings.names = net.resolver();
     settings.resources = Default::default;
     settings.free_inodes = |_| None;
     settings.diagnoses = cluster.diagnoses;
+
     if let Some(archive) = &mut settings.copies.archive {
-        outside.simulate(archive, process.host);
+        storage.attach_object_store(archive, process.host);
     }
     match &mut settings.copies.upstream {
-        Some(Upstream::Archive(archive)) => outside.simulate(archive, process.host),
+        Some(Upstream::Archive(archive)) => storage.attach_object_store(archive, process.host),
         Some(Upstream::Cluster(client, _)) => bridge::attach(client, net.clone(), process),
         None => {}
     }
     Ok(settings)
 }
 
-fn flags(host: Host, cluster: &ClusterSettings) -> String {
+fn node_flags(host: Host, cluster: &ClusterSettings) -> String {
     let founders = cluster.first_host..cluster.first_host + cluster.nodes;
-    let (members, state, own) = match &cluster.standby_flags {
+    let (members, state, extra_flags) = match &cluster.standby_flags {
         Some(flags) if host == cluster.standby_host() => (host..host + 1, "new", flags),
         _ if founders.contains(&host) => (founders, "new", &cluster.flags),
         // For a new node an operator lists all members, because the founders may have been removed
@@ -102,22 +105,25 @@ fn flags(host: Host, cluster: &ClusterSettings) -> String {
             &cluster.flags,
         ),
     };
+
     let members: Vec<_> = members
         .map(|member| format!("n{member}={}", cluster.peer_url(member)))
         .collect();
-    let list = if own.contains("--join") || own.contains("--initial-cluster=") {
-        String::new()
-    } else {
-        format!(
-            "--initial-cluster {} --initial-cluster-state {state}",
-            members.join(",")
-        )
-    };
+    let cluster_flags =
+        if extra_flags.contains("--join") || extra_flags.contains("--initial-cluster=") {
+            String::new()
+        } else {
+            format!(
+                "--initial-cluster {} --initial-cluster-state {state}",
+                members.join(",")
+            )
+        };
+
     format!(
         "--name n{host} --initial-advertise-peer-urls {} --advertise-client-urls {} \
-         {list} --initial-cluster-token simulation --max-learners 2 --quota-backend-bytes {} \
+         {cluster_flags} --initial-cluster-token simulation --max-learners 2 --quota-backend-bytes {} \
          --heartbeat-interval {} --election-timeout {} --snapshot-count {} --max-request-bytes {} --max-txn-ops 16 \
-         --corrupt-check-time 60s --watch-progress-notify-interval 60s {own}",
+         --corrupt-check-time 60s --watch-progress-notify-interval 60s {extra_flags}",
         cluster.peer_url(host),
         Net::client_url(host),
         1 << 30,

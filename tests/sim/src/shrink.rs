@@ -11,28 +11,37 @@ use crate::{plan::Plan, process::ChildRun};
 /// # Errors
 /// If the plan does not fail, or a run cannot be started.
 pub(crate) fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
-    ensure!(fails(&plan, out)?, "seed {} does not fail", plan.seed);
-    let mut piece = plan.faults.len().div_ceil(2);
-    while piece > 0 {
+    ensure!(
+        reproduces_failure(&plan, out)?,
+        "seed {} does not fail",
+        plan.seed
+    );
+
+    let mut chunk_len = plan.faults.len().div_ceil(2);
+    while chunk_len > 0 {
         let mut from = 0;
         while from < plan.faults.len() {
             let mut shorter = plan.clone();
-            let to = (from + piece).min(shorter.faults.len());
+            let to = (from + chunk_len).min(shorter.faults.len());
             shorter.faults.drain(from..to);
-            shorter.end_after_the_last();
-            if fails(&shorter, out)? {
+            shorter.end_after_last_fault();
+            if reproduces_failure(&shorter, out)? {
                 plan = shorter;
             } else {
-                from += piece;
+                from += chunk_len;
             }
         }
-        piece /= 2;
+        chunk_len /= 2;
     }
+
     fs::write(out, plan.to_json()?)?;
     Ok(plan)
 }
 
-fn fails(plan: &Plan, path: &Path) -> anyhow::Result<bool> {
+fn reproduces_failure(plan: &Plan, path: &Path) -> anyhow::Result<bool> {
     fs::write(path, plan.to_json()?)?;
-    Ok(!ChildRun::of_plan(path)?.outcome()?.violations.is_empty())
+    Ok(!ChildRun::spawn_plan(path)?
+        .wait_for_outcome()?
+        .violations
+        .is_empty())
 }

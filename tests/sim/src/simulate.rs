@@ -16,20 +16,20 @@ use std::{
 use anyhow::Context;
 
 use crate::{
-    mode::Mode,
+    mode::PlanMode,
     process::{ChildRun, PROGRAM, TIMEOUT},
     restores::Situation,
     run::Outcome,
 };
 
 /// Number of seeds if neither `--seeds` nor `--budget` is given.
-const SEEDS: u64 = 100;
+const DEFAULT_SEED_COUNT: u64 = 100;
 /// Real time between two lines that report progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The arguments of `simulate`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Simulate {
+pub(crate) struct SimulateArgs {
     /// Number of seeds [default: 100, or unlimited with --budget]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
@@ -46,7 +46,7 @@ pub(crate) struct Simulate {
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     #[command(flatten)]
-    mode: Mode,
+    mode: PlanMode,
     /// Simulate several clusters with an archive, and an operator
     #[arg(long, conflicts_with = "kind")]
     sites: bool,
@@ -64,9 +64,9 @@ pub(crate) struct Simulate {
 }
 
 /// A seed with its outcome, or with the reason why its process could not be started.
-type Finished = (u64, anyhow::Result<Outcome>);
+type SeedResult = (u64, anyhow::Result<Outcome>);
 
-impl Simulate {
+impl SimulateArgs {
     /// Runs the seeds. The exit code is a failure if one of them fails.
     ///
     /// # Errors
@@ -74,28 +74,30 @@ impl Simulate {
     pub(crate) fn run(&self) -> anyhow::Result<ExitCode> {
         if let Some(name) = &self.plant {
             // With a misspelled name every run would fail, as if it had found the mistake.
-            crate::planted::named(name)?;
+            crate::planted::find_mistake(name)?;
         }
-        if let Some(folder) = &self.keep {
-            fs::create_dir_all(folder)
-                .with_context(|| format!("cannot create {}", folder.display()))?;
+        if let Some(dir) = &self.keep {
+            fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         }
-        let began = Instant::now();
-        let started = &AtomicU64::new(0);
+
+        let started_at = Instant::now();
+        let started_count = &AtomicU64::new(0);
         let mut summary = Summary::default();
         let collected = thread::scope(|scope| {
-            let (sender, finished) = mpsc::channel();
+            let (sender, results) = mpsc::channel();
             for _ in 0..self.jobs.max(1) {
                 let sender = sender.clone();
-                scope.spawn(move || self.work(started, began, &sender));
+                scope.spawn(move || self.run_worker(started_count, started_at, &sender));
             }
             drop(sender);
-            self.collect(finished, began, &mut summary)
+            self.collect_results(results, started_at, &mut summary)
         });
+
         for (case, count) in &summary.counts {
             println!("{case}: {count}");
         }
-        println!("{}", summary.line(began.elapsed()));
+        println!("{}", summary.format_line(started_at.elapsed()));
+
         collected?;
         Ok(if summary.failed == 0 {
             ExitCode::SUCCESS
@@ -105,52 +107,63 @@ impl Simulate {
     }
 
     /// Runs one seed after another, until none is left or the receiver has been dropped.
-    fn work(&self, started: &AtomicU64, began: Instant, finished: &Sender<Finished>) {
+    fn run_worker(
+        &self,
+        started_count: &AtomicU64,
+        started_at: Instant,
+        results: &Sender<SeedResult>,
+    ) {
         let flags = self.flags();
         let timeout = Duration::from_secs(self.timeout);
-        while let Some(seed) = self.next_seed(started, began) {
+        while let Some(seed) = self.next_seed(started_count, started_at) {
             let outcome =
-                ChildRun::of_seed(seed, &flags).and_then(|run| run.outcome_within(timeout));
-            if finished.send((seed, outcome)).is_err() {
+                ChildRun::spawn_seed(seed, &flags).and_then(|run| run.wait_with_timeout(timeout));
+            if results.send((seed, outcome)).is_err() {
                 return;
             }
         }
     }
 
     /// Takes the next seed, if the limits allow another. The seeds that are taken have no gaps.
-    fn next_seed(&self, started: &AtomicU64, began: Instant) -> Option<u64> {
-        let seeds_default = self.budget.map_or(SEEDS, |_| u64::MAX);
+    fn next_seed(&self, started_count: &AtomicU64, started_at: Instant) -> Option<u64> {
+        let seeds_default = if self.budget.is_some() {
+            u64::MAX
+        } else {
+            DEFAULT_SEED_COUNT
+        };
         let seeds = self.seeds.unwrap_or(seeds_default);
-        let is_spent = self
+        let is_budget_spent = self
             .budget
-            .is_some_and(|budget| began.elapsed().as_secs() >= budget);
-        let limit = if is_spent { 1 } else { seeds };
-        let take = |count| (count < limit).then(|| count + 1);
-        let offset = started.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            .is_some_and(|budget| started_at.elapsed().as_secs() >= budget);
+        let limit = if is_budget_spent { 1 } else { seeds };
+
+        let offset = started_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+            (count < limit).then(|| count + 1)
+        });
         self.from.checked_add(offset.ok()?)
     }
 
     /// Adds outcomes to the summary until all workers have ended, and reports failures and
     /// progress.
-    fn collect(
+    fn collect_results(
         &self,
-        finished: Receiver<Finished>,
-        began: Instant,
+        results: Receiver<SeedResult>,
+        started_at: Instant,
         summary: &mut Summary,
     ) -> anyhow::Result<()> {
-        let mut reported = began;
+        let mut reported_at = started_at;
         loop {
-            match finished.recv_timeout(PROGRESS_INTERVAL.saturating_sub(reported.elapsed())) {
+            match results.recv_timeout(PROGRESS_INTERVAL.saturating_sub(reported_at.elapsed())) {
                 Ok((seed, outcome)) => {
                     let outcome = outcome?;
                     summary.add(&outcome);
-                    if let Some(first) = outcome.violations.first() {
-                        self.report_failure(seed, first)?;
+                    if let Some(violation) = outcome.violations.first() {
+                        self.report_failure(seed, violation)?;
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    println!("progress: {}", summary.line(began.elapsed()));
-                    reported = Instant::now();
+                    println!("progress: {}", summary.format_line(started_at.elapsed()));
+                    reported_at = Instant::now();
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -160,11 +173,12 @@ impl Simulate {
     fn report_failure(&self, seed: u64, violation: &str) -> anyhow::Result<()> {
         let flags = self.flags().join(" ");
         println!("seed {seed}: {violation}\n  repeat with: {PROGRAM} run {seed} {flags} --verbose");
-        if let Some(folder) = &self.keep
+
+        if let Some(dir) = &self.keep
             && !self.sites
             && self.restores.is_none()
         {
-            let path = folder.join(format!("{}-{seed}.json", self.mode.name()));
+            let path = dir.join(format!("{}-{seed}.json", self.mode.name()));
             let plan = self.mode.plan(seed).to_json()?;
             fs::write(&path, plan).with_context(|| format!("cannot write {}", path.display()))?;
             println!("  plan: {}", path.display());
@@ -202,7 +216,9 @@ struct Summary {
 impl Summary {
     fn add(&mut self, outcome: &Outcome) {
         self.runs += 1;
-        self.failed += u64::from(!outcome.violations.is_empty());
+        if !outcome.violations.is_empty() {
+            self.failed += 1;
+        }
         self.simulated_ms += outcome.simulated_ms;
         self.operations += outcome.operations;
         self.acknowledged += outcome.acknowledged;
@@ -214,7 +230,7 @@ impl Summary {
     }
 
     /// Scripts read the beginning of this line: "N seeds, M failed".
-    fn line(&self, took: Duration) -> String {
+    fn format_line(&self, elapsed: Duration) -> String {
         let hours = self.simulated_ms as f64 / 3_600_000.0;
         format!(
             "{} seeds, {} failed; {:.1} hours simulated in {:.0} s ({:.0} times real time); {} operations, {} acknowledged; {} faults, \
@@ -222,8 +238,8 @@ impl Summary {
             self.runs,
             self.failed,
             hours,
-            took.as_secs_f64(),
-            hours * 3600.0 / took.as_secs_f64(),
+            elapsed.as_secs_f64(),
+            hours * 3600.0 / elapsed.as_secs_f64(),
             self.operations,
             self.acknowledged,
             self.faults,

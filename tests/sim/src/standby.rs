@@ -8,12 +8,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::host::{Machine, Machines};
 
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until the standby has the revision of the primary, and compares their keys.
 pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), String> {
-    let compared = async {
+    let comparison = async {
         loop {
             let nodes: Vec<_> = primary
                 .lock()
@@ -25,19 +25,21 @@ pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), S
             if let Some((copy, source)) = standby.node().zip(newest)
                 && copy.store().revision() == source.store().revision()
             {
-                return Ok::<_, String>(keys(&copy)? == keys(&source)?);
+                return Ok::<_, String>(read_all_keys(&copy)? == read_all_keys(&source)?);
             }
             sleep(POLL_INTERVAL).await;
         }
     };
-    let is_equal = timeout(CATCH_UP_WITHIN, compared).await;
+
+    let is_equal = timeout(CATCH_UP_TIMEOUT, comparison).await;
     let is_equal = is_equal.map_err(|_| "the standby does not catch up")??;
-    is_equal
-        .then_some(())
-        .ok_or_else(|| "the standby has other keys than its primary".to_owned())
+    if !is_equal {
+        return Err("the standby has other keys than its primary".to_owned());
+    }
+    Ok(())
 }
 
-fn keys(node: &Node) -> Result<Vec<KeyValue>, String> {
+fn read_all_keys(node: &Node) -> Result<Vec<KeyValue>, String> {
     let all = Range {
         key: "\0".into(),
         range_end: "\0".into(),

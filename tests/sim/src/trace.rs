@@ -9,22 +9,22 @@ use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 /// The trace of a run.
 pub(crate) struct Trace {
     started: Instant,
-    shown: bool,
+    is_verbose: bool,
     state: Mutex<TraceState>,
 }
 
 #[derive(Default)]
 struct TraceState {
     hash: u64,
-    notes: u64,
+    event_count: u64,
 }
 
 impl Trace {
-    /// An empty trace. If `shown`, each line is also printed to standard error.
-    pub(crate) fn new(shown: bool) -> Trace {
+    /// An empty trace. If `is_verbose`, each line is also printed to standard error.
+    pub(crate) fn new(is_verbose: bool) -> Trace {
         Trace {
             started: Instant::now(),
-            shown,
+            is_verbose,
             state: Mutex::default(),
         }
     }
@@ -35,28 +35,28 @@ impl Trace {
     }
 
     /// Adds an event to the hash.
-    pub(crate) fn note(&self, numbers: &[u64]) {
+    pub(crate) fn record(&self, numbers: &[u64]) {
         let now = self.now_ns();
         let mut state = self.state.lock();
-        state.notes += 1;
+        state.event_count += 1;
         for number in [now].iter().chain(numbers) {
             state.hash = (state.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
         }
     }
 
     /// Adds an event with a description.
-    pub(crate) fn say(&self, line: fmt::Arguments<'_>) {
+    pub(crate) fn log(&self, line: fmt::Arguments<'_>) {
         let text = line.to_string();
-        self.note(&[u64::from(crc32c::crc32c(text.as_bytes()))]);
-        if self.shown {
+        self.record(&[u64::from(crc32c::crc32c(text.as_bytes()))]);
+        if self.is_verbose {
             eprintln!("{:>10.3} {text}", self.now_ns() as f64 / 1e9);
         }
     }
 
     /// The hash, and the number of events in it.
-    pub(crate) fn hash(&self) -> (u64, u64) {
+    pub(crate) fn hash_and_event_count(&self) -> (u64, u64) {
         let state = self.state.lock();
-        (state.hash, state.notes)
+        (state.hash, state.event_count)
     }
 }
 

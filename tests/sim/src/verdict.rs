@@ -31,18 +31,18 @@ impl Verdict {
     }
 
     /// Adds a violation.
-    pub(crate) fn violated(&self, what: String) {
-        self.trace.say(format_args!("VIOLATION: {what}"));
-        self.violations.lock().push(what);
+    pub(crate) fn add_violation(&self, violation: String) {
+        self.trace.log(format_args!("VIOLATION: {violation}"));
+        self.violations.lock().push(violation);
     }
 
     /// From now on, it is not a violation if the node reports that it was removed.
-    pub(crate) fn may_be_removed(&self, host: Host) {
+    pub(crate) fn allow_removal(&self, host: Host) {
         self.may_be_removed.lock().push(host);
     }
 
     /// From now on, it is not a violation if the node reports that its disk is an older copy.
-    pub(crate) fn may_be_rolled_back(&self, host: Host) {
+    pub(crate) fn allow_rollback(&self, host: Host) {
         self.may_be_rolled_back.lock().push(host);
     }
 
@@ -51,30 +51,32 @@ impl Verdict {
         self.removed.lock().contains(&host)
     }
 
-    /// A node has failed.
-    pub(crate) fn node_failed(&self, host: Host, why: &str) {
-        let is_removal = why.contains("was removed") && self.may_be_removed.lock().contains(&host);
+    /// Records that a node has failed, which is a violation unless an injected fault explains it.
+    pub(crate) fn record_node_failure(&self, host: Host, reason: &str) {
+        let is_removal =
+            reason.contains("was removed") && self.may_be_removed.lock().contains(&host);
         let is_rollback =
-            why.contains("older copy") && self.may_be_rolled_back.lock().contains(&host);
+            reason.contains("older copy") && self.may_be_rolled_back.lock().contains(&host);
+
         if is_removal || is_rollback {
             self.removed.lock().push(host);
             self.trace
-                .say(format_args!("node {host} stops for good: {why}"));
-        } else if why.contains("has to be replaced") {
+                .log(format_args!("node {host} stops for good: {reason}"));
+        } else if reason.contains("has to be replaced") {
             self.restarts.lock().insert(host);
         } else {
-            self.violated(format!("node {host} cannot continue: {why}"));
+            self.add_violation(format!("node {host} cannot continue: {reason}"));
         }
     }
 
     /// Whether a node has asked since the last call to be started again, which the program does by
     /// itself.
-    pub(crate) fn take_restart(&self, host: Host) -> bool {
+    pub(crate) fn take_restart_request(&self, host: Host) -> bool {
         self.restarts.lock().remove(&host)
     }
 
     /// All violations.
-    pub(crate) fn all(&self) -> Vec<String> {
+    pub(crate) fn violations(&self) -> Vec<String> {
         self.violations.lock().clone()
     }
 }

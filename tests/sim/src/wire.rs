@@ -28,15 +28,17 @@ pub(crate) fn is_write(request: &Request) -> bool {
 }
 
 /// Whether an error means that the request was certainly not executed.
-pub(crate) fn is_certain(request: &Request, status: &Status) -> bool {
+pub(crate) fn is_certainly_not_executed(request: &Request, status: &Status) -> bool {
     // This takes several steps, some of which may have been executed.
     if matches!(request, Request::LockAcquire { .. }) {
         return false;
     }
-    let never_taken = std::error::Error::source(status).is_some();
-    if never_taken {
+
+    let is_transport_error = std::error::Error::source(status).is_some();
+    if is_transport_error {
         return kv_node::internals::was_never_accepted(status);
     }
+
     NOT_EXECUTED.contains(&status.message())
         || matches!(
             status.code(),
@@ -63,84 +65,69 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
         } => {
             let range = range(keys, *serializable, revision.unwrap_or(0));
             let read = kv.range(range).await?.into_inner();
-            answer(read.header, Reply::Read(key_values(read.kvs)))
+            build_response(read.header, Reply::Read(key_values(read.kvs)))
         }
         Request::Put { key, value, lease } => {
             let written = kv.put(put(key, value, *lease)).await?.into_inner();
-            answer(written.header, Reply::Put)
+            build_response(written.header, Reply::Put)
         }
         Request::Delete { keys } => {
             let deleted = kv.delete_range(delete(keys)).await?.into_inner();
             let reply = Reply::Delete {
                 deleted: deleted.deleted.cast_unsigned(),
             };
-            answer(deleted.header, reply)
+            build_response(deleted.header, reply)
         }
         Request::CompareAndSet {
             key,
             expected,
             value,
         } => {
-            let done = kv
+            let response = kv
                 .txn(compare_and_set(key, expected.as_deref(), value))
                 .await?
                 .into_inner();
             let reply = Reply::CompareAndSet {
-                succeeded: done.succeeded,
+                succeeded: response.succeeded,
             };
-            answer(done.header, reply)
+            build_response(response.header, reply)
         }
         Request::Txn(txn) => {
-            let done = kv.txn(wire::txn(txn)).await?.into_inner();
-            let results = done
+            let response = kv.txn(wire::txn(txn)).await?.into_inner();
+            let results = response
                 .responses
                 .into_iter()
                 .map(op_reply)
                 .collect::<Option<_>>()
                 .ok_or_else(|| Status::internal("an unexpected response in a transaction"))?;
             let reply = Reply::Txn(TxnReply {
-                succeeded: done.succeeded,
+                succeeded: response.succeeded,
                 results,
             });
-            answer(done.header, reply)
+            build_response(response.header, reply)
         }
         Request::LeaseGrant { .. }
         | Request::LeaseKeepAlive { .. }
         | Request::LeaseTimeToLive { .. }
-        | Request::LeaseRevoke { .. } => lease(LeaseClient::new(transport), request).await,
-        Request::LockAcquire { name, lease } => {
-            let asked = lockpb::LockRequest {
-                name: name.clone().into_bytes().into(),
-                lease: lease.unwrap_or(0),
-            };
-            let held = LockClient::new(transport).lock(asked).await?.into_inner();
-            let key = String::from_utf8_lossy(&held.key).into_owned();
-            // The fencing number is the create revision of the lock's key, which has to be read.
-            let read = kv
-                .range(range(&Keys::Key(key.clone()), false, 0))
-                .await?
-                .into_inner();
-            let created = read
-                .kvs
-                .first()
-                .ok_or_else(|| Status::unavailable("the lock has already been lost"))?;
-            let fencing = created.create_revision.cast_unsigned();
-            answer(read.header, Reply::Lock { key, fencing })
-        }
+        | Request::LeaseRevoke { .. } => call_lease(LeaseClient::new(transport), request).await,
+        Request::LockAcquire { name, lease } => acquire_lock(transport, name, *lease).await,
         Request::LockRelease { key, .. } => {
-            let asked = lockpb::UnlockRequest {
+            let message = lockpb::UnlockRequest {
                 key: key.clone().into_bytes().into(),
             };
-            let released = LockClient::new(transport).unlock(asked).await?.into_inner();
-            answer(released.header, Reply::LockReleased)
+            let released = LockClient::new(transport)
+                .unlock(message)
+                .await?
+                .into_inner();
+            build_response(released.header, Reply::LockReleased)
         }
         Request::Compact { revision } => {
-            let asked = pb::CompactionRequest {
+            let message = pb::CompactionRequest {
                 revision: revision.cast_signed(),
                 physical: false,
             };
-            answer(
-                kv.compact(asked).await?.into_inner().header,
+            build_response(
+                kv.compact(message).await?.into_inner().header,
                 Reply::Compacted,
             )
         }
@@ -148,49 +135,78 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
     }
 }
 
-async fn lease(mut leases: LeaseClient<Transport>, request: &Request) -> Result<Answer, Status> {
-    let seconds = |ttl: i64| u64::try_from(ttl).unwrap_or(0);
+async fn acquire_lock(
+    transport: Transport,
+    name: &str,
+    lease_id: Option<i64>,
+) -> Result<Answer, Status> {
+    let mut kv = KvClient::new(transport.clone());
+    let request = lockpb::LockRequest {
+        name: name.to_owned().into_bytes().into(),
+        lease: lease_id.unwrap_or(0),
+    };
+    let acquired = LockClient::new(transport).lock(request).await?.into_inner();
+    let key = String::from_utf8_lossy(&acquired.key).into_owned();
+
+    // The fencing number is the create revision of the lock's key, which has to be read.
+    let read = kv
+        .range(range(&Keys::Key(key.clone()), false, 0))
+        .await?
+        .into_inner();
+    let created = read
+        .kvs
+        .first()
+        .ok_or_else(|| Status::unavailable("the lock has already been lost"))?;
+    let fencing = created.create_revision.cast_unsigned();
+    build_response(read.header, Reply::Lock { key, fencing })
+}
+
+async fn call_lease(
+    mut leases: LeaseClient<Transport>,
+    request: &Request,
+) -> Result<Answer, Status> {
+    let to_seconds = |ttl: i64| u64::try_from(ttl).unwrap_or(0);
     match *request {
         Request::LeaseGrant { lease, ttl_s } => {
-            let asked = pb::LeaseGrantRequest {
+            let message = pb::LeaseGrantRequest {
                 id: lease,
                 ttl: ttl_s.cast_signed(),
             };
-            let granted = leases.lease_grant(asked).await?.into_inner();
-            let ttl_s = seconds(granted.ttl);
-            answer(granted.header, Reply::Lease { ttl_s })
+            let granted = leases.lease_grant(message).await?.into_inner();
+            let ttl_s = to_seconds(granted.ttl);
+            build_response(granted.header, Reply::Lease { ttl_s })
         }
         Request::LeaseKeepAlive { lease } => {
-            let asked = futures::stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-            let mut renewed = leases.lease_keep_alive(asked).await?.into_inner();
+            let message = futures::stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
+            let mut renewed = leases.lease_keep_alive(message).await?.into_inner();
             let renewed = renewed.message().await?;
             let renewed = renewed
                 .ok_or_else(|| Status::unavailable("the stream ended without a response"))?;
-            let ttl_s = seconds(renewed.ttl);
-            answer(renewed.header, Reply::Lease { ttl_s })
+            let ttl_s = to_seconds(renewed.ttl);
+            build_response(renewed.header, Reply::Lease { ttl_s })
         }
         Request::LeaseTimeToLive { lease } => {
-            let asked = pb::LeaseTimeToLiveRequest {
+            let message = pb::LeaseTimeToLiveRequest {
                 id: lease,
                 keys: false,
             };
-            let left = leases.lease_time_to_live(asked).await?.into_inner();
+            let remaining = leases.lease_time_to_live(message).await?.into_inner();
             // A lease in its last second has a TTL of 0, and a lease that does not exist -1.
-            let ttl_s = seconds(if left.ttl == 0 { 1 } else { left.ttl });
-            answer(left.header, Reply::Lease { ttl_s })
+            let ttl_s = to_seconds(if remaining.ttl == 0 { 1 } else { remaining.ttl });
+            build_response(remaining.header, Reply::Lease { ttl_s })
         }
         Request::LeaseRevoke { lease } => {
             let revoked = leases
                 .lease_revoke(pb::LeaseRevokeRequest { id: lease })
                 .await?
                 .into_inner();
-            answer(revoked.header, Reply::LeaseRevoked)
+            build_response(revoked.header, Reply::LeaseRevoked)
         }
         _ => Err(Status::internal("not a lease request")),
     }
 }
 
-fn answer(header: Option<pb::ResponseHeader>, reply: Reply) -> Result<Answer, Status> {
+fn build_response(header: Option<pb::ResponseHeader>, reply: Reply) -> Result<Answer, Status> {
     let header = header.ok_or_else(|| Status::internal("a response without a header"))?;
     Ok(Answer {
         revision: header.revision.cast_unsigned(),

@@ -20,24 +20,25 @@ const SECONDS: &str = "60";
 const SEEDS_MAX: u64 = 30;
 
 /// Mistakes that need a plan with aimed faults.
-const AIMED: [&str; 2] = ["given-up-leader-stays-lost", "older-disk-goes-on"];
+const AIMED_MISTAKES: [&str; 2] = ["given-up-leader-stays-lost", "older-disk-goes-on"];
 
-fn finds(mistake: &str, first: u64, by: &str) {
-    let step = if AIMED.contains(&mistake) {
+fn assert_detected(mistake: &str, first_seed: u64, expected_violation: &str) {
+    let step = if AIMED_MISTAKES.contains(&mistake) {
         AIMED_EVERY
     } else {
         1
     };
-    let mut seeds = (0..SEEDS_MAX).map(|run| first + run * step);
+
+    let mut seeds = (0..SEEDS_MAX).map(|run| first_seed + run * step);
     assert!(
-        seeds.any(|seed| is_found(seed, mistake, by)),
+        seeds.any(|seed| is_detected(seed, mistake, expected_violation)),
         "{mistake} is not found"
     );
 }
 
 /// For a mistake with a plan of its own, which must not depend on a lucky seed, and must pass
 /// without the mistake.
-fn most_seeds_find(mistake: &str, by: &str) {
+fn assert_detected_by_most_seeds(mistake: &str, expected_violation: &str) {
     let seeds = 0..3;
     for seed in seeds.clone() {
         assert_eq!(
@@ -46,25 +47,31 @@ fn most_seeds_find(mistake: &str, by: &str) {
             "seed {seed} without {mistake}"
         );
     }
-    let missed: Vec<u64> = seeds.filter(|seed| !is_found(*seed, mistake, by)).collect();
+
+    let missed: Vec<u64> = seeds
+        .filter(|seed| !is_detected(*seed, mistake, expected_violation))
+        .collect();
     assert!(
         missed.len() <= 1,
         "the seeds {missed:?} do not find {mistake}"
     );
 }
 
-fn is_found(seed: u64, mistake: &str, by: &str) -> bool {
+fn is_detected(seed: u64, mistake: &str, expected_violation: &str) -> bool {
     let violations = run(seed, mistake, &["--plant", mistake]).violations;
-    violations.iter().any(|violation| violation.contains(by))
+    violations
+        .iter()
+        .any(|violation| violation.contains(expected_violation))
 }
 
-/// Runs a seed in the mode that suits a mistake. Only `--plant` in `more` enables the mistake.
-fn run(seed: u64, mistake: &str, more: &[&str]) -> Outcome {
+/// Runs a seed in the mode that suits a mistake. Only `--plant` in `extra_flags` enables the
+/// mistake.
+fn run(seed: u64, mistake: &str, extra_flags: &[&str]) -> Outcome {
     let seed = seed.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
         .args(["run", &seed, "--seconds", SECONDS, "--json"])
         .args(flag_for(mistake))
-        .args(more)
+        .args(extra_flags)
         .output()
         .expect("the simulation starts");
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
@@ -72,12 +79,12 @@ fn run(seed: u64, mistake: &str, more: &[&str]) -> Outcome {
 
 /// Makes a test for each mistake, from its name, the seed that finds it, and a part of the
 /// violation. `TESTED` lists the names.
-macro_rules! found {
-    ($($mistake:ident $seed:literal $by:literal;)*) => {
+macro_rules! detection_tests {
+    ($($mistake:ident $seed:literal $violation:literal;)*) => {
         $(
             #[test]
             fn $mistake() {
-                crate::finds(&stringify!($mistake).replace('_', "-"), $seed, $by);
+                crate::assert_detected(&stringify!($mistake).replace('_', "-"), $seed, $violation);
             }
         )*
 
@@ -88,35 +95,36 @@ macro_rules! found {
 mod every_run {
     use quorate_planted::MISTAKES;
 
-    use crate::most_seeds_find;
+    use crate::assert_detected_by_most_seeds;
 
     #[test]
     fn flushed_early() {
-        most_seeds_find("flushed-early", "transactions are strictly serializable");
+        assert_detected_by_most_seeds("flushed-early", "transactions are strictly serializable");
     }
 
     #[test]
     fn read_joins_old_round() {
-        most_seeds_find(
+        assert_detected_by_most_seeds(
             "read-joins-old-round",
             "transactions are strictly serializable",
         );
     }
 
-    found! {
+    detection_tests! {
         ack_before_sync 5 "that its log had reported as durable";
         watch_skips_at_sync 0 "watches are reliable";
         lease_clock_counts_twice 0 "leases never end early";
     }
 
     #[test]
-    fn none_is_left_out() {
+    fn every_mistake_has_a_test() {
         let tested = [
             crate::TESTED,
             TESTED,
             &["flushed_early", "read_joins_old_round"],
         ]
         .concat();
+
         for mistake in MISTAKES {
             assert!(
                 tested.contains(&mistake.name.replace('-', "_").as_str()),
@@ -127,7 +135,7 @@ mod every_run {
     }
 }
 
-found! {
+detection_tests! {
     vote_not_synced 234 "has lost a vote that its log had reported as durable";
     truncate_forgotten 117 "the log is damaged";
     purge_beyond_durable 199 "does not respond";

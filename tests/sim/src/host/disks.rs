@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::{plan::ClusterSettings, promise::Promise, random::Random};
+use crate::{durability::DurabilityChecker, plan::ClusterSettings, random::Random};
 
 /// Small, so that segments are filled and deleted during a run.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// How often the store writes applied changes to its engine.
-const STORE_PACE: Duration = Duration::from_millis(20);
+const STORE_WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause before the log retries after its disk was full.
-const FULL_RETRY: Duration = Duration::from_millis(250);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A copy of everything that a machine has written.
 pub(crate) struct Disks {
@@ -52,7 +52,7 @@ impl Disks {
 
     /// The disks that `quorate recover` creates from these, given the hash of the backup that it
     /// has written.
-    pub(crate) fn recovered(&self, backup_hash: String) -> Disks {
+    pub(crate) fn to_recovered(&self, backup_hash: String) -> Disks {
         let survivor = self.identity.lock();
         let identity = survivor.as_ref().map(|survivor| {
             let member = survivor.members[&survivor.node_id].clone();
@@ -70,30 +70,39 @@ impl Disks {
     /// # Errors
     /// If they are damaged.
     pub(crate) fn open(self, cluster: &ClusterSettings) -> anyhow::Result<Option<(Wal, Store)>> {
-        let Some(identity) = self.identity.lock().clone().filter(|it| it.log_created) else {
+        let Some(identity) = self
+            .identity
+            .lock()
+            .clone()
+            .filter(|identity| identity.log_created)
+        else {
             return Ok(None);
         };
-        let of_log = kv_wal::Options {
+
+        let base_options = kv_wal::Options {
             log_id: identity.node_id,
             ..kv_wal::Options::default()
         };
         let (wal, _) = Wal::open(
             self.log.mount(),
-            log_options(cluster.record_bytes_max(), of_log),
+            log_options(cluster.record_bytes_max(), base_options),
         )?;
         let store = Store::open_simulated(&self.store, store_options(identity.cluster_id))?;
         Ok(Some((wal, store)))
     }
 }
 
-pub(super) fn log_options(max_record_bytes: usize, others: kv_wal::Options) -> kv_wal::Options {
+pub(super) fn log_options(
+    max_record_bytes: usize,
+    base_options: kv_wal::Options,
+) -> kv_wal::Options {
     kv_wal::Options {
         segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
         max_record_bytes,
         cache_bytes: 8 << 10,
         full_retry: Duration::ZERO,
         drive: Drive::Caller,
-        ..others
+        ..base_options
     }
 }
 
@@ -107,22 +116,23 @@ pub(super) fn store_options(cluster_id: Option<u64>) -> kv_store::Options {
 }
 
 /// The speed of a disk.
-pub(crate) struct DiskPace {
+pub(crate) struct DiskTiming {
     pub(super) random: Mutex<Random>,
     pub(super) sync_ms_max: AtomicU64,
     /// The number of faults that currently freeze the disk.
-    pub(super) frozen: AtomicU64,
+    pub(super) freeze_count: AtomicU64,
     pub(super) thawed: Notify,
     /// Whether the store's thread waits for its disk.
     pub(super) is_store_stalled: AtomicBool,
 }
 
-impl DiskPace {
-    pub(super) async fn sync(&self) {
+impl DiskTiming {
+    pub(super) async fn wait_for_sync(&self) {
         let sync_ms_max = self.sync_ms_max.load(Ordering::Relaxed);
-        let sync = Duration::from_millis(self.random.lock().among(0..sync_ms_max + 1));
-        sleep(sync).await;
-        while self.frozen.load(Ordering::Relaxed) > 0 {
+        let latency = Duration::from_millis(self.random.lock().in_range(0..sync_ms_max + 1));
+        sleep(latency).await;
+
+        while self.freeze_count.load(Ordering::Relaxed) > 0 {
             self.thawed.notified().await;
         }
     }
@@ -131,35 +141,36 @@ impl DiskPace {
 /// Does the work of the log's thread.
 pub(super) async fn drive_log(
     wal: Wal,
-    promise: Arc<Promise>,
+    durability: Arc<DurabilityChecker>,
     requested: Arc<Notify>,
-    pace: Arc<DiskPace>,
+    timing: Arc<DiskTiming>,
     killed: CancellationToken,
 ) {
-    let driving = async {
+    let driver = async {
         loop {
             requested.notified().await;
-            pace.sync().await;
+            timing.wait_for_sync().await;
             loop {
                 match wal.drive() {
                     Driven::Worked => {}
                     Driven::Idle => {
-                        promise.given(&wal);
+                        durability.record_durable(&wal);
                         break;
                     }
-                    Driven::Full => sleep(FULL_RETRY).await,
+                    Driven::Full => sleep(DISK_FULL_RETRY_INTERVAL).await,
                     Driven::Failed => return,
                 }
             }
         }
     };
-    tokio::select! { biased; () = killed.cancelled() => {}, () = driving => {} }
+
+    tokio::select! { biased; () = killed.cancelled() => {}, () = driver => {} }
 }
 
 /// Does the work of the store's thread.
-pub(crate) async fn bring_into_engine(store: Store, disk: &DiskPace) {
+pub(crate) async fn drive_store(store: Store, disk: &DiskTiming) {
     loop {
-        sleep(STORE_PACE).await;
+        sleep(STORE_WRITE_INTERVAL).await;
         if disk.is_store_stalled.load(Ordering::Relaxed) {
             continue;
         }

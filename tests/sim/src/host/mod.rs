@@ -2,7 +2,7 @@
 //! running.
 
 pub(crate) mod disks;
-mod life;
+mod lifecycle;
 
 use std::{
     sync::{
@@ -30,19 +30,19 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::{
-    disks::{DiskPace, Disks},
-    life::Exit,
+    disks::{DiskTiming, Disks},
+    lifecycle::Exit,
 };
 use self::{
     disks::{drive_log, log_options, store_options},
-    life::{ExitSlot, How, Life},
+    lifecycle::{ExitSlot, ProcessLifecycle, StopMode},
 };
 use crate::{
+    durability::DurabilityChecker,
     net::{Host, Net, Ports, Process},
     plan::ClusterSettings,
-    promise::Promise,
     random::Random,
-    settings::{self, Outside},
+    settings::{self, ExternalStorage},
     trace::Trace,
     verdict::Verdict,
 };
@@ -60,49 +60,49 @@ pub(crate) struct Machine {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     cluster: ClusterSettings,
-    outside: Outside,
+    storage: ExternalStorage,
     log: SimDisk,
-    promise: Arc<Promise>,
+    durability: Arc<DurabilityChecker>,
     store: SimDir,
     /// Copied at each start, so that remaining tasks of an earlier process cannot change it.
     identity: StoredIdentity,
-    disk: Arc<DiskPace>,
+    disk: Arc<DiskTiming>,
     /// By how much its wall clock is wrong.
     clock_error_ms: Arc<AtomicI64>,
-    boot: u64,
-    up: Option<Up>,
+    boot_count: u64,
+    running: Option<RunningProcess>,
     /// The process is shutting down. No other can start until it has ended.
     is_stopping: Arc<AtomicBool>,
     /// The node was removed from the cluster and does not start again.
     pub is_removed: bool,
     /// Where the latest process reports its exit, if the machine is supervised. Otherwise the
     /// verdict judges an exit.
-    exit: Option<ExitSlot>,
+    exit_slot: Option<ExitSlot>,
 }
 
 /// A process that is connected to the network, but whose node has not started yet.
-pub(crate) struct Opened {
+pub(crate) struct PreparedProcess {
     pub running: Running,
     pub env: Env,
     pub process: Process,
     /// Cancelling this token ends the task that writes the log.
     pub killed: CancellationToken,
-    pub disk: Arc<DiskPace>,
+    pub disk: Arc<DiskTiming>,
     wal: Arc<Mutex<Option<Wal>>>,
 }
 
 /// The running process.
-struct Up {
+struct RunningProcess {
     node: Arc<Mutex<Option<Node>>>,
     wal: Arc<Mutex<Option<Wal>>>,
     killed: CancellationToken,
-    stop: oneshot::Sender<How>,
+    stop: oneshot::Sender<StopMode>,
     task: JoinHandle<()>,
 }
 
 /// What happens to the disks when the process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum CrashKind {
     /// The kernel still has all written data.
     Process,
     /// Writes that were not synced are lost or torn, as determined by this seed.
@@ -117,87 +117,90 @@ impl Machine {
         trace: Arc<Trace>,
         verdict: Arc<Verdict>,
         cluster: ClusterSettings,
-        outside: Outside,
+        storage: ExternalStorage,
         seed: u64,
     ) -> Machine {
-        let disk = DiskPace {
-            random: Mutex::new(Random::of(seed, &format!("disk {host}"))),
+        let disk = DiskTiming {
+            random: Mutex::new(Random::for_purpose(seed, &format!("disk {host}"))),
             sync_ms_max: AtomicU64::new(cluster.sync_ms_max),
-            frozen: AtomicU64::new(0),
+            freeze_count: AtomicU64::new(0),
             thawed: Notify::new(),
             is_store_stalled: AtomicBool::new(false),
         };
+
         Machine {
             host,
             net,
             trace,
             verdict,
             cluster,
-            outside,
+            storage,
             log: SimDisk::new(),
-            promise: Arc::default(),
+            durability: Arc::default(),
             store: SimDir::new(),
             identity: StoredIdentity::default(),
             disk: Arc::new(disk),
             clock_error_ms: Arc::default(),
-            boot: 0,
-            up: None,
+            boot_count: 0,
+            running: None,
             is_stopping: Arc::default(),
             is_removed: false,
-            exit: None,
+            exit_slot: None,
         }
     }
 
     /// Leaves the exits of processes to the caller of [`Machine::take_exit`].
-    pub(crate) fn supervised(mut self) -> Machine {
-        self.exit = Some(ExitSlot::default());
+    pub(crate) fn with_supervision(mut self) -> Machine {
+        self.exit_slot = Some(ExitSlot::default());
         self
     }
 
     /// Why the process has ended by itself, if it has. Another one can start afterwards.
     pub(crate) fn take_exit(&mut self) -> Option<Exit> {
-        let exit = self.exit.as_ref()?.lock().take()?;
-        self.crash(Ending::Process);
+        let exit = self.exit_slot.as_ref()?.lock().take()?;
+        self.crash(CrashKind::Process);
         Some(exit)
     }
 
     /// The node, once it has started.
     pub(crate) fn node(&self) -> Option<Node> {
-        self.up.as_ref()?.node.lock().clone()
+        self.running.as_ref()?.node.lock().clone()
     }
 
     /// Starts a process, unless one is running.
     pub(crate) fn start(&mut self) {
-        if self.up.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
+        if self.running.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
             return;
         }
-        if let Some(exit) = &mut self.exit {
+
+        if let Some(exit) = &mut self.exit_slot {
             // Remaining tasks of an earlier process may still report to the old slot.
             *exit = ExitSlot::default();
         }
-        let opened = match self.open() {
-            Ok(opened) => opened,
-            Err(error) => return self.refused(&error),
+        let prepared = match self.prepare_process() {
+            Ok(prepared) => prepared,
+            Err(error) => return self.handle_start_error(&error),
         };
+
         let node = Arc::default();
-        let (stop, stopped) = oneshot::channel();
-        let life = Life {
-            running: opened.running,
-            env: opened.env,
+        let (stop, stop_receiver) = oneshot::channel();
+        let lifecycle = ProcessLifecycle {
+            running: prepared.running,
+            env: prepared.env,
             node: Arc::clone(&node),
-            stopped,
+            stop_receiver,
             verdict: self.verdict.clone(),
             net: self.net.clone(),
-            disk: opened.disk,
-            process: opened.process,
-            exit: self.exit.clone(),
+            disk: prepared.disk,
+            process: prepared.process,
+            exit_slot: self.exit_slot.clone(),
         };
-        self.up = Some(Up {
+        self.running = Some(RunningProcess {
             node,
-            wal: opened.wal,
-            killed: opened.killed,
+            wal: prepared.wal,
+            killed: prepared.killed,
             stop,
-            task: tokio::spawn(life.run()),
+            task: tokio::spawn(lifecycle.run()),
         });
     }
 
@@ -205,17 +208,19 @@ impl Machine {
     ///
     /// # Errors
     /// If the flags are invalid, or the stored identity forbids a start.
-    pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
-        self.boot += 1;
+    pub(crate) fn prepare_process(&mut self) -> anyhow::Result<PreparedProcess> {
+        self.boot_count += 1;
         let process = Process {
             host: self.host,
-            boot: self.boot,
+            boot: self.boot_count,
         };
-        self.trace.say(format_args!("node {} starts", self.host));
+        self.trace.log(format_args!("node {} starts", self.host));
+
         let identity = self.identity.lock().clone();
         let has_left = identity.as_ref().is_some_and(|identity| identity.left);
         self.identity = Arc::new(Mutex::new(identity));
-        let settings = settings::of(process, &self.cluster, &self.outside, &self.net)?;
+
+        let settings = settings::node_settings(process, &self.cluster, &self.storage, &self.net)?;
         let store_format = settings.formats.store;
         let names = settings.names.clone();
         let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
@@ -228,16 +233,18 @@ impl Machine {
                 identity: self.identity.clone(),
             });
         }
+
         let ports = Ports {
             peers: running.peers(),
             clients: running.clients(),
         };
         self.net.attach(process, ports);
+
         let killed = CancellationToken::new();
         let wal = Arc::default();
-        Ok(Opened {
+        Ok(PreparedProcess {
             running,
-            env: self.env(
+            env: self.build_env(
                 process,
                 store_format,
                 names,
@@ -251,58 +258,61 @@ impl Machine {
         })
     }
 
-    fn refused(&mut self, error: &anyhow::Error) {
-        if let Some(exit) = &self.exit {
+    fn handle_start_error(&mut self, error: &anyhow::Error) {
+        if let Some(exit) = &self.exit_slot {
             *exit.lock() = Some(Exit::Error(format!("{error:#}")));
         } else if matches!(error.downcast_ref::<RunError>(), Some(RunError::Removed)) {
             self.is_removed = true;
         } else {
             self.verdict
-                .violated(format!("node {} does not start: {error:#}", self.host));
+                .add_violation(format!("node {} does not start: {error:#}", self.host));
         }
     }
 
-    fn env(
+    fn build_env(
         &self,
         process: Process,
         store_format: u32,
         names: Arc<CachingResolver>,
         killed: CancellationToken,
-        opened: Arc<Mutex<Option<Wal>>>,
+        wal_slot: Arc<Mutex<Option<Wal>>>,
     ) -> Env {
         let log = self.log.mount();
         let store = self.store.clone();
-        let pace = self.disk.clone();
+        let disk_timing = self.disk.clone();
         let started = Instant::now();
         let drift_ppm = self.cluster.drift_ppm.get(self.host).copied().unwrap_or(0);
         let trace = self.trace.clone();
         let clock_error_ms = self.clock_error_ms.clone();
         let host = self.host;
-        let promise = self.promise.clone();
+        let durability = self.durability.clone();
         let verdict = self.verdict.clone();
         let max_record_bytes = self.cluster.record_bytes_max();
+
         Env {
             log: Arc::new(move |_, options| {
                 let requested = Arc::new(Notify::new());
-                let asked = requested.clone();
+                let notify = requested.clone();
                 let options = kv_wal::Options {
-                    on_request: Some(Arc::new(move || asked.notify_one())),
+                    on_request: Some(Arc::new(move || notify.notify_one())),
                     ..log_options(max_record_bytes, options)
                 };
-                let (wal, found) = Wal::open(log.clone(), options)?;
-                *opened.lock() = Some(wal.clone());
-                if let Err(what) = promise.is_kept(&wal) {
-                    verdict.violated(format!("node {host} {what}"));
+                let (wal, recovery) = Wal::open(log.clone(), options)?;
+                *wal_slot.lock() = Some(wal.clone());
+
+                if let Err(violation) = durability.check_after_reopen(&wal) {
+                    verdict.add_violation(format!("node {host} {violation}"));
                 }
-                let driving = drive_log(
+
+                let driver = drive_log(
                     wal.clone(),
-                    promise.clone(),
+                    durability.clone(),
                     requested,
-                    pace.clone(),
+                    disk_timing.clone(),
                     killed.clone(),
                 );
-                tokio::spawn(driving);
-                Ok((wal, found))
+                tokio::spawn(driver);
+                Ok((wal, recovery))
             }),
             store: Arc::new(move |_, cluster_id| {
                 let options = store_options(Some(cluster_id));
@@ -320,8 +330,8 @@ impl Machine {
                 Duration::from_millis(start_ms) + Duration::from_nanos(trace.now_ns())
             }),
             monotonic: Arc::new(move || {
-                let passed_ns = started.elapsed().as_nanos() as i128;
-                let drifted_ns = passed_ns + passed_ns * i128::from(drift_ppm) / 1_000_000;
+                let elapsed_ns = started.elapsed().as_nanos() as i128;
+                let drifted_ns = elapsed_ns + elapsed_ns * i128::from(drift_ppm) / 1_000_000;
                 Duration::from_nanos(drifted_ns as u64)
             }),
             faults: None,
@@ -329,33 +339,39 @@ impl Machine {
     }
 
     /// Kills the process, if one is running.
-    pub(crate) fn crash(&mut self, ending: Ending) {
-        let Some(up) = self.up.take() else { return };
+    pub(crate) fn crash(&mut self, kind: CrashKind) {
+        let Some(running) = self.running.take() else {
+            return;
+        };
         self.trace
-            .say(format_args!("node {} dies: {ending:?}", self.host));
+            .log(format_args!("node {} dies: {kind:?}", self.host));
+
         let process = Process {
             host: self.host,
-            boot: self.boot,
+            boot: self.boot_count,
         };
-        self.net.detach(process, ending == Ending::Process);
-        up.killed.cancel();
-        let wal = up.wal.lock().take();
+        self.net.detach(process, kind == CrashKind::Process);
+        running.killed.cancel();
+
+        let wal = running.wal.lock().take();
         if let Some(wal) = &wal {
-            self.promise.falls_due(wal);
+            self.durability.record_crash(wal);
         }
-        match ending {
-            Ending::Process => {
+
+        match kind {
+            CrashKind::Process => {
                 self.log.crash(Crash::KeepAll);
                 self.store.crash(usize::MAX);
             }
-            Ending::Power(chance) => {
-                let mut random = Random::new(chance ^ self.host as u64);
-                if let Some(wal) = wal.filter(|_| random.percent(70)) {
+            CrashKind::Power(seed) => {
+                let mut random = Random::new(seed ^ self.host as u64);
+                if let Some(wal) = wal.filter(|_| random.chance_percent(70)) {
                     // Fails in the middle of a batch.
                     let operation = self.log.operations() + 1 + random.below(4);
                     self.log.fail_at(operation, DiskFault::PowerOff);
                     wal.drive();
                 }
+
                 self.log.crash(match random.below(4) {
                     0 => Crash::LoseAll,
                     1 => Crash::KeepAll,
@@ -365,21 +381,24 @@ impl Machine {
                 self.store.crash(random.below(unsynced + 1) as usize);
             }
         }
+
         // The identity is always synced. Remaining tasks of the killed process must not change it
         // any more.
         let identity = self.identity.lock().clone();
         self.identity = Arc::new(Mutex::new(identity));
+
         // The task may have ended already.
-        let _ = up.stop.send(How::Abruptly);
+        let _ = running.stop.send(StopMode::Abrupt);
     }
 
     /// Shuts the process down as an operator does. The returned handle finishes when it has ended.
     pub(crate) fn stop(&mut self) -> Option<JoinHandle<()>> {
-        let up = self.up.take()?;
-        self.trace.say(format_args!("node {} stops", self.host));
-        let _ = up.stop.send(How::Orderly);
-        let killed = up.killed;
-        let task = up.task;
+        let running = self.running.take()?;
+        self.trace.log(format_args!("node {} stops", self.host));
+        let _ = running.stop.send(StopMode::Graceful);
+
+        let killed = running.killed;
+        let task = running.task;
         let is_stopping = self.is_stopping.clone();
         is_stopping.store(true, Ordering::Relaxed);
         Some(tokio::spawn(async move {
@@ -406,7 +425,7 @@ impl Machine {
         self.log = disks.log;
         self.store = disks.store;
         self.identity = disks.identity;
-        self.promise = Arc::default();
+        self.durability = Arc::default();
     }
 
     /// Replaces only the store while no process runs.
@@ -417,7 +436,7 @@ impl Machine {
     /// Empties the disks while no process runs.
     pub(crate) fn wipe(&mut self) {
         self.restore_disks(Disks::empty());
-        self.outside
+        self.storage
             .wipe(self.host)
             .expect("the temporary folder can be written");
     }
@@ -433,20 +452,20 @@ impl Machine {
     }
 
     /// Flips a bit in some blocks of the store; false if it has none.
-    pub(crate) fn damage(&self, blocks: &[usize]) -> bool {
+    pub(crate) fn corrupt_store(&self, blocks: &[usize]) -> bool {
         for block in blocks {
             kv_store::internals::damage_simulated_block(&self.store, *block);
         }
-        self.is_damaged()
+        self.is_store_corrupt()
     }
 
     /// Whether the store has a damaged block, whether or not the node knows.
-    pub(crate) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_store_corrupt(&self) -> bool {
         kv_store::internals::has_simulated_damage(&self.store)
     }
 
     /// Makes syncs take up to `by_ms` longer than normal; 0 ends this.
-    pub(crate) fn slow_disk(&self, by_ms: u64) {
+    pub(crate) fn set_extra_sync_delay(&self, by_ms: u64) {
         let sync_ms_max = self.cluster.sync_ms_max + by_ms;
         self.disk.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
     }
@@ -459,7 +478,7 @@ impl Machine {
 
     /// Whether the stored identity says that the member was removed.
     #[cfg(test)]
-    pub(crate) fn is_noted_as_removed(&self) -> bool {
+    pub(crate) fn is_marked_removed(&self) -> bool {
         let identity = self.identity.lock();
         identity.as_ref().is_some_and(|identity| identity.removed)
     }
@@ -474,7 +493,7 @@ impl Machine {
     }
 
     /// Whether the stored identity lists a member on another machine.
-    pub(crate) fn remembers(&self, other: Host) -> bool {
+    pub(crate) fn has_stored_peer(&self, other: Host) -> bool {
         let url = self.cluster.peer_url(other);
         let identity = self.identity.lock();
         let mut members = identity
@@ -484,7 +503,7 @@ impl Machine {
     }
 
     /// Keeps the store from writing, or lets it again.
-    pub(crate) fn stall_store(&self, is_stalled: bool) {
+    pub(crate) fn set_store_stalled(&self, is_stalled: bool) {
         self.disk
             .is_store_stalled
             .store(is_stalled, Ordering::Relaxed);
@@ -492,12 +511,12 @@ impl Machine {
 
     /// Blocks all syncs of the log until [`Machine::thaw_disk`].
     pub(crate) fn freeze_disk(&self) {
-        self.disk.frozen.fetch_add(1, Ordering::Relaxed);
+        self.disk.freeze_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ends one [`Machine::freeze_disk`].
     pub(crate) fn thaw_disk(&self) {
-        self.disk.frozen.fetch_sub(1, Ordering::Relaxed);
+        self.disk.freeze_count.fetch_sub(1, Ordering::Relaxed);
         self.disk.thawed.notify_waiters();
     }
 }

@@ -11,21 +11,21 @@ use tonic::body::Body;
 use tower::ServiceExt;
 
 use crate::{
-    flaws::{Flaw, Link},
-    net::{CLIENTS, Host, Net},
-    outage::{Outage, Partial},
+    link_faults::{Link, LinkFault},
+    net::{FIRST_CLIENT_HOST, Host, Net},
+    outage::{Outage, OutageFault},
 };
 
-const HOST: Host = CLIENTS + 701;
+const CLIENT_HOST: Host = FIRST_CLIENT_HOST + 701;
 /// The status timeout, as in the command line client.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Milder faults than these do no harm, and need not be reported.
-const FAR_MS_MIN: u64 = 220;
+const HARMFUL_ROUND_TRIP_MS_MIN: u64 = 220;
 const LOW_BANDWIDTH_BYTES_PER_S_MAX: u64 = 300_000;
 /// From this round trip on, a connection may not open in time, or an answer not arrive.
-const TOO_FAR_MS: u64 = 1_300;
+const UNUSABLE_ROUND_TRIP_MS_MIN: u64 = 1_300;
 
-const BROKEN: &[&str] = &[
+const BROKEN_LINK_CODES: &[&str] = &[
     "link-broken",
     "member-unreachable",
     "peer-port-closed",
@@ -33,14 +33,14 @@ const BROKEN: &[&str] = &[
 ];
 
 #[derive(Deserialize)]
-pub(super) struct Report {
+pub(super) struct StatusReport {
     members: Vec<Member>,
     problems: Vec<Finding>,
     failure_tolerance: Option<i64>,
 }
 
-impl Report {
-    fn id(&self, host: Host) -> &String {
+impl StatusReport {
+    fn member_id(&self, host: Host) -> &String {
         let member = self
             .members
             .iter()
@@ -48,41 +48,51 @@ impl Report {
         &member.expect("no member is removed").id
     }
 
-    fn in_words(&self) -> String {
-        let words = |it: &Finding| format!("{}: {} {:?}", it.code, it.problem.text, it.evidence);
-        format!("{:?}", self.problems.iter().map(words).collect::<Vec<_>>())
+    fn describe_problems(&self) -> String {
+        let descriptions = self.problems.iter().map(|finding| {
+            format!(
+                "{}: {} {:?}",
+                finding.code, finding.problem.text, finding.evidence
+            )
+        });
+        format!("{:?}", descriptions.collect::<Vec<_>>())
     }
 }
 
 /// The report of each host; `None` if it does not answer.
-pub(super) async fn reports(net: &Arc<Net>, nodes: usize) -> Vec<Option<Report>> {
-    let report = |host| async move {
-        let request = http::Request::get("/v1/cluster").body(Body::empty()).ok()?;
-        let response = net.client(HOST, host).oneshot(request).await.ok()?;
-        serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
-    };
-    let asked =
-        (0..nodes).map(|host| async move { timeout(STATUS_TIMEOUT, report(host)).await.ok()? });
-    join_all(asked).await
+pub(super) async fn fetch_reports(net: &Arc<Net>, nodes: usize) -> Vec<Option<StatusReport>> {
+    let requests = (0..nodes).map(|host| async move {
+        timeout(STATUS_TIMEOUT, fetch_report(net, host))
+            .await
+            .ok()?
+    });
+    join_all(requests).await
+}
+
+async fn fetch_report(net: &Arc<Net>, host: Host) -> Option<StatusReport> {
+    let request = http::Request::get("/v1/cluster").body(Body::empty()).ok()?;
+    let response = net.client(CLIENT_HOST, host).oneshot(request).await.ok()?;
+    serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
 }
 
 /// Checks that no member has a finding, now and for this time.
-pub(super) async fn stays_empty(
+pub(super) async fn check_no_findings(
     net: &Arc<Net>,
     nodes: usize,
-    time: Duration,
+    duration: Duration,
 ) -> Result<(), String> {
-    let end = Instant::now() + time;
+    let deadline = Instant::now() + duration;
     loop {
-        for (host, report) in reports(net, nodes).await.iter().enumerate() {
+        for (host, report) in fetch_reports(net, nodes).await.iter().enumerate() {
             let report = report
                 .as_ref()
                 .ok_or(format!("node {host} has no status"))?;
             if !report.problems.is_empty() {
-                return Err(format!("node {host} finds {}", report.in_words()));
+                return Err(format!("node {host} finds {}", report.describe_problems()));
             }
         }
-        if Instant::now() >= end {
+
+        if Instant::now() >= deadline {
             return Ok(());
         }
         sleep(Duration::from_secs(1)).await;
@@ -90,31 +100,33 @@ pub(super) async fn stays_empty(
 }
 
 /// Checks that no member blames a healthy one, and that each healthy member reports every fault.
-pub(super) fn judge(
+pub(super) fn check_reports(
     outage: &Outage,
-    reports: &[Option<Report>],
-    host: &impl Fn(usize) -> Host,
+    reports: &[Option<StatusReport>],
+    to_host: &impl Fn(usize) -> Host,
 ) -> Result<(), String> {
     for node in (0..outage.nodes).filter(|node| !outage.is_down(*node)) {
-        let at = host(node);
-        let report = reports[at]
+        let reporter = to_host(node);
+        let report = reports[reporter]
             .as_ref()
-            .ok_or(format!("node {at} has no status"))?;
-        let view = View {
+            .ok_or(format!("node {reporter} has no status"))?;
+        let view = ReportView {
             outage,
             report,
             ids: (0..outage.nodes)
-                .map(|node| report.id(host(node)))
+                .map(|node| report.member_id(to_host(node)))
                 .collect(),
         };
-        let is_outside = !outage.is_shared() && !outage.healthy.contains(&node);
-        let judged = view
-            .blames_no_healthy_member()
-            .and_then(|()| if is_outside { Ok(()) } else { view.names_all() });
-        judged.map_err(|what| {
+
+        let is_in_minority = !outage.is_shared() && !outage.healthy.contains(&node);
+        let mut result = view.check_no_healthy_member_blamed();
+        if result.is_ok() && !is_in_minority {
+            result = view.check_all_faults_reported();
+        }
+        result.map_err(|violation| {
             format!(
-                "the status of node {at} {what}: it finds {}",
-                report.in_words()
+                "the status of node {reporter} {violation}: it finds {}",
+                report.describe_problems()
             )
         })?;
     }
@@ -122,14 +134,14 @@ pub(super) fn judge(
 }
 
 /// A report, with the members numbered as in the outage.
-struct View<'a> {
+struct ReportView<'a> {
     outage: &'a Outage,
-    report: &'a Report,
+    report: &'a StatusReport,
     ids: Vec<&'a String>,
 }
 
-impl View<'_> {
-    fn blames_no_healthy_member(&self) -> Result<(), String> {
+impl ReportView<'_> {
+    fn check_no_healthy_member_blamed(&self) -> Result<(), String> {
         for finding in &self.report.problems {
             if self
                 .outage
@@ -139,11 +151,10 @@ impl View<'_> {
             {
                 return Err("blames a healthy member".to_owned());
             }
-            let removed = finding.problem.command.as_deref().unwrap_or_default();
-            let is_removed =
-                |node: &usize| removed.ends_with(&format!("remove {}", self.ids[*node]));
+
+            let command = finding.problem.command.as_deref().unwrap_or_default();
             if (0..self.outage.nodes)
-                .filter(is_removed)
+                .filter(|node| command.ends_with(&format!("remove {}", self.ids[*node])))
                 .any(|node| self.outage.is_shared() || self.outage.healthy.contains(&node))
             {
                 return Err("advises removing a healthy member".to_owned());
@@ -152,108 +163,127 @@ impl View<'_> {
         Ok(())
     }
 
-    fn names_all(&self) -> Result<(), String> {
-        if let Some(fault) = self.outage.faults.iter().find(|fault| !self.names(**fault)) {
+    fn check_all_faults_reported(&self) -> Result<(), String> {
+        if let Some(fault) = self
+            .outage
+            .faults
+            .iter()
+            .find(|fault| !self.is_fault_reported(**fault))
+        {
             return Err(format!("does not name {fault:?}"));
         }
-        let is_fatal = |fault: &Partial| {
+
+        let has_fatal_fault = self.outage.faults.iter().any(|fault| {
             let is_slowing = matches!(
                 fault,
-                Partial::Flawed(_, Flaw::Far { .. } | Flaw::LowBandwidth { .. })
+                OutageFault::Flawed(_, LinkFault::Far { .. } | LinkFault::LowBandwidth { .. })
             );
-            !is_slowing && !matches!(fault, Partial::Lookups(_))
-        };
+            !is_slowing && !matches!(fault, OutageFault::Lookups(_))
+        });
         let has_spare = self.report.failure_tolerance > Some(0);
-        if self.outage.nodes == 3 && self.outage.faults.iter().any(is_fatal) && has_spare {
+        if self.outage.nodes == 3 && has_fatal_fault && has_spare {
             Err("says that the cluster can lose a node".to_owned())
         } else {
             Ok(())
         }
     }
 
-    fn names(&self, fault: Partial) -> bool {
-        let of = |node: usize, code: &str| {
+    fn is_fault_reported(&self, fault: OutageFault) -> bool {
+        let has_finding = |node: usize, code: &str| {
             let mut findings = self.report.problems.iter();
             findings
                 .any(|finding| finding.code == code && finding.culprits == [self.ids[node].clone()])
         };
+
         match fault {
             // A member that cannot be asked cannot tell of its disk.
-            Partial::LogStalls(node) | Partial::StoreStalls(node) => {
-                of(node, "disk-stalled") || self.has_flawed_link(node)
+            OutageFault::LogStalls(node) | OutageFault::StoreStalls(node) => {
+                has_finding(node, "disk-stalled") || self.has_faulty_link(node)
             }
             // The simulated network refuses connections to a machine without power, too.
-            Partial::Killed(node) | Partial::PoweredOff(node) => {
-                of(node, "member-down") || (self.has_flawed_link(node) && self.involves(node))
+            OutageFault::Killed(node) | OutageFault::PoweredOff(node) => {
+                has_finding(node, "member-down")
+                    || (self.has_faulty_link(node) && self.is_on_reported_link(node))
             }
-            Partial::Frozen(node) => of(node, "member-unreachable"),
-            Partial::Lookups(_) => self
+            OutageFault::Frozen(node) => has_finding(node, "member-unreachable"),
+            OutageFault::Lookups(_) => self
                 .report
                 .problems
                 .iter()
                 .any(|finding| finding.code == "dns-fails"),
-            Partial::Cut(link) | Partial::Flawed(link, _) => self.names_link(link),
+            OutageFault::Cut(link) | OutageFault::Flawed(link, _) => self.is_link_reported(link),
         }
     }
 
     /// A probe stops at the first fault that it meets, so a link with several is named for one of
     /// them.
-    fn names_link(&self, (from, to): Link) -> bool {
+    fn is_link_reported(&self, link: Link) -> bool {
+        let (from, to) = link;
         let is_healthy =
             |node: usize| self.outage.is_shared() || self.outage.healthy.contains(&node);
-        let faults: Vec<Partial> = self
+        let faults: Vec<OutageFault> = self
             .outage
             .faults
             .iter()
             .copied()
             .filter(|fault| is_between(*fault, from, to))
             .collect();
+
         let round_trip_ms = faults.iter().map(|fault| match fault {
-            Partial::Flawed(_, Flaw::Far { ms }) => *ms,
+            OutageFault::Flawed(_, LinkFault::Far { ms }) => *ms,
             _ => 0,
         });
         let round_trip_ms: u64 = round_trip_ms.sum();
         let codes: Vec<&str> = faults
             .iter()
-            .flat_map(|fault| codes(*fault, round_trip_ms))
+            .flat_map(|fault| expected_codes(*fault, round_trip_ms))
             .collect();
-        let is_harmful = |fault: &Partial| match fault {
-            Partial::Flawed(_, Flaw::Far { .. }) => round_trip_ms >= FAR_MS_MIN,
-            Partial::Flawed(_, Flaw::LowBandwidth { bytes_per_s }) => {
+
+        let has_harmful_fault = faults.iter().any(|fault| match fault {
+            OutageFault::Flawed(_, LinkFault::Far { .. }) => {
+                round_trip_ms >= HARMFUL_ROUND_TRIP_MS_MIN
+            }
+            OutageFault::Flawed(_, LinkFault::LowBandwidth { bytes_per_s }) => {
                 *bytes_per_s <= LOW_BANDWIDTH_BYTES_PER_S_MAX
             }
             // Only the member that connects notices that, and it may not be possible to ask it.
-            Partial::Flawed((opener, _), Flaw::Closed) => {
-                is_healthy(*opener) || self.has_evidence_of(*opener)
+            OutageFault::Flawed((opener, _), LinkFault::Closed) => {
+                is_healthy(*opener) || self.has_recent_status_from(*opener)
             }
             _ => true,
-        };
+        });
+
         // No member of the majority can observe a link between two other members. Their evidence
         // cannot cross a link that drops large packets.
-        let can_tell =
-            |node| is_healthy(node) && (!self.outage.is_shared() || self.has_evidence_of(node));
-        if !(can_tell(from) || can_tell(to)) || !faults.iter().any(is_harmful) {
+        let can_observe = |node| {
+            is_healthy(node) && (!self.outage.is_shared() || self.has_recent_status_from(node))
+        };
+        if !(can_observe(from) || can_observe(to)) || !has_harmful_fault {
             return true;
         }
-        let is_it =
-            |link: &[String; 2]| link.contains(self.ids[from]) && link.contains(self.ids[to]);
-        let mut findings = self.report.problems.iter();
-        findings.any(|finding| codes.contains(&&*finding.code) && finding.links.iter().any(is_it))
+
+        self.report.problems.iter().any(|finding| {
+            codes.contains(&&*finding.code)
+                && finding
+                    .links
+                    .iter()
+                    .any(|ends| ends.contains(self.ids[from]) && ends.contains(self.ids[to]))
+        })
     }
 
-    fn has_evidence_of(&self, node: usize) -> bool {
+    fn has_recent_status_from(&self, node: usize) -> bool {
         let mut members = self.report.members.iter();
         members.any(|member| {
             member.id == *self.ids[node] && member.age_ms.is_some_and(|ms| ms < 3_000)
         })
     }
 
-    fn has_flawed_link(&self, node: usize) -> bool {
+    fn has_faulty_link(&self, node: usize) -> bool {
         let mut faults = self.outage.faults.iter();
         faults.any(|fault| (0..self.outage.nodes).any(|other| is_between(*fault, node, other)))
     }
 
-    fn involves(&self, node: usize) -> bool {
+    fn is_on_reported_link(&self, node: usize) -> bool {
         let mut findings = self.report.problems.iter();
         findings.any(|finding| {
             finding
@@ -265,18 +295,24 @@ impl View<'_> {
     }
 }
 
-fn is_between(fault: Partial, one: usize, other: usize) -> bool {
-    matches!(fault, Partial::Cut(link) | Partial::Flawed(link, _) if link == (one, other) || link == (other, one))
+fn is_between(fault: OutageFault, first: usize, second: usize) -> bool {
+    matches!(fault, OutageFault::Cut(link) | OutageFault::Flawed(link, _) if link == (first, second) || link == (second, first))
 }
 
 /// The findings that are right for a fault of a link.
-fn codes(fault: Partial, round_trip_ms: u64) -> Vec<&'static str> {
+fn expected_codes(fault: OutageFault, round_trip_ms: u64) -> Vec<&'static str> {
     match fault {
-        Partial::Flawed(_, Flaw::DropsLarge) => vec!["link-drops-large-packets"],
+        OutageFault::Flawed(_, LinkFault::DropsLarge) => vec!["link-drops-large-packets"],
         // Queueing on a low-bandwidth link also lengthens round trips.
-        Partial::Flawed(_, Flaw::LowBandwidth { .. }) => vec!["link-thin", "link-slow"],
-        Partial::Flawed(_, Flaw::Far { .. }) if round_trip_ms < TOO_FAR_MS => vec!["link-slow"],
-        Partial::Flawed(_, Flaw::Far { .. }) => [BROKEN, &["link-slow", "member-hangs"]].concat(),
-        _ => BROKEN.to_vec(),
+        OutageFault::Flawed(_, LinkFault::LowBandwidth { .. }) => vec!["link-thin", "link-slow"],
+        OutageFault::Flawed(_, LinkFault::Far { .. })
+            if round_trip_ms < UNUSABLE_ROUND_TRIP_MS_MIN =>
+        {
+            vec!["link-slow"]
+        }
+        OutageFault::Flawed(_, LinkFault::Far { .. }) => {
+            [BROKEN_LINK_CODES, &["link-slow", "member-hangs"]].concat()
+        }
+        _ => BROKEN_LINK_CODES.to_vec(),
     }
 }

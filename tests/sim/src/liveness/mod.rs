@@ -1,10 +1,10 @@
 //! Liveness while faults last. The faults of an [`Outage`] all begin at once, and stay until
-//! [`promise`] has judged what the [`observers`] saw at each member, and [`diagnosis`] what the
-//! members say is wrong.
+//! [`availability`] has judged what the [`observers`] saw at each member, and [`diagnosis`] what
+//! the members say is wrong.
 
+mod availability;
 mod diagnosis;
 mod observers;
-mod promise;
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use tokio::time::{Instant, sleep};
 
 use self::observers::Observers;
 use crate::{
-    flaws::Flaw,
-    host::Ending,
-    injector::Injector,
+    host::CrashKind,
+    injector::FaultInjector,
+    link_faults::LinkFault,
     net::Host,
-    outage::{CALM, LASTS, Outage, Partial},
+    outage::{FAULT_DURATION, Outage, OutageFault, WARM_UP},
 };
 
 impl Outage {
     /// Causes the faults, judges what the members do, and ends the faults.
-    pub(crate) async fn play(self, injector: Injector, election: Duration) {
+    pub(crate) async fn run(self, injector: FaultInjector, election_timeout: Duration) {
         let observers =
             Observers::start(&injector.net, self.nodes, self.has_low_bandwidth_link()).await;
         let observers = match observers {
@@ -29,131 +29,169 @@ impl Outage {
             Err(status) => {
                 return injector
                     .verdict
-                    .violated(format!("without any fault: {status}"));
+                    .add_violation(format!("without any fault: {status}"));
             }
         };
-        sleep(CALM).await;
-        let leader = injector.leader().await.map_or(0, |(host, _)| host);
-        let host = |node: usize| (leader + node) % self.nodes;
+
+        sleep(WARM_UP).await;
+        let leader = injector.leader().await.map_or(0, |(leader, _)| leader);
+        // The outage numbers the members from the leader.
+        let to_host = |node: usize| (leader + node) % self.nodes;
         injector
             .trace
-            .say(format_args!("counting from node {leader}: {self:?}"));
-        if let Err(what) = diagnosis::stays_empty(&injector.net, self.nodes, Duration::ZERO).await {
+            .log(format_args!("counting from node {leader}: {self:?}"));
+        if let Err(violation) =
+            diagnosis::check_no_findings(&injector.net, self.nodes, Duration::ZERO).await
+        {
             injector
                 .verdict
-                .violated(format!("before any fault, {what}"));
+                .add_violation(format!("before any fault, {violation}"));
         }
-        let began = Instant::now();
+
+        let started_at = Instant::now();
         for fault in &self.faults {
-            fault.begin(&injector, &host).await;
+            fault.begin(&injector, &to_host).await;
         }
-        let lasting = self.wait_out(&injector, &host).await;
-        let (seen, reports) = tokio::join!(
+        let remaining = self.wait_for_end(&injector, &to_host).await;
+
+        let (observations, reports) = tokio::join!(
             observers.finish(),
-            diagnosis::reports(&injector.net, self.nodes)
+            diagnosis::fetch_reports(&injector.net, self.nodes)
         );
-        if let Err(what) = diagnosis::judge(&lasting, &reports, &host) {
-            injector.verdict.violated(what);
+        if let Err(violation) = diagnosis::check_reports(&remaining, &reports, &to_host) {
+            injector.verdict.add_violation(violation);
         }
         for node in 0..self.nodes {
-            if let Err(what) = self.judge(node, &seen[host(node)], began, election) {
+            if let Err(violation) = self.check_availability(
+                node,
+                &observations[to_host(node)],
+                started_at,
+                election_timeout,
+            ) {
                 injector
                     .verdict
-                    .violated(format!("node {} {what}", host(node)));
+                    .add_violation(format!("node {} {violation}", to_host(node)));
             }
         }
-        injector.trace.say(format_args!("the outage ends"));
-        injector.net.repair();
+
+        injector.trace.log(format_args!("the outage ends"));
+        injector.net.clear_faults();
         for fault in &self.faults {
-            fault.end(&injector, &host).await;
+            fault.end(&injector, &to_host).await;
         }
-        sleep(LASTS).await;
-        if let Err(what) = diagnosis::stays_empty(&injector.net, self.nodes, CALM).await {
+
+        sleep(FAULT_DURATION).await;
+        if let Err(violation) =
+            diagnosis::check_no_findings(&injector.net, self.nodes, WARM_UP).await
+        {
             injector
                 .verdict
-                .violated(format!("after the outage, {what}"));
+                .add_violation(format!("after the outage, {violation}"));
         }
     }
 
     /// Waits for the end, and returns the faults that have lasted. A simulated store also writes
     /// for a caller that waits for it, so its stall can be interrupted.
-    async fn wait_out(&self, injector: &Injector, host: &impl Fn(usize) -> Host) -> Outage {
-        let written = async || {
+    async fn wait_for_end(
+        &self,
+        injector: &FaultInjector,
+        to_host: &impl Fn(usize) -> Host,
+    ) -> Outage {
+        let written_indexes = async || {
             let cluster = injector.cluster.lock().await;
-            let of = |node| {
-                Some(kv_store::internals::write_progress(cluster[host(node)].node()?.store()).0)
-            };
-            (0..self.nodes).map(of).collect::<Vec<_>>()
+            (0..self.nodes)
+                .map(|node| {
+                    Some(
+                        kv_store::internals::write_progress(cluster[to_host(node)].node()?.store())
+                            .0,
+                    )
+                })
+                .collect::<Vec<_>>()
         };
-        sleep(LASTS / 2).await;
-        let before = written().await;
-        sleep(LASTS / 2).await;
-        let after = written().await;
-        let mut lasting = self.clone();
-        lasting.faults.retain(
-            |fault| !matches!(*fault, Partial::StoreStalls(node) if before[node] != after[node]),
+
+        sleep(FAULT_DURATION / 2).await;
+        let before = written_indexes().await;
+        sleep(FAULT_DURATION / 2).await;
+        let after = written_indexes().await;
+
+        let mut remaining = self.clone();
+        remaining.faults.retain(
+            |fault| !matches!(*fault, OutageFault::StoreStalls(node) if before[node] != after[node]),
         );
-        lasting
+        remaining
     }
 
-    fn judge(
+    fn check_availability(
         &self,
         node: usize,
-        seen: &promise::Seen,
-        began: Instant,
-        election: Duration,
+        observations: &availability::Observations,
+        started_at: Instant,
+        election_timeout: Duration,
     ) -> Result<(), String> {
-        let during = began..began + LASTS;
+        let window = started_at..started_at + FAULT_DURATION;
         match self.faults.first() {
             _ if self.is_down(node) => Ok(()),
-            Some(Partial::Flawed(_, Flaw::Far { ms })) if self.is_shared() => {
+            Some(OutageFault::Flawed(_, LinkFault::Far { ms })) if self.is_shared() => {
                 // The first read takes up to five round trips.
-                seen.serves(during, (3 * election).max(Duration::from_millis(11 * ms)))
+                observations.check_serves(
+                    window,
+                    (3 * election_timeout).max(Duration::from_millis(11 * ms)),
+                )
             }
             _ if self.is_shared() => Ok(()),
             // A killed leader's connections break, so the followers do not wait for the election
             // timeout.
-            Some(Partial::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {
-                seen.serves(during, election * 3 / 4)
+            Some(OutageFault::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {
+                observations.check_serves(window, election_timeout * 3 / 4)
             }
-            _ if self.healthy.contains(&node) => seen.serves(during, 3 * election),
+            _ if self.healthy.contains(&node) => {
+                observations.check_serves(window, 3 * election_timeout)
+            }
             // The leader may change for three election timeouts, and a member that stores entries
             // too late notices that after five.
-            _ => seen.serves_or_refuses(during, election, 8 * election),
+            _ => {
+                observations.check_serves_or_rejects(window, election_timeout, 8 * election_timeout)
+            }
         }
     }
 }
 
-impl Partial {
-    async fn begin(self, injector: &Injector, host: &impl Fn(usize) -> Host) {
+impl OutageFault {
+    async fn begin(self, injector: &FaultInjector, to_host: &impl Fn(usize) -> Host) {
         let mut cluster = injector.cluster.lock().await;
         match self {
-            Partial::Flawed((from, to), flaw) => injector.net.impair((host(from), host(to)), flaw),
-            Partial::Cut((from, to)) => injector.net.cut(&[(host(from), host(to))]),
-            Partial::Killed(node) => cluster[host(node)].crash(Ending::Process),
-            Partial::PoweredOff(node) => cluster[host(node)].crash(Ending::Power(injector.seed)),
-            Partial::Frozen(node) => {
-                injector.net.freeze(host(node));
-                cluster[host(node)].freeze_disk();
+            OutageFault::Flawed((from, to), link_fault) => injector
+                .net
+                .impair((to_host(from), to_host(to)), link_fault),
+            OutageFault::Cut((from, to)) => injector.net.cut(&[(to_host(from), to_host(to))]),
+            OutageFault::Killed(node) => cluster[to_host(node)].crash(CrashKind::Process),
+            OutageFault::PoweredOff(node) => {
+                cluster[to_host(node)].crash(CrashKind::Power(injector.seed))
             }
-            Partial::LogStalls(node) => cluster[host(node)].freeze_disk(),
-            Partial::StoreStalls(node) => cluster[host(node)].stall_store(true),
-            Partial::Lookups(lookups) => injector.net.set_lookups(lookups),
+            OutageFault::Frozen(node) => {
+                injector.net.freeze(to_host(node));
+                cluster[to_host(node)].freeze_disk();
+            }
+            OutageFault::LogStalls(node) => cluster[to_host(node)].freeze_disk(),
+            OutageFault::StoreStalls(node) => cluster[to_host(node)].set_store_stalled(true),
+            OutageFault::Lookups(lookups) => injector.net.set_dns_behavior(lookups),
         }
     }
 
-    async fn end(self, injector: &Injector, host: &impl Fn(usize) -> Host) {
+    async fn end(self, injector: &FaultInjector, to_host: &impl Fn(usize) -> Host) {
         let mut cluster = injector.cluster.lock().await;
         match self {
-            Partial::Flawed(..) | Partial::Lookups(_) => {}
-            Partial::Cut((from, to)) => injector.net.heal(&[(host(from), host(to))]),
-            Partial::Killed(node) | Partial::PoweredOff(node) => cluster[host(node)].start(),
-            Partial::Frozen(node) => {
-                cluster[host(node)].thaw_disk();
-                injector.net.thaw(host(node));
+            OutageFault::Flawed(..) | OutageFault::Lookups(_) => {}
+            OutageFault::Cut((from, to)) => injector.net.heal(&[(to_host(from), to_host(to))]),
+            OutageFault::Killed(node) | OutageFault::PoweredOff(node) => {
+                cluster[to_host(node)].start()
             }
-            Partial::LogStalls(node) => cluster[host(node)].thaw_disk(),
-            Partial::StoreStalls(node) => cluster[host(node)].stall_store(false),
+            OutageFault::Frozen(node) => {
+                cluster[to_host(node)].thaw_disk();
+                injector.net.thaw(to_host(node));
+            }
+            OutageFault::LogStalls(node) => cluster[to_host(node)].thaw_disk(),
+            OutageFault::StoreStalls(node) => cluster[to_host(node)].set_store_stalled(false),
         }
     }
 }

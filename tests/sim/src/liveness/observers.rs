@@ -18,35 +18,35 @@ use tokio::{
 use tonic::{Status, Streaming, body::Body, metadata::MetadataValue};
 use tower::ServiceExt;
 
-use super::promise::{PERIOD, Sample, Seen};
+use super::availability::{Observations, REQUEST_INTERVAL, Sample, SampleResponse};
 use crate::{
-    net::{CLIENTS, Host, Net},
+    net::{FIRST_CLIENT_HOST, Host, Net},
     wire::call,
 };
 
 /// The host of the observers.
-const HOST: Host = CLIENTS + 700;
+const CLIENT_HOST: Host = FIRST_CLIENT_HOST + 700;
 const PREFIX: &str = "p/";
 /// Large enough to need several packets.
 const VALUE_BYTES: usize = 3000;
 const LARGE_VALUE_BYTES: usize = 1_000_000;
-const LARGE_PERIOD: Duration = Duration::from_secs(3);
+const LARGE_WRITE_INTERVAL: Duration = Duration::from_secs(3);
 /// The minimum TTL of a lease.
 const TTL_S: u64 = 2;
 /// The first lease ID, above those of all other clients.
 const FIRST_LEASE: i64 = 700 << 32;
 
 pub(super) struct Observers {
-    members: Vec<Member>,
+    members: Vec<MemberObserver>,
     tasks: JoinSet<()>,
 }
 
 /// The clients of one member.
 #[derive(Clone)]
-struct Member {
+struct MemberObserver {
     transport: Transport,
     requires_leader: bool,
-    seen: Arc<Mutex<Seen>>,
+    observations: Arc<Mutex<Observations>>,
 }
 
 impl Observers {
@@ -56,12 +56,14 @@ impl Observers {
         nodes: usize,
         writes_large_values: bool,
     ) -> Result<Observers, Status> {
-        let member = |node| Member {
-            transport: net.client(HOST, node),
-            requires_leader: node % 2 == 0,
-            seen: Arc::default(),
-        };
-        let members: Vec<Member> = (0..nodes).map(member).collect();
+        let members: Vec<MemberObserver> = (0..nodes)
+            .map(|node| MemberObserver {
+                transport: net.client(CLIENT_HOST, node),
+                requires_leader: node % 2 == 0,
+                observations: Arc::default(),
+            })
+            .collect();
+
         let mut tasks = JoinSet::new();
         for (member, lease) in members.iter().zip(FIRST_LEASE..) {
             let grant = Request::LeaseGrant {
@@ -69,16 +71,28 @@ impl Observers {
                 ttl_s: TTL_S,
             };
             call(member.transport.clone(), &grant).await?;
+
             let key = format!("{PREFIX}{lease}");
             tasks.spawn(
                 member
                     .clone()
-                    .repeat(put(key.clone(), VALUE_BYTES), |seen| &mut seen.writes),
+                    .send_periodically(put_request(key.clone(), VALUE_BYTES), |observations| {
+                        &mut observations.writes
+                    }),
             );
-            tasks.spawn(member.clone().repeat(read(key), |seen| &mut seen.reads));
-            tasks.spawn(member.clone().renew(lease));
-            tasks.spawn(member.clone().follow(member.watch().await?));
+            tasks.spawn(
+                member
+                    .clone()
+                    .send_periodically(read_request(key), |observations| &mut observations.reads),
+            );
+            tasks.spawn(member.clone().keep_lease_alive(lease));
+            tasks.spawn(
+                member
+                    .clone()
+                    .record_watch_events(member.open_watch().await?),
+            );
         }
+
         if writes_large_values {
             tasks.spawn(write_large_values(members.clone()));
         }
@@ -86,58 +100,71 @@ impl Observers {
     }
 
     /// What was seen at each member.
-    pub(super) async fn finish(mut self) -> Vec<Seen> {
+    pub(super) async fn finish(mut self) -> Vec<Observations> {
         self.tasks.shutdown().await;
-        let mut seen = Vec::new();
+
+        let mut observations = Vec::new();
         for member in &self.members {
             let may_watch_be_silent =
-                !member.requires_leader && !member.passes("/readyz/leader").await;
-            let read = read(PREFIX.to_owned());
+                !member.requires_leader && !member.is_probe_ok("/readyz/leader").await;
+            let read = read_request(PREFIX.to_owned());
             // The leader may change during the read.
-            let is_wrongly_ready = member.passes("/readyz").await
+            let is_wrongly_ready = member.is_probe_ok("/readyz").await
                 && call(member.transport.clone(), &read).await.is_err()
-                && member.passes("/readyz").await;
-            seen.push(Seen {
+                && member.is_probe_ok("/readyz").await;
+            observations.push(Observations {
                 is_wrongly_ready,
                 may_watch_be_silent,
-                ..member.seen.lock().clone()
+                ..member.observations.lock().clone()
             });
         }
-        seen
+        observations
     }
 }
 
-impl Member {
-    async fn repeat(self, request: Request, samples: fn(&mut Seen) -> &mut Vec<Sample>) {
+impl MemberObserver {
+    async fn send_periodically(
+        self,
+        request: Request,
+        samples: fn(&mut Observations) -> &mut Vec<Sample>,
+    ) {
         let mut pending = JoinSet::new();
         for number in 0.. {
-            let sent = Instant::now();
-            samples(&mut self.seen.lock()).push(Sample { sent, answer: None });
+            let sent_at = Instant::now();
+            samples(&mut self.observations.lock()).push(Sample {
+                sent_at,
+                response: None,
+            });
+
             let member = self.clone();
             let request = request.clone();
             pending.spawn(async move {
                 let is_ok = call(member.transport, &request).await.is_ok();
-                samples(&mut member.seen.lock())[number].answer = Some((Instant::now(), is_ok));
+                samples(&mut member.observations.lock())[number].response = Some(SampleResponse {
+                    received_at: Instant::now(),
+                    is_ok,
+                });
             });
-            sleep(PERIOD).await;
+            sleep(REQUEST_INTERVAL).await;
         }
     }
 
     /// Three times in a TTL, as etcd's client does.
-    async fn renew(self, lease: i64) {
+    async fn keep_lease_alive(self, lease: i64) {
         let mut pending = JoinSet::new();
         loop {
             let member = self.clone();
             pending.spawn(async move {
                 let renewed = call(member.transport, &Request::LeaseKeepAlive { lease }).await;
-                let is_lost = renewed.is_ok_and(|answer| answer.reply == Reply::Lease { ttl_s: 0 });
-                member.seen.lock().has_lost_lease |= is_lost;
+                let is_lost =
+                    renewed.is_ok_and(|response| response.reply == Reply::Lease { ttl_s: 0 });
+                member.observations.lock().has_lost_lease |= is_lost;
             });
             sleep(Duration::from_secs(TTL_S) / 3).await;
         }
     }
 
-    async fn watch(&self) -> Result<Streaming<pb::WatchResponse>, Status> {
+    async fn open_watch(&self) -> Result<Streaming<pb::WatchResponse>, Status> {
         let (key, range_end) = span(&Keys::Prefix(PREFIX.to_owned()));
         let create = pb::WatchCreateRequest {
             key: key.into(),
@@ -147,27 +174,29 @@ impl Member {
         let create = pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
+
         let mut request = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
         if self.requires_leader {
             let metadata = request.metadata_mut();
             metadata.insert("hasleader", MetadataValue::from_static("true"));
         }
+
         let response = WatchClient::new(self.transport.clone())
             .watch(request)
             .await?;
         Ok(response.into_inner())
     }
 
-    async fn follow(self, mut responses: Streaming<pb::WatchResponse>) {
+    async fn record_watch_events(self, mut responses: Streaming<pb::WatchResponse>) {
         while let Ok(Some(response)) = responses.message().await {
             if !response.events.is_empty() {
-                self.seen.lock().last_event = Some(Instant::now());
+                self.observations.lock().last_event = Some(Instant::now());
             }
         }
-        self.seen.lock().has_watch_ended = true;
+        self.observations.lock().has_watch_ended = true;
     }
 
-    async fn passes(&self, probe: &str) -> bool {
+    async fn is_probe_ok(&self, probe: &str) -> bool {
         let request = http::Request::get(probe).body(Body::empty());
         let response = self
             .transport
@@ -179,7 +208,7 @@ impl Member {
     }
 }
 
-fn read(key: String) -> Request {
+fn read_request(key: String) -> Request {
     Request::Read {
         keys: Keys::Key(key),
         serializable: false,
@@ -187,7 +216,7 @@ fn read(key: String) -> Request {
     }
 }
 
-fn put(key: String, bytes: usize) -> Request {
+fn put_request(key: String, bytes: usize) -> Request {
     Request::Put {
         key,
         value: "v".repeat(bytes),
@@ -195,14 +224,14 @@ fn put(key: String, bytes: usize) -> Request {
     }
 }
 
-async fn write_large_values(members: Vec<Member>) {
+async fn write_large_values(members: Vec<MemberObserver>) {
     let mut pending = JoinSet::new();
     for member in members.into_iter().cycle() {
-        sleep(LARGE_PERIOD).await;
+        sleep(LARGE_WRITE_INTERVAL).await;
         pending.spawn(async move {
             call(
                 member.transport,
-                &put("large".to_owned(), LARGE_VALUE_BYTES),
+                &put_request("large".to_owned(), LARGE_VALUE_BYTES),
             )
             .await
         });

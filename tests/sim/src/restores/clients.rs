@@ -19,11 +19,11 @@ use tonic::body::Body;
 use tower::ServiceExt;
 
 use super::{
-    Checked, World,
-    contents::{PREFIX, Write, diverge, key_of, write_in},
+    CheckResult, World,
+    contents::{PREFIX, WriteId, find_write_id, have_diverged, write_key},
 };
 use crate::{
-    net::{CLIENTS, Host},
+    net::{FIRST_CLIENT_HOST, Host},
     wire::call,
 };
 
@@ -33,17 +33,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// The status timeout, as in the command line client.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two rounds of reads.
-const READ_PAUSE: Duration = Duration::from_millis(250);
+const READ_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The answers to one round of reads.
-pub(super) type Answers = BTreeMap<Host, Answer>;
+pub(super) type ReadResponses = BTreeMap<Host, ReadResponse>;
 
 /// The answer of a member to a linearizable read of all keys.
 #[derive(Clone)]
-pub(super) struct Answer {
+pub(super) struct ReadResponse {
     pub member_id: u64,
     pub membership: Membership,
-    pub history: Vec<Write>,
+    pub history: Vec<WriteId>,
 }
 
 /// The cluster as a member sees it.
@@ -54,7 +54,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    pub(super) fn of(node: &Node) -> Membership {
+    pub(super) fn from_node(node: &Node) -> Membership {
         let voters = node
             .members()
             .into_iter()
@@ -68,10 +68,10 @@ impl Membership {
 
 impl World {
     /// Never returns.
-    pub(super) async fn keep_writing(&self) -> Checked {
+    pub(super) async fn keep_writing(&self) -> CheckResult {
         loop {
-            self.pause(20..400).await;
-            if let Some((host, _)) = self.pick(&self.nodes()) {
+            self.sleep_random_ms(20..400).await;
+            if let Some((host, _)) = self.pick_random(&self.nodes()) {
                 self.write(host).await;
             }
         }
@@ -81,17 +81,17 @@ impl World {
     pub(super) async fn write(&self, host: Host) -> bool {
         let write = self.ledger.borrow_mut().next_write();
         let put = Request::Put {
-            key: key_of(write),
+            key: write_key(write),
             value: String::new(),
             lease: None,
         };
-        let response = Box::pin(call(self.net.client(CLIENTS, host), &put));
-        let Ok(Ok(answer)) = timeout(REQUEST_TIMEOUT, response).await else {
+        let response = Box::pin(call(self.net.client(FIRST_CLIENT_HOST, host), &put));
+        let Ok(Ok(reply)) = timeout(REQUEST_TIMEOUT, response).await else {
             return false;
         };
 
-        let revision = answer.revision;
-        self.trace.say(format_args!(
+        let revision = reply.revision;
+        self.trace.log(format_args!(
             "node {host} acknowledges write {write} at revision {revision}"
         ));
         self.ledger.borrow_mut().acknowledge(write);
@@ -99,80 +99,78 @@ impl World {
     }
 
     /// Returns only with a violation.
-    pub(super) async fn keep_reading(&self) -> Checked {
+    pub(super) async fn keep_reading(&self) -> CheckResult {
         let mut was_split = false;
         loop {
-            sleep(READ_PAUSE).await;
-            let faults = self.ledger.borrow().faults();
+            sleep(READ_INTERVAL).await;
+            let fault_count = self.ledger.borrow().fault_count();
             let expected = self.ledger.borrow().expected();
             let reads = self
                 .nodes()
                 .into_iter()
                 .map(|(host, node)| self.read(host, node));
-            let answers: Answers = join_all(reads).await.into_iter().flatten().collect();
-            if self.ledger.borrow().faults() != faults {
+            let responses: ReadResponses = join_all(reads).await.into_iter().flatten().collect();
+            if self.ledger.borrow().fault_count() != fault_count {
                 // Some answers may come from disks that no longer exist.
                 continue;
             }
-            let is_split = check_agreement(&self.answers.borrow(), &answers)?;
+
+            let is_split = check_agreement(&self.read_responses.borrow(), &responses)?;
             if is_split && !was_split {
-                self.count("exception: two sides with quorums of their own");
+                self.count_case("exception: two sides with quorums of their own");
             }
             was_split = is_split;
-            check_complete(&expected, &answers)?;
-            self.answers.replace(answers);
+
+            check_no_lost_writes(&expected, &responses)?;
+            self.read_responses.replace(responses);
         }
     }
 
     /// Sends one linearizable read to any machine, even one that clients do not use.
-    pub(super) async fn probe(&self, host: Host) -> Option<Answer> {
-        let (_, answer) = self.read(host, self.node(host)?).await?;
-        Some(answer)
+    pub(super) async fn probe(&self, host: Host) -> Option<ReadResponse> {
+        let (_, response) = self.read(host, self.node(host)?).await?;
+        Some(response)
     }
 
-    async fn read(&self, host: Host, node: Node) -> Option<(Host, Answer)> {
+    async fn read(&self, host: Host, node: Node) -> Option<(Host, ReadResponse)> {
         let request = Request::Read {
             keys: Keys::Prefix(PREFIX.to_owned()),
             serializable: false,
             revision: None,
         };
-        let read = Box::pin(call(self.net.client(CLIENTS + 1, host), &request));
+        let read = Box::pin(call(self.net.client(FIRST_CLIENT_HOST + 1, host), &request));
         let Reply::Read(mut kvs) = timeout(REQUEST_TIMEOUT, read).await.ok()?.ok()?.reply else {
             return None;
         };
+
         kvs.sort_by_key(|kv| kv.mod_revision);
-        let answer = Answer {
+        let response = ReadResponse {
             member_id: node.identity().member_id,
-            membership: Membership::of(&node),
+            membership: Membership::from_node(&node),
             history: kvs
                 .iter()
-                .filter_map(|kv| write_in(kv.key.as_bytes()))
+                .filter_map(|kv| find_write_id(kv.key.as_bytes()))
                 .collect(),
         };
-        Some((host, answer))
+        Some((host, response))
     }
 
     /// The body of the response to a GET.
-    pub(super) async fn get(&self, host: Host, path: &str) -> Option<String> {
+    pub(super) async fn http_get(&self, host: Host, path: &str) -> Option<String> {
         let exchange = async {
             let request = http::Request::get(path).body(Body::empty()).ok()?;
             let response = self
                 .net
-                .client(CLIENTS + 2, host)
+                .client(FIRST_CLIENT_HOST + 2, host)
                 .oneshot(request)
                 .await
                 .ok()?;
-            let response = Some(response).filter(|it| it.status().is_success())?;
-            String::from_utf8(
-                response
-                    .into_body()
-                    .collect()
-                    .await
-                    .ok()?
-                    .to_bytes()
-                    .to_vec(),
-            )
-            .ok()
+            if !response.status().is_success() {
+                return None;
+            }
+
+            let body = response.into_body().collect().await.ok()?.to_bytes();
+            String::from_utf8(body.to_vec()).ok()
         };
         timeout(STATUS_TIMEOUT, exchange).await.ok()?
     }
@@ -180,22 +178,23 @@ impl World {
 
 /// Checks that the answers of a round belong to one history, and that each has what any of these
 /// members returned in the round before. Returns whether there is a disagreement that is excused.
-fn check_agreement(before: &Answers, now: &Answers) -> Checked<bool> {
+fn check_agreement(previous: &ReadResponses, current: &ReadResponses) -> CheckResult<bool> {
     let mut is_split = false;
-    for (host, one) in now {
-        let earlier = before
+    for (host, response) in current {
+        let earlier = previous
             .get(host)
-            .filter(|earlier| earlier.member_id == one.member_id);
-        for (other_host, other) in now {
+            .filter(|earlier| earlier.member_id == response.member_id);
+        for (other_host, other) in current {
             let is_stale =
                 earlier.is_some_and(|earlier| !other.history.starts_with(&earlier.history));
-            if !is_stale && !diverge(&one.history, &other.history) {
+            if !is_stale && !have_diverged(&response.history, &other.history) {
                 continue;
             }
-            if one.membership == other.membership {
+
+            if response.membership == other.membership {
                 return Err(format!(
                     "the linearizable reads of nodes {host} and {other_host} disagree: {:?} and {:?}",
-                    one.history, other.history
+                    response.history, other.history
                 ));
             }
             is_split = true;
@@ -204,11 +203,11 @@ fn check_agreement(before: &Answers, now: &Answers) -> Checked<bool> {
     Ok(is_split)
 }
 
-fn check_complete(expected: &BTreeSet<Write>, answers: &Answers) -> Checked {
-    for (host, answer) in answers {
+fn check_no_lost_writes(expected: &BTreeSet<WriteId>, responses: &ReadResponses) -> CheckResult {
+    for (host, response) in responses {
         if let Some(write) = expected
             .iter()
-            .find(|write| !answer.history.contains(write))
+            .find(|write| !response.history.contains(write))
         {
             return Err(format!(
                 "the acknowledged write {write} is lost on node {host}, although a reachable member had all writes"

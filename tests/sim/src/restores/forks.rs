@@ -13,17 +13,17 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Checked, DEADLINE, World,
+    CheckResult, STEP_TIMEOUT, World,
     clients::Membership,
-    contents::{common_len, diverge},
+    contents::{common_prefix_len, have_diverged},
     machines::links_between,
 };
 use crate::net::Host;
 
 /// The code of the finding.
-pub(super) const FORKED: &str = "history-forked";
+pub(super) const FORK_FINDING_CODE: &str = "history-forked";
 /// Pause between two comparisons.
-const PAUSE: Duration = Duration::from_millis(500);
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
 struct Status {
@@ -32,20 +32,20 @@ struct Status {
 
 /// What is known about the forks of the current incident.
 #[derive(Default)]
-pub(super) struct Forks {
+pub(super) struct ForkTracker {
     /// The hosts that must report a fork now.
-    current: BTreeSet<Host>,
+    forked_hosts: BTreeSet<Host>,
     /// Since when each host has had to report a fork.
-    since: BTreeMap<Host, Instant>,
+    forked_since: BTreeMap<Host, Instant>,
     /// The correct findings.
     pub reported: BTreeMap<Host, Finding>,
     /// The hosts whose nodes have said that the cluster continues with another history.
     pub outvoted: BTreeSet<Host>,
 }
 
-impl Forks {
+impl ForkTracker {
     pub(super) fn unreported(&self) -> Vec<Host> {
-        let hosts = self.current.iter().copied();
+        let hosts = self.forked_hosts.iter().copied();
         hosts
             .filter(|host| !self.reported.contains_key(host))
             .collect()
@@ -54,8 +54,9 @@ impl Forks {
 
 impl World {
     /// The findings of `quorate status` at one node.
-    pub(super) async fn findings(&self, host: Host) -> Option<Vec<Finding>> {
-        let status: Status = serde_json::from_str(&self.get(host, "/v1/cluster").await?).ok()?;
+    pub(super) async fn fetch_findings(&self, host: Host) -> Option<Vec<Finding>> {
+        let status: Status =
+            serde_json::from_str(&self.http_get(host, "/v1/cluster").await?).ok()?;
         Some(status.problems)
     }
 
@@ -64,44 +65,51 @@ impl World {
     pub(super) async fn refresh_reports(&self) {
         let hosts: Vec<Host> = self.forks.borrow().reported.keys().copied().collect();
         for host in hosts {
-            let findings = self.findings(host).await.unwrap_or_default();
-            if let Some(finding) = findings.into_iter().find(|finding| finding.code == FORKED) {
+            let findings = self.fetch_findings(host).await.unwrap_or_default();
+            if let Some(finding) = findings
+                .into_iter()
+                .find(|finding| finding.code == FORK_FINDING_CODE)
+            {
                 self.forks.borrow_mut().reported.insert(host, finding);
             }
         }
     }
 
     /// Returns only with a violation.
-    pub(super) async fn watch_forks(&self) -> Checked {
+    pub(super) async fn watch_forks(&self) -> CheckResult {
         loop {
-            sleep(PAUSE).await;
+            sleep(COMPARISON_INTERVAL).await;
             let revisions = self.compare_histories()?;
             let unreported = self.forks.borrow().unreported();
             let checks = unreported
                 .into_iter()
                 .map(|host| self.check_report(host, &revisions));
-            join_all(checks).await.into_iter().collect::<Checked>()?;
+            join_all(checks)
+                .await
+                .into_iter()
+                .collect::<CheckResult>()?;
         }
     }
 
     /// Cuts outvoted nodes that could elect a leader off from the `serving` ones. They must not
     /// serve, not even after a crash.
-    pub(super) async fn check_verdict_holds(&self, serving: &[Host]) -> Checked {
+    pub(super) async fn check_outvoted_side_never_serves(&self, serving: &[Host]) -> CheckResult {
         let outvoted = self.outvoted_with_quorum();
         if outvoted.is_empty() {
             return Ok(());
         }
-        self.count("outvoted sides with quorums of their own");
+        self.count_case("outvoted sides with quorums of their own");
 
         let links: Vec<_> = outvoted
             .iter()
             .flat_map(|host| links_between(*host, serving))
             .collect();
         self.net.cut(&links);
-        if self.percent(50) {
+        if self.chance_percent(50) {
             self.inject(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
             outvoted.iter().for_each(|host| self.start(*host));
         }
+
         self.check_none_serves(&outvoted, "an outvoted side serves again")
             .await?;
         self.net.heal(&links);
@@ -118,7 +126,7 @@ impl World {
             .collect();
 
         nodes.retain(|(_, node)| {
-            let voters = Membership::of(node).voters;
+            let voters = Membership::from_node(node).voters;
             voters.intersection(&ids).count() * 2 > voters.len()
         });
         nodes.into_iter().map(|(host, _)| host).collect()
@@ -126,32 +134,34 @@ impl World {
 
     /// Notes which nodes have forked from one of their members. Returns the last common revision of
     /// each pair that has forked.
-    fn compare_histories(&self) -> Checked<BTreeSet<usize>> {
+    fn compare_histories(&self) -> CheckResult<BTreeSet<usize>> {
         let mut nodes = Vec::new();
         for (host, node) in self.nodes() {
             if is_outvoted(&node) && self.forks.borrow_mut().outvoted.insert(host) {
-                self.count("outvoted members");
+                self.count_case("outvoted members");
             }
             nodes.push((host, node, self.contents(host)?.committed));
         }
+
         let mut revisions = BTreeSet::new();
         let mut forks = self.forks.borrow_mut();
-        forks.current.clear();
+        forks.forked_hosts.clear();
         for (host, node, history) in &nodes {
             for (_, other, other_history) in &nodes {
                 let is_same_cluster = node.identity().cluster_id == other.identity().cluster_id;
-                if !is_same_cluster || !diverge(history, other_history) {
+                if !is_same_cluster || !have_diverged(history, other_history) {
                     continue;
                 }
+
                 // An empty store has revision 1.
-                revisions.insert(1 + common_len(history, other_history));
+                revisions.insert(1 + common_prefix_len(history, other_history));
                 if node
                     .members()
                     .iter()
                     .any(|member| member.id == other.identity().member_id)
                 {
-                    forks.current.insert(*host);
-                    forks.since.entry(*host).or_insert_with(Instant::now);
+                    forks.forked_hosts.insert(*host);
+                    forks.forked_since.entry(*host).or_insert_with(Instant::now);
                 }
             }
         }
@@ -159,30 +169,29 @@ impl World {
     }
 
     /// Asks a node for its status, which must name one of these revisions by the deadline.
-    async fn check_report(&self, host: Host, revisions: &BTreeSet<usize>) -> Checked {
-        let findings = self.findings(host).await.unwrap_or_default();
-        let is_correct = |finding: &&Finding| {
-            let names = |revision| {
-                finding
-                    .problem
-                    .text
-                    .contains(&format!("after revision {revision}."))
-            };
-            finding.code == FORKED && revisions.iter().any(names)
-        };
+    async fn check_report(&self, host: Host, revisions: &BTreeSet<usize>) -> CheckResult {
+        let findings = self.fetch_findings(host).await.unwrap_or_default();
+        let correct_finding = findings.iter().find(|finding| {
+            let text = &finding.problem.text;
+            finding.code == FORK_FINDING_CODE
+                && revisions
+                    .iter()
+                    .any(|revision| text.contains(&format!("after revision {revision}.")))
+        });
+
         let mut forks = self.forks.borrow_mut();
-        match findings.iter().find(is_correct) {
+        match correct_finding {
             Some(finding) => {
-                self.trace.say(format_args!(
+                self.trace.log(format_args!(
                     "node {host} reports: {}",
                     finding.problem.text
                 ));
                 if forks.reported.is_empty() {
-                    self.count("forks");
+                    self.count_case("forks");
                 }
                 forks.reported.insert(host, finding.clone());
             }
-            None if forks.since[&host].elapsed() > DEADLINE => {
+            None if forks.forked_since[&host].elapsed() > STEP_TIMEOUT => {
                 let texts: Vec<_> = findings
                     .iter()
                     .map(|finding| &finding.problem.text)
@@ -197,6 +206,7 @@ impl World {
     }
 }
 
+/// Whether a node reports that the cluster continues with another history than its own.
 pub(super) fn is_outvoted(node: &Node) -> bool {
     let mut failures = node.checks().into_iter().filter_map(|check| check.failure);
     failures.any(|failure| failure.contains("has forked"))

@@ -8,52 +8,53 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{Checked, World, contents::Contents, forks::Forks, machines::Image};
+use super::{CheckResult, World, contents::StoredWrites, forks::ForkTracker, machines::DiskImage};
 use crate::{host::Disks, net::Host};
 
 /// How long a transfer of the leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time in which a node that was started has asked the others for their logs.
-const LOG_COMPARISON: Duration = Duration::from_millis(100);
+const LOG_COMPARISON_DELAY: Duration = Duration::from_millis(100);
 
-/// The additional delay of [`Incident::late`].
-const LATE: Duration = Duration::from_secs(2);
+/// The additional delay of [`Incident::late_host`].
+const LATE_START_DELAY: Duration = Duration::from_secs(2);
 
 /// What happens to the machines in an incident.
 struct Incident {
     /// The machines whose disks are replaced.
     replaced: Vec<(Host, Disks)>,
     /// Whether all of those disks are empty, foreign, or from the current history.
-    is_of_one_history: bool,
+    has_single_history: bool,
     /// The machines that are down, in the order in which they start.
-    order: Vec<Host>,
+    start_order: Vec<Host>,
     /// The machine before which the others get enough time to elect a leader and to take writes.
-    late: Option<Host>,
+    late_host: Option<Host>,
 }
 
 impl World {
     /// Takes images while members stop, crash, return and join, and the leader changes. A minority
     /// may be down at the end.
-    pub(super) async fn run_normally(&self) -> Checked {
+    pub(super) async fn run_normally(&self) -> CheckResult {
         self.take_images(Some(self.epoch.get()));
-        if self.size.get() < self.setup.voters {
-            self.disturb(2).await?;
-            self.grow().await?;
+        if self.host_count.get() < self.setup.voters {
+            self.run_random_events(2).await?;
+            self.grow_cluster().await?;
         }
-        self.disturb(4 + self.below(8)).await
+        self.run_random_events(4 + self.random_below(8)).await
     }
 
-    pub(super) async fn disturb(&self, steps: usize) -> Checked {
+    pub(super) async fn run_random_events(&self, steps: usize) -> CheckResult {
         for _ in 0..steps {
-            self.pause(50..500).await;
-            let host = self.below(self.size.get());
-            let down = self.hosts().filter(|host| !self.is_on(*host)).count();
-            let has_spare = down < self.size.get() / 2;
-            match self.below(10) {
+            self.sleep_random_ms(50..500).await;
+            let host = self.random_below(self.host_count.get());
+            let down = self.hosts().filter(|host| !self.is_enabled(*host)).count();
+            let has_spare = down < self.host_count.get() / 2;
+
+            match self.random_below(10) {
                 0..2 => self.take_image(host, Some(self.epoch.get())),
                 2..4 => self.take_images(Some(self.epoch.get())),
                 4..6 => self.transfer_leadership(host).await,
-                _ if !self.is_on(host) => self.start(host),
+                _ if !self.is_enabled(host) => self.start(host),
                 6 if has_spare => self.stop(&[host]).await?,
                 7 if has_spare => self.inject(|| self.crash(host))?,
                 _ => {}
@@ -70,6 +71,7 @@ impl World {
         let Some(id) = self.node(to).map(|node| node.identity().member_id) else {
             return;
         };
+
         let mut nodes = self.nodes().into_iter().map(|(_, node)| node);
         let leader = nodes.find(|node| node.leader() == Some(node.identity().member_id));
         // As in the APIs, a leader is not asked to transfer to itself.
@@ -77,7 +79,7 @@ impl World {
             let has_moved = leader
                 .transfer_leader(id, Instant::now() + TRANSFER_TIMEOUT)
                 .await;
-            self.trace.say(format_args!(
+            self.trace.log(format_args!(
                 "transfer of the leadership to node {to}: {has_moved}"
             ));
         }
@@ -85,129 +87,146 @@ impl World {
 
     /// Replaces disks, starts all machines, and repairs the cluster. Returns `false` if no quorum
     /// is left for that.
-    pub(super) async fn incident(&self, foreign: Option<(Host, Disks)>) -> Checked<bool> {
-        self.count("incidents");
-        let stranger = foreign.as_ref().map(|(host, _)| *host);
+    pub(super) async fn run_incident(&self, foreign: Option<(Host, Disks)>) -> CheckResult<bool> {
+        self.count_case("incidents");
+        let foreign_host = foreign.as_ref().map(|(host, _)| *host);
         let incident = self.draw_incident(foreign);
-        let order = incident.order.clone();
-        let late = incident.late;
-        let has_intact_majority = incident.replaced.len() * 2 < self.size.get();
-        let is_protected = self.strike(incident, stranger).await?;
-        self.exclude_lagging_members(&order)?;
-        self.forks.replace(Forks::default());
+        let start_order = incident.start_order.clone();
+        let late_host = incident.late_host;
+        let has_intact_majority = incident.replaced.len() * 2 < self.host_count.get();
+
+        let must_lose_nothing = self.inject_incident(incident, foreign_host).await?;
+        self.exclude_lagging_members(&start_order)?;
+        self.forks.replace(ForkTracker::default());
+
         let recovery = async {
-            self.start_in_order(&order, late).await;
+            self.start_in_order(&start_order, late_host).await;
             self.check_majority_serves().await?;
-            self.settle(has_intact_majority).await
+            self.wait_until_settled(has_intact_majority).await
         };
         let serving = tokio::select! {
             biased;
             violation = self.watch_forks() => return violation.map(|()| false),
             serving = Box::pin(recovery) => serving?,
         };
+
         self.check_majority_status().await?;
         self.take_images(None);
         let Some(serving) = serving else {
             return Ok(false);
         };
+
         self.repair(&serving).await?;
         let history = self.contents(serving.hosts[0])?.all;
         if self.ledger.borrow_mut().end_incident(&history) {
-            self.count("incidents that lose writes");
+            self.count_case("incidents that lose writes");
         }
-        if !is_protected || !self.forks.borrow().outvoted.is_empty() {
+        if !must_lose_nothing || !self.forks.borrow().outvoted.is_empty() {
             self.epoch.set(self.epoch.get() + 1);
         }
         Ok(true)
     }
 
     fn draw_incident(&self, foreign: Option<(Host, Disks)>) -> Incident {
-        let stranger = foreign.as_ref().map(|(host, _)| *host);
+        let foreign_host = foreign.as_ref().map(|(host, _)| *host);
         let mut hosts: Vec<Host> = self
             .hosts()
-            .filter(|host| Some(*host) != stranger)
+            .filter(|host| Some(*host) != foreign_host)
             .collect();
         self.shuffle(&mut hosts);
-        let count = match self.below(5) {
-            0..4 if stranger.is_some() => 0,
+        let count = match self.random_below(5) {
+            0..4 if foreign_host.is_some() => 0,
             // The smallest majority leaves the most members to disagree with it.
-            0..3 => self.size.get() / 2 + 1,
-            _ => 1 + self.below(hosts.len()),
+            0..3 => self.host_count.get() / 2 + 1,
+            _ => 1 + self.random_below(hosts.len()),
         };
-        let (struck, intact) = hosts.split_at(count.min(hosts.len()));
-        let images = self.draw_images(struck);
-        let disks = |image: &Option<Image>| {
-            image
-                .as_ref()
-                .map_or_else(Disks::empty, |it| it.disks.fork())
-        };
-        let replaced = struck.iter().copied().zip(images.iter().map(disks));
 
-        let running_percent = if self.percent(65) { 0 } else { 60 };
-        let is_down = |host: &Host| !self.is_on(*host) || !self.percent(running_percent);
-        let mut order: Vec<Host> = struck
-            .iter()
-            .copied()
-            .chain(intact.iter().copied().filter(is_down))
-            .collect();
-        let mut late = None;
-        match self.below(6) {
-            0 => self.shuffle(&mut order),
-            1..3 => order.reverse(),
-            _ => late = order.get(struck.len()).copied(),
+        let (affected, intact) = hosts.split_at(count.min(hosts.len()));
+        let images = self.draw_images(affected);
+        let disks = images.iter().map(|image| match image {
+            Some(image) => image.disks.fork(),
+            None => Disks::empty(),
+        });
+        let replaced = affected.iter().copied().zip(disks);
+
+        let running_percent = if self.chance_percent(65) { 0 } else { 60 };
+        let mut start_order = affected.to_vec();
+        for &host in intact {
+            if !self.is_enabled(host) || !self.chance_percent(running_percent) {
+                start_order.push(host);
+            }
         }
+
+        let mut late_host = None;
+        match self.random_below(6) {
+            0 => self.shuffle(&mut start_order),
+            1..3 => start_order.reverse(),
+            _ => late_host = start_order.get(affected.len()).copied(),
+        }
+
         Incident {
             replaced: replaced.chain(foreign).collect(),
-            is_of_one_history: images
+            has_single_history: images
                 .iter()
                 .flatten()
                 .all(|image| image.epoch == Some(self.epoch.get())),
-            order: stranger.into_iter().chain(order).collect(),
-            late,
+            start_order: foreign_host.into_iter().chain(start_order).collect(),
+            late_host,
         }
     }
 
     /// For each host an image, or `None` for empty disks. Half of the time, the images are as close
     /// to one moment as possible.
-    fn draw_images(&self, hosts: &[Host]) -> Vec<Option<Image>> {
-        let empty_percent = [0, 0, 0, 40, 100][self.below(5)];
-        let any = self.pick(&self.servers[0].borrow().images);
-        let moment = any.map(|image| image.taken_at).filter(|_| self.percent(50));
-        let draw = |host: &Host| {
+    fn draw_images(&self, hosts: &[Host]) -> Vec<Option<DiskImage>> {
+        let empty_percent = [0, 0, 0, 40, 100][self.random_below(5)];
+        let any_image = self.pick_random(&self.servers[0].borrow().images);
+        let moment = any_image
+            .map(|image| image.taken_at)
+            .filter(|_| self.chance_percent(50));
+
+        let mut chosen = Vec::new();
+        for host in hosts {
             let images = &self.servers[*host].borrow().images;
-            let at_moment = images
+            let index_at_moment = images
                 .iter()
                 .rposition(|image| Some(image.taken_at) <= moment);
-            let number = at_moment.unwrap_or_else(|| self.below(images.len().max(1)));
-            let image = images.get(number).filter(|_| !self.percent(empty_percent));
+            let number = index_at_moment.unwrap_or_else(|| self.random_below(images.len().max(1)));
+            let image = images
+                .get(number)
+                .filter(|_| !self.chance_percent(empty_percent));
             match image {
                 Some(_) => self
                     .trace
-                    .say(format_args!("node {host} gets its image {number}")),
-                None => self.trace.say(format_args!("node {host} gets empty disks")),
+                    .log(format_args!("node {host} gets its image {number}")),
+                None => self.trace.log(format_args!("node {host} gets empty disks")),
             }
-            image.cloned()
-        };
-        hosts.iter().map(draw).collect()
+            chosen.push(image.cloned());
+        }
+        chosen
     }
 
     pub(super) fn shuffle(&self, hosts: &mut [Host]) {
         for last in 1..hosts.len() {
-            hosts.swap(last, self.below(last + 1));
+            hosts.swap(last, self.random_below(last + 1));
         }
     }
 
     /// Ends the processes and replaces the disks. Returns whether the incident must lose nothing.
-    async fn strike(&self, incident: Incident, stranger: Option<Host>) -> Checked<bool> {
-        let orderly_percent = [0, 50, 100][self.below(3)];
+    async fn inject_incident(
+        &self,
+        incident: Incident,
+        foreign_host: Option<Host>,
+    ) -> CheckResult<bool> {
+        let orderly_percent = [0, 50, 100][self.random_below(3)];
         let running = incident
-            .order
+            .start_order
             .iter()
             .copied()
-            .filter(|host| self.is_on(*host));
+            .filter(|host| self.is_enabled(*host));
         let (stopped, crashed): (Vec<Host>, Vec<Host>) =
-            running.partition(|_| self.percent(orderly_percent));
+            running.partition(|_| self.chance_percent(orderly_percent));
         self.stop(&stopped).await?;
+
         let replaced: Vec<Host> = incident.replaced.iter().map(|(host, _)| *host).collect();
         self.inject(|| {
             crashed.iter().for_each(|host| self.crash(*host));
@@ -215,54 +234,64 @@ impl World {
                 self.replace_disks(host, disks);
             }
         })?;
-        if let Some(host) = stranger {
-            self.count("strangers");
-            self.servers[host].borrow_mut().is_stranger = true;
+        if let Some(host) = foreign_host {
+            self.count_case("strangers");
+            self.servers[host].borrow_mut().has_foreign_volume = true;
         }
+
         // A majority from a history that was given up outvotes any member of the current one.
-        let is_protected =
-            incident.is_of_one_history && self.has_complete_member(&replaced, &incident.order)?;
-        self.ledger.borrow_mut().begin_incident(is_protected);
-        if is_protected {
-            self.count("incidents that must lose nothing");
+        let must_lose_nothing = incident.has_single_history
+            && self.has_complete_member(&replaced, &incident.start_order)?;
+        self.ledger.borrow_mut().begin_incident(must_lose_nothing);
+        if must_lose_nothing {
+            self.count_case("incidents that must lose nothing");
         }
-        Ok(is_protected)
+        Ok(must_lose_nothing)
     }
 
     /// Whether an intact member has all acknowledged writes, runs or starts first, and has an
     /// address that the replaced ones know.
-    fn has_complete_member(&self, replaced: &[Host], order: &[Host]) -> Checked<bool> {
-        let is_known = |host: Host| {
-            let mut servers = replaced.iter().map(|other| self.servers[*other].borrow());
-            servers.all(|server| {
-                self.setup.lists(server.is_founder, host) || server.machine.remembers(host)
-            })
-        };
-        let first = order
+    fn has_complete_member(&self, replaced: &[Host], start_order: &[Host]) -> CheckResult<bool> {
+        let first = start_order
             .iter()
-            .find(|host| !self.servers[**host].borrow().is_stranger);
-        let is_reachable =
-            |host: &Host| (self.is_on(*host) || first == Some(host)) && is_known(*host);
+            .find(|host| !self.servers[**host].borrow().has_foreign_volume);
         let intact = self.hosts().filter(|host| !replaced.contains(host));
-        let contents = intact.filter(is_reachable).map(|host| self.contents(host));
-        let contents = contents.collect::<Checked<Vec<Contents>>>()?;
+        let contents = intact
+            .filter(|host| self.is_enabled(*host) || first == Some(host))
+            .filter(|host| self.is_address_known_to_all(*host, replaced))
+            .map(|host| self.contents(host));
+        let contents = contents.collect::<CheckResult<Vec<StoredWrites>>>()?;
+
         let ledger = self.ledger.borrow();
         Ok(contents.iter().any(|contents| ledger.is_complete(contents)))
     }
 
+    /// Whether each of `peers` has the address of `host` in its flags or on its disk.
+    fn is_address_known_to_all(&self, host: Host, peers: &[Host]) -> bool {
+        for peer in peers {
+            let server = self.servers[*peer].borrow();
+            if !self.setup.is_host_in_flags(server.is_founder, host)
+                && !server.machine.has_stored_peer(host)
+            {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Starts machines almost at once, soon after each other, or with enough time for an election
     /// and some writes between them.
-    async fn start_in_order(&self, order: &[Host], late: Option<Host>) {
+    async fn start_in_order(&self, start_order: &[Host], late_host: Option<Host>) {
         let mut delay = Duration::ZERO;
         let mut starts = Vec::new();
-        for host in order {
-            if late == Some(*host) {
-                delay += LATE;
+        for host in start_order {
+            if late_host == Some(*host) {
+                delay += LATE_START_DELAY;
             }
             starts.push(self.start_after(*host, delay));
-            let pause_ms_max = [1, 1, 300, 3_000][self.below(4)];
+            let pause_ms_max = [1, 1, 300, 3_000][self.random_below(4)];
             // At least a millisecond, so that the order is kept.
-            delay += Duration::from_millis(1 + self.below(pause_ms_max) as u64);
+            delay += Duration::from_millis(1 + self.random_below(pause_ms_max) as u64);
         }
         join_all(starts).await;
     }
@@ -270,17 +299,20 @@ impl World {
     async fn start_after(&self, host: Host, delay: Duration) {
         sleep(delay).await;
         self.start(host);
-        sleep(LOG_COMPARISON).await;
-        if self.percent(25) {
-            self.transfer_leadership(self.below(self.size.get())).await;
+        sleep(LOG_COMPARISON_DELAY).await;
+
+        if self.chance_percent(25) {
+            self.transfer_leadership(self.random_below(self.host_count.get()))
+                .await;
         }
+
         if self.node(host).is_some_and(|node| node.leader().is_none()) {
             let evidence = self
-                .get(host, "/v1/cluster/evidence")
+                .http_get(host, "/v1/cluster/evidence")
                 .await
                 .unwrap_or_default();
             if evidence.contains(r#""awaited":""#) {
-                self.count("starts with withheld votes");
+                self.count_case("starts with withheld votes");
             }
         }
     }

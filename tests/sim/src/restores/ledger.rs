@@ -6,37 +6,37 @@
 
 use std::collections::BTreeSet;
 
-use super::contents::{Contents, Write};
+use super::contents::{StoredWrites, WriteId};
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    next: Write,
-    acknowledged: BTreeSet<Write>,
+    next_id: WriteId,
+    acknowledged: BTreeSet<WriteId>,
     /// The number of injected faults that may have destroyed data.
-    faults: u64,
+    fault_count: u64,
     /// The first write that was sent after the latest fault.
-    first_after_fault: Write,
+    first_after_fault: WriteId,
     /// The writes that some machine knew to be committed right after the latest fault.
-    committed: BTreeSet<Write>,
+    committed: BTreeSet<WriteId>,
     /// The writes that some machine held right after the latest fault, including uncommitted log
     /// entries.
-    held: BTreeSet<Write>,
+    held: BTreeSet<WriteId>,
     /// What every linearizable read must return, unless `may_lose`.
-    expected: BTreeSet<Write>,
+    expected: BTreeSet<WriteId>,
     /// The first write whose acknowledgement adds it to `expected`. Earlier ones were in flight
     /// when disks were replaced.
-    first_expected: Write,
+    first_expected: WriteId,
     may_lose: bool,
-    excused: BTreeSet<Write>,
+    excused: BTreeSet<WriteId>,
 }
 
 impl Ledger {
-    pub(super) fn next_write(&mut self) -> Write {
-        self.next += 1;
-        self.next - 1
+    pub(super) fn next_write(&mut self) -> WriteId {
+        self.next_id += 1;
+        self.next_id - 1
     }
 
-    pub(super) fn acknowledge(&mut self, write: Write) {
+    pub(super) fn acknowledge(&mut self, write: WriteId) {
         self.acknowledged.insert(write);
         if write >= self.first_expected {
             self.expected.insert(write);
@@ -45,21 +45,29 @@ impl Ledger {
 
     /// Notes what the machines hold right after a fault. Whatever is missing later was destroyed by
     /// a node.
-    pub(super) fn note_fault(&mut self, machines: &[Contents]) {
-        self.faults += 1;
-        self.first_after_fault = self.next;
+    pub(super) fn record_fault(&mut self, machines: &[StoredWrites]) {
+        self.fault_count += 1;
+        self.first_after_fault = self.next_id;
         self.committed = machines
             .iter()
-            .flat_map(|it| &it.committed)
+            .flat_map(|machine| &machine.committed)
             .copied()
             .collect();
-        self.held = machines.iter().flat_map(|it| &it.all).copied().collect();
+        self.held = machines
+            .iter()
+            .flat_map(|machine| &machine.all)
+            .copied()
+            .collect();
     }
 
     /// Checks that each acknowledged write that has survived the latest fault, or came after it, is
     /// still on some machine.
-    pub(super) fn check_copies(&mut self, machines: &[Contents]) -> Result<(), String> {
-        let held: BTreeSet<Write> = machines.iter().flat_map(|it| &it.all).copied().collect();
+    pub(super) fn check_copies(&mut self, machines: &[StoredWrites]) -> Result<(), String> {
+        let held: BTreeSet<WriteId> = machines
+            .iter()
+            .flat_map(|machine| &machine.all)
+            .copied()
+            .collect();
         for write in self.acknowledged.difference(&held) {
             if *write >= self.first_after_fault || self.committed.contains(write) {
                 return Err(format!(
@@ -74,7 +82,7 @@ impl Ledger {
     }
 
     /// Whether a machine has every write that reads must return.
-    pub(super) fn is_complete(&self, machine: &Contents) -> bool {
+    pub(super) fn is_complete(&self, machine: &StoredWrites) -> bool {
         self.expected
             .iter()
             .all(|write| machine.all.contains(write))
@@ -83,24 +91,24 @@ impl Ledger {
     /// Begins an incident. Nothing may be lost if it `is_protected` by a complete machine that the
     /// others can reach when they start.
     pub(super) fn begin_incident(&mut self, is_protected: bool) {
-        self.first_expected = self.next;
+        self.first_expected = self.next_id;
         self.may_lose = !is_protected;
     }
 
     /// Ends an incident: the cluster continues with this history. Returns whether acknowledged
     /// writes from before it are missing.
-    pub(super) fn end_incident(&mut self, history: &[Write]) -> bool {
+    pub(super) fn end_incident(&mut self, history: &[WriteId]) -> bool {
         let kept = history
             .iter()
             .filter(|write| self.acknowledged.contains(write));
         let before = std::mem::replace(&mut self.expected, kept.copied().collect());
-        self.first_expected = self.next;
+        self.first_expected = self.next_id;
         self.may_lose = false;
         !before.is_subset(&self.expected)
     }
 
     /// What a linearizable read that begins now must return.
-    pub(super) fn expected(&self) -> BTreeSet<Write> {
+    pub(super) fn expected(&self) -> BTreeSet<WriteId> {
         if self.may_lose {
             BTreeSet::new()
         } else {
@@ -108,19 +116,19 @@ impl Ledger {
         }
     }
 
-    pub(super) fn sent(&self) -> u64 {
-        self.next.into()
+    pub(super) fn sent_count(&self) -> u64 {
+        self.next_id.into()
     }
 
-    pub(super) fn acknowledged(&self) -> u64 {
+    pub(super) fn acknowledged_count(&self) -> u64 {
         self.acknowledged.len() as u64
     }
 
-    pub(super) fn faults(&self) -> u64 {
-        self.faults
+    pub(super) fn fault_count(&self) -> u64 {
+        self.fault_count
     }
 
-    pub(super) fn excused(&self) -> u64 {
+    pub(super) fn excused_count(&self) -> u64 {
         self.excused.len() as u64
     }
 }
@@ -129,29 +137,30 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn machine(committed: &[Write], all: &[Write]) -> [Contents; 1] {
-        [Contents {
+    fn single_machine(committed: &[WriteId], all: &[WriteId]) -> [StoredWrites; 1] {
+        [StoredWrites {
             committed: committed.to_vec(),
             all: all.to_vec(),
-            ..Contents::default()
+            ..StoredWrites::default()
         }]
     }
 
     #[test]
-    fn only_the_loss_of_a_write_that_nobody_knew_to_be_committed_is_excused() {
+    fn only_writes_not_known_to_be_committed_may_be_lost() {
         let mut ledger = Ledger::default();
         for _ in 0..3 {
             let write = ledger.next_write();
             ledger.acknowledge(write);
         }
+
         // The fault itself has destroyed write 2.
-        ledger.note_fault(&machine(&[0], &[0, 1]));
-        assert_eq!(ledger.check_copies(&machine(&[], &[0])), Ok(()));
-        assert_eq!(ledger.excused(), 1);
-        assert!(ledger.check_copies(&machine(&[], &[1])).is_err());
+        ledger.record_fault(&single_machine(&[0], &[0, 1]));
+        assert_eq!(ledger.check_copies(&single_machine(&[], &[0])), Ok(()));
+        assert_eq!(ledger.excused_count(), 1);
+        assert!(ledger.check_copies(&single_machine(&[], &[1])).is_err());
 
         let later = ledger.next_write();
         ledger.acknowledge(later);
-        assert!(ledger.check_copies(&machine(&[0], &[0])).is_err());
+        assert!(ledger.check_copies(&single_machine(&[0], &[0])).is_err());
     }
 }

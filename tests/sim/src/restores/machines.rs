@@ -7,30 +7,30 @@ use kv_node::Node;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Checked, World,
-    contents::{Contents, Write},
+    CheckResult, World,
+    contents::{StoredWrites, WriteId},
     setup::Setup,
 };
 use crate::{
-    host::{Disks, Ending, Exit, Machine},
+    host::{CrashKind, Disks, Exit, Machine},
     net::{Host, Net},
     plan::ClusterSettings,
     random::Random,
-    settings::Outside,
+    settings::ExternalStorage,
     trace::Trace,
     verdict::Verdict,
 };
 
 /// How often the supervisor looks for processes that have ended.
-const SUPERVISION: Duration = Duration::from_millis(20);
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause before it starts a process again that has exited with an error.
-const RESTART_PAUSE: Duration = Duration::from_secs(2);
+const RESTART_DELAY: Duration = Duration::from_secs(2);
 /// The time in which a new cluster has stored its members.
-const FOUNDING: Duration = Duration::from_secs(2);
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
 /// Parts of the documented errors with which a node refuses to run on a wrong or outdated disk. Any
 /// other exit is a violation.
-const REFUSALS: &[&str] = &[
+const REFUSAL_MESSAGES: &[&str] = &[
     "a member must not run twice",
     "the data directory is an older copy",
     "has already been bootstrapped",
@@ -42,7 +42,7 @@ const REFUSALS: &[&str] = &[
 
 /// The disks of a machine at one moment.
 #[derive(Clone)]
-pub(super) struct Image {
+pub(super) struct DiskImage {
     pub disks: Rc<Disks>,
     pub taken_at: Instant,
     /// See [`World::epoch`]. `None` for an image from the middle of an incident.
@@ -63,7 +63,7 @@ pub(super) enum Role {
 /// A machine, and what the operator knows about it.
 pub(super) struct Server {
     pub machine: Machine,
-    pub images: Vec<Image>,
+    pub images: Vec<DiskImage>,
     /// Whether it has the flags of a founder.
     pub is_founder: bool,
     /// Flags that replace those of the setup.
@@ -72,24 +72,27 @@ pub(super) struct Server {
     /// When the operator last started it.
     pub started_at: Instant,
     /// Whether the supervisor keeps its node running.
-    pub is_on: bool,
+    pub is_enabled: bool,
     /// Whether it has the volume of another cluster.
-    pub is_stranger: bool,
-    /// When its node last exited with one of the [`REFUSALS`], since the operator started it.
+    pub has_foreign_volume: bool,
+    /// When its node last exited with one of the [`REFUSAL_MESSAGES`], since the operator started
+    /// it.
     pub refused_at: Option<Instant>,
     /// A real, empty directory in the place of the store. A node that sets its store aside renames
     /// it.
     store_dir: PathBuf,
     /// The writes in the stores that its node has set aside.
-    set_aside: Vec<Write>,
+    set_aside_writes: Vec<WriteId>,
 }
 
 impl Server {
     pub(super) fn new(
         host: Host,
         setup: &Setup,
-        (net, trace, verdict): (&Arc<Net>, &Arc<Trace>, &Arc<Verdict>),
-        outside: &Outside,
+        net: &Arc<Net>,
+        trace: &Arc<Trace>,
+        verdict: &Arc<Verdict>,
+        storage: &ExternalStorage,
         seed: u64,
     ) -> Server {
         let cluster = setup.cluster.clone();
@@ -99,24 +102,25 @@ impl Server {
             trace.clone(),
             verdict.clone(),
             cluster,
-            outside.clone(),
+            storage.clone(),
             seed,
         );
-        let data_dir = outside
+        let data_dir = storage
             .data_dir(host)
             .expect("the temporary folder can be written");
+
         Server {
-            machine: machine.supervised(),
+            machine: machine.with_supervision(),
             images: Vec::new(),
             is_founder: host < setup.cluster.nodes,
             flags: None,
             role: Role::Intact,
             started_at: Instant::now(),
-            is_on: false,
-            is_stranger: false,
+            is_enabled: false,
+            has_foreign_volume: false,
             refused_at: None,
             store_dir: data_dir.join("store"),
-            set_aside: Vec::new(),
+            set_aside_writes: Vec::new(),
         }
     }
 
@@ -135,7 +139,7 @@ impl World {
         let hosts = self
             .member_hosts()
             .into_iter()
-            .filter(|host| !self.servers[*host].borrow().is_stranger);
+            .filter(|host| !self.servers[*host].borrow().has_foreign_volume);
         hosts
             .filter_map(|host| Some((host, self.node(host)?)))
             .collect()
@@ -157,17 +161,17 @@ impl World {
     }
 
     /// Whether a node has refused to run since the operator started it, and does not run now.
-    pub(super) fn has_refused(&self, host: Host) -> bool {
+    pub(super) fn has_refused_to_run(&self, host: Host) -> bool {
         self.servers[host].borrow().refused_at.is_some() && self.node(host).is_none()
     }
 
-    pub(super) fn is_on(&self, host: Host) -> bool {
-        self.servers[host].borrow().is_on
+    pub(super) fn is_enabled(&self, host: Host) -> bool {
+        self.servers[host].borrow().is_enabled
     }
 
     pub(super) fn start(&self, host: Host) {
         let server = &mut *self.servers[host].borrow_mut();
-        server.is_on = true;
+        server.is_enabled = true;
         server.started_at = Instant::now();
         server.refused_at = None;
         server.create_store_dir();
@@ -180,28 +184,33 @@ impl World {
     }
 
     /// Shuts nodes down at the same time.
-    pub(super) async fn stop(&self, hosts: &[Host]) -> Checked {
-        let stop = |host: &Host| {
+    pub(super) async fn stop(&self, hosts: &[Host]) -> CheckResult {
+        let shutdowns = hosts.iter().filter_map(|host| {
             let mut server = self.servers[*host].borrow_mut();
-            server.is_on = false;
+            server.is_enabled = false;
             server.machine.stop()
-        };
-        join_all(hosts.iter().filter_map(stop)).await;
-        hosts.iter().try_for_each(|host| self.note_set_aside(*host))
+        });
+        join_all(shutdowns).await;
+
+        hosts
+            .iter()
+            .try_for_each(|host| self.record_set_aside_store(*host))
     }
 
     /// Kills a process or cuts its power. Call it within [`World::inject`].
     pub(super) fn crash(&self, host: Host) {
-        let is_power_cut = self.percent(50);
-        let chance = self.random.borrow_mut().next();
-        self.power_cuts
-            .set(self.power_cuts.get() + u64::from(is_power_cut));
+        let is_power_cut = self.chance_percent(50);
+        let seed = self.random.borrow_mut().next();
+        if is_power_cut {
+            self.power_cuts.set(self.power_cuts.get() + 1);
+        }
+
         let mut server = self.servers[host].borrow_mut();
-        server.is_on = false;
+        server.is_enabled = false;
         server.machine.crash(if is_power_cut {
-            Ending::Power(chance)
+            CrashKind::Power(seed)
         } else {
-            Ending::Process
+            CrashKind::Process
         });
     }
 
@@ -209,8 +218,8 @@ impl World {
     pub(super) fn replace_disks(&self, host: Host, disks: Disks) {
         let mut server = self.servers[host].borrow_mut();
         server.machine.restore_disks(disks);
-        server.is_stranger = false;
-        server.set_aside.clear();
+        server.has_foreign_volume = false;
+        server.set_aside_writes.clear();
         if server.role == Role::Intact {
             server.role = Role::Affected;
         }
@@ -219,59 +228,64 @@ impl World {
     pub(super) fn take_image(&self, host: Host, epoch: Option<u64>) {
         let mut server = self.servers[host].borrow_mut();
         // An image does not contain a store that was set aside.
-        if server.is_stranger || server.machine.has_left() {
+        if server.has_foreign_volume || server.machine.has_left() {
             return;
         }
-        let image = Image {
+
+        let image = DiskImage {
             disks: Rc::new(server.machine.copy_disks()),
             taken_at: Instant::now(),
             epoch,
         };
         self.trace
-            .say(format_args!("image {} of node {host}", server.images.len()));
+            .log(format_args!("image {} of node {host}", server.images.len()));
         server.images.push(image);
     }
 
     /// Injects faults that may destroy data. What is missing before them, or goes missing after
     /// them, is the fault of a node.
-    pub(super) fn inject(&self, faults: impl FnOnce()) -> Checked {
+    pub(super) fn inject(&self, faults: impl FnOnce()) -> CheckResult {
         self.check_copies()?;
         faults();
-        self.ledger.borrow_mut().note_fault(&self.all_contents()?);
-        self.answers.borrow_mut().clear();
+        self.ledger.borrow_mut().record_fault(&self.all_contents()?);
+        self.read_responses.borrow_mut().clear();
         Ok(())
     }
 
-    pub(super) fn check_copies(&self) -> Checked {
+    pub(super) fn check_copies(&self) -> CheckResult {
         self.ledger.borrow_mut().check_copies(&self.all_contents()?)
     }
 
     /// What a machine holds in its log and its store.
-    pub(super) fn contents(&self, host: Host) -> Checked<Contents> {
+    pub(super) fn contents(&self, host: Host) -> CheckResult<StoredWrites> {
         let machine = &self.servers[host].borrow().machine;
-        let read = || match machine.node() {
-            Some(node) => Contents::of(node.wal(), node.store()),
+        self.read_stored_writes(machine)
+            .map_err(|error| format!("cannot read the disks of node {host}: {error:#}"))
+    }
+
+    fn read_stored_writes(&self, machine: &Machine) -> anyhow::Result<StoredWrites> {
+        match machine.node() {
+            Some(node) => StoredWrites::read(node.wal(), node.store()),
             None => match machine.copy_disks().open(&self.setup.cluster)? {
-                Some((wal, store)) => Contents::of(&wal, &store),
-                None => Ok(Contents::default()),
+                Some((wal, store)) => StoredWrites::read(&wal, &store),
+                None => Ok(StoredWrites::default()),
             },
-        };
-        read().map_err(|error| format!("cannot read the disks of node {host}: {error:#}"))
+        }
     }
 
     /// The contents of the disks of all machines, and of the stores that were set aside.
-    fn all_contents(&self) -> Checked<Vec<Contents>> {
+    fn all_contents(&self) -> CheckResult<Vec<StoredWrites>> {
         let mut all = Vec::new();
         for host in self.hosts() {
-            self.note_set_aside(host)?;
-            let aside = self.servers[host].borrow().set_aside.clone();
+            self.record_set_aside_store(host)?;
+            let set_aside_writes = self.servers[host].borrow().set_aside_writes.clone();
             // The data of a member that has left are as good as deleted.
             if !self.servers[host].borrow().machine.has_left() {
                 all.push(self.contents(host)?);
             }
-            all.push(Contents {
-                all: aside,
-                ..Contents::default()
+            all.push(StoredWrites {
+                all: set_aside_writes,
+                ..StoredWrites::default()
             });
         }
         Ok(all)
@@ -279,31 +293,33 @@ impl World {
 
     /// Keeps the writes of a store that the node has set aside, before its next start empties the
     /// simulated disks.
-    fn note_set_aside(&self, host: Host) -> Checked {
+    fn record_set_aside_store(&self, host: Host) -> CheckResult {
         let server = &self.servers[host];
         if !server.borrow().machine.has_left() || server.borrow().store_dir.exists() {
             return Ok(());
         }
-        self.count("stores set aside");
+
+        self.count_case("stores set aside");
         let applied = self.contents(host)?.applied;
-        server.borrow_mut().set_aside.extend(applied);
+        server.borrow_mut().set_aside_writes.extend(applied);
         server.borrow().create_store_dir();
         Ok(())
     }
 
     /// Restarts the nodes that end by themselves. Returns only with a violation.
-    pub(super) async fn supervise(&self) -> Checked {
+    pub(super) async fn supervise(&self) -> CheckResult {
         loop {
-            sleep(SUPERVISION).await;
-            for host in self.hosts().filter(|host| self.is_on(*host)) {
+            sleep(SUPERVISION_INTERVAL).await;
+            for host in self.hosts().filter(|host| self.is_enabled(*host)) {
                 let exit = self.servers[host].borrow_mut().machine.take_exit();
                 if let Some(exit) = &exit {
-                    self.note_exit(host, exit)?;
+                    self.handle_exit(host, exit)?;
                 }
+
                 let mut server = self.servers[host].borrow_mut();
                 let is_due = server
                     .refused_at
-                    .is_some_and(|at| at.elapsed() >= RESTART_PAUSE);
+                    .is_some_and(|at| at.elapsed() >= RESTART_DELAY);
                 if is_due || matches!(exit, Some(Exit::Restart(_))) {
                     server.machine.start();
                 }
@@ -311,67 +327,69 @@ impl World {
         }
     }
 
-    fn note_exit(&self, host: Host, exit: &Exit) -> Checked {
+    fn handle_exit(&self, host: Host, exit: &Exit) -> CheckResult {
         self.check_exit(host, exit)?;
 
         match exit {
-            Exit::Restart(why) => {
-                self.trace.say(format_args!("node {host} restarts: {why}"));
+            Exit::Restart(reason) => {
+                self.trace
+                    .log(format_args!("node {host} restarts: {reason}"));
                 if self.servers[host].borrow().machine.has_left() {
-                    self.count("older copies that join as new members");
+                    self.count_case("older copies that join as new members");
                 }
-                self.note_set_aside(host)
+                self.record_set_aside_store(host)
             }
-            Exit::Error(why) if REFUSALS.iter().any(|part| why.contains(part)) => {
-                self.trace.say(format_args!("node {host} exits: {why}"));
+            Exit::Error(reason) if REFUSAL_MESSAGES.iter().any(|part| reason.contains(part)) => {
+                self.trace.log(format_args!("node {host} exits: {reason}"));
                 let earlier = self.servers[host]
                     .borrow_mut()
                     .refused_at
                     .replace(Instant::now());
                 if earlier.is_none() {
-                    self.count("nodes that refuse to run");
+                    self.count_case("nodes that refuse to run");
                 }
                 Ok(())
             }
-            Exit::Error(why) => Err(format!("node {host} cannot continue: {why}")),
+            Exit::Error(reason) => Err(format!("node {host} cannot continue: {reason}")),
         }
     }
 
     /// Runs another cluster on a network of its own, if the seed needs one. Returns a host, and the
     /// volume that it had in that cluster.
-    pub(super) async fn foreign_volume(&self) -> Option<(Host, Disks)> {
+    pub(super) async fn create_foreign_volume(&self) -> Option<(Host, Disks)> {
         let host = self.setup.stranger?;
         let cluster = ClusterSettings {
             first_host: host,
-            nodes: if self.percent(50) { 1 } else { 3 },
+            nodes: if self.chance_percent(50) { 1 } else { 3 },
             flags: "--initial-cluster-token=other".to_owned(),
             ..self.setup.cluster.clone()
         };
+
         let net = Net::new(
             self.trace.clone(),
-            Random::of(self.seed, "other network"),
+            Random::for_purpose(self.seed, "other network"),
             cluster.weather.clone(),
         );
-        let outside = Outside::new(self.files.join("other"));
-        let machine = |at| {
-            let trace = self.trace.clone();
-            let verdict = self.verdict.clone();
-            Machine::new(
-                at,
-                net.clone(),
-                trace,
-                verdict,
-                cluster.clone(),
-                outside.clone(),
-                self.seed,
-            )
-        };
-        let mut machines: Vec<Machine> = (host..host + cluster.nodes).map(machine).collect();
+        let storage = ExternalStorage::new(self.temp_dir.join("other"));
+        let mut machines: Vec<Machine> = (host..host + cluster.nodes)
+            .map(|member_host| {
+                Machine::new(
+                    member_host,
+                    net.clone(),
+                    self.trace.clone(),
+                    self.verdict.clone(),
+                    cluster.clone(),
+                    storage.clone(),
+                    self.seed,
+                )
+            })
+            .collect();
+
         machines.iter_mut().for_each(Machine::start);
-        sleep(FOUNDING).await;
+        sleep(BOOTSTRAP_DELAY).await;
         machines
             .iter_mut()
-            .for_each(|machine| machine.crash(Ending::Process));
+            .for_each(|machine| machine.crash(CrashKind::Process));
         Some((host, machines[0].copy_disks()))
     }
 }

@@ -7,15 +7,15 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Checked, DEADLINE, POLL, World,
-    forks::{FORKED, is_outvoted},
+    CheckResult, POLL_INTERVAL, STEP_TIMEOUT, World,
+    forks::{FORK_FINDING_CODE, is_outvoted},
     machines::Role,
 };
 use crate::{host::Exit, net::Host};
 
 /// The time in which members that were started have compared their logs. Before that, one of them
 /// may have met only restored members.
-const CONNECTING: Duration = Duration::from_secs(2);
+const LOG_COMPARISON_DELAY: Duration = Duration::from_secs(2);
 
 impl World {
     /// The intact members that have run for at least `uptime`. Empty unless they are a majority.
@@ -24,7 +24,9 @@ impl World {
         let size = hosts.len();
         hosts.retain(|host| {
             let server = self.servers[*host].borrow();
-            server.role == Role::Intact && server.is_on && server.started_at.elapsed() >= uptime
+            server.role == Role::Intact
+                && server.is_enabled
+                && server.started_at.elapsed() >= uptime
         });
         if hosts.len() * 2 > size {
             hosts
@@ -43,21 +45,21 @@ impl World {
         if self.are_all_intact() {
             self.member_hosts()
         } else {
-            self.intact_majority(CONNECTING)
+            self.intact_majority(LOG_COMPARISON_DELAY)
         }
     }
 
     /// Stops counting lagging members as intact if a replaced disk starts before an intact majority
     /// runs. Together they can elect a leader that lacks committed entries, and that is a real
     /// fork. `order` lists the machines that are about to start.
-    pub(super) fn exclude_lagging_members(&self, order: &[Host]) -> Checked {
+    pub(super) fn exclude_lagging_members(&self, order: &[Host]) -> CheckResult {
         let is_intact = |host: &Host| self.role(*host) == Role::Intact;
-        let running = self.hosts().filter(|host| self.is_on(*host)).count();
+        let running = self.hosts().filter(|host| self.is_enabled(*host)).count();
         let starting = order
             .iter()
             .copied()
-            .filter(|host| !self.servers[*host].borrow().is_stranger);
-        if (running + starting.take_while(is_intact).count()) * 2 > self.size.get() {
+            .filter(|host| !self.servers[*host].borrow().has_foreign_volume);
+        if (running + starting.take_while(is_intact).count()) * 2 > self.host_count.get() {
             return Ok(());
         }
 
@@ -76,9 +78,9 @@ impl World {
     }
 
     /// Returns only with a violation.
-    pub(super) async fn watch_intact_members(&self) -> Checked {
+    pub(super) async fn watch_intact_members(&self) -> CheckResult {
         loop {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
             for host in self.protected_members() {
                 if self.node(host).is_some_and(|node| is_outvoted(&node)) {
                     return Err(format!(
@@ -90,59 +92,62 @@ impl World {
     }
 
     /// The supervisor would otherwise hide such an exit by starting the node again.
-    pub(super) fn check_exit(&self, host: Host, exit: &Exit) -> Checked {
-        let (Exit::Restart(why) | Exit::Error(why)) = exit;
+    pub(super) fn check_exit(&self, host: Host, exit: &Exit) -> CheckResult {
+        let (Exit::Restart(reason) | Exit::Error(reason)) = exit;
         if self.protected_members().contains(&host) {
             return Err(format!(
-                "an intact majority does not serve: node {host} exits: {why}"
+                "an intact majority does not serve: node {host} exits: {reason}"
             ));
         }
         Ok(())
     }
 
     /// Checks both the service and the status of an intact majority, if there is one.
-    pub(super) async fn check_majority(&self) -> Checked {
+    pub(super) async fn check_majority(&self) -> CheckResult {
         self.check_majority_serves().await?;
         self.check_majority_status().await
     }
 
     /// Waits until each member of an intact majority has answered a read and acknowledged a write.
-    pub(super) async fn check_majority_serves(&self) -> Checked {
+    pub(super) async fn check_majority_serves(&self) -> CheckResult {
         let hosts = self.intact_majority(Duration::ZERO);
-        try_join_all(hosts.into_iter().map(|host| self.until_serves(host))).await?;
+        try_join_all(hosts.into_iter().map(|host| self.wait_until_serving(host))).await?;
         Ok(())
     }
 
-    async fn until_serves(&self, host: Host) -> Checked {
-        let began = Instant::now();
+    async fn wait_until_serving(&self, host: Host) -> CheckResult {
+        let started_at = Instant::now();
         while self.probe(host).await.is_none() || !self.write(host).await {
-            if began.elapsed() > DEADLINE {
+            if started_at.elapsed() > STEP_TIMEOUT {
                 let readiness = self.node(host).map(|node| node.checks());
                 return Err(format!(
                     "an intact majority does not serve: node {host} has {readiness:?}"
                 ));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Asks one member of an intact majority for the status, which may blame a fork only on other
     /// members.
-    pub(super) async fn check_majority_status(&self) -> Checked {
+    pub(super) async fn check_majority_status(&self) -> CheckResult {
         let hosts = self.intact_majority(Duration::ZERO);
-        let Some(asked) = self.pick(&hosts) else {
+        let Some(queried_host) = self.pick_random(&hosts) else {
             return Ok(());
         };
         if !self.are_all_intact() {
-            self.count("intact majorities beside replaced disks");
+            self.count_case("intact majorities beside replaced disks");
         }
 
-        let findings = self.findings(asked).await;
+        let findings = self.fetch_findings(queried_host).await;
         let findings = findings.ok_or(format!(
-            "an intact majority does not serve: node {asked} has no status"
+            "an intact majority does not serve: node {queried_host} has no status"
         ))?;
-        let Some(fork) = findings.iter().find(|finding| finding.code == FORKED) else {
+        let Some(fork) = findings
+            .iter()
+            .find(|finding| finding.code == FORK_FINDING_CODE)
+        else {
             return Ok(());
         };
 
@@ -155,7 +160,7 @@ impl World {
             });
         if is_blamed || self.are_all_intact() {
             return Err(format!(
-                "an intact majority is called forked: node {asked} reports: {}",
+                "an intact majority is called forked: node {queried_host} reports: {}",
                 fork.problem.text
             ));
         }

@@ -40,24 +40,26 @@ use std::{
 use tokio::time::sleep;
 
 pub(crate) use self::setup::Situation;
-use self::{clients::Answers, forks::Forks, ledger::Ledger, machines::Server, setup::Setup};
+use self::{
+    clients::ReadResponses, forks::ForkTracker, ledger::Ledger, machines::Server, setup::Setup,
+};
 use crate::{
     net::{Host, Net},
     random::Random,
     run::Outcome,
-    settings::Outside,
+    settings::ExternalStorage,
     trace::Trace,
     verdict::Verdict,
 };
 
 /// The time in which a fork must be reported, an intact majority must serve, and each step of the
 /// operator must succeed.
-const DEADLINE: Duration = Duration::from_secs(15);
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two checks of a condition.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The error describes a violation.
-type Checked<T = ()> = Result<T, String>;
+type CheckResult<T = ()> = Result<T, String>;
 
 /// Everything in a run. It all happens in one task, so nothing is borrowed across an `await`.
 struct World {
@@ -66,16 +68,16 @@ struct World {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
-    files: Box<Path>,
+    temp_dir: Box<Path>,
     random: RefCell<Random>,
     /// By host, including those that have not joined yet, and one spare machine for each voter.
     servers: Vec<RefCell<Server>>,
     /// The number of hosts in use.
-    size: Cell<usize>,
+    host_count: Cell<usize>,
     ledger: RefCell<Ledger>,
     /// The answers to the latest round of reads.
-    answers: RefCell<Answers>,
-    forks: RefCell<Forks>,
+    read_responses: RefCell<ReadResponses>,
+    forks: RefCell<ForkTracker>,
     /// Increases whenever the cluster may have given up a history. Images of an earlier epoch may
     /// belong to that history.
     epoch: Cell<u64>,
@@ -84,20 +86,27 @@ struct World {
 }
 
 /// Runs a seed. Must be called inside the simulation's runtime.
-pub(crate) async fn play(seed: u64, situation: Situation, files: &Path, shown: bool) -> Outcome {
-    let world = World::new(seed, situation.for_seed(seed), files, shown);
-    world.trace.say(format_args!("{:?}", world.setup));
-    let ended = tokio::select! {
+pub(crate) async fn run(
+    seed: u64,
+    situation: Situation,
+    temp_dir: &Path,
+    is_verbose: bool,
+) -> Outcome {
+    let world = World::new(seed, situation.for_seed(seed), temp_dir, is_verbose);
+    world.trace.log(format_args!("{:?}", world.setup));
+
+    let result = tokio::select! {
         biased;
-        ended = Box::pin(world.operate()) => ended,
-        ended = Box::pin(world.supervise()) => ended,
-        ended = Box::pin(world.watch_intact_members()) => ended,
-        ended = Box::pin(world.keep_reading()) => ended,
-        ended = Box::pin(world.keep_writing()) => ended,
+        result = Box::pin(world.run_situation()) => result,
+        result = Box::pin(world.supervise()) => result,
+        result = Box::pin(world.watch_intact_members()) => result,
+        result = Box::pin(world.keep_reading()) => result,
+        result = Box::pin(world.keep_writing()) => result,
     };
-    if let Err(what) = ended {
-        world.verdict.violated(what);
+    if let Err(violation) = result {
+        world.verdict.add_violation(violation);
     }
+
     let outcome = world.outcome();
     // Skip the slow teardown, because the process is about to exit.
     std::mem::forget(world);
@@ -105,29 +114,29 @@ pub(crate) async fn play(seed: u64, situation: Situation, files: &Path, shown: b
 }
 
 impl World {
-    fn new(seed: u64, situation: Situation, files: &Path, shown: bool) -> World {
-        let trace = Arc::new(Trace::new(shown));
+    fn new(seed: u64, situation: Situation, temp_dir: &Path, is_verbose: bool) -> World {
+        let trace = Arc::new(Trace::new(is_verbose));
         let verdict = Verdict::new(trace.clone());
-        let mut random = Random::of(seed, "restores");
+        let mut random = Random::for_purpose(seed, "restores");
         let setup = Setup::draw(situation, &mut random);
         let net = Net::new(
             trace.clone(),
-            Random::of(seed, "network"),
+            Random::for_purpose(seed, "network"),
             setup.cluster.weather.clone(),
         );
-        let outside = Outside::new(files.to_owned());
-        let server = |host| Server::new(host, &setup, (&net, &trace, &verdict), &outside, seed);
+        let storage = ExternalStorage::new(temp_dir.to_owned());
+
         World {
             seed,
             servers: (0..2 * setup.voters)
-                .map(server)
+                .map(|host| Server::new(host, &setup, &net, &trace, &verdict, &storage, seed))
                 .map(RefCell::new)
                 .collect(),
-            size: Cell::new(setup.cluster.nodes),
-            files: files.into(),
+            host_count: Cell::new(setup.cluster.nodes),
+            temp_dir: temp_dir.into(),
             random: RefCell::new(random),
             ledger: RefCell::default(),
-            answers: RefCell::default(),
+            read_responses: RefCell::default(),
             forks: RefCell::default(),
             epoch: Cell::new(0),
             power_cuts: Cell::new(0),
@@ -139,27 +148,28 @@ impl World {
         }
     }
 
-    async fn operate(&self) -> Checked {
-        self.count(&format!("situation: {}", self.setup.situation.name()));
+    async fn run_situation(&self) -> CheckResult {
+        self.count_case(&format!("situation: {}", self.setup.situation.name()));
         match self.setup.situation {
-            Situation::Any | Situation::Disks => Box::pin(self.play_incidents()).await?,
-            Situation::Recovery => Box::pin(self.play_recovery()).await?,
-            Situation::PracticeRecovery => Box::pin(self.play_practice_recovery()).await?,
-            Situation::MovedCluster => Box::pin(self.play_moved_cluster()).await?,
-            Situation::EmptyFounder => Box::pin(self.play_empty_founder()).await?,
-            Situation::MissedTerms => Box::pin(self.play_missed_terms()).await?,
-            Situation::SecondProcess => Box::pin(self.play_second_process()).await?,
+            Situation::Any | Situation::Disks => Box::pin(self.run_incidents()).await?,
+            Situation::Recovery => Box::pin(self.run_recovery()).await?,
+            Situation::PracticeRecovery => Box::pin(self.run_practice_recovery()).await?,
+            Situation::MovedCluster => Box::pin(self.run_moved_cluster()).await?,
+            Situation::EmptyFounder => Box::pin(self.run_empty_founder()).await?,
+            Situation::MissedTerms => Box::pin(self.run_missed_terms()).await?,
+            Situation::SecondProcess => Box::pin(self.run_second_process()).await?,
         }
         self.check_copies()
     }
 
-    async fn play_incidents(&self) -> Checked {
-        let mut foreign = self.foreign_volume().await;
-        self.found().await?;
+    async fn run_incidents(&self) -> CheckResult {
+        let mut foreign = self.create_foreign_volume().await;
+        self.bootstrap().await?;
+
         for _ in 0..self.setup.incidents {
             self.run_normally().await?;
-            if !self.incident(foreign.take()).await? {
-                self.count("incidents that leave no quorum");
+            if !self.run_incident(foreign.take()).await? {
+                self.count_case("incidents that leave no quorum");
                 break;
             }
         }
@@ -167,52 +177,53 @@ impl World {
     }
 
     fn outcome(&self) -> Outcome {
-        let (trace, notes) = self.trace.hash();
+        let (trace, event_count) = self.trace.hash_and_event_count();
         let ledger = self.ledger.borrow();
         let mut counts = self.counts.borrow().clone();
-        counts.insert("snapshots".to_owned(), self.net.snapshots());
+        counts.insert("snapshots".to_owned(), self.net.snapshot_count());
         counts.insert(
             "exception: lost writes that were only in a log".to_owned(),
-            ledger.excused(),
+            ledger.excused_count(),
         );
+
         Outcome {
             seed: self.seed,
             trace,
-            notes,
+            notes: event_count,
             simulated_ms: self.trace.now_ns() / 1_000_000,
-            operations: ledger.sent(),
-            acknowledged: ledger.acknowledged(),
-            faults: ledger.faults(),
+            operations: ledger.sent_count(),
+            acknowledged: ledger.acknowledged_count(),
+            faults: ledger.fault_count(),
             power_cuts: self.power_cuts.get(),
             counts,
-            violations: self.verdict.all(),
+            violations: self.verdict.violations(),
         }
     }
 
     /// Notes that the run has reached a case.
-    fn count(&self, case: &str) {
-        self.trace.say(format_args!("counted: {case}"));
+    fn count_case(&self, case: &str) {
+        self.trace.log(format_args!("counted: {case}"));
         *self.counts.borrow_mut().entry(case.to_owned()).or_default() += 1;
     }
 
     fn hosts(&self) -> Range<Host> {
-        0..self.size.get()
+        0..self.host_count.get()
     }
 
-    fn percent(&self, percent: u64) -> bool {
-        self.random.borrow_mut().percent(percent)
+    fn chance_percent(&self, percent: u64) -> bool {
+        self.random.borrow_mut().chance_percent(percent)
     }
 
-    fn below(&self, limit: usize) -> usize {
+    fn random_below(&self, limit: usize) -> usize {
         self.random.borrow_mut().below(limit as u64) as usize
     }
 
-    fn pick<T: Clone>(&self, list: &[T]) -> Option<T> {
-        list.get(self.below(list.len().max(1))).cloned()
+    fn pick_random<T: Clone>(&self, list: &[T]) -> Option<T> {
+        list.get(self.random_below(list.len().max(1))).cloned()
     }
 
-    async fn pause(&self, range_ms: Range<u64>) {
-        let pause_ms = self.random.borrow_mut().among(range_ms);
+    async fn sleep_random_ms(&self, range_ms: Range<u64>) {
+        let pause_ms = self.random.borrow_mut().in_range(range_ms);
         sleep(Duration::from_millis(pause_ms)).await;
     }
 }

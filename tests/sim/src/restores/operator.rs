@@ -7,9 +7,9 @@ use kv_node::{Change, MemberInfo};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Checked, DEADLINE, POLL, World,
-    clients::{Answers, Membership},
-    forks::FORKED,
+    CheckResult, POLL_INTERVAL, STEP_TIMEOUT, World,
+    clients::{Membership, ReadResponses},
+    forks::FORK_FINDING_CODE,
     machines::Role,
 };
 use crate::{
@@ -27,31 +27,32 @@ const STATUS_DELAY: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Members with the same membership that answer reads, among them a quorum of its voters.
-pub(super) struct Side {
+pub(super) struct ServingSide {
     pub hosts: Vec<Host>,
     member_ids: BTreeSet<u64>,
     membership: Membership,
 }
 
 /// The sides that serve, the largest first.
-fn sides(answers: &Answers) -> Vec<Side> {
-    let mut sides: Vec<Side> = Vec::new();
-    for (host, answer) in answers {
+fn serving_sides(responses: &ReadResponses) -> Vec<ServingSide> {
+    let mut sides: Vec<ServingSide> = Vec::new();
+    for (host, response) in responses {
         match sides
             .iter_mut()
-            .find(|side| side.membership == answer.membership)
+            .find(|side| side.membership == response.membership)
         {
             Some(side) => {
                 side.hosts.push(*host);
-                side.member_ids.insert(answer.member_id);
+                side.member_ids.insert(response.member_id);
             }
-            None => sides.push(Side {
+            None => sides.push(ServingSide {
                 hosts: vec![*host],
-                member_ids: BTreeSet::from([answer.member_id]),
-                membership: answer.membership.clone(),
+                member_ids: BTreeSet::from([response.member_id]),
+                membership: response.membership.clone(),
             }),
         }
     }
+
     sides.retain(|side| {
         let voters = &side.membership.voters;
         voters.intersection(&side.member_ids).count() * 2 > voters.len()
@@ -62,81 +63,92 @@ fn sides(answers: &Answers) -> Vec<Side> {
 
 impl World {
     /// Starts the founders. Their first images can be from before the first election.
-    pub(super) async fn found(&self) -> Checked {
+    pub(super) async fn bootstrap(&self) -> CheckResult {
         self.hosts().for_each(|host| self.start(host));
-        self.pause(0..1_000).await;
-        if self.percent(25) {
+        self.sleep_random_ms(0..1_000).await;
+        if self.chance_percent(25) {
             self.take_images(Some(self.epoch.get()));
         }
-        self.until("the founders do not serve", || self.is_whole())
+        self.wait_until("the founders do not serve", || self.is_fully_serving())
             .await
     }
 
     /// Starts the voters that are no founders. With `--join`, they need no command.
-    pub(super) async fn grow(&self) -> Checked {
+    pub(super) async fn grow_cluster(&self) -> CheckResult {
         self.hosts()
-            .filter(|host| !self.is_on(*host))
+            .filter(|host| !self.is_enabled(*host))
             .for_each(|host| self.start(host));
         // The commands go to node 0, which may be one of those that have just been started.
-        self.until("node 0 does not start", || self.node(0).is_some())
+        self.wait_until("node 0 does not start", || self.node(0).is_some())
             .await?;
-        for host in self.size.get()..self.setup.voters {
-            self.size.set(host + 1);
+
+        for host in self.host_count.get()..self.setup.voters {
+            self.host_count.set(host + 1);
             if self.setup.joins {
                 self.start(host)
             } else {
-                self.add(0, host).await?
+                self.add_member(0, host).await?
             }
             self.take_images(Some(self.epoch.get()));
         }
-        self.until("the cluster does not grow", || self.is_whole())
+
+        self.wait_until("the cluster does not grow", || self.is_fully_serving())
             .await
     }
 
     /// Whether every machine runs a voter that serves, and there is no other member.
-    pub(super) fn is_whole(&self) -> bool {
-        let size = self.size.get();
-        let is_complete =
-            |node: kv_node::Node| node.voters() == size && node.members().len() == size;
-        let serves = sides(&self.answers.borrow())
+    pub(super) fn is_fully_serving(&self) -> bool {
+        let size = self.host_count.get();
+        let all_serve = serving_sides(&self.read_responses.borrow())
             .iter()
             .any(|side| side.hosts.len() == size);
-        serves
-            && self
-                .hosts()
-                .all(|host| self.node(host).is_some_and(is_complete))
+        all_serve
+            && self.hosts().all(|host| {
+                self.node(host)
+                    .is_some_and(|node| node.voters() == size && node.members().len() == size)
+            })
     }
 
-    pub(super) async fn until(&self, otherwise: &str, condition: impl Fn() -> bool) -> Checked {
-        let began = Instant::now();
+    pub(super) async fn wait_until(
+        &self,
+        timeout_message: &str,
+        condition: impl Fn() -> bool,
+    ) -> CheckResult {
+        let started_at = Instant::now();
         while !condition() {
-            if began.elapsed() > DEADLINE {
-                return Err(otherwise.to_owned());
+            if started_at.elapsed() > STEP_TIMEOUT {
+                return Err(timeout_message.to_owned());
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Waits, after all machines have started, until it is clear which members serve. `None` if
     /// none does.
-    pub(super) async fn settle(&self, has_intact_majority: bool) -> Checked<Option<Side>> {
-        let began = Instant::now();
+    pub(super) async fn wait_until_settled(
+        &self,
+        has_intact_majority: bool,
+    ) -> CheckResult<Option<ServingSide>> {
+        let started_at = Instant::now();
         let mut serving = None;
-        let mut changed_at = began;
+        let mut changed_at = started_at;
         loop {
-            sleep(POLL).await;
-            if began.elapsed() > DEADLINE {
+            sleep(POLL_INTERVAL).await;
+            if started_at.elapsed() > STEP_TIMEOUT {
                 self.refresh_reports().await;
             }
-            let sides = sides(&self.answers.borrow());
-            let pending = self.pending(&sides, has_intact_majority);
-            if let Some(what) = pending.filter(|_| began.elapsed() > DEADLINE) {
-                return Err(what.to_owned());
+
+            let sides = serving_sides(&self.read_responses.borrow());
+            let pending = self.pending_violation(&sides, has_intact_majority);
+            if let Some(violation) = pending
+                && started_at.elapsed() > STEP_TIMEOUT
+            {
+                return Err(violation.to_owned());
             }
 
-            let main = sides.into_iter().next();
-            let membership = main.as_ref().map(|side| side.membership.clone());
+            let main_side = sides.into_iter().next();
+            let membership = main_side.as_ref().map(|side| side.membership.clone());
             if membership != serving {
                 serving = membership;
                 changed_at = Instant::now();
@@ -145,16 +157,20 @@ impl World {
             // The advice about a fork depends on which side serves.
             let is_status_current =
                 self.forks.borrow().reported.is_empty() || changed_at.elapsed() >= STATUS_DELAY;
-            let is_clear = (self.is_clear(main.as_ref()) && is_status_current)
-                || began.elapsed() > SETTLE_TIMEOUT;
-            if is_clear && pending.is_none() && self.forks.borrow().unreported().is_empty() {
-                return Ok(main);
+            let is_settled = (self.is_outcome_clear(main_side.as_ref()) && is_status_current)
+                || started_at.elapsed() > SETTLE_TIMEOUT;
+            if is_settled && pending.is_none() && self.forks.borrow().unreported().is_empty() {
+                return Ok(main_side);
             }
         }
     }
 
     /// The violation if the cluster stays as it is.
-    fn pending(&self, sides: &[Side], has_intact_majority: bool) -> Option<&'static str> {
+    fn pending_violation(
+        &self,
+        sides: &[ServingSide],
+        has_intact_majority: bool,
+    ) -> Option<&'static str> {
         let serving = sides.first().map_or(0, |side| side.hosts.len());
         let clusters: BTreeSet<u64> = sides
             .iter()
@@ -162,13 +178,14 @@ impl World {
             .collect();
         // Only a side with a majority names the other one as the culprit.
         let forks = self.forks.borrow();
-        let has_prevailed = forks
+        let has_majority_side = forks
             .reported
             .values()
             .any(|finding| !finding.culprits.is_empty());
-        if has_intact_majority && serving * 2 <= self.size.get() {
+
+        if has_intact_majority && serving * 2 <= self.host_count.get() {
             Some("an intact majority does not serve")
-        } else if has_prevailed && serving == 0 {
+        } else if has_majority_side && serving == 0 {
             Some("the side of a fork that has the majority does not serve")
         } else if clusters.len() < sides.len() {
             Some("two sides of one cluster keep serving")
@@ -179,115 +196,149 @@ impl World {
 
     /// Whether each node serves or has said why it does not, or too many refuse to run for the
     /// others to serve.
-    fn is_clear(&self, main: Option<&Side>) -> bool {
-        let is_refused =
-            |host: &Host| self.servers[*host].borrow().is_stranger || self.has_refused(*host);
-        let Some(main) = main else {
-            return self.hosts().filter(is_refused).count() * 2 > self.size.get();
+    fn is_outcome_clear(&self, main_side: Option<&ServingSide>) -> bool {
+        let is_refused = |host: &Host| {
+            self.servers[*host].borrow().has_foreign_volume || self.has_refused_to_run(*host)
         };
+        let Some(main_side) = main_side else {
+            return self.hosts().filter(is_refused).count() * 2 > self.host_count.get();
+        };
+
         let forks = self.forks.borrow();
-        let is_explained = |host: Host| is_refused(&host) || forks.reported.contains_key(&host);
-        self.hosts()
-            .all(|host| main.hosts.contains(&host) || is_explained(host))
+        self.hosts().all(|host| {
+            main_side.hosts.contains(&host)
+                || is_refused(&host)
+                || forks.reported.contains_key(&host)
+        })
     }
 
     /// Keeps the side that serves: stops the other nodes, moves their data aside, removes their
     /// members, and adds them again.
-    pub(super) async fn repair(&self, main: &Side) -> Checked {
-        let asked = main.hosts[0];
-        let advised = self.advised_removals(main).await?;
-        self.check_verdict_holds(&main.hosts).await?;
+    pub(super) async fn repair(&self, main_side: &ServingSide) -> CheckResult {
+        let coordinator = main_side.hosts[0];
+        let advised_ids = self.advised_removals(main_side).await?;
+        self.check_outvoted_side_never_serves(&main_side.hosts)
+            .await?;
+
         let others: Vec<Host> = self
             .hosts()
-            .filter(|host| !main.hosts.contains(host))
+            .filter(|host| !main_side.hosts.contains(host))
             .collect();
         self.trace
-            .say(format_args!("the operator replaces the nodes {others:?}"));
+            .log(format_args!("the operator replaces the nodes {others:?}"));
         self.stop(&others).await?;
         self.inject(|| {
             others
                 .iter()
                 .for_each(|host| self.replace_disks(*host, Disks::empty()))
         })?;
-        if self.setup.joins && !advised.is_empty() && self.percent(50) {
+
+        if self.setup.joins && !advised_ids.is_empty() && self.chance_percent(50) {
             // The status says that the commands can be skipped with `--join`.
             others.iter().for_each(|host| self.start(*host));
         } else {
-            self.replace_members(main, &advised, &others).await?;
+            self.replace_members(main_side, &advised_ids, &others)
+                .await?;
         }
-        self.until("the repaired cluster does not serve on all members", || {
-            self.is_whole()
+
+        self.wait_until("the repaired cluster does not serve on all members", || {
+            self.is_fully_serving()
         })
         .await?;
-        self.until_no_errors(asked).await?;
+        self.wait_until_no_errors(coordinator).await?;
         self.hosts()
             .for_each(|host| self.set_role(host, Role::Intact));
-        if !advised.is_empty() {
-            self.count("forks repaired as the status advises");
+        if !advised_ids.is_empty() {
+            self.count_case("forks repaired as the status advises");
         }
         Ok(())
     }
 
-    async fn replace_members(&self, main: &Side, advised: &[u64], hosts: &[Host]) -> Checked {
-        let asked = main.hosts[0];
-        for id in advised {
-            self.remove(asked, *id).await?;
+    async fn replace_members(
+        &self,
+        main_side: &ServingSide,
+        advised_ids: &[u64],
+        hosts: &[Host],
+    ) -> CheckResult {
+        let coordinator = main_side.hosts[0];
+        for id in advised_ids {
+            self.remove_member(coordinator, *id).await?;
         }
+
         // The messages of the nodes that refuse to run give the same advice.
         while let Some(member) = self
-            .members(asked)
+            .members(coordinator)
             .iter()
-            .find(|it| !main.member_ids.contains(&it.id))
+            .find(|member| !main_side.member_ids.contains(&member.id))
         {
-            self.remove(asked, member.id).await?;
+            self.remove_member(coordinator, member.id).await?;
         }
+
         for host in hosts {
-            self.add(asked, *host).await?;
+            self.add_member(coordinator, *host).await?;
         }
         Ok(())
     }
 
     /// The members that the status of the serving side advises to remove because of a fork.
-    async fn advised_removals(&self, main: &Side) -> Checked<Vec<u64>> {
-        if !self.forks.borrow().reported.contains_key(&main.hosts[0]) {
+    async fn advised_removals(&self, main_side: &ServingSide) -> CheckResult<Vec<u64>> {
+        if !self
+            .forks
+            .borrow()
+            .reported
+            .contains_key(&main_side.hosts[0])
+        {
             return Ok(Vec::new());
         }
-        let findings = self.findings(main.hosts[0]).await.unwrap_or_default();
+
+        let findings = self
+            .fetch_findings(main_side.hosts[0])
+            .await
+            .unwrap_or_default();
         // The forked member may have exited since.
-        let Some(finding) = findings.into_iter().find(|finding| finding.code == FORKED) else {
+        let Some(finding) = findings
+            .into_iter()
+            .find(|finding| finding.code == FORK_FINDING_CODE)
+        else {
             return Ok(Vec::new());
         };
-        let fix = finding.evidence.join(" ");
-        let ids = fix
+
+        let advice = finding.evidence.join(" ");
+        let ids = advice
             .split('`')
             .filter_map(|part| part.strip_prefix("quorate member remove "));
         let ids: Vec<u64> = ids
             .filter_map(|id| u64::from_str_radix(id, 16).ok())
             .collect();
-        if ids.is_empty() || ids.iter().any(|id| main.member_ids.contains(id)) {
+        if ids.is_empty() || ids.iter().any(|id| main_side.member_ids.contains(id)) {
             return Err(format!(
-                "the status has no commands that keep the serving nodes {:?}: {fix}",
-                main.hosts
+                "the status has no commands that keep the serving nodes {:?}: {advice}",
+                main_side.hosts
             ));
         }
         Ok(ids)
     }
 
-    async fn until_no_errors(&self, host: Host) -> Checked {
-        let began = Instant::now();
+    async fn wait_until_no_errors(&self, host: Host) -> CheckResult {
+        let started_at = Instant::now();
         loop {
-            let findings = self.findings(host).await;
+            let findings = self.fetch_findings(host).await;
             let errors = findings.map(|all| {
-                let errors = all.into_iter().filter(|it| it.problem.severity == "error");
-                errors.map(|it| it.problem.text).collect::<Vec<_>>()
+                let errors = all
+                    .into_iter()
+                    .filter(|finding| finding.problem.severity == "error");
+                errors
+                    .map(|finding| finding.problem.text)
+                    .collect::<Vec<_>>()
             });
+
             if errors.as_ref().is_some_and(Vec::is_empty) {
                 return Ok(());
             }
-            if began.elapsed() > DEADLINE {
+            if started_at.elapsed() > STEP_TIMEOUT {
                 return Err(format!("the repaired cluster is not healthy: {errors:?}"));
             }
-            sleep(POLL * 5).await;
+            sleep(POLL_INTERVAL * 5).await;
         }
     }
 
@@ -297,46 +348,53 @@ impl World {
             .unwrap_or_default()
     }
 
-    pub(super) async fn remove(&self, asked: Host, id: u64) -> Checked {
-        let is_done = |members: &[MemberInfo]| members.iter().all(|member| member.id != id);
-        self.change(asked, Change::Remove { id }, is_done).await
+    pub(super) async fn remove_member(&self, coordinator: Host, id: u64) -> CheckResult {
+        self.change_members(coordinator, Change::Remove { id }, |members| {
+            members.iter().all(|member| member.id != id)
+        })
+        .await
     }
 
     /// Adds a voter, starts it with the flags for an existing cluster, and waits until it serves.
-    pub(super) async fn add(&self, asked: Host, host: Host) -> Checked {
+    pub(super) async fn add_member(&self, coordinator: Host, host: Host) -> CheckResult {
         let peer_urls = vec![Net::peer_url(host)];
-        let is_done =
-            |members: &[MemberInfo]| members.iter().any(|member| member.peer_urls == peer_urls);
         let change = Change::Add {
             peer_urls: peer_urls.clone(),
             is_learner: false,
         };
-        self.change(asked, change, is_done).await?;
+        self.change_members(coordinator, change, |members| {
+            members.iter().any(|member| member.peer_urls == peer_urls)
+        })
+        .await?;
+
         self.servers[host].borrow_mut().is_founder = false;
         self.start(host);
-        let otherwise = format!("node {host} does not serve after it was added");
-        self.until(&otherwise, || self.answers.borrow().contains_key(&host))
-            .await
+        let timeout_message = format!("node {host} does not serve after it was added");
+        self.wait_until(&timeout_message, || {
+            self.read_responses.borrow().contains_key(&host)
+        })
+        .await
     }
 
     /// Repeats a command until it has had its effect. The cluster refuses it while it takes a
     /// stopped member for a running one.
-    async fn change(
+    async fn change_members(
         &self,
-        asked: Host,
+        coordinator: Host,
         change: Change,
         is_done: impl Fn(&[MemberInfo]) -> bool,
-    ) -> Checked {
-        let began = Instant::now();
+    ) -> CheckResult {
+        let started_at = Instant::now();
         loop {
             let node = self
-                .node(asked)
-                .ok_or(format!("node {asked} has stopped during {change:?}"))?;
+                .node(coordinator)
+                .ok_or(format!("node {coordinator} has stopped during {change:?}"))?;
             let changed = node
                 .change_members(change.clone(), Instant::now() + CHANGE_TIMEOUT)
                 .await;
             let changed = changed.map(|changed| changed.id);
-            self.trace.say(format_args!("{change:x?}: {changed:x?}"));
+            self.trace.log(format_args!("{change:x?}: {changed:x?}"));
+
             if is_done(&node.members())
                 && node
                     .read_barrier(Instant::now() + CHANGE_TIMEOUT)
@@ -345,10 +403,10 @@ impl World {
             {
                 return Ok(());
             }
-            if began.elapsed() > DEADLINE {
+            if started_at.elapsed() > STEP_TIMEOUT {
                 return Err(format!("{change:x?} fails: {changed:?}"));
             }
-            sleep(POLL * 2).await;
+            sleep(POLL_INTERVAL * 2).await;
         }
     }
 }

@@ -49,8 +49,8 @@ impl Situation {
         }
 
         // Replaced disks have by far the most variations.
-        let mut random = Random::of(seed, "situation");
-        if random.percent(40) {
+        let mut random = Random::for_purpose(seed, "situation");
+        if random.chance_percent(40) {
             return Situation::Disks;
         }
 
@@ -72,7 +72,7 @@ impl Situation {
             return (1, voters);
         }
 
-        let grows = voters > 1 && random.percent(25);
+        let grows = voters > 1 && random.chance_percent(25);
         (if grows { voters - 2 } else { voters }, voters)
     }
 }
@@ -105,11 +105,11 @@ impl Setup {
             heartbeat_ms: 200,
             election_ms: 600,
             snapshot_count: *random.pick(&snapshot_counts),
-            sync_ms_max: random.among(0..5),
+            sync_ms_max: random.in_range(0..5),
             drift_ppm: Vec::new(),
             weather: Weather {
                 delay_ms_min: 0,
-                delay_ms_max: random.among(1..10),
+                delay_ms_max: random.in_range(1..10),
                 lost_percent: 0,
             },
             flags: String::new(),
@@ -118,29 +118,31 @@ impl Setup {
             has_large_values: false,
             diagnoses: false,
         };
+
         Setup {
             situation,
             cluster,
             voters,
             // With `--join`, a founder would know the addresses of the later members.
-            joins: random.percent(50) && situation != Situation::EmptyFounder,
+            joins: random.chance_percent(50) && situation != Situation::EmptyFounder,
             incidents: *random.pick(&[1, 1, 2, 3]),
-            stranger: (voters > 1 && random.percent(15))
+            stranger: (voters > 1 && random.chance_percent(15))
                 .then(|| random.below(voters as u64) as Host),
         }
     }
 
     /// The flags of a founder, or those of a member that joins the existing cluster.
     pub(super) fn flags(&self, is_founder: bool) -> String {
-        self.flags_listing(0..self.voters, is_founder)
+        self.flags_for_hosts(0..self.voters, is_founder)
     }
 
     /// Like [`Setup::flags`], for a cluster on these hosts.
-    pub(super) fn flags_listing(&self, hosts: Range<Host>, is_founder: bool) -> String {
-        let list =
+    pub(super) fn flags_for_hosts(&self, hosts: Range<Host>, is_founder: bool) -> String {
+        let join_hosts =
             |entry: fn(Host) -> String| hosts.clone().map(entry).collect::<Vec<_>>().join(",");
-        let addresses = list(|host| Net::peer_url(host).replace("http://", ""));
-        let members = list(|host| format!("n{host}={}", Net::peer_url(host)));
+        let addresses = join_hosts(|host| Net::peer_url(host).replace("http://", ""));
+        let members = join_hosts(|host| format!("n{host}={}", Net::peer_url(host)));
+
         match (self.joins, is_founder) {
             (true, true) => format!(
                 "--join={addresses} --bootstrap-expect={}",
@@ -154,8 +156,8 @@ impl Setup {
         }
     }
 
-    /// Whether those flags name the address of a host.
-    pub(super) fn lists(&self, is_founder: bool, host: Host) -> bool {
+    /// Whether the flags of a founder, or of a later member, name the address of a host.
+    pub(super) fn is_host_in_flags(&self, is_founder: bool, host: Host) -> bool {
         self.joins || !is_founder || host < self.cluster.nodes
     }
 }

@@ -15,21 +15,21 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tower::ServiceExt;
 
-use super::{DEADLINE, POLL, Up, deadline, until};
+use super::{POLL_INTERVAL, RunningNode, STEP_TIMEOUT, deadline, wait_until};
 use crate::{
-    flaws::Link,
     host::Machine,
-    net::{CLIENTS, Host, Net, Weather},
+    link_faults::Link,
+    net::{FIRST_CLIENT_HOST, Host, Net, Weather},
     plan::ClusterSettings,
     random::Random,
     run::Outcome,
-    settings::Outside,
+    settings::ExternalStorage,
     trace::Trace,
     verdict::Verdict,
 };
 
 /// A local network that loses nothing.
-const WEATHER: Weather = Weather {
+const LOSSLESS_NETWORK: Weather = Weather {
     delay_ms_min: 0,
     delay_ms_max: 1,
     lost_percent: 0,
@@ -41,17 +41,21 @@ pub(super) struct World {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
-    outside: Outside,
+    storage: ExternalStorage,
 }
 
 impl World {
-    pub(super) fn new(seed: u64, files: &Path) -> World {
+    pub(super) fn new(seed: u64, temp_dir: &Path) -> World {
         let trace = Arc::new(Trace::new(true));
         World {
             seed,
             verdict: Verdict::new(trace.clone()),
-            net: Net::new(trace.clone(), Random::of(seed, "network"), WEATHER),
-            outside: Outside::new(files.to_owned()),
+            net: Net::new(
+                trace.clone(),
+                Random::for_purpose(seed, "network"),
+                LOSSLESS_NETWORK,
+            ),
+            storage: ExternalStorage::new(temp_dir.to_owned()),
             trace,
         }
     }
@@ -59,30 +63,30 @@ impl World {
     pub(super) fn outcome(&self) -> Outcome {
         Outcome {
             seed: self.seed,
-            trace: self.trace.hash().0,
+            trace: self.trace.hash_and_event_count().0,
             simulated_ms: self.trace.now_ns() / 1_000_000,
-            violations: self.verdict.all(),
+            violations: self.verdict.violations(),
             ..Outcome::default()
         }
     }
 }
 
 /// Changes the environment of a node before each of its starts.
-type EnvChange = Box<dyn Fn(&mut Env)>;
+type EnvOverride = Box<dyn Fn(&mut Env)>;
 
 /// The machines `n0`, `n1`, … and what their nodes start with.
-pub(super) struct Cluster {
+pub(super) struct TestCluster {
     pub net: Arc<Net>,
     flags: Vec<String>,
     machines: Vec<RefCell<Machine>>,
     founders: usize,
-    change_env: EnvChange,
-    cut: RefCell<Vec<Link>>,
+    override_env: EnvOverride,
+    cut_links: RefCell<Vec<Link>>,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Machines with a static list of members. Those after the founders join the existing cluster.
-    pub(super) fn new(world: &World, count: usize, founders: usize) -> Cluster {
+    pub(super) fn new(world: &World, count: usize, founders: usize) -> TestCluster {
         let settings = ClusterSettings {
             first_host: 0,
             nodes: founders,
@@ -91,44 +95,46 @@ impl Cluster {
             snapshot_count: 20,
             sync_ms_max: 1,
             drift_ppm: Vec::new(),
-            weather: WEATHER,
+            weather: LOSSLESS_NETWORK,
             flags: String::new(),
             standby_flags: None,
             has_names: false,
             has_large_values: false,
             diagnoses: true,
         };
-        let machine = |host| {
+
+        let machines = (0..count).map(|host| {
             RefCell::new(Machine::new(
                 host,
                 world.net.clone(),
                 world.trace.clone(),
                 world.verdict.clone(),
                 settings.clone(),
-                world.outside.clone(),
+                world.storage.clone(),
                 world.seed,
             ))
-        };
-        Cluster {
+        });
+
+        TestCluster {
             net: world.net.clone(),
             flags: vec!["--initial-corrupt-check=false --corrupt-check-time=0".to_owned(); count],
-            machines: (0..count).map(machine).collect(),
+            machines: machines.collect(),
             founders,
-            change_env: Box::new(|_| {}),
-            cut: RefCell::default(),
+            override_env: Box::new(|_| {}),
+            cut_links: RefCell::default(),
         }
     }
 
     /// Machines that discover each other with `--join`.
-    pub(super) fn joining(world: &World, count: usize, founders: usize) -> Cluster {
+    pub(super) fn with_discovery(world: &World, count: usize, founders: usize) -> TestCluster {
         let peers: Vec<String> = (0..count).map(Net::peer_url).collect();
         let join = peers.join(",").replace("http://", "");
-        Cluster::new(world, count, founders)
+        TestCluster::new(world, count, founders)
             .with_flags(&format!("--join={join} --bootstrap-expect={founders}"))
     }
 
     /// Adds flags for all nodes.
-    pub(super) fn with_flags(mut self, flags: &str) -> Cluster {
+    pub(super) fn with_flags(mut self, flags: &str) -> TestCluster {
         for host in 0..self.flags.len() {
             self.add_flags(host, flags);
         }
@@ -141,8 +147,8 @@ impl Cluster {
     }
 
     /// Replaces the clocks or the connections of all nodes.
-    pub(super) fn with_env(mut self, change: impl Fn(&mut Env) + 'static) -> Cluster {
-        self.change_env = Box::new(change);
+    pub(super) fn with_env(mut self, change: impl Fn(&mut Env) + 'static) -> TestCluster {
+        self.override_env = Box::new(change);
         self
     }
 
@@ -153,15 +159,15 @@ impl Cluster {
 
     /// Starts the founders, and waits until they know their leader and all have announced
     /// themselves.
-    pub(super) async fn found(&self) -> Vec<Up> {
+    pub(super) async fn bootstrap(&self) -> Vec<RunningNode> {
         let nodes = self.start_all(0..self.founders).await;
-        until("all founders have announced themselves", || {
-            nodes.iter().all(|up| {
-                let members = up.node.members();
+        wait_until("all founders have announced themselves", || {
+            nodes.iter().all(|server| {
+                let members = server.node.members();
                 let announced = members
                     .iter()
                     .filter(|member| !member.client_urls.is_empty());
-                announced.count() == self.founders && up.node.status().leader.is_some()
+                announced.count() == self.founders && server.node.status().leader.is_some()
             })
         })
         .await;
@@ -169,34 +175,42 @@ impl Cluster {
     }
 
     /// Starts nodes at the same time.
-    pub(super) async fn start_all(&self, hosts: impl IntoIterator<Item = Host>) -> Vec<Up> {
+    pub(super) async fn start_all(
+        &self,
+        hosts: impl IntoIterator<Item = Host>,
+    ) -> Vec<RunningNode> {
         join_all(hosts.into_iter().map(|host| self.start(host))).await
     }
 
     /// Starts a node, or starts it again.
-    pub(super) async fn start(&self, host: Host) -> Up {
+    pub(super) async fn start(&self, host: Host) -> RunningNode {
         self.try_start(host).await.unwrap()
     }
 
     /// Runs a node that must end with an error, during its start or afterwards, and returns the
     /// message.
-    pub(super) async fn refusal(&self, host: Host) -> String {
-        let up = match self.try_start(host).await {
-            Ok(up) => up,
+    pub(super) async fn run_until_error(&self, host: Host) -> String {
+        let server = match self.try_start(host).await {
+            Ok(server) => server,
             Err(error) => return format!("{error:#}"),
         };
-        let why = timeout(DEADLINE, up.node.failed())
+
+        let reason = timeout(STEP_TIMEOUT, server.node.failed())
             .await
             .expect("the node fails");
-        up.stop().await;
-        why
+        server.stop().await;
+        reason
     }
 
-    pub(super) async fn try_start(&self, host: Host) -> anyhow::Result<Up> {
+    pub(super) async fn try_start(&self, host: Host) -> anyhow::Result<RunningNode> {
         self.machine(host).set_flags(&self.flags[host]);
-        let mut opened = self.machine(host).open()?;
-        (self.change_env)(&mut opened.env);
-        let started = timeout(DEADLINE, Box::pin(Up::start(opened, self.net.clone()))).await;
+        let mut prepared = self.machine(host).prepare_process()?;
+        (self.override_env)(&mut prepared.env);
+        let started = timeout(
+            STEP_TIMEOUT,
+            Box::pin(RunningNode::start(prepared, self.net.clone())),
+        )
+        .await;
         Ok(started.expect("the start ends")?)
     }
 
@@ -209,18 +223,19 @@ impl Cluster {
         let links: Vec<Link> = links
             .filter(|&(from, to)| from != to && is_cut(from, to))
             .collect();
+
         self.net.cut(&links);
-        self.cut.replace(links);
+        self.cut_links.replace(links);
     }
 
-    /// Restores the links that [`Cluster::cut`] has cut.
+    /// Restores the links that [`TestCluster::cut`] has cut.
     pub(super) fn heal(&self) {
-        self.net.heal(&self.cut.take());
+        self.net.heal(&self.cut_links.take());
     }
 
     /// A connection to the client port of a node, for gRPC or HTTP.
     pub(super) fn client(&self, host: Host) -> Transport {
-        self.net.client(CLIENTS, host)
+        self.net.client(FIRST_CLIENT_HOST, host)
     }
 
     /// Sends an HTTP request, and returns once the head of the response has arrived.
@@ -234,27 +249,27 @@ impl Cluster {
         self.client(host).oneshot(request.unwrap()).await.unwrap()
     }
 
-    /// Waits until the response of a node to a GET satisfies `is_wanted`, and returns its text.
-    pub(super) async fn until_says(
+    /// Waits until the response of a node to a GET satisfies `is_expected`, and returns its text.
+    pub(super) async fn wait_for_body(
         &self,
         host: Host,
         path: &str,
-        is_wanted: impl Fn(&str) -> bool,
+        is_expected: impl Fn(&str) -> bool,
     ) -> String {
         let deadline = deadline();
         loop {
-            let text = text(self.send(host, Request::get(path), b"").await).await;
-            if is_wanted(&text) {
+            let text = read_body(self.send(host, Request::get(path), b"").await).await;
+            if is_expected(&text) {
                 return text;
             }
             assert!(Instant::now() < deadline, "{path}: {text}");
-            sleep(POLL * 5).await;
+            sleep(POLL_INTERVAL * 5).await;
         }
     }
 
     /// Waits until `/readyz` succeeds. It is polled often, so that the caller sees the state in
     /// which the node became ready.
-    pub(super) async fn until_ready(&self, host: Host) {
+    pub(super) async fn wait_until_ready(&self, host: Host) {
         let deadline = deadline();
         loop {
             let response = self.send(host, Request::get("/readyz"), b"").await;
@@ -264,15 +279,15 @@ impl Cluster {
             assert!(
                 Instant::now() < deadline,
                 "not ready: {}",
-                text(response).await
+                read_body(response).await
             );
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Reads the body of a response to its end.
-pub(super) async fn text(response: Response<Body>) -> String {
+pub(super) async fn read_body(response: Response<Body>) -> String {
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     String::from_utf8(bytes.to_vec()).unwrap()
 }

@@ -9,38 +9,41 @@ use tokio::time::{sleep, timeout};
 use tonic::{body::Body, transport::Endpoint};
 use tower::{ServiceExt, service_fn};
 
-use super::{Cluster, DEADLINE, Up, simulate, stop_all, until_equal, until_leader};
+use super::{
+    RunningNode, STEP_TIMEOUT, TestCluster, simulate, stop_all, wait_for_leader,
+    wait_until_converged,
+};
 use crate::net::{Host, Net};
 
 const SPARE: Host = 3;
-const REFUSAL: &str = "a member must not run twice";
+const DUPLICATE_ERROR: &str = "a member must not run twice";
 
 /// Puts a copy of a member on the spare machine, whose flags name no other node.
-fn copy_to_spare(cluster: &mut Cluster, original: Host) {
+fn copy_to_spare(cluster: &mut TestCluster, original: Host) {
     let disks = cluster.machine(original).copy_disks();
     cluster.machine(SPARE).restore_disks(disks);
     let address = Net::peer_url(SPARE).replace("http://", "");
     cluster.add_flags(SPARE, &format!("--name=n{original} --join={address}"));
 }
 
-async fn found(cluster: &Cluster) -> Vec<Up> {
-    let nodes = cluster.found().await;
+async fn bootstrap_with_key(cluster: &TestCluster) -> Vec<RunningNode> {
+    let nodes = cluster.bootstrap().await;
     nodes[0].put("a", "1").await;
-    until_equal(&nodes).await;
+    wait_until_converged(&nodes).await;
     nodes
 }
 
 #[test]
 fn a_copy_that_reaches_the_member_does_not_start() {
     simulate(async |world| {
-        let mut cluster = Cluster::new(world, 4, 3);
-        let nodes = found(&cluster).await;
+        let mut cluster = TestCluster::new(world, 4, 3);
+        let nodes = bootstrap_with_key(&cluster).await;
         let members = nodes[0].node.members();
 
         for original in 0..3 {
             copy_to_spare(&mut cluster, original);
-            let refusal = cluster.refusal(SPARE).await;
-            assert!(refusal.contains(REFUSAL), "{refusal}");
+            let error = cluster.run_until_error(SPARE).await;
+            assert!(error.contains(DUPLICATE_ERROR), "{error}");
             assert_eq!(nodes[0].node.members(), members);
         }
         stop_all(nodes).await;
@@ -50,9 +53,9 @@ fn a_copy_that_reaches_the_member_does_not_start() {
 #[test]
 fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
     simulate(async |world| {
-        let mut cluster = Cluster::new(world, 4, 3);
-        let nodes = found(&cluster).await;
-        let leader = &nodes[until_leader(&nodes).await];
+        let mut cluster = TestCluster::new(world, 4, 3);
+        let nodes = bootstrap_with_key(&cluster).await;
+        let leader = &nodes[wait_for_leader(&nodes).await];
         let state = || (leader.node.members(), leader.node.status().term);
         let before = state();
 
@@ -63,8 +66,8 @@ fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
             sleep(Duration::from_secs(4)).await;
 
             cluster.cut(|from, to| (from, to) == (SPARE, original));
-            let refusal = timeout(DEADLINE, copy.node.failed()).await.unwrap();
-            assert!(refusal.contains(REFUSAL), "{refusal}");
+            let error = timeout(STEP_TIMEOUT, copy.node.failed()).await.unwrap();
+            assert!(error.contains(DUPLICATE_ERROR), "{error}");
             copy.stop().await;
             assert_eq!(state(), before);
         }
@@ -75,13 +78,13 @@ fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
 #[test]
 fn a_copy_takes_over_from_a_member_that_has_stopped() {
     simulate(async |world| {
-        let mut cluster = Cluster::new(world, 4, 3);
-        let mut nodes = found(&cluster).await;
+        let mut cluster = TestCluster::new(world, 4, 3);
+        let mut nodes = bootstrap_with_key(&cluster).await;
         nodes.remove(2).stop().await;
         copy_to_spare(&mut cluster, 2);
 
         nodes.push(cluster.start(SPARE).await);
-        cluster.until_ready(SPARE).await;
+        cluster.wait_until_ready(SPARE).await;
         assert_eq!(nodes[2].get("a").await.unwrap(), "1");
         stop_all(nodes).await;
     });
@@ -90,17 +93,17 @@ fn a_copy_takes_over_from_a_member_that_has_stopped() {
 #[test]
 fn all_members_swap_their_addresses() {
     simulate(async |world| {
-        let cluster = Cluster::joining(world, 3, 3);
-        stop_all(found(&cluster).await).await;
+        let cluster = TestCluster::with_discovery(world, 3, 3);
+        stop_all(bootstrap_with_key(&cluster).await).await;
         let rotated = [1, 2, 0].map(|host| cluster.machine(host).copy_disks());
         for (host, disks) in rotated.into_iter().enumerate() {
             cluster.machine(host).restore_disks(disks);
         }
 
         let nodes = cluster.start_all(0..3).await;
-        for up in &nodes {
-            cluster.until_ready(up.host()).await;
-            assert_eq!(up.get("a").await.unwrap(), "1");
+        for server in &nodes {
+            cluster.wait_until_ready(server.host()).await;
+            assert_eq!(server.get("a").await.unwrap(), "1");
         }
         stop_all(nodes).await;
     });
@@ -115,14 +118,14 @@ struct Routes {
     control: [Host; 4],
 }
 
-fn follow_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
+fn install_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
     let dial = env.dial.clone();
     env.dial = Arc::new(move |endpoint, connector| {
         let endpoints =
             [0, 1, 2, SPARE].map(|host| Endpoint::from_shared(Net::peer_url(host)).unwrap());
-        let addressee = endpoints
+        let target = endpoints
             .iter()
-            .position(|it| it.uri() == endpoint.uri())
+            .position(|candidate| candidate.uri() == endpoint.uri())
             .unwrap();
         let transports = endpoints.map(|endpoint| dial(endpoint, connector.clone()));
         let routes = routes.clone();
@@ -134,14 +137,14 @@ fn follow_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
                 .path()
                 .starts_with("/quorate.peer.v1.Control/");
             let hosts = if is_control { control } else { raft };
-            transports[hosts[addressee]].clone().oneshot(request)
+            transports[hosts[target]].clone().oneshot(request)
         }))
     });
 }
 
 /// A new container gets the directory and the IP address of a killed one. After the leader has
 /// connected to it, the listed host name leads to `new_owner` instead.
-fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
+fn assert_member_moves_with_stale_host_name(new_owner: Host) {
     const KILLED: Host = 2;
     simulate(async |world| {
         let direct = [0, 1, KILLED, SPARE];
@@ -151,8 +154,9 @@ fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
         }));
         let shared = routes.clone();
         let mut cluster =
-            Cluster::new(world, 4, 3).with_env(move |env| follow_routes(env, shared.clone()));
-        let mut nodes = found(&cluster).await;
+            TestCluster::new(world, 4, 3).with_env(move |env| install_routes(env, shared.clone()));
+
+        let mut nodes = bootstrap_with_key(&cluster).await;
         nodes.remove(KILLED).kill().await;
         copy_to_spare(&mut cluster, KILLED);
 
@@ -163,11 +167,11 @@ fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
         };
         nodes.push(cluster.start(SPARE).await);
         nodes[0].put("a", "2").await;
-        until_equal(&nodes).await;
+        wait_until_converged(&nodes).await;
 
         routes.lock().control = [0, 1, new_owner, SPARE];
-        cluster.until_ready(SPARE).await;
-        let members = nodes[until_leader(&nodes).await].node.members();
+        cluster.wait_until_ready(SPARE).await;
+        let members = nodes[wait_for_leader(&nodes).await].node.members();
         let moved = members
             .iter()
             .find(|member| member.id == nodes[2].id())
@@ -179,10 +183,10 @@ fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
 
 #[test]
 fn a_member_moves_although_its_host_name_leads_to_another_node() {
-    member_moves_while_its_host_name_leads_to(0);
+    assert_member_moves_with_stale_host_name(0);
 }
 
 #[test]
 fn a_member_moves_although_its_host_name_leads_to_a_stopped_machine() {
-    member_moves_while_its_host_name_leads_to(2);
+    assert_member_moves_with_stale_host_name(2);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Cluster, simulate, stop_all, until, until_equal};
+use super::{TestCluster, simulate, stop_all, wait_until, wait_until_converged};
 
 const REAP_AFTER: Duration = Duration::from_secs(5);
 
@@ -12,12 +12,12 @@ const REAP_AFTER: Duration = Duration::from_secs(5);
 fn a_forked_member_stays_while_it_is_down_and_the_others_restart() {
     simulate(async |world| {
         let flags = format!("--reap-after={}s", REAP_AFTER.as_secs());
-        let cluster = Cluster::joining(world, 4, 3).with_flags(&flags);
-        stop_all(cluster.found().await).await;
+        let cluster = TestCluster::with_discovery(world, 4, 3).with_flags(&flags);
+        stop_all(cluster.bootstrap().await).await;
         let copies = [0, 1].map(|host| cluster.machine(host).copy_disks());
         let mut nodes = cluster.start_all(0..3).await;
         nodes[2].put("lost", "1").await;
-        until_equal(&nodes).await;
+        wait_until_converged(&nodes).await;
         stop_all(nodes).await;
 
         for (host, copy) in copies.into_iter().enumerate() {
@@ -25,10 +25,11 @@ fn a_forked_member_stays_while_it_is_down_and_the_others_restart() {
         }
         nodes = cluster.start_all(0..2).await;
         nodes[0].put("new", "1").await;
+
         let forked = cluster.start(2).await;
         let id = forked.id();
         cluster
-            .until_says(0, "/v1/cluster/autopilot", |report| {
+            .wait_for_body(0, "/v1/cluster/autopilot", |report| {
                 report.contains("the only copy")
             })
             .await;
@@ -38,18 +39,18 @@ fn a_forked_member_stays_while_it_is_down_and_the_others_restart() {
 
         // The learner would replace any other member that is down.
         nodes = cluster.start_all([0, 1, 3]).await;
-        cluster.until_ready(3).await;
+        cluster.wait_until_ready(3).await;
         sleep(REAP_AFTER * 2).await;
         let is_member = || nodes[0].node.members().iter().any(|member| member.id == id);
         assert!(is_member());
         cluster
-            .until_says(0, "/v1/cluster", |status| status.contains("history-forked"))
+            .wait_for_body(0, "/v1/cluster", |status| status.contains("history-forked"))
             .await;
 
         // The operator moves the directory aside.
         cluster.machine(2).wipe();
         let successor = cluster.start(2).await;
-        until("the forked member is replaced", || !is_member()).await;
+        wait_until("the forked member is replaced", || !is_member()).await;
         successor.stop().await;
         stop_all(nodes).await;
     });

@@ -6,48 +6,52 @@ use http::Request;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, cluster::text, deadline, leader_of, simulate, stop_all, until, until_leader};
-use crate::flaws::Flaw;
+use super::{
+    TestCluster, cluster::read_body, deadline, find_leader, simulate, stop_all, wait_for_leader,
+    wait_until,
+};
+use crate::link_faults::LinkFault;
 
 #[test]
-fn a_leader_that_accepts_no_connections_hands_over() {
+fn leader_that_accepts_no_connections_transfers_leadership() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 3);
-        let nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 3, 3);
+        let nodes = cluster.bootstrap().await;
         nodes[0].put("key", "value").await;
-        let leader = until_leader(&nodes).await;
+        let leader = wait_for_leader(&nodes).await;
         for follower in [(leader + 1) % 3, (leader + 2) % 3] {
-            cluster.net.impair((follower, leader), Flaw::Closed);
+            cluster.net.impair((follower, leader), LinkFault::Closed);
         }
 
         let follower = &nodes[(leader + 1) % 3];
         // The outcome of this read depends on how soon the transfer comes, but the read makes the
         // follower notice the fault.
         let _ = follower.node.read_barrier(deadline()).await;
-        until("another member leads", || {
-            leader_of(&nodes, Some(leader)).is_some()
+        wait_until("another member leads", || {
+            find_leader(&nodes, Some(leader)).is_some()
         })
         .await;
         assert_eq!(follower.get("key").await.unwrap(), "value");
-        cluster.net.repair();
+
+        cluster.net.clear_faults();
         stop_all(nodes).await;
     });
 }
 
 #[test]
-fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
+fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
     simulate(async |world| {
         // Each node is recognized by the order in which it is started.
-        let full = Arc::new(Mutex::new(BTreeSet::new()));
-        let shared = full.clone();
-        let started = std::cell::Cell::new(0_usize);
-        let mut cluster = Cluster::new(world, 3, 3)
+        let full_hosts = Arc::new(Mutex::new(BTreeSet::new()));
+        let shared = full_hosts.clone();
+        let start_count = std::cell::Cell::new(0_usize);
+        let mut cluster = TestCluster::new(world, 3, 3)
             .with_flags("--election-timeout=1000")
             .with_env(move |env| {
-                let host = started.replace(started.get() + 1);
-                let full = shared.clone();
+                let host = start_count.replace(start_count.get() + 1);
+                let full_hosts = shared.clone();
                 env.free_bytes = Arc::new(move |_| {
-                    Ok(if full.lock().contains(&host) {
+                    Ok(if full_hosts.lock().contains(&host) {
                         100 << 20
                     } else {
                         u64::MAX
@@ -55,36 +59,38 @@ fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
                 });
             });
         cluster.add_flags(0, "--leader-priority=2");
-        let nodes = cluster.found().await;
-        until("the preferred member leads", || nodes[0].leads()).await;
+
+        let nodes = cluster.bootstrap().await;
+        wait_until("the preferred member leads", || nodes[0].is_leader()).await;
         let term = nodes[0].node.term();
 
-        full.lock().extend([0, 1, 2]);
+        full_hosts.lock().extend([0, 1, 2]);
         sleep(Duration::from_secs(10)).await;
         assert_eq!(nodes[0].node.term(), term);
 
-        let began = Instant::now();
-        full.lock().remove(&2);
-        until("the member with space leads", || {
+        let started_at = Instant::now();
+        full_hosts.lock().remove(&2);
+        wait_until("the member with space leads", || {
             nodes[0].node.leader() == Some(nodes[2].id())
         })
         .await;
-        until("the alarm has ended", || {
+        wait_until("the alarm has ended", || {
             nodes[2].node.status().errors.is_empty()
         })
         .await;
         nodes[0].put("key", "value").await;
         assert!(
-            began.elapsed() < Duration::from_secs(3),
+            started_at.elapsed() < Duration::from_secs(3),
             "{:?}",
-            began.elapsed()
+            started_at.elapsed()
         );
+
         // The wait exceeds the cooldown, after which the priority would count again.
         sleep(Duration::from_secs(60)).await;
         assert_eq!(nodes[2].node.term(), term + 1);
 
-        full.lock().clear();
-        until("the preferred member leads again", || nodes[0].leads()).await;
+        full_hosts.lock().clear();
+        wait_until("the preferred member leads again", || nodes[0].is_leader()).await;
         stop_all(nodes).await;
     });
 }
@@ -92,8 +98,9 @@ fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
 #[test]
 fn a_leader_that_transfers_to_itself_keeps_taking_writes() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 1, 1);
-        let nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 1, 1);
+        let nodes = cluster.bootstrap().await;
+
         assert!(
             nodes[0]
                 .node
@@ -108,14 +115,15 @@ fn a_leader_that_transfers_to_itself_keeps_taking_writes() {
 #[test]
 fn maintenance_responses_have_no_header_as_in_etcd() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 1, 1);
-        let nodes = cluster.found().await;
-        cluster.until_ready(0).await;
+        let cluster = TestCluster::new(world, 1, 1);
+        let nodes = cluster.bootstrap().await;
+        cluster.wait_until_ready(0).await;
+
         let target = format!(r#"{{"targetID": "{}"}}"#, nodes[0].id()).leak();
         for (path, body) in [("defragment", ""), ("transfer-leadership", &*target)] {
             let request = Request::post(format!("/v3/maintenance/{path}"));
             let response = cluster.send(0, request, body.as_bytes()).await;
-            assert_eq!(text(response).await.trim_end(), "{}", "{path}");
+            assert_eq!(read_body(response).await.trim_end(), "{}", "{path}");
         }
         stop_all(nodes).await;
     });

@@ -2,12 +2,15 @@
 
 use kv_node::{Change, ChangeError, MemberInfo, Refusal};
 
-use super::{Cluster, Up, autopilot::silent, simulate, stop_all, until, until_equal, until_leader};
+use super::{
+    RunningNode, TestCluster, autopilot::find_silent_member, simulate, stop_all, wait_for_leader,
+    wait_until, wait_until_converged,
+};
 
 /// Lets a founder start as a node that joins the existing cluster.
-const EXISTING: &str = "--initial-cluster-state=existing";
+const JOIN_EXISTING_FLAG: &str = "--initial-cluster-state=existing";
 
-impl Up {
+impl RunningNode {
     fn member(&self, id: u64) -> Option<MemberInfo> {
         self.node
             .members()
@@ -17,8 +20,8 @@ impl Up {
 
     /// Waits for this number of voters in Raft. The member list for clients also shows members as
     /// voters that are still catching up.
-    async fn until_voters(&self, count: usize) {
-        until("the expected number of voters", || {
+    async fn wait_for_voters(&self, count: usize) {
+        wait_until("the expected number of voters", || {
             self.node.voters() == count
         })
         .await;
@@ -28,28 +31,30 @@ impl Up {
 #[test]
 fn a_member_that_was_added_as_a_voter_votes_once_it_serves() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 2);
-        let mut nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 3, 2);
+        let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
-        nodes[0].add(2, false).await.unwrap();
+
+        nodes[0].add_member(2, false).await.unwrap();
         nodes.push(cluster.start(2).await);
-        cluster.until_ready(2).await;
+        cluster.wait_until_ready(2).await;
         assert_eq!(nodes[2].node.voters(), 3);
+
         nodes.remove(0).stop().await;
-        until_leader(&nodes).await;
+        wait_for_leader(&nodes).await;
         stop_all(nodes).await;
     });
 }
 
 #[test]
-fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
+fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
     simulate(async |world| {
-        let mut cluster = Cluster::new(world, 4, 3);
-        let mut nodes = cluster.found().await;
+        let mut cluster = TestCluster::new(world, 4, 3);
+        let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
-        let follower = nodes.iter().find(|up| !up.leads()).unwrap();
+        let follower = nodes.iter().find(|server| !server.is_leader()).unwrap();
 
-        let added = follower.add(3, false).await.unwrap();
+        let added = follower.add_member(3, false).await.unwrap();
         let member = added
             .members
             .iter()
@@ -58,13 +63,17 @@ fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
         assert_eq!((member.name.as_str(), member.is_learner), ("", false));
         // The new member has no vote yet, so the quorum has not changed and nothing waits for it.
         assert_eq!(follower.node.voters(), 3);
-        let again = follower.add(3, false).await.unwrap_err();
-        assert_eq!(again, ChangeError::Refused(Refusal::PeerUrlsExist));
+        let duplicate_error = follower.add_member(3, false).await.unwrap_err();
+        assert_eq!(
+            duplicate_error,
+            ChangeError::Refused(Refusal::PeerUrlsExist)
+        );
 
         nodes.push(cluster.start(3).await);
         assert_eq!(nodes[3].id(), added.id);
-        nodes[3].until_voters(4).await;
+        nodes[3].wait_for_voters(4).await;
         assert_eq!(nodes[3].get("a").await.unwrap(), "1");
+
         nodes.pop().unwrap().stop().await;
         nodes.push(cluster.start(3).await);
         assert_eq!(
@@ -72,31 +81,35 @@ fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
             added.id,
             "the ID is the same after a restart"
         );
-        until("its name is known", || {
+        wait_until("its name is known", || {
             nodes[0].member(added.id).unwrap().name == "n3"
         })
         .await;
 
-        let leader = until_leader(&nodes).await;
+        let leader = wait_for_leader(&nodes).await;
         let id = nodes[leader].id();
-        let asked = (leader + 1) % 4;
-        until("the cluster has a leader", || {
-            nodes[asked].node.status().leader.is_some()
+        let coordinator = (leader + 1) % 4;
+        wait_until("the cluster has a leader", || {
+            nodes[coordinator].node.status().leader.is_some()
         })
         .await;
-        let removed = nodes[asked].change(Change::Remove { id }).await.unwrap();
+        let removed = nodes[coordinator]
+            .change_members(Change::Remove { id })
+            .await
+            .unwrap();
         assert!(removed.members.iter().all(|member| member.id != id));
-        nodes[asked].put("a", "2").await;
-        until("the removed leader knows it", || {
-            cluster.machine(leader).is_noted_as_removed()
+        nodes[coordinator].put("a", "2").await;
+        wait_until("the removed leader knows it", || {
+            cluster.machine(leader).is_marked_removed()
         })
         .await;
+
         nodes.remove(leader).stop().await;
-        cluster.add_flags(leader, EXISTING);
-        let refused = cluster.refusal(leader).await;
+        cluster.add_flags(leader, JOIN_EXISTING_FLAG);
+        let rejection = cluster.run_until_error(leader).await;
         assert!(
-            refused.contains("was removed from its cluster"),
-            "{refused}"
+            rejection.contains("was removed from its cluster"),
+            "{rejection}"
         );
         assert_eq!(nodes[0].node.voters(), 3);
         stop_all(nodes).await;
@@ -108,71 +121,80 @@ fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
 #[test]
 fn a_learner_that_is_behind_is_not_promoted() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 2, 1).with_flags("--election-timeout=2000");
+        let cluster = TestCluster::new(world, 2, 1).with_flags("--election-timeout=2000");
         let leader = cluster.start(0).await;
         leader.put("a", "1").await;
-        let added = leader.add(1, true).await.unwrap();
+        let added = leader.add_member(1, true).await.unwrap();
         let learner = cluster.start(1).await;
-        until("the learner has caught up", || {
+        wait_until("the learner has caught up", || {
             learner.node.store().revision() == 2
         })
         .await;
+
         learner.stop().await;
         leader.put("a", "2").await;
-        let refused = leader.change(Change::Promote { id: added.id }).await;
-        assert_eq!(refused, Err(Refusal::LearnerNotReady.into()));
+        let rejection = leader
+            .change_members(Change::Promote { id: added.id })
+            .await;
+        assert_eq!(rejection, Err(Refusal::LearnerNotReady.into()));
+
         leader.put("a", "3").await;
         leader.stop().await;
     });
 }
 
 #[test]
-fn a_member_that_lost_its_data_is_removed_and_comes_back_as_another() {
+fn wiped_member_is_removed_and_rejoins_with_new_id() {
     simulate(async |world| {
-        let mut cluster = Cluster::new(world, 4, 3);
-        let mut nodes = cluster.found().await;
+        let mut cluster = TestCluster::new(world, 4, 3);
+        let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
+
         let lost = nodes.pop().unwrap();
         let lost_id = lost.id();
         lost.stop().await;
         cluster.machine(2).wipe();
 
         // The lost member still counts as alive for a short time.
-        nodes[0].until_reported("a silent member", silent).await;
+        nodes[0]
+            .wait_for_report("a silent member", find_silent_member)
+            .await;
         let unhealthy = Err(ChangeError::Refused(Refusal::Unhealthy));
-        assert_eq!(nodes[0].add(3, false).await, unhealthy);
+        assert_eq!(nodes[0].add_member(3, false).await, unhealthy);
         let survivor = nodes[1].id();
         assert_eq!(
-            nodes[0].change(Change::Remove { id: survivor }).await,
+            nodes[0]
+                .change_members(Change::Remove { id: survivor })
+                .await,
             unhealthy
         );
 
         nodes[1]
-            .change(Change::Remove { id: lost_id })
+            .change_members(Change::Remove { id: lost_id })
             .await
             .unwrap();
-        let refused = cluster.refusal(2).await;
+        let rejection = cluster.run_until_error(2).await;
         assert!(
-            refused.contains("was removed from this cluster"),
-            "{refused}"
+            rejection.contains("was removed from this cluster"),
+            "{rejection}"
         );
 
         cluster.machine(2).wipe();
-        let added = nodes[0].add(2, false).await.unwrap();
+        let added = nodes[0].add_member(2, false).await.unwrap();
         assert_ne!(added.id, lost_id);
-        cluster.add_flags(2, EXISTING);
-        let back = cluster.start(2).await;
-        assert_eq!(back.id(), added.id);
-        back.until_voters(3).await;
-        nodes.push(back);
-        until_equal(&nodes).await;
+        cluster.add_flags(2, JOIN_EXISTING_FLAG);
+        let rejoined = cluster.start(2).await;
+        assert_eq!(rejoined.id(), added.id);
+        rejoined.wait_for_voters(3).await;
+        nodes.push(rejoined);
+        wait_until_converged(&nodes).await;
 
         // The reserved ID is used up: if the node loses its data again, it gets another ID.
         nodes.pop().unwrap().stop().await;
         cluster.machine(2).wipe();
-        let stranger = cluster.start(2).await;
-        assert!(stranger.id() != added.id && stranger.id() != lost_id);
-        nodes.push(stranger);
+        let new_member = cluster.start(2).await;
+        assert!(new_member.id() != added.id && new_member.id() != lost_id);
+        nodes.push(new_member);
         stop_all(nodes).await;
     });
 }

@@ -2,8 +2,8 @@
 //! disks.
 //!
 //! A scenario is a `#[test]` that passes its script to [`simulate`]. The script starts nodes with a
-//! [`Cluster`], and waits for events with [`until`]. Its result does not depend on the load of the
-//! machine, so it may assert simulated durations.
+//! [`TestCluster`], and waits for events with [`wait_until`]. Its result does not depend on the
+//! load of the machine, so it may assert simulated durations.
 //!
 //! | variable | effect |
 //! | --- | --- |
@@ -24,33 +24,36 @@ mod process;
 mod progress;
 mod restores;
 mod rolled_back;
+mod running_node;
 mod term_acks;
-mod up;
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use cluster::{Cluster, World};
+use cluster::{TestCluster, World};
 use process::simulate;
-use up::{Up, leader_of, stop_all, until_equal, until_leader};
+use running_node::{RunningNode, find_leader, stop_all, wait_for_leader, wait_until_converged};
 
 /// Timeout for every step of a scenario, in simulated time.
-const DEADLINE: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Pause between two checks of a condition.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The deadline of a step that begins now.
 fn deadline() -> Instant {
-    Instant::now() + DEADLINE
+    Instant::now() + STEP_TIMEOUT
 }
 
 /// Polls a condition on the state of nodes until it is true.
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = deadline();
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
-        sleep(POLL).await;
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for: {description}"
+        );
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -4,11 +4,11 @@ use kv_core::{Command, Put};
 use kv_node::{Change, ProposeError, ReadBarrierError};
 use tokio::time::timeout;
 
-use super::{Cluster, DEADLINE, Up, deadline, simulate, stop_all};
+use super::{RunningNode, STEP_TIMEOUT, TestCluster, deadline, simulate, stop_all};
 
 /// The leader answers a former member with indexes that it never sends there. Its clients must not
 /// wait for those.
-async fn assert_gives_up(former: &Up, member: &Up) {
+async fn assert_requests_fail_without_waiting(former: &RunningNode, member: &RunningNode) {
     member.put("later", "1").await;
     let put = Command::Put(Put {
         key: "late".into(),
@@ -18,6 +18,7 @@ async fn assert_gives_up(former: &Up, member: &Up) {
         former.node.read_barrier(deadline()),
         former.node.propose(put, deadline())
     );
+
     // A former leader knows no successor.
     assert!(
         matches!(
@@ -38,24 +39,24 @@ async fn assert_gives_up(former: &Up, member: &Up) {
 #[test]
 fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 5, 5)
+        let cluster = TestCluster::new(world, 5, 5)
             .with_flags("--heartbeat-interval=200 --election-timeout=2000");
-        let mut nodes = cluster.found().await;
+        let mut nodes = cluster.bootstrap().await;
 
         let removed = nodes.pop().unwrap();
         nodes[0]
-            .change(Change::Remove { id: removed.id() })
+            .change_members(Change::Remove { id: removed.id() })
             .await
             .unwrap();
-        let why = timeout(DEADLINE, removed.node.failed()).await.unwrap();
-        assert!(why.contains("was removed"), "{why}");
-        assert_gives_up(&removed, &nodes[0]).await;
+        let reason = timeout(STEP_TIMEOUT, removed.node.failed()).await.unwrap();
+        assert!(reason.contains("was removed"), "{reason}");
+        assert_requests_fail_without_waiting(&removed, &nodes[0]).await;
         removed.stop().await;
 
-        let leaver = nodes.pop().unwrap();
-        assert!(leaver.running.leave(&leaver.node).await);
-        assert_gives_up(&leaver, &nodes[0]).await;
-        leaver.stop().await;
+        let leaving = nodes.pop().unwrap();
+        assert!(leaving.running.leave(&leaving.node).await);
+        assert_requests_fail_without_waiting(&leaving, &nodes[0]).await;
+        leaving.stop().await;
         stop_all(nodes).await;
     });
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use kv_node::{Change, ChangeError, Changed};
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, Up, leader_of, simulate, stop_all, until, until_equal, until_leader};
+use super::{
+    RunningNode, TestCluster, find_leader, simulate, stop_all, wait_for_leader, wait_until,
+    wait_until_converged,
+};
 use crate::net::Net;
 
 const NODES: usize = 5;
@@ -15,7 +18,7 @@ const CUT_AFTER_MS: [u64; 8] = [0, 1, 2, 3, 4, 6, 10, 30];
 
 /// Adds a member that never starts, or removes it again: these changes do not depend on another
 /// node.
-fn next_change(leader: &Up) -> Change {
+fn next_change(leader: &RunningNode) -> Change {
     let members = leader.node.members();
     match members.iter().find(|member| member.name.is_empty()) {
         Some(member) => Change::Remove { id: member.id },
@@ -27,48 +30,58 @@ fn next_change(leader: &Up) -> Change {
 }
 
 /// What became of a change during which the leader was cut off.
-struct Interrupted {
+struct InterruptedChange {
     /// Whether the change was still in progress when the links were cut.
     was_in_progress: bool,
     outcome: Result<Changed, ChangeError>,
 }
 
 /// Cuts the leader off during a change, until its successor has committed a write.
-async fn interrupt_change(cluster: &Cluster, nodes: &[Up], cut_after_ms: u64) -> Interrupted {
-    let leader = until_leader(nodes).await;
+async fn interrupt_change(
+    cluster: &TestCluster,
+    nodes: &[RunningNode],
+    cut_after_ms: u64,
+) -> InterruptedChange {
+    let leader = wait_for_leader(nodes).await;
     let node = nodes[leader].node.clone();
     let change = next_change(&nodes[leader]);
     let deadline = Instant::now() + Duration::from_secs(3);
-    let asked = tokio::spawn(async move { node.change_members(change, deadline).await });
+    let change_task = tokio::spawn(async move { node.change_members(change, deadline).await });
+
     sleep(Duration::from_millis(cut_after_ms)).await;
-    let was_in_progress = !asked.is_finished();
+    let was_in_progress = !change_task.is_finished();
     cluster.cut(|from, to| from == leader || to == leader);
-    until("another leader", || {
-        leader_of(nodes, Some(leader)).is_some()
+    wait_until("another leader", || {
+        find_leader(nodes, Some(leader)).is_some()
     })
     .await;
-    let successor = leader_of(nodes, Some(leader)).unwrap();
+    let successor = find_leader(nodes, Some(leader)).unwrap();
     nodes[successor].put("a", &cut_after_ms.to_string()).await;
+
     cluster.heal();
-    Interrupted {
+    InterruptedChange {
         was_in_progress,
-        outcome: asked.await.unwrap(),
+        outcome: change_task.await.unwrap(),
     }
 }
 
 #[test]
 fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
     simulate(async |world| {
-        let cluster = Cluster::joining(world, NODES + 1, NODES).with_flags("--reap-after=0");
-        let nodes = cluster.found().await;
+        let cluster =
+            TestCluster::with_discovery(world, NODES + 1, NODES).with_flags("--reap-after=0");
+        let nodes = cluster.bootstrap().await;
         nodes[0].put("a", "first").await;
+
         let mut in_progress = 0;
         for cut_after_ms in CUT_AFTER_MS {
-            let Interrupted {
+            let InterruptedChange {
                 was_in_progress,
                 outcome,
             } = interrupt_change(&cluster, &nodes, cut_after_ms).await;
-            in_progress += usize::from(was_in_progress);
+            if was_in_progress {
+                in_progress += 1;
+            }
             println!(
                 "cut after {cut_after_ms} ms: {:?}",
                 outcome.as_ref().map(|changed| changed.id)
@@ -76,12 +89,12 @@ fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
 
             // After the partition, all nodes have the same membership, without a joint
             // configuration, and the same state.
-            until_equal(&nodes).await;
-            until("one membership", || {
+            wait_until_converged(&nodes).await;
+            wait_until("one membership", || {
                 let first = nodes[0].node.members();
                 nodes
                     .iter()
-                    .all(|up| up.node.members() == first && up.node.voters() == NODES)
+                    .all(|server| server.node.members() == first && server.node.voters() == NODES)
             })
             .await;
             if let Ok(changed) = outcome {
@@ -96,6 +109,7 @@ fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
                 );
             }
         }
+
         assert!(
             (1..CUT_AFTER_MS.len()).contains(&in_progress),
             "{in_progress} changes were in progress: the cuts must fall both during and after a change"

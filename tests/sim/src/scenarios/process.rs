@@ -7,11 +7,11 @@ use tokio::time::timeout;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
-use super::{Cluster, World, until_equal};
-use crate::{cli::in_simulation, trace::SimulatedTime};
+use super::{TestCluster, World, wait_until_converged};
+use crate::{cli::run_in_simulation, trace::SimulatedTime};
 
 /// Set in the process that runs the script.
-const IS_CHILD: &str = "SCENARIO_CHILD";
+const CHILD_ENV_VAR: &str = "SCENARIO_CHILD";
 /// Ends a script that waits without a deadline, in simulated time.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The stack of a main thread, on which all other simulated runs execute.
@@ -21,7 +21,7 @@ const TRACE_LABEL: &str = "trace: ";
 
 /// Runs a script in simulated time. The test fails if the script or any task of a node panics.
 pub(super) fn simulate(script: impl AsyncFnOnce(&World)) {
-    if env::var_os(IS_CHILD).is_some() {
+    if env::var_os(CHILD_ENV_VAR).is_some() {
         run_script(script);
     } else {
         // The test harness names the thread after the test.
@@ -33,10 +33,11 @@ pub(super) fn simulate(script: impl AsyncFnOnce(&World)) {
 fn run_child(test: &str) -> String {
     let output = Command::new(env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
-        .env(IS_CHILD, "1")
+        .env(CHILD_ENV_VAR, "1")
         .env("RUST_MIN_STACK", STACK_BYTES.to_string())
         .output()
         .unwrap();
+
     let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     // With a wrong name, the child would succeed without running a script.
     assert!(
@@ -57,12 +58,14 @@ fn run_script(script: impl AsyncFnOnce(&World)) {
             .with(filter.parse::<Targets>().unwrap())
             .init();
     }
-    let outcome = in_simulation(seed, async |files| {
-        let world = World::new(seed, files);
+
+    let outcome = run_in_simulation(seed, async |temp_dir| {
+        let world = World::new(seed, temp_dir);
         let finished = timeout(SCRIPT_TIMEOUT, Box::pin(script(&world))).await;
         finished.expect("the script ends");
         world.outcome()
     });
+
     let outcome = outcome.unwrap();
     assert_eq!(outcome.violations, [""; 0], "seed {seed}");
     println!(
@@ -75,18 +78,19 @@ fn run_script(script: impl AsyncFnOnce(&World)) {
 /// from the seed.
 #[test]
 fn a_scenario_has_the_same_trace_each_time() {
-    if env::var_os(IS_CHILD).is_some() {
+    if env::var_os(CHILD_ENV_VAR).is_some() {
         return run_script(async |world| {
-            let nodes = Cluster::joining(world, 3, 3).found().await;
+            let nodes = TestCluster::with_discovery(world, 3, 3).bootstrap().await;
             nodes[0].put("a", "1").await;
-            until_equal(&nodes).await;
+            wait_until_converged(&nodes).await;
         });
     }
-    let trace = || {
+
+    let run_for_trace = || {
         let printed = run_child(thread::current().name().unwrap());
         let (_, rest) = printed.split_once(TRACE_LABEL).unwrap();
         rest.lines().next().unwrap().to_owned()
     };
-    let first = trace();
-    assert_eq!(trace(), first);
+    let first = run_for_trace();
+    assert_eq!(run_for_trace(), first);
 }

@@ -14,35 +14,39 @@ use tokio::{
 use tonic::body::Body;
 use tower::{ServiceExt, service_fn, util::BoxCloneSyncService};
 
-use super::{Cluster, DEADLINE, POLL, Up, World, cluster::text, simulate, stop_all, until};
+use super::{
+    POLL_INTERVAL, RunningNode, STEP_TIMEOUT, TestCluster, World, cluster::read_body, simulate,
+    stop_all, wait_until,
+};
 use crate::net::Net;
 
 /// Which new calls to the third node are held back.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Held {
+enum BlockedCalls {
     Nothing,
     AllButHeartbeats,
     All,
 }
 
 /// Connects to peers with `dial`, and holds back calls to the third node.
-fn holding(dial: Dial, held: watch::Receiver<Held>) -> Dial {
+fn blocking_dial(dial: Dial, blocked: watch::Receiver<BlockedCalls>) -> Dial {
     Arc::new(move |endpoint, connector| {
         let is_target = endpoint.uri().to_string().starts_with(&Net::peer_url(2));
-        let held = held.clone();
+        let blocked = blocked.clone();
         let transport = dial(endpoint, connector);
         BoxCloneSyncService::new(service_fn(move |request: Request<Body>| {
             let transport = transport.clone();
-            let mut held = held.clone();
+            let mut blocked = blocked.clone();
             let is_heartbeat = request.headers().contains_key("quorate-heartbeats");
-            let passes = move |held: &Held| {
-                !is_target
-                    || *held == Held::Nothing
-                    || (is_heartbeat && *held == Held::AllButHeartbeats)
-            };
             async move {
                 // The sender is only gone at the end of the test.
-                let _ = held.wait_for(passes).await;
+                let _ = blocked
+                    .wait_for(move |calls| {
+                        !is_target
+                            || *calls == BlockedCalls::Nothing
+                            || (is_heartbeat && *calls == BlockedCalls::AllButHeartbeats)
+                    })
+                    .await;
                 transport.oneshot(request).await
             }
         }))
@@ -50,42 +54,43 @@ fn holding(dial: Dial, held: watch::Receiver<Held>) -> Dial {
 }
 
 /// Three nodes, of which the last does not lead, and a spare machine.
-struct Three {
-    cluster: Cluster,
-    nodes: Vec<Up>,
-    held: watch::Sender<Held>,
+struct Fixture {
+    cluster: TestCluster,
+    nodes: Vec<RunningNode>,
+    blocked: watch::Sender<BlockedCalls>,
 }
 
-impl Three {
-    async fn start(world: &World) -> Three {
-        let (held, receiver) = watch::channel(Held::Nothing);
-        let cluster = Cluster::joining(world, 4, 3)
+impl Fixture {
+    async fn start(world: &World) -> Fixture {
+        let (blocked, receiver) = watch::channel(BlockedCalls::Nothing);
+        let cluster = TestCluster::with_discovery(world, 4, 3)
             .with_flags("--reap-after=5s --election-timeout=1000 --request-timeout=2000")
-            .with_env(move |env| env.dial = holding(env.dial.clone(), receiver.clone()));
-        let nodes = cluster.found().await;
+            .with_env(move |env| env.dial = blocking_dial(env.dial.clone(), receiver.clone()));
+
+        let nodes = cluster.bootstrap().await;
         for host in 0..3 {
-            cluster.until_ready(host).await;
+            cluster.wait_until_ready(host).await;
         }
         nodes[2].transfer_leadership(&nodes[0]).await;
-        Three {
+
+        Fixture {
             cluster,
             nodes,
-            held,
+            blocked,
         }
     }
 
     /// Waits until the last node has this health, and returns the report.
-    async fn until_health(&self, wanted: MemberHealth) -> AutopilotReport {
-        let has_it = |text: &str| {
-            let members = serde_json::from_str(text)
-                .map_or(Vec::new(), |report: AutopilotReport| report.members);
-            members
-                .iter()
-                .any(|member| member.name == "n2" && member.health == wanted)
-        };
+    async fn wait_for_health(&self, expected: MemberHealth) -> AutopilotReport {
         let report = self
             .cluster
-            .until_says(0, "/v1/cluster/autopilot", has_it)
+            .wait_for_body(0, "/v1/cluster/autopilot", |body| {
+                let members = serde_json::from_str(body)
+                    .map_or(Vec::new(), |report: AutopilotReport| report.members);
+                members
+                    .iter()
+                    .any(|member| member.name == "n2" && member.health == expected)
+            })
             .await;
         serde_json::from_str(&report).unwrap()
     }
@@ -98,6 +103,7 @@ impl Three {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let response = self
             .cluster
             .send(2, request, b"\0\0\0\0\x03\x0a\x01a")
@@ -124,39 +130,42 @@ const GO_CLIENT: [(&str, &str); 2] = [
 ];
 
 /// Checks that each kind of client gets the error with which it tries another node.
-async fn assert_turns_clients_away(three: &Three) {
+async fn assert_rejects_clients(fixture: &Fixture) {
     let catching_up = "quorate: this node is catching up, try again or use another one";
     for (headers, message, reason) in [
         (&GO_CLIENT[..], "there is no connection available", None),
         (&GO_CLIENT[..1], catching_up, None),
         (&[], "etcdserver: no leader", Some(catching_up)),
     ] {
-        let response = three.put(headers).await;
+        let response = fixture.put(headers).await;
         let status = tonic::Status::from_header_map(&response).unwrap();
         assert_eq!(
             (status.code(), status.message()),
             (tonic::Code::Unavailable, message)
         );
-        let given = response.get("quorate-reason");
-        assert_eq!(given.map(|reason| reason.to_str().unwrap()), reason);
+        let actual_reason = response.get("quorate-reason");
+        assert_eq!(actual_reason.map(|reason| reason.to_str().unwrap()), reason);
     }
-    let rest = three.cluster.send(2, Request::put("/v1/kv/a"), b"").await;
-    let rest: Value = serde_json::from_str(&text(rest).await).unwrap();
+
+    let rest = fixture.cluster.send(2, Request::put("/v1/kv/a"), b"").await;
+    let rest: Value = serde_json::from_str(&read_body(rest).await).unwrap();
     assert_eq!(
         (&rest["error"], &rest["outcome"]),
         (&"catching_up".into(), &"not executed".into())
     );
-    assert_eq!(three.nodes[0].get("a").await, None);
-    let watch = three.watch().await;
+    assert_eq!(fixture.nodes[0].get("a").await, None);
+
+    let watch = fixture.watch().await;
     assert_eq!(watch.status(), StatusCode::OK, "EventSource would give up");
-    assert!(text(watch).await.contains("catching_up"));
+    assert!(read_body(watch).await.contains("catching_up"));
 }
 
-async fn assert_tells_its_state(cluster: &Cluster) {
+async fn assert_serves_status_endpoints(cluster: &TestCluster) {
     let status = cluster
         .send(2, Request::post("/v3/maintenance/status"), b"")
         .await;
     assert_eq!(status.status(), StatusCode::OK);
+
     for (path, expected) in [
         ("/livez", 200),
         ("/health?serializable=true", 200),
@@ -171,178 +180,189 @@ async fn assert_tells_its_state(cluster: &Cluster) {
 }
 
 #[test]
-fn a_node_that_is_catching_up_turns_clients_away_but_tells_its_state() {
+fn catching_up_node_rejects_clients_but_serves_status_endpoints() {
     simulate(async |world| {
-        let mut three = Three::start(world).await;
-        three.held.send_replace(Held::All);
-        three.nodes.pop().unwrap().stop().await;
-        three.nodes[0].put("missed", "1").await;
-        three.nodes.push(three.cluster.start(2).await);
+        let mut fixture = Fixture::start(world).await;
+        fixture.blocked.send_replace(BlockedCalls::All);
+        fixture.nodes.pop().unwrap().stop().await;
+        fixture.nodes[0].put("missed", "1").await;
+        fixture.nodes.push(fixture.cluster.start(2).await);
 
         // Without a leader, the node lists the members that it remembers.
-        let mut client = ClusterClient::new(three.cluster.client(2));
+        let mut client = ClusterClient::new(fixture.cluster.client(2));
         let listed = client.member_list(MemberListRequest::default()).await;
         assert_eq!(listed.unwrap().into_inner().members.len(), 3);
 
-        three.held.send_replace(Held::AllButHeartbeats);
-        three
+        fixture.blocked.send_replace(BlockedCalls::AllButHeartbeats);
+        fixture
             .cluster
-            .until_says(2, "/readyz/leader", |text| text == "ok\n")
+            .wait_for_body(2, "/readyz/leader", |text| text == "ok\n")
             .await;
-        assert_turns_clients_away(&three).await;
-        assert_tells_its_state(&three.cluster).await;
+        assert_rejects_clients(&fixture).await;
+        assert_serves_status_endpoints(&fixture.cluster).await;
 
-        three.held.send_replace(Held::Nothing);
-        three
+        fixture.blocked.send_replace(BlockedCalls::Nothing);
+        fixture
             .cluster
-            .until_says(2, "/readyz", |text| text == "ok\n")
+            .wait_for_body(2, "/readyz", |text| text == "ok\n")
             .await;
-        assert_eq!(three.put(&GO_CLIENT).await.get("grpc-status"), None);
-        assert_eq!(three.nodes[0].get("a").await.unwrap(), "");
-        three.stop().await;
+        assert_eq!(fixture.put(&GO_CLIENT).await.get("grpc-status"), None);
+        assert_eq!(fixture.nodes[0].get("a").await.unwrap(), "");
+        fixture.stop().await;
     });
 }
 
 #[test]
-fn a_voter_that_lacks_one_entry_for_good_does_not_count_and_is_replaced() {
+fn stalled_voter_lowers_failure_tolerance_and_is_replaced() {
     simulate(async |world| {
-        let mut three = Three::start(world).await;
+        let mut fixture = Fixture::start(world).await;
         assert_eq!(
-            three
-                .until_health(MemberHealth::Healthy)
+            fixture
+                .wait_for_health(MemberHealth::Healthy)
                 .await
                 .failure_tolerance,
             1
         );
-        three.cluster.machine(2).set_log_full(true);
-        three.nodes[0].put("a", "1").await;
-        let report = three.until_health(MemberHealth::Stalled).await;
+
+        fixture.cluster.machine(2).set_log_full(true);
+        fixture.nodes[0].put("a", "1").await;
+        let report = fixture.wait_for_health(MemberHealth::Stalled).await;
         assert_eq!((report.healthy, report.failure_tolerance), (false, 0));
+
         let summary = "2 of 3 voters make progress: cannot lose another node";
-        let shown = three
+        let status = fixture
             .cluster
-            .until_says(1, "/v1/cluster", |text| text.contains(summary))
+            .wait_for_body(1, "/v1/cluster", |text| text.contains(summary))
             .await;
         assert!(
-            shown.contains("n2 is not ready: the disk has been full"),
-            "{shown}"
+            status.contains("n2 is not ready: the disk has been full"),
+            "{status}"
         );
-        assert!(!shown.contains("member-stalled"), "{shown}");
+        assert!(!status.contains("member-stalled"), "{status}");
 
-        three.nodes.push(three.cluster.start(3).await);
-        until("n3 has replaced n2", || {
-            let members = three.nodes[0].node.members();
+        fixture.nodes.push(fixture.cluster.start(3).await);
+        wait_until("n3 has replaced n2", || {
+            let members = fixture.nodes[0].node.members();
             members.len() == 3
                 && members
                     .iter()
                     .any(|member| member.name == "n3" && !member.is_learner)
         })
         .await;
-        three.stop().await;
+        fixture.stop().await;
     });
 }
 
 #[test]
 fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
     simulate(async |world| {
-        let three = Three::start(world).await;
+        let fixture = Fixture::start(world).await;
         let grant = Request::post("/v3/lease/grant");
-        let granted = three
+        let granted = fixture
             .cluster
             .send(2, grant, br#"{"ID": 7, "TTL": 600}"#)
             .await;
         assert_eq!(granted.status(), StatusCode::OK);
-        let events = three.watch().await;
+        let events = fixture.watch().await;
 
-        three.cluster.machine(2).set_log_full(true);
+        fixture.cluster.machine(2).set_log_full(true);
         // A follower applies committed entries from memory, until too many requests of the leader
         // are unanswered.
         let write = async {
             loop {
-                three.nodes[0].put("other", "1").await;
-                sleep(POLL * 5).await;
+                fixture.nodes[0].put("other", "1").await;
+                sleep(POLL_INTERVAL * 5).await;
             }
         };
         tokio::select! {
-            ended = timeout(DEADLINE, text(events)) => ended.expect("the watch ends"),
+            ended = timeout(STEP_TIMEOUT, read_body(events)) => ended.expect("the watch ends"),
             never = write => never,
         };
-        assert_eq!(three.nodes[2].node.renew_lease(7).await, Ok(600));
+        assert_eq!(fixture.nodes[2].node.renew_lease(7).await, Ok(600));
 
-        let refused = three.watch().await;
-        assert_eq!(refused.status(), StatusCode::OK);
-        let event = text(refused).await;
+        let rejected = fixture.watch().await;
+        assert_eq!(rejected.status(), StatusCode::OK);
+        let event = read_body(rejected).await;
         let data = event.strip_prefix("retry: 1000\n: ");
         let error: Value = serde_json::from_str(data.expect(&event)).unwrap();
         assert_eq!(error["outcome"], "not executed");
-        three.stop().await;
+        fixture.stop().await;
     });
 }
 
 #[test]
 fn a_stalled_member_sends_progress_only_to_the_watches_that_it_has_served() {
     simulate(async |world| {
-        let three = Three::start(world).await;
+        let fixture = Fixture::start(world).await;
         let create = br#"{"create_request": {"key": "YQ=="}}"#;
-        let served = three.cluster.send(2, resuming_watch(), create).await;
+        let served = fixture
+            .cluster
+            .send(2, resumable_watch_request(), create)
+            .await;
 
-        three.cluster.machine(2).set_log_full(true);
+        fixture.cluster.machine(2).set_log_full(true);
         let write = async {
             loop {
-                three.nodes[0].put("other", "1").await;
-                sleep(POLL * 5).await;
+                fixture.nodes[0].put("other", "1").await;
+                sleep(POLL_INTERVAL * 5).await;
             }
         };
         let responses = tokio::select! {
-            ended = timeout(DEADLINE, text(served)) => ended.expect("the watch ends"),
+            ended = timeout(STEP_TIMEOUT, read_body(served)) => ended.expect("the watch ends"),
             never = write => never,
         };
         assert_eq!(count_progress(&responses), 1, "{responses}");
 
         // A stream can end before it has read its request, so one attempt would prove little.
         for _ in 0..10 {
-            let reopened = three.cluster.send(2, resuming_watch(), create).await;
-            let responses = text(reopened).await;
+            let reopened = fixture
+                .cluster
+                .send(2, resumable_watch_request(), create)
+                .await;
+            let responses = read_body(reopened).await;
             assert_eq!(count_progress(&responses), 0, "{responses}");
         }
-        three.stop().await;
+        fixture.stop().await;
     });
 }
 
 /// A watch of a client that resumes it after an error.
-fn resuming_watch() -> http::request::Builder {
+fn resumable_watch_request() -> http::request::Builder {
     Request::post("/v3/watch").header("quorate-client", "test")
 }
 
 #[test]
 fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
     simulate(async |world| {
-        let three = Three::start(world).await;
+        let fixture = Fixture::start(world).await;
         let create = br#"{"create_request": {"key": "YQ=="}}"#;
-        let resuming = three.cluster.send(2, resuming_watch(), create).await;
-        let held = three
+        let resuming = fixture
+            .cluster
+            .send(2, resumable_watch_request(), create)
+            .await;
+        let held = fixture
             .cluster
             .send(2, Request::post("/v3/watch"), create)
             .await;
 
-        three.cluster.machine(2).set_log_full(true);
+        fixture.cluster.machine(2).set_log_full(true);
         let write = async {
             // The log stalls only once it has used the space that it has already allocated.
             for _ in 0..100 {
-                three.nodes[0].put("other", "1").await;
-                sleep(POLL * 5).await;
+                fixture.nodes[0].put("other", "1").await;
+                sleep(POLL_INTERVAL * 5).await;
             }
             loop {
-                three.nodes[0].put("other", "1").await;
+                fixture.nodes[0].put("other", "1").await;
                 sleep(Duration::from_secs(1)).await;
             }
         };
         // After about a minute, a snapshot lets the member catch up, which restarts the hold.
         let observe = async {
-            timeout(DEADLINE, text(resuming))
+            timeout(STEP_TIMEOUT, read_body(resuming))
                 .await
                 .expect("this watch ends");
-            timeout(Duration::from_secs(50), text(held)).await
+            timeout(Duration::from_secs(50), read_body(held)).await
         };
         let ended = tokio::select! {
             ended = observe => ended,
@@ -350,7 +370,7 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
         };
 
         assert!(ended.is_err(), "{ended:?}");
-        three.stop().await;
+        fixture.stop().await;
     });
 }
 

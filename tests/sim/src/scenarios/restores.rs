@@ -7,23 +7,26 @@ use kv_node::Change;
 use tokio::time::sleep;
 
 use super::{
-    Cluster, Up, cluster::text, leader_of, simulate, stop_all, until, until_equal, until_leader,
+    RunningNode, TestCluster, cluster::read_body, find_leader, simulate, stop_all, wait_for_leader,
+    wait_until, wait_until_converged,
 };
 
 /// Longer than a starting node waits for entries that are not known to be committed.
-const BEYOND_GRACE: Duration = Duration::from_secs(6);
+const PAST_GRACE_PERIOD: Duration = Duration::from_secs(6);
 
 #[test]
 fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_stopped() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 4, 3);
-        let mut nodes = cluster.found().await;
-        nodes[0].add(3, true).await.unwrap();
+        let cluster = TestCluster::new(world, 4, 3);
+        let mut nodes = cluster.bootstrap().await;
+        nodes[0].add_member(3, true).await.unwrap();
         let learner = cluster.start(3).await;
-        cluster.until_ready(3).await;
+        cluster.wait_until_ready(3).await;
         nodes[0].put("before", "the copy").await;
-        until("all voters know the learner", || {
-            nodes.iter().all(|up| up.node.store().revision() == 2)
+        wait_until("all voters know the learner", || {
+            nodes
+                .iter()
+                .all(|server| server.node.store().revision() == 2)
         })
         .await;
         stop_all(nodes).await;
@@ -31,10 +34,11 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
 
         nodes = cluster.start_all(0..3).await;
         nodes[0].put("after", "the copy").await;
-        until("the learner has the write", || {
+        wait_until("the learner has the write", || {
             learner.node.store().revision() == 3
         })
         .await;
+
         // A restart makes the learner forget how far it has seen the voters get. Otherwise they
         // would refuse to start.
         learner.stop().await;
@@ -45,10 +49,10 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
 
         let learner = cluster.start(3).await;
         nodes = cluster.start_all(0..3).await;
-        sleep(BEYOND_GRACE).await;
-        assert_eq!(leader_of(&nodes, None), None);
+        sleep(PAST_GRACE_PERIOD).await;
+        assert_eq!(find_leader(&nodes, None), None);
         let status = cluster
-            .until_says(0, "/v1/cluster", |status| status.contains("votes-withheld"))
+            .wait_for_body(0, "/v1/cluster", |status| status.contains("votes-withheld"))
             .await;
         assert!(
             status.contains("n3 has entries that n0, n1 and n2 would lose"),
@@ -57,7 +61,7 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
         assert_eq!(learner.node.store().revision(), 3);
 
         learner.stop().await;
-        until_leader(&nodes).await;
+        wait_for_leader(&nodes).await;
         assert_eq!(nodes[0].get("before").await.unwrap(), "the copy");
         assert_eq!(nodes[0].get("after").await, None);
         stop_all(nodes).await;
@@ -66,17 +70,18 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
 
 /// Neither its flags nor its disk name the members that have joined.
 #[test]
-fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined() {
+fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 1);
-        let mut nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 3, 1);
+        let mut nodes = cluster.bootstrap().await;
         for host in 1..3 {
-            nodes[0].add(host, false).await.unwrap();
+            nodes[0].add_member(host, false).await.unwrap();
             nodes.push(cluster.start(host).await);
-            cluster.until_ready(host).await;
+            cluster.wait_until_ready(host).await;
         }
+
         nodes[0].put("a", "1").await;
-        until_equal(&nodes).await;
+        wait_until_converged(&nodes).await;
         stop_all(nodes).await;
         cluster.machine(0).wipe();
 
@@ -87,8 +92,8 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
         founder.stop().await;
 
         let founder = cluster.start(0).await;
-        sleep(BEYOND_GRACE).await;
-        assert!(!founder.leads());
+        sleep(PAST_GRACE_PERIOD).await;
+        assert!(!founder.is_leader());
         assert_eq!(founder.node.store().revision(), 2);
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
         for (host, parts) in [
@@ -101,31 +106,37 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
                 ],
             ),
         ] {
-            let has_all = |status: &str| parts.iter().all(|part| status.contains(part));
-            cluster.until_says(host, "/v1/cluster", has_all).await;
+            cluster
+                .wait_for_body(host, "/v1/cluster", |status| {
+                    parts.iter().all(|part| status.contains(part))
+                })
+                .await;
         }
 
         // The founder cannot tell whether the others were given up, or serve behind a partition.
         stop_all(nodes).await;
-        sleep(BEYOND_GRACE).await;
-        assert!(!founder.leads());
+        sleep(PAST_GRACE_PERIOD).await;
+        assert!(!founder.is_leader());
         founder.kill().await;
 
         let founder = cluster.start(0).await;
-        sleep(BEYOND_GRACE).await;
-        assert!(!founder.leads());
-        let has_steps = |status: &str| status.contains("recover DATA_DIR --into NEW_DIR` on n0");
-        cluster.until_says(0, "/v1/cluster", has_steps).await;
+        sleep(PAST_GRACE_PERIOD).await;
+        assert!(!founder.is_leader());
+        cluster
+            .wait_for_body(0, "/v1/cluster", |status| {
+                status.contains("recover DATA_DIR --into NEW_DIR` on n0")
+            })
+            .await;
 
         // Its removal makes the others outsiders to it.
         nodes = cluster.start_all(1..3).await;
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
         nodes[0]
-            .change(Change::Remove { id: founder.id() })
+            .change_members(Change::Remove { id: founder.id() })
             .await
             .unwrap();
-        sleep(BEYOND_GRACE).await;
-        assert!(!founder.leads());
+        sleep(PAST_GRACE_PERIOD).await;
+        assert!(!founder.is_leader());
         nodes.push(founder);
         stop_all(nodes).await;
     });
@@ -134,15 +145,16 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
 /// The others have caught up long ago, so only the refusal of their heartbeats makes them ask for
 /// the founder's log.
 #[test]
-fn a_single_founder_that_starts_empty_gives_way_to_members_that_kept_running() {
+fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 1);
-        let mut nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 3, 1);
+        let mut nodes = cluster.bootstrap().await;
         for host in 1..3 {
-            nodes[0].add(host, false).await.unwrap();
+            nodes[0].add_member(host, false).await.unwrap();
             nodes.push(cluster.start(host).await);
-            cluster.until_ready(host).await;
+            cluster.wait_until_ready(host).await;
         }
+
         nodes.remove(0).stop().await;
         nodes[0].put("a", "1").await;
         cluster.machine(0).wipe();
@@ -150,7 +162,8 @@ fn a_single_founder_that_starts_empty_gives_way_to_members_that_kept_running() {
         cluster.cut(|from, to| from == 0 || to == 0);
         let founder = cluster.start(0).await;
         founder.put("a", "2").await;
-        sleep(BEYOND_GRACE).await;
+        sleep(PAST_GRACE_PERIOD).await;
+
         cluster.heal();
         assert!(founder.node.failed().await.contains("has forked"));
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
@@ -163,23 +176,23 @@ fn a_single_founder_that_starts_empty_gives_way_to_members_that_kept_running() {
 #[test]
 fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 1);
-        let founder = cluster.found().await.remove(0);
-        founder.add(1, false).await.unwrap();
+        let cluster = TestCluster::new(world, 3, 1);
+        let founder = cluster.bootstrap().await.remove(0);
+        founder.add_member(1, false).await.unwrap();
         let second = cluster.start(1).await;
-        until("two voters", || second.node.voters() == 2).await;
+        wait_until("two voters", || second.node.voters() == 2).await;
         founder.put("a", "1").await;
         assert_eq!(second.get("a").await.unwrap(), "1");
         second.stop().await;
 
         let second = cluster.start(1).await;
-        cluster.until_ready(1).await;
-        cluster.machine(1).stall_store(true);
-        founder.add(2, false).await.unwrap();
+        cluster.wait_until_ready(1).await;
+        cluster.machine(1).set_store_stalled(true);
+        founder.add_member(2, false).await.unwrap();
         let third = cluster.start(2).await;
-        until("three voters", || second.node.voters() == 3).await;
+        wait_until("three voters", || second.node.voters() == 3).await;
         second.kill().await;
-        cluster.machine(1).stall_store(false);
+        cluster.machine(1).set_store_stalled(false);
         stop_all(vec![founder, third]).await;
         cluster.machine(0).wipe();
 
@@ -196,21 +209,21 @@ fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority()
 #[test]
 fn a_copy_from_before_the_cluster_grew_is_not_outvoted_by_a_minority() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 1);
-        let founder = cluster.found().await.remove(0);
-        founder.add(1, false).await.unwrap();
+        let cluster = TestCluster::new(world, 3, 1);
+        let founder = cluster.bootstrap().await.remove(0);
+        founder.add_member(1, false).await.unwrap();
         let second = cluster.start(1).await;
-        until("two voters", || second.node.voters() == 2).await;
+        wait_until("two voters", || second.node.voters() == 2).await;
         founder.put("a", "1").await;
         assert_eq!(second.get("a").await.unwrap(), "1");
         second.stop().await;
         let copy = cluster.machine(1).copy_disks();
 
         let second = cluster.start(1).await;
-        cluster.until_ready(1).await;
-        founder.add(2, false).await.unwrap();
+        cluster.wait_until_ready(1).await;
+        founder.add_member(2, false).await.unwrap();
         let third = cluster.start(2).await;
-        until("three voters", || third.node.voters() == 3).await;
+        wait_until("three voters", || third.node.voters() == 3).await;
         stop_all(vec![founder, second, third]).await;
         cluster.machine(0).wipe();
         cluster.machine(1).restore_disks(copy);
@@ -227,11 +240,12 @@ fn a_copy_from_before_the_cluster_grew_is_not_outvoted_by_a_minority() {
 #[test]
 fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 3);
+        let cluster = TestCluster::new(world, 3, 3);
         let nodes = cluster.start_all(0..2).await;
         nodes[0].put("a", "1").await;
         assert_eq!(nodes[1].get("a").await.unwrap(), "1");
-        let evidence = text(
+
+        let evidence = read_body(
             cluster
                 .send(0, Request::get("/v1/cluster/evidence"), b"")
                 .await,
@@ -248,9 +262,9 @@ fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
 }
 
 /// Lets two nodes begin more terms than a short log summary holds.
-async fn pass_many_terms(nodes: &[Up]) {
+async fn advance_many_terms(nodes: &[RunningNode]) {
     for _ in 0..70 {
-        let leader = until_leader(nodes).await;
+        let leader = wait_for_leader(nodes).await;
         nodes[leader].put("term", "next").await;
         nodes[leader].transfer_leadership(&nodes[1 - leader]).await;
     }
@@ -261,30 +275,31 @@ async fn pass_many_terms(nodes: &[Up]) {
 #[test]
 fn a_fork_is_found_after_many_terms_and_a_restart() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 3);
-        stop_all(cluster.found().await).await;
+        let cluster = TestCluster::new(world, 3, 3);
+        stop_all(cluster.bootstrap().await).await;
         let copies = [0, 1].map(|host| cluster.machine(host).copy_disks());
         let mut nodes = cluster.start_all(0..3).await;
         nodes[2].put("lost", "1").await;
-        until_equal(&nodes).await;
+        wait_until_converged(&nodes).await;
         stop_all(nodes).await;
 
         for (host, copy) in copies.into_iter().enumerate() {
             cluster.machine(host).restore_disks(copy);
         }
         nodes = cluster.start_all(0..2).await;
-        pass_many_terms(&nodes).await;
+        advance_many_terms(&nodes).await;
         stop_all(nodes).await;
 
         cluster.cut(|from, to| from == 2 || to == 2);
         nodes = cluster.start_all(0..3).await;
-        sleep(BEYOND_GRACE).await;
+        sleep(PAST_GRACE_PERIOD).await;
         cluster.heal();
+
         for host in [0, 2] {
             let finding =
                 "The history of n2 has forked from the history of n0 and n1 after revision 1.";
             cluster
-                .until_says(host, "/v1/cluster", |status| status.contains(finding))
+                .wait_for_body(host, "/v1/cluster", |status| status.contains(finding))
                 .await;
         }
         assert_eq!(nodes[2].node.store().revision(), 2);
@@ -296,14 +311,14 @@ fn a_fork_is_found_after_many_terms_and_a_restart() {
 #[test]
 fn an_intact_member_catches_up_after_many_terms_behind_a_partition() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 3);
-        let nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 3, 3);
+        let nodes = cluster.bootstrap().await;
         nodes[2].transfer_leadership(&nodes[0]).await;
         cluster.cut(|from, to| from == 2 || to == 2);
-        pass_many_terms(&nodes[..2]).await;
+        advance_many_terms(&nodes[..2]).await;
 
         cluster.heal();
-        until_equal(&nodes).await;
+        wait_until_converged(&nodes).await;
         assert_eq!(nodes[2].get("term").await.unwrap(), "next");
         stop_all(nodes).await;
     });

@@ -2,21 +2,23 @@
 
 use kv_node::RunError;
 
-use super::{Cluster, Up, simulate, stop_all, until_leader};
+use super::{RunningNode, TestCluster, simulate, stop_all, wait_for_leader};
 
 /// Stops the second and the third node, and resets the disks of the third to before its latest
 /// writes. Returns its ID.
-async fn roll_back(cluster: &Cluster, nodes: &mut Vec<Up>) -> u64 {
+async fn roll_back(cluster: &TestCluster, nodes: &mut Vec<RunningNode>) -> u64 {
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;
     let copy = cluster.machine(2).copy_disks();
     nodes.push(cluster.start(2).await);
+
     // With the second node down, a write needs the confirmation of the third.
     nodes.remove(1).stop().await;
-    until_leader(nodes).await;
+    wait_for_leader(nodes).await;
     let third = nodes.pop().unwrap();
     third.transfer_leadership(&nodes[0]).await;
     nodes[0].put("after", "the copy").await;
+
     let id = third.id();
     third.stop().await;
     cluster.machine(2).restore_disks(copy);
@@ -24,14 +26,14 @@ async fn roll_back(cluster: &Cluster, nodes: &mut Vec<Up>) -> u64 {
 }
 
 #[test]
-fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_its_peers() {
+fn rolled_back_static_member_exits_with_advice_even_without_peers() {
     simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 3);
-        let mut nodes = cluster.found().await;
+        let cluster = TestCluster::new(world, 3, 3);
+        let mut nodes = cluster.bootstrap().await;
         let id = roll_back(&cluster, &mut nodes).await;
         nodes.push(cluster.start(1).await);
 
-        let error = cluster.refusal(2).await;
+        let error = cluster.run_until_error(2).await;
         assert!(
             error.contains("older copy") && error.contains(&format!("member remove {id:x}")),
             "{error}"
@@ -44,6 +46,8 @@ fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_its_p
             .await
             .err()
             .expect("the node refuses to start");
-        assert!(matches!(error.downcast(), Ok(RunError::RolledBack(same)) if same == id));
+        assert!(
+            matches!(error.downcast(), Ok(RunError::RolledBack(reported_id)) if reported_id == id)
+        );
     });
 }

@@ -7,28 +7,31 @@ use kv_core::internals::Role;
 use tokio::time::sleep;
 
 use super::{
-    Checked, World,
+    CheckResult, World,
     ledger::Contents,
-    operator::{until, within},
+    operator::{poll_within, wait_for},
 };
 
 /// Two audits, and a request that hangs before each.
-const AUDITED_WITHIN: Duration = Duration::from_secs(90);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl World {
     /// Returns only if a cluster that has said "Promoted" stops accepting writes without being
     /// asked to.
-    pub(super) async fn keep_checking(&self) -> String {
+    pub(super) async fn monitor_primary_role(&self) -> String {
         loop {
             sleep(Duration::from_secs(1)).await;
             let site = self.primary();
-            let was_promised = self.must_stay_writable.get();
+            let had_to_be_writable = self.must_stay_writable.get();
             let role = site.role().await;
-            let is_promised = was_promised
+            let must_be_writable = had_to_be_writable
                 && self.must_stay_writable.get()
                 && site.number == self.production.get()
-                && !site.is_outcast.get();
-            if let Some(role) = role.filter(|role| is_promised && *role != Role::Primary) {
+                && !site.is_abandoned.get();
+            if let Some(role) = role
+                && must_be_writable
+                && role != Role::Primary
+            {
                 return format!("site {} was promoted, but is {role:?} now", site.number);
             }
         }
@@ -36,50 +39,63 @@ impl World {
 
     /// Waits until production's status calls a new write safe, and until the default restore has
     /// it. Faults must be paused. Returns its revision.
-    pub(super) async fn check_archive(&self) -> Checked<i64> {
-        let safe = self.archived().await?;
-        let read = async || {
+    pub(super) async fn check_archive(&self) -> CheckResult<i64> {
+        let archived_revision = self.wait_until_archived().await?;
+        let check_restore = async || {
             let restored = self
                 .read_archive(None, Point::Newest)
                 .await
                 .map_err(|error| error.to_string())?;
-            let contents = Contents::of_restore(&restored).map_err(|error| error.to_string())?;
-            self.ledger.borrow().check_keys(&contents, safe)
+            let contents = Contents::from_restore(&restored).map_err(|error| error.to_string())?;
+            self.ledger
+                .borrow()
+                .check_keys(&contents, archived_revision)
         };
+
         // An object may have vanished a moment ago.
-        let is_healed = async || {
-            let is_whole = read().await.is_ok();
-            sleep(Duration::from_secs(if is_whole { 0 } else { 5 })).await;
-            is_whole.then_some(())
-        };
-        if within(AUDITED_WITHIN, is_healed).await.is_none() {
-            read().await.map_err(|error| {
+        let repaired = poll_within(AUDIT_TIMEOUT, async || {
+            let is_complete = check_restore().await.is_ok();
+            sleep(Duration::from_secs(if is_complete { 0 } else { 5 })).await;
+            is_complete.then_some(())
+        })
+        .await;
+        if repaired.is_none() {
+            check_restore().await.map_err(|error| {
                 format!(
                     "the archive cannot be restored: {error}. Status: {:?}",
                     self.primary().status().archive
                 )
             })?;
         }
-        Ok(safe)
+        Ok(archived_revision)
     }
 
     /// Production has everything, and so have its archive and its standby, which can take over.
-    pub(super) async fn check_end(&self) -> Checked {
-        let primary = until("a leader", async || self.primary().current().await).await?;
+    pub(super) async fn check_final_state(&self) -> CheckResult {
+        let primary = wait_for("a leader", async || {
+            self.primary().up_to_date_leader().await
+        })
+        .await?;
         self.ledger
             .borrow()
-            .check_whole(&Contents::of_node(&primary))?;
+            .check_no_lost_writes(&Contents::from_node(&primary))?;
         self.check_archive().await?;
-        self.catch_up(self.standby()).await?;
-        self.ask_promotion(self.standby(), false).await?;
-        let old = self.primary();
+
+        self.wait_for_catch_up(self.standby()).await?;
+        self.request_promotion(self.standby(), false).await?;
+        let old_primary = self.primary();
         if !self.finish_promotion().await? {
             return Err(format!(
                 "a promotion fails without any fault: {:?}",
                 self.standby().status().standby
             ));
         }
-        match within(Duration::from_secs(2), async || self.write_key(old).await).await {
+
+        match poll_within(Duration::from_secs(2), async || {
+            self.write_key(old_primary).await
+        })
+        .await
+        {
             Some(_) => Err("both clusters accept writes".to_owned()),
             None => Ok(()),
         }

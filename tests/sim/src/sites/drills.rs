@@ -9,16 +9,16 @@ use kv_store::internals::TimeResolver;
 use tokio::time::sleep;
 
 use super::{
-    Checked, SPARE, URL, World,
+    ARCHIVE_URL, CheckResult, SPARE_SITE, World,
     ledger::Contents,
     objects::Condition,
-    operator::{until, within},
+    operator::{poll_within, wait_for},
     site::Site,
 };
 use crate::host::START_MS;
 
 /// Enough for every warning that the status has to give.
-const NOTICED_WITHIN: Duration = Duration::from_secs(90);
+const WARNING_TIMEOUT: Duration = Duration::from_secs(90);
 const SLOW_LINK: Condition = Condition {
     latency_ms: 0,
     bytes_per_s: 17_000,
@@ -110,78 +110,81 @@ impl Drill {
 }
 
 impl World {
-    pub(super) async fn drill(&self, drill: Drill) -> Checked {
+    pub(super) async fn run_drill(&self, drill: Drill) -> CheckResult {
         match drill {
-            Drill::Switchover => Box::pin(self.switchover()).await,
-            Drill::BusySwitchover => Box::pin(self.busy_switchover()).await,
-            Drill::Disaster => Box::pin(self.disaster()).await,
-            Drill::DisasterAfterSwitchover => Box::pin(self.disaster_after_switchover()).await,
-            Drill::DisasterOverSlowLink => Box::pin(self.disaster_over_slow_link()).await,
-            Drill::DisasterWhileSeeding => Box::pin(self.disaster_while_seeding()).await,
-            Drill::DisasterWithoutKey => Box::pin(self.disaster_without_key()).await,
-            Drill::Rescue => Box::pin(self.rescue()).await,
-            Drill::EmptyDisks => Box::pin(self.empty_disks()).await,
-            Drill::Restore => Box::pin(self.restore_twice()).await,
-            Drill::PracticeRestore => Box::pin(self.practice_restore()).await,
-            Drill::SecondStandby => Box::pin(self.second_standby()).await,
-            Drill::MissingFlags => Box::pin(self.missing_flags()).await,
-            Drill::LargeDeletion => Box::pin(self.large_deletion()).await,
-            Drill::LostObjects => Box::pin(self.lost_objects()).await,
-            Drill::SlowUpload => Box::pin(self.slow_upload()).await,
-            Drill::ClockStep => Box::pin(self.clock_step()).await,
-            Drill::OlderDisks => Box::pin(self.older_disks()).await,
+            Drill::Switchover => Box::pin(self.run_switchover()).await,
+            Drill::BusySwitchover => Box::pin(self.run_busy_switchover()).await,
+            Drill::Disaster => Box::pin(self.run_disaster()).await,
+            Drill::DisasterAfterSwitchover => Box::pin(self.run_disaster_after_switchover()).await,
+            Drill::DisasterOverSlowLink => Box::pin(self.run_disaster_over_slow_link()).await,
+            Drill::DisasterWhileSeeding => Box::pin(self.run_disaster_while_seeding()).await,
+            Drill::DisasterWithoutKey => Box::pin(self.run_disaster_without_key()).await,
+            Drill::Rescue => Box::pin(self.run_rescue()).await,
+            Drill::EmptyDisks => Box::pin(self.run_empty_disks()).await,
+            Drill::Restore => Box::pin(self.run_restore()).await,
+            Drill::PracticeRestore => Box::pin(self.run_practice_restore()).await,
+            Drill::SecondStandby => Box::pin(self.run_second_standby()).await,
+            Drill::MissingFlags => Box::pin(self.run_missing_flags()).await,
+            Drill::LargeDeletion => Box::pin(self.run_large_deletion()).await,
+            Drill::LostObjects => Box::pin(self.run_lost_objects()).await,
+            Drill::SlowUpload => Box::pin(self.run_slow_upload()).await,
+            Drill::ClockStep => Box::pin(self.run_clock_step()).await,
+            Drill::OlderDisks => Box::pin(self.run_older_disks()).await,
         }
     }
 
-    async fn switchover(&self) -> Checked {
+    async fn run_switchover(&self) -> CheckResult {
         let standby = self.standby();
-        if self.percent(30) {
+        if self.chance_percent(30) {
             self.start_standby(standby);
-            self.pause(0..3_000).await;
+            self.sleep_random_ms(0..3_000).await;
         }
-        for _ in 0..self.among(1..4) {
-            self.ask_promotion(standby, false).await?;
-            self.pause(0..1_500).await;
-            if self.percent(30) {
-                let site = &self.sites[self.among(0..2) as usize];
+        for _ in 0..self.random_in(1..4) {
+            self.request_promotion(standby, false).await?;
+            self.sleep_random_ms(0..1_500).await;
+            if self.chance_percent(30) {
+                let site = &self.sites[self.random_in(0..2) as usize];
                 site.kill();
-                self.pause(0..3_000).await;
+                self.sleep_random_ms(0..3_000).await;
                 site.start();
             }
         }
+
         self.finish_promotion().await.map(drop)
     }
 
     /// A promotion that must succeed, after which the old primary follows. Faults must be paused.
-    async fn calm_switchover(&self) -> Checked {
+    async fn switch_over_without_faults(&self) -> CheckResult {
         // A request that has met an earlier fault may still hang.
-        self.archived().await?;
-        self.catch_up(self.standby()).await?;
-        let promoted = self.promote().await?;
-        promoted.then_some(()).ok_or_else(|| {
-            format!(
+        self.wait_until_archived().await?;
+        self.wait_for_catch_up(self.standby()).await?;
+
+        if !self.promote().await? {
+            return Err(format!(
                 "a promotion fails without any fault: {:?}",
                 self.standby().status().standby
-            )
-        })
+            ));
+        }
+        Ok(())
     }
 
     /// Restarts both clusters, each with the flags to follow the other. That also ends requests
     /// that hang.
-    async fn pair_up(&self) {
+    async fn restart_as_mutual_standbys(&self) {
         self.restart(self.primary(), &self.standby_flags(self.standby()))
             .await;
         self.restart(self.standby(), &self.standby_flags(self.primary()))
             .await;
     }
 
-    async fn busy_switchover(&self) -> Checked {
+    async fn run_busy_switchover(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        self.pair_up().await;
+        self.restart_as_mutual_standbys().await;
+
         for _ in 0..2 {
-            self.catch_up(self.standby()).await?;
+            self.wait_for_catch_up(self.standby()).await?;
             self.is_busy.set(true);
-            self.calm_switchover().await?;
+            self.switch_over_without_faults().await?;
             self.is_busy.set(false);
         }
         Ok(())
@@ -189,167 +192,198 @@ impl World {
 
     /// The newest revision that a standby could get from production's timeline, now that production
     /// is down.
-    async fn reachable(&self, timeline: Option<u32>) -> i64 {
-        match timeline.filter(|_| self.setup.follows_archive) {
-            Some(_) => self
-                .read_archive(timeline, Point::Newest)
-                .await
-                .map_or(0, |restored| restored.reached.revision),
-            None => 0,
+    async fn newest_reachable_revision(&self, timeline: Option<u32>) -> i64 {
+        if timeline.is_none() || !self.setup.follows_archive {
+            return 0;
         }
+
+        self.read_archive(timeline, Point::Newest)
+            .await
+            .map_or(0, |restored| restored.reached.revision)
     }
 
     /// Kills production, and promotes the standby by force, which must take all that the archive
     /// has. Faults must be paused.
-    async fn lose_primary(&self) -> Checked {
+    async fn kill_primary_and_promote(&self) -> CheckResult {
         let timeline = self
             .primary()
             .status()
             .archive
             .and_then(|archive| archive.timeline);
         self.primary().kill();
-        let safe = self.reachable(timeline).await;
+
+        let safe_revision = self.newest_reachable_revision(timeline).await;
         self.standby().start();
-        self.must_force(self.standby(), safe).await
+        self.expect_forced_promotion(self.standby(), safe_revision)
+            .await
     }
 
-    pub(super) async fn must_force(&self, site: &Site, safe: i64) -> Checked {
-        let promoted = self.force(site, safe).await?;
-        promoted.then_some(()).ok_or_else(|| {
-            format!(
+    pub(super) async fn expect_forced_promotion(
+        &self,
+        site: &Site,
+        safe_revision: i64,
+    ) -> CheckResult {
+        if !self.force_promotion(site, safe_revision).await? {
+            return Err(format!(
                 "a standby that was complete cannot be promoted: {:?}",
                 site.status().standby
-            )
-        })
+            ));
+        }
+        Ok(())
     }
 
-    async fn disaster(&self) -> Checked {
-        self.catch_up(self.standby()).await?;
-        self.pause(0..5_000).await;
-        let old = self.primary();
-        let is_lost = self.percent(70);
+    async fn run_disaster(&self) -> CheckResult {
+        self.wait_for_catch_up(self.standby()).await?;
+        self.sleep_random_ms(0..5_000).await;
+
+        let old_primary = self.primary();
+        let is_lost = self.chance_percent(70);
         if is_lost {
-            old.kill();
+            old_primary.kill();
         }
-        self.must_force(self.standby(), 0).await?;
-        if !old.is_outcast.get() {
+        self.expect_forced_promotion(self.standby(), 0).await?;
+        if !old_primary.is_abandoned.get() {
             return Ok(());
         }
-        old.start();
-        let has_stopped = async || old.role().await.filter(|role| *role != Role::Primary);
-        until("the old primary stops accepting writes", has_stopped)
-            .await
-            .map(drop)
+
+        old_primary.start();
+        wait_for("the old primary stops accepting writes", async || {
+            old_primary
+                .role()
+                .await
+                .filter(|role| *role != Role::Primary)
+        })
+        .await
+        .map(drop)
     }
 
-    async fn disaster_after_switchover(&self) -> Checked {
+    async fn run_disaster_after_switchover(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        self.pair_up().await;
-        self.calm_switchover().await?;
-        self.calm_switchover().await?;
-        self.archived().await?;
+        self.restart_as_mutual_standbys().await;
+        self.switch_over_without_faults().await?;
+        self.switch_over_without_faults().await?;
+        self.wait_until_archived().await?;
+
         self.start_standby(self.standby());
-        self.calm_switchover().await?;
-        self.archived().await?;
-        self.lose_primary().await
+        self.switch_over_without_faults().await?;
+        self.wait_until_archived().await?;
+        self.kill_primary_and_promote().await
     }
 
     /// Lets the standby miss changes that are then compacted.
-    async fn leave_gap(&self, transactions: u64) -> Checked<Contents> {
+    async fn compact_past_standby(&self, transactions: u64) -> CheckResult<Contents> {
         let standby = self.standby();
-        self.catch_up(standby).await?;
-        let before = Contents::of_node(&until("a leader", async || standby.current().await).await?);
+        self.wait_for_catch_up(standby).await?;
+        let before = Contents::from_node(
+            &wait_for("a leader", async || standby.up_to_date_leader().await).await?,
+        );
         standby.kill();
+
         self.objects.conditions.lock()[self.production.get()].failing_percent = 100;
-        self.pause(2_000..3_000).await;
-        self.delete("hot/").await;
-        self.fill("ballast/", transactions, 8).await;
+        self.sleep_random_ms(2_000..3_000).await;
+        self.delete_prefix("hot/").await;
+        self.fill_prefix("ballast/", transactions, 8).await;
         self.compact(self.primary()).await;
         self.primary().sweep().await;
         self.objects.conditions.lock()[self.production.get()].failing_percent = 0;
         Ok(before)
     }
 
-    async fn disaster_over_slow_link(&self) -> Checked {
+    async fn run_disaster_over_slow_link(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        self.leave_gap(75).await?;
+        self.compact_past_standby(75).await?;
         self.check_archive().await?;
+
         let site = self.standby().number;
         self.objects.conditions.lock()[site] = SLOW_LINK;
-        self.lose_primary().await?;
+        self.kill_primary_and_promote().await?;
+
         self.objects.conditions.lock()[site] = Condition::default();
-        self.delete("ballast/").await;
+        self.delete_prefix("ballast/").await;
         Ok(())
     }
 
-    async fn disaster_while_seeding(&self) -> Checked {
+    async fn run_disaster_while_seeding(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        let before = self.leave_gap(20).await?;
+        let before = self.compact_past_standby(20).await?;
         let standby = self.standby();
         standby.start();
-        let is_halfway = |node: kv_node::Node| {
-            node.store().with_state(|state| {
-                matches!(role(state), Role::Seeding { .. })
-                    && state.keys() > before.values.len() + 30
-            })
-        };
+
+        // Wait until the standby has applied a part of the backup.
         for _ in 0..5_000 {
-            if standby.leader().is_some_and(is_halfway) {
+            let is_halfway = standby.leader().is_some_and(|node| {
+                node.store().with_state(|state| {
+                    matches!(role(state), Role::Seeding { .. })
+                        && state.keys() > before.values.len() + 30
+                })
+            });
+            if is_halfway {
                 break;
             }
             sleep(Duration::from_millis(4)).await;
         }
+
         standby.kill();
         self.primary().kill();
         standby.start();
         let was_seeding = matches!(
-            until("a leader", async || standby.role().await).await?,
+            wait_for("a leader", async || standby.role().await).await?,
             Role::Seeding { .. }
         );
-        self.must_force(standby, before.revision).await?;
-        let after = Contents::of_node(&until("a leader", async || standby.current().await).await?);
-        let has_ballast = |contents: &Contents| {
+        self.expect_forced_promotion(standby, before.revision)
+            .await?;
+
+        let after = Contents::from_node(
+            &wait_for("a leader", async || standby.up_to_date_leader().await).await?,
+        );
+        let count_ballast_keys = |contents: &Contents| {
             contents
                 .values
                 .keys()
                 .filter(|key| key.starts_with(b"ballast/"))
                 .count()
         };
-        if was_seeding && !self.setup.follows_archive && has_ballast(&after) != has_ballast(&before)
+        if was_seeding
+            && !self.setup.follows_archive
+            && count_ballast_keys(&after) != count_ballast_keys(&before)
         {
             return Err("the promoted cluster has a part of a backup".to_owned());
         }
-        self.delete("ballast/").await;
+
+        self.delete_prefix("ballast/").await;
         Ok(())
     }
 
-    async fn disaster_without_key(&self) -> Checked {
+    async fn run_disaster_without_key(&self) -> CheckResult {
         let standby = self.standby();
-        self.catch_up(standby).await?;
+        self.wait_for_catch_up(standby).await?;
         let flags = self.standby_flags(self.primary());
         self.restart(
             standby,
             flags.split("--standby-identity").next().unwrap_or_default(),
         )
         .await;
-        self.archived().await?;
+
+        self.wait_until_archived().await?;
         self.primary().kill();
-        self.ask_promotion(standby, false).await?;
+        self.request_promotion(standby, false).await?;
         if self.await_promotion(standby).await?.is_some() {
             return Err(
                 "a promotion without force succeeds although the primary is down".to_owned(),
             );
         }
-        self.must_force(standby, 0).await?;
+
+        self.expect_forced_promotion(standby, 0).await?;
         self.restart(standby, &flags).await;
         Ok(())
     }
 
-    async fn rescue(&self) -> Checked {
+    async fn run_rescue(&self) -> CheckResult {
         let primary = self.primary();
         let standby = self.standby();
-        self.catch_up(standby).await?;
-        self.ask_promotion(standby, false).await?;
+        self.wait_for_catch_up(standby).await?;
+        self.request_promotion(standby, false).await?;
+
         let is_fenced =
             |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
         for _ in 0..5_000 {
@@ -361,78 +395,90 @@ impl World {
         if !primary.leader().is_some_and(is_fenced) {
             return self.finish_promotion().await.map(drop);
         }
-        standby.is_outcast.set(true);
+
+        standby.is_abandoned.set(true);
         standby.kill();
         self.objects.conditions.lock()[primary.number].latency_ms = 800;
-        self.must_force(primary, 0).await?;
-        self.pause(5_000..8_000).await;
+        self.expect_forced_promotion(primary, 0).await?;
+        self.sleep_random_ms(5_000..8_000).await;
         self.objects.conditions.lock()[primary.number].latency_ms = 0;
+
         // The standby's promotion is still pending.
         standby.start();
-        self.pause(5_000..25_000).await;
+        self.sleep_random_ms(5_000..25_000).await;
         Ok(())
     }
 
-    async fn empty_disks(&self) -> Checked {
+    async fn run_empty_disks(&self) -> CheckResult {
         let primary = self.primary();
         let standby = self.standby();
         let faults_paused = self.fault_lock.write().await;
-        let copied = self.catch_up(standby).await?;
-        let safe = self.check_archive().await?;
+        let copied_revision = self.wait_for_catch_up(standby).await?;
+        let safe_revision = self.check_archive().await?;
+
         self.may_lose_objects.set(false);
         primary.wipe();
-        primary.is_outcast.set(true);
+        primary.is_abandoned.set(true);
         standby.kill();
         drop(faults_paused);
+
         primary.set_flags(&self.archive_flags());
         primary.start();
-        until("a write", async || self.write_key(primary).await).await?;
-        for _ in 0..(2 * safe + 100).min(400) {
+        wait_for("a write", async || self.write_key(primary).await).await?;
+        for _ in 0..(2 * safe_revision + 100).min(400) {
             self.write_key(primary).await;
         }
         self.compact(primary).await;
+
         standby.start();
-        self.pause(10_000..15_000).await;
-        if self.percent(50) {
-            return self.must_force(standby, copied).await;
+        self.sleep_random_ms(10_000..15_000).await;
+        if self.chance_percent(50) {
+            return self.expect_forced_promotion(standby, copied_revision).await;
         }
-        standby.is_outcast.set(true);
-        self.restore_production(safe).await
+        standby.is_abandoned.set(true);
+        self.restore_production(safe_revision).await
     }
 
-    async fn restore_twice(&self) -> Checked {
+    async fn run_restore(&self) -> CheckResult {
         let faults_paused = self.fault_lock.write().await;
         self.restart(self.primary(), &self.archive_flags()).await;
-        self.catch_up(self.standby()).await?;
+        self.wait_for_catch_up(self.standby()).await?;
         self.check_archive().await?;
-        let last = until("a write", async || self.write_key(self.primary()).await).await?;
+
+        let last_revision =
+            wait_for("a write", async || self.write_key(self.primary()).await).await?;
         self.primary().stop().await;
         self.may_lose_objects.set(false);
-        self.restore_production(last).await?;
-        self.standby().is_outcast.set(true);
+        self.restore_production(last_revision).await?;
+        self.standby().is_abandoned.set(true);
         drop(faults_paused);
-        if self.percent(40) {
-            let safe = self.archived().await?;
+
+        if self.chance_percent(40) {
+            let safe_revision = self.wait_until_archived().await?;
             self.primary().kill();
-            self.restore_production(safe).await?;
+            self.restore_production(safe_revision).await?;
         }
-        self.archived().await?;
-        self.check_honest(self.standby()).await
+
+        self.wait_until_archived().await?;
+        self.check_follows_or_reports_error(self.standby()).await
     }
 
     /// A standby must get what production writes, or say that it does not.
-    async fn check_honest(&self, site: &Site) -> Checked {
-        let written = until("a write", async || self.write_key(self.primary()).await).await?;
-        let is_honest = async || {
-            let contents = Contents::of_node(&site.leader()?);
-            let has_it = self.ledger.borrow().check_keys(&contents, written).is_ok();
-            sleep(Duration::from_secs(2)).await;
-            (has_it || site.status().standby?.error.is_some()).then_some(())
-        };
+    async fn check_follows_or_reports_error(&self, site: &Site) -> CheckResult {
+        let written = wait_for("a write", async || self.write_key(self.primary()).await).await?;
+
         let _faults_paused = self.fault_lock.write().await;
         // An error of an earlier fault must not count.
         sleep(Duration::from_secs(35)).await;
-        within(NOTICED_WITHIN, is_honest).await.ok_or_else(|| {
+
+        poll_within(WARNING_TIMEOUT, async || {
+            let contents = Contents::from_node(&site.leader()?);
+            let has_write = self.ledger.borrow().check_keys(&contents, written).is_ok();
+            sleep(Duration::from_secs(2)).await;
+            (has_write || site.status().standby?.error.is_some()).then_some(())
+        })
+        .await
+        .ok_or_else(|| {
             format!(
                 "a standby that was left behind says {:?}",
                 site.status().standby
@@ -440,25 +486,27 @@ impl World {
         })
     }
 
-    async fn practice_restore(&self) -> Checked {
-        let spare = &self.sites[SPARE];
+    async fn run_practice_restore(&self) -> CheckResult {
+        let spare = &self.sites[SPARE_SITE];
         let faults_paused = self.fault_lock.write().await;
         // A standby that has not chosen its source yet could take the restored cluster.
-        self.catch_up(self.standby()).await?;
+        self.wait_for_catch_up(self.standby()).await?;
         self.check_archive().await?;
+
         let restored = self
             .read_archive(None, Point::Newest)
             .await
             .map_err(|error| error.to_string())?;
-        let known = self
+        let last_known_timeline = self
             .archive
             .timeline_numbers()
             .await
             .map_err(|error| error.to_string())?
             .pop();
+
         self.restore(spare, &restored, 0)?;
-        spare.is_outcast.set(true);
-        spare.set_flags(&if self.percent(50) {
+        spare.is_abandoned.set(true);
+        spare.set_flags(&if self.chance_percent(50) {
             self.archive_flags()
         } else {
             self.standby_flags(self.standby())
@@ -466,22 +514,26 @@ impl World {
         spare.start();
         self.may_lose_objects.set(false);
         drop(faults_paused);
-        self.pause(30_000..60_000).await;
+        self.sleep_random_ms(30_000..60_000).await;
+
         let _faults_paused = self.fault_lock.write().await;
-        let safe = self.archived().await?;
-        let is_safe = async || match self.read_archive(None, Point::Newest).await {
-            Err(ArchiveError::NoPoint(why)) if why.contains("--timeline") => Some(()),
-            read => self
-                .ledger
-                .borrow()
-                .check_keys(&Contents::of_restore(&read.ok()?).ok()?, safe)
-                .ok(),
-        };
-        within(Duration::from_secs(45), is_safe)
-            .await
-            .ok_or("a restore takes the cluster for practice, and not production")?;
-        self.catch_up(self.standby()).await?;
-        let own = self
+        let safe_revision = self.wait_until_archived().await?;
+        poll_within(Duration::from_secs(45), async || {
+            match self.read_archive(None, Point::Newest).await {
+                Err(ArchiveError::NoPoint(reason)) if reason.contains("--timeline") => Some(()),
+                read => self
+                    .ledger
+                    .borrow()
+                    .check_keys(&Contents::from_restore(&read.ok()?).ok()?, safe_revision)
+                    .ok(),
+            }
+        })
+        .await
+        .ok_or("a restore takes the cluster for practice, and not production")?;
+        self.wait_for_catch_up(self.standby()).await?;
+
+        // Stop the restored cluster, and remove the timelines that it has created.
+        let production_timeline = self
             .primary()
             .status()
             .archive
@@ -495,26 +547,33 @@ impl World {
             .await
             .map_err(|error| error.to_string())?
         {
-            if Some(number) > known && Some(number) != own {
-                for path in self.objects.find(&format!("archive/{number:04}/")).await {
+            if Some(number) > last_known_timeline && Some(number) != production_timeline {
+                for path in self
+                    .objects
+                    .find_paths(&format!("archive/{number:04}/"))
+                    .await
+                {
                     self.objects.remove(&path).await;
                 }
             }
         }
+
         self.check_archive().await.map(drop)
     }
 
-    async fn second_standby(&self) -> Checked {
-        let spare = &self.sites[SPARE];
-        self.archived().await?;
+    async fn run_second_standby(&self) -> CheckResult {
+        let spare = &self.sites[SPARE_SITE];
+        self.wait_until_archived().await?;
         self.start_standby(spare);
-        self.catch_up(spare).await?;
+        self.wait_for_catch_up(spare).await?;
+
         if !self.promote().await? {
             return Ok(());
         }
-        self.archived().await?;
-        self.check_honest(spare).await?;
-        self.ask_promotion(spare, false).await?;
+        self.wait_until_archived().await?;
+        self.check_follows_or_reports_error(spare).await?;
+
+        self.request_promotion(spare, false).await?;
         self.must_stay_writable.set(true);
         match self.await_promotion(spare).await? {
             Some(_) => Err("both standbys were promoted without force".to_owned()),
@@ -522,115 +581,131 @@ impl World {
         }
     }
 
-    async fn missing_flags(&self) -> Checked {
+    async fn run_missing_flags(&self) -> CheckResult {
         let primary = self.primary();
-        self.archived().await?;
+        self.wait_until_archived().await?;
+
         let without_key = self
             .setup
             .recipient
             .as_ref()
-            .map(|_| format!("--archive {URL}"));
+            .map(|_| format!("--archive {ARCHIVE_URL}"));
         for flags in [Some(String::new()), without_key].into_iter().flatten() {
             self.restart(primary, &flags).await;
-            let warns = async || {
-                primary
-                    .status()
-                    .archive
-                    .filter(|archive| archive.is_refused)
-            };
-            until(&format!("a leader with the flags '{flags}' warns"), warns).await?;
-            self.pause(0..5_000).await;
+            wait_for(
+                &format!("a leader with the flags '{flags}' warns"),
+                async || {
+                    primary
+                        .status()
+                        .archive
+                        .filter(|archive| archive.is_refused)
+                },
+            )
+            .await?;
+            self.sleep_random_ms(0..5_000).await;
         }
+
         self.restart(primary, &self.archive_flags()).await;
         Ok(())
     }
 
-    async fn large_deletion(&self) -> Checked {
+    async fn run_large_deletion(&self) -> CheckResult {
         self.may_compact.set(false);
-        self.fill("large/", 6, 900).await;
-        if self.percent(50) {
-            self.catch_up(self.standby()).await?;
+        self.fill_prefix("large/", 6, 900).await;
+        if self.chance_percent(50) {
+            self.wait_for_catch_up(self.standby()).await?;
         }
-        self.delete("large/").await;
-        self.catch_up(self.standby()).await?;
+
+        self.delete_prefix("large/").await;
+        self.wait_for_catch_up(self.standby()).await?;
         self.start_standby(self.standby());
-        self.catch_up(self.standby()).await.map(drop)
+        self.wait_for_catch_up(self.standby()).await.map(drop)
     }
 
-    async fn lost_objects(&self) -> Checked {
+    async fn run_lost_objects(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
         let site = self.production.get();
         self.check_archive().await?;
+
         self.objects.conditions.lock()[site].conflicts_once = true;
-        let has_met_it = async || {
-            self.write_key(self.primary()).await;
-            (!self.objects.conditions.lock()[site].conflicts_once).then_some(())
-        };
         // A short retention can remove segments before they are merged.
-        let problems = async || {
+        let count_problems = async || {
             self.archive.timelines().await.map_or(0, |all| {
                 all.iter()
                     .map(|timeline| timeline.problems.len())
                     .sum::<usize>()
             })
         };
-        let before = problems().await;
-        if within(Duration::from_secs(60), has_met_it).await.is_some() {
+        let before = count_problems().await;
+        let conflict = poll_within(Duration::from_secs(60), async || {
+            self.write_key(self.primary()).await;
+            (!self.objects.conditions.lock()[site].conflicts_once).then_some(())
+        })
+        .await;
+        if conflict.is_some() {
             sleep(Duration::from_secs(2)).await;
-            if problems().await > before {
+            if count_problems().await > before {
                 return Err("a conflict has cost segments".to_owned());
             }
         }
         self.objects.conditions.lock()[site].conflicts_once = false;
-        for path in self.objects.find(".db").await {
+
+        for path in self.objects.find_paths(".db").await {
             self.objects.remove(&path).await;
         }
         self.lose_object().await;
         self.check_archive().await.map(drop)
     }
 
-    async fn slow_upload(&self) -> Checked {
+    async fn run_slow_upload(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        self.fill("ballast/", 75, 8).await;
-        self.archived().await?;
+        self.fill_prefix("ballast/", 75, 8).await;
+        self.wait_until_archived().await?;
+
         let site = self.production.get();
         self.objects.conditions.lock()[site] = SLOW_LINK;
-        for path in self.objects.find("/backup/").await {
+        for path in self.objects.find_paths("/backup/").await {
             self.objects.remove(&path).await;
         }
-        let has_arrived = async || self.objects.find(".info").await.pop();
-        until("a backup arrives over a slow link", has_arrived).await?;
+        wait_for("a backup arrives over a slow link", async || {
+            self.objects.find_paths(".info").await.pop()
+        })
+        .await?;
+
         self.objects.conditions.lock()[site] = Condition::default();
-        self.delete("ballast/").await;
+        self.delete_prefix("ballast/").await;
         Ok(())
     }
 
-    async fn clock_step(&self) -> Checked {
+    async fn run_clock_step(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
         self.may_compact.set(false);
         self.check_archive().await?;
         let primary = self.primary();
-        let node = until("a leader", async || primary.current().await).await?;
+        let node = wait_for("a leader", async || primary.up_to_date_leader().await).await?;
         let now_ms = || START_MS + self.trace.now_ns() / 1_000_000;
+
         // Each time with the revisions that may have been the current one.
-        let mut moments = Vec::new();
-        for error_ms in [0, self.clock_error_ms(), 0] {
+        let mut samples = Vec::new();
+        for error_ms in [0, self.draw_clock_error_ms(), 0] {
             primary
                 .machines
                 .borrow()
                 .iter()
                 .for_each(|machine| machine.set_clock_error(error_ms));
-            for _ in 0..if error_ms == 0 { 3 } else { 20 } {
-                until("a write", async || self.write_key(primary).await).await?;
-                let least = node.store().revision();
+            let write_count = if error_ms == 0 { 3 } else { 20 };
+            for _ in 0..write_count {
+                wait_for("a write", async || self.write_key(primary).await).await?;
+                let revision_min = node.store().revision();
                 let unix_ms = now_ms();
                 sleep(Duration::from_millis(300)).await;
-                moments.push((unix_ms, least..=node.store().revision()));
+                samples.push((unix_ms, revision_min..=node.store().revision()));
             }
         }
-        self.archived().await?;
+
+        self.wait_until_archived().await?;
         let mut times = TimeResolver::default();
-        for (unix_ms, revisions) in moments.into_iter().step_by(2) {
+        for (unix_ms, revisions) in samples.into_iter().step_by(2) {
             let in_store = times
                 .resolve(node.store(), unix_ms, now_ms())
                 .map_err(|fault| fault.to_string())?;
@@ -639,6 +714,7 @@ impl World {
                 .await
                 .ok()
                 .map(|restored| restored.reached.revision);
+
             for found in [in_store.ok().and_then(|around| around.current), in_archive]
                 .into_iter()
                 .flatten()

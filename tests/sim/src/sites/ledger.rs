@@ -8,40 +8,44 @@ use kv_archive::{ArchiveError, Restored};
 use kv_core::{AuthMetadata, MetadataEntry, Range, Record, internals::Epoch};
 use kv_node::Node;
 
-use super::Checked;
+use super::CheckResult;
 
 /// Something that is written once, and never removed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fact {
+pub(super) enum TrackedWrite {
     Key(Bytes),
     Lease(i64),
     Role(String),
 }
 
+/// The keys, leases and roles of a cluster or a restored archive.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Contents {
     pub revision: i64,
     pub values: BTreeMap<Bytes, Bytes>,
-    metadata: BTreeSet<Fact>,
+    metadata: BTreeSet<TrackedWrite>,
 }
 
-fn facts(entries: impl IntoIterator<Item = MetadataEntry>) -> BTreeSet<Fact> {
-    let fact = |entry| match entry {
-        MetadataEntry::Lease { id, .. } => Some(Fact::Lease(id)),
-        MetadataEntry::Auth(AuthMetadata::Role { name, .. }) => Some(Fact::Role(name)),
-        _ => None,
-    };
-    entries.into_iter().filter_map(fact).collect()
+fn metadata_writes(entries: impl IntoIterator<Item = MetadataEntry>) -> BTreeSet<TrackedWrite> {
+    entries
+        .into_iter()
+        .filter_map(|entry| match entry {
+            MetadataEntry::Lease { id, .. } => Some(TrackedWrite::Lease(id)),
+            MetadataEntry::Auth(AuthMetadata::Role { name, .. }) => Some(TrackedWrite::Role(name)),
+            _ => None,
+        })
+        .collect()
 }
 
 impl Contents {
-    pub(super) fn of_node(node: &Node) -> Contents {
+    pub(super) fn from_node(node: &Node) -> Contents {
         let all = Range {
             key: "\0".into(),
             range_end: "\0".into(),
             ..Range::default()
         };
         let read = node.store().range(&all).expect("no store is damaged here");
+
         Contents {
             revision: node.store().revision(),
             values: read
@@ -50,11 +54,13 @@ impl Contents {
                 .into_iter()
                 .map(|kv| (kv.key, kv.value))
                 .collect(),
-            metadata: node.store().with_state(|state| facts(state.metadata())),
+            metadata: node
+                .store()
+                .with_state(|state| metadata_writes(state.metadata())),
         }
     }
 
-    pub(super) fn of_restore(restored: &Restored) -> Result<Contents, ArchiveError> {
+    pub(super) fn from_restore(restored: &Restored) -> Result<Contents, ArchiveError> {
         let mut values = BTreeMap::new();
         for record in restored.records() {
             match record?.1 {
@@ -62,16 +68,17 @@ impl Contents {
                 Record::Delete { key } => values.remove(&key),
             };
         }
+
         Ok(Contents {
             revision: restored.reached.revision,
             values,
-            metadata: facts(restored.metadata().entries()),
+            metadata: metadata_writes(restored.metadata().entries()),
         })
     }
 
-    fn has(&self, fact: &Fact) -> bool {
-        match fact {
-            Fact::Key(key) => self.values.contains_key(key),
+    fn contains(&self, write: &TrackedWrite) -> bool {
+        match write {
+            TrackedWrite::Key(key) => self.values.contains_key(key),
             other => self.metadata.contains(other),
         }
     }
@@ -80,13 +87,13 @@ impl Contents {
 #[derive(Default)]
 pub(super) struct Ledger {
     /// The acknowledged writes, each with the revision after it.
-    facts: Vec<(i64, Fact)>,
+    writes: Vec<(i64, TrackedWrite)>,
     acknowledged: u64,
 }
 
 impl Ledger {
-    pub(super) fn add(&mut self, revision: i64, fact: Fact) {
-        self.facts.push((revision, fact));
+    pub(super) fn add(&mut self, revision: i64, write: TrackedWrite) {
+        self.writes.push((revision, write));
         self.acknowledged += 1;
     }
 
@@ -95,42 +102,50 @@ impl Ledger {
     }
 
     /// Fails unless nothing is missing.
-    pub(super) fn check_whole(&self, contents: &Contents) -> Checked {
-        match self.facts.iter().find(|(_, fact)| !contents.has(fact)) {
-            Some((revision, fact)) => Err(format!(
-                "{fact:?}, acknowledged at revision {revision}, is lost"
+    pub(super) fn check_no_lost_writes(&self, contents: &Contents) -> CheckResult {
+        match self
+            .writes
+            .iter()
+            .find(|(_, write)| !contents.contains(write))
+        {
+            Some((revision, write)) => Err(format!(
+                "{write:?}, acknowledged at revision {revision}, is lost"
             )),
             None => Ok(()),
         }
     }
 
     /// Fails unless it has all keys up to a revision, and lacks none before the last that it has.
-    pub(super) fn check_keys(&self, contents: &Contents, least: i64) -> Checked {
+    pub(super) fn check_keys(&self, contents: &Contents, safe_revision: i64) -> CheckResult {
         let keys = self
-            .facts
+            .writes
             .iter()
-            .filter(|(_, fact)| matches!(fact, Fact::Key(_)));
+            .filter(|(_, write)| matches!(write, TrackedWrite::Key(_)));
+
         // What a cluster has written since a forced promotion says nothing about the writes before
         // it.
-        let has_gap = |revision: i64| least < Epoch::from_revision(revision).first_revision();
-        let through = keys
+        let required_revision = keys
             .clone()
-            .filter(|(revision, fact)| contents.has(fact) && !has_gap(*revision))
+            .filter(|(revision, write)| {
+                contents.contains(write)
+                    && safe_revision >= Epoch::from_revision(*revision).first_revision()
+            })
             .map(|(revision, _)| *revision)
-            .fold(least, i64::max);
+            .fold(safe_revision, i64::max);
+
         match keys
             .clone()
-            .find(|(revision, fact)| *revision <= through && !contents.has(fact))
+            .find(|(revision, write)| *revision <= required_revision && !contents.contains(write))
         {
-            Some((revision, fact)) => Err(format!(
-                "{fact:?} of revision {revision} is lost, although everything up to {through} was safe"
+            Some((revision, write)) => Err(format!(
+                "{write:?} of revision {revision} is lost, although everything up to {required_revision} was safe"
             )),
             None => Ok(()),
         }
     }
 
     /// Accepts that a disaster has left only this.
-    pub(super) fn write_off(&mut self, contents: &Contents) {
-        self.facts.retain(|(_, fact)| contents.has(fact));
+    pub(super) fn forget_lost_writes(&mut self, contents: &Contents) {
+        self.writes.retain(|(_, write)| contents.contains(write));
     }
 }

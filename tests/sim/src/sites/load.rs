@@ -5,7 +5,7 @@ use kv_core::{
     AuthCommand, Command, Compact, DeleteRange, LeaseGrant, Op, Put, Txn, internals::Role,
 };
 
-use super::{World, ledger::Fact, site::Site};
+use super::{World, ledger::TrackedWrite, site::Site};
 
 pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
     Put {
@@ -16,62 +16,68 @@ pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
 }
 
 impl World {
-    pub(super) async fn load(&self) {
-        let write = async |site| loop {
-            self.pause(if self.is_busy.get() {
+    pub(super) async fn run_load(&self) {
+        futures::future::join_all(self.sites.iter().map(|site| self.keep_writing(site))).await;
+    }
+
+    async fn keep_writing(&self, site: &Site) {
+        loop {
+            let pause_ms = if self.is_busy.get() {
                 5..60
             } else {
                 100..1_100
-            })
-            .await;
-            self.write(site).await;
-        };
-        futures::future::join_all(self.sites.iter().map(write)).await;
+            };
+            self.sleep_random_ms(pause_ms).await;
+            self.send_random_write(site).await;
+        }
     }
 
-    async fn write(&self, site: &Site) {
-        if !site.has_clients.get() || !site.takes_writes() {
+    async fn send_random_write(&self, site: &Site) {
+        if !site.has_clients.get() || !site.is_accepting_writes() {
             return;
         }
+
         let number = self.next_number();
-        let hot = format!("hot/{}", self.among(0..4));
-        let (command, fact) = match self.among(if self.is_busy.get() { 0..22 } else { 0..100 }) {
-            ..10 => {
-                let id = number.cast_signed();
-                (
-                    Command::LeaseGrant(LeaseGrant {
-                        id,
-                        ttl_s: 1_000_000,
-                        now_ms: 0,
+        let hot_key = format!("hot/{}", self.random_in(0..4));
+        let (command, tracked) =
+            match self.random_in(if self.is_busy.get() { 0..22 } else { 0..100 }) {
+                ..10 => {
+                    let id = number.cast_signed();
+                    (
+                        Command::LeaseGrant(LeaseGrant {
+                            id,
+                            ttl_s: 1_000_000,
+                            now_ms: 0,
+                        }),
+                        Some(TrackedWrite::Lease(id)),
+                    )
+                }
+                10..20 => {
+                    let name = format!("role-{number}");
+                    (
+                        Command::Auth(AuthCommand::RoleAdd { name: name.clone() }),
+                        Some(TrackedWrite::Role(name)),
+                    )
+                }
+                20..70 => {
+                    self.write_key(site).await;
+                    return;
+                }
+                70..88 => (Command::Put(put(hot_key, number.to_string())), None),
+                88..96 => (
+                    Command::DeleteRange(DeleteRange {
+                        key: hot_key.into(),
+                        ..DeleteRange::default()
                     }),
-                    Some(Fact::Lease(id)),
-                )
-            }
-            10..20 => {
-                let name = format!("role-{number}");
-                (
-                    Command::Auth(AuthCommand::RoleAdd { name: name.clone() }),
-                    Some(Fact::Role(name)),
-                )
-            }
-            20..70 => {
-                self.write_key(site).await;
-                return;
-            }
-            70..88 => (Command::Put(put(hot, number.to_string())), None),
-            88..96 => (
-                Command::DeleteRange(DeleteRange {
-                    key: hot.into(),
-                    ..DeleteRange::default()
-                }),
-                None,
-            ),
-            _ if self.may_compact.get() && site.role().await == Some(Role::Primary) => {
-                return self.compact(site).await;
-            }
-            _ => return,
-        };
-        self.record(site, command, fact).await;
+                    None,
+                ),
+                _ if self.may_compact.get() && site.role().await == Some(Role::Primary) => {
+                    return self.compact(site).await;
+                }
+                _ => return,
+            };
+
+        self.execute_and_record(site, command, tracked).await;
     }
 
     fn next_number(&self) -> u64 {
@@ -79,13 +85,19 @@ impl World {
         self.operations.get()
     }
 
-    async fn record(&self, site: &Site, command: Command, fact: Option<Fact>) -> Option<i64> {
+    async fn execute_and_record(
+        &self,
+        site: &Site,
+        command: Command,
+        tracked: Option<TrackedWrite>,
+    ) -> Option<i64> {
         let generation = site.generation.get();
-        let revision = site.ask(command).await?.revision;
-        if let Some(fact) =
-            fact.filter(|_| !site.is_outcast.get() && site.generation.get() == generation)
+        let revision = site.execute(command).await?.revision;
+        if let Some(tracked) = tracked
+            && !site.is_abandoned.get()
+            && site.generation.get() == generation
         {
-            self.ledger.borrow_mut().add(revision, fact);
+            self.ledger.borrow_mut().add(revision, tracked);
         }
         Some(revision)
     }
@@ -93,46 +105,46 @@ impl World {
     /// Writes a new key. Returns its revision, if that was acknowledged.
     pub(super) async fn write_key(&self, site: &Site) -> Option<i64> {
         let key = Bytes::from(format!("key/{}", self.next_number()));
-        self.record(
+        self.execute_and_record(
             site,
             Command::Put(put(key.clone(), "v")),
-            Some(Fact::Key(key)),
+            Some(TrackedWrite::Key(key)),
         )
         .await
     }
 
     pub(super) async fn compact(&self, site: &Site) {
         if let Some(node) = site.leader() {
-            let revision = node.store().revision() - self.among(0..3).cast_signed();
-            site.ask(Command::Compact(Compact { revision })).await;
+            let revision = node.store().revision() - self.random_in(0..3).cast_signed();
+            site.execute(Command::Compact(Compact { revision })).await;
         }
     }
 
     /// Writes values that do not compress, 8 kB at a time, with a prefix.
-    pub(super) async fn fill(&self, prefix: &str, transactions: u64, key_bytes: usize) {
+    pub(super) async fn fill_prefix(&self, prefix: &str, transactions: u64, key_bytes: usize) {
         for _ in 0..transactions {
-            let op = |_| {
+            let puts = (0..8).map(|_| {
                 let key = format!("{prefix}{:0key_bytes$}", self.next_number());
                 let value: Vec<u8> = (key_bytes..1000)
-                    .map(|_| self.among(0..256) as u8)
+                    .map(|_| self.random_in(0..256) as u8)
                     .collect();
                 Op::Put(put(key, value))
-            };
+            });
             let txn = Txn {
-                success: (0..8).map(op).collect(),
+                success: puts.collect(),
                 ..Txn::default()
             };
-            self.primary().ask(Command::Txn(txn)).await;
+            self.primary().execute(Command::Txn(txn)).await;
         }
     }
 
-    pub(super) async fn delete(&self, prefix: &'static str) {
+    pub(super) async fn delete_prefix(&self, prefix: &'static str) {
         let range_end = kv_core::prefix_end(prefix.as_bytes());
         let delete = DeleteRange {
             key: prefix.into(),
             range_end,
             prev_kv: false,
         };
-        self.primary().ask(Command::DeleteRange(delete)).await;
+        self.primary().execute(Command::DeleteRange(delete)).await;
     }
 }

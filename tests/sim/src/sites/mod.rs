@@ -30,24 +30,28 @@ use kv_archive::{Archive, Identities};
 use tokio::{sync::RwLock, time::sleep};
 
 pub use self::drills::Drill;
-use self::{ledger::Ledger, objects::Objects, site::Site};
+use self::{
+    ledger::Ledger,
+    objects::SimObjectStore,
+    site::{Site, SiteEnv},
+};
 use crate::{
     net::{Net, Weather},
     random::Random,
     run::Outcome,
-    settings::Outside,
+    settings::ExternalStorage,
     trace::Trace,
     verdict::Verdict,
 };
 
-const URL: &str = "file:///archive";
+const ARCHIVE_URL: &str = "file:///archive";
 /// The primary, the standby, and a spare site.
-const SITES: usize = 3;
-const SPARE: usize = 2;
-const DRILLS: usize = 2;
+const SITE_COUNT: usize = 3;
+const SPARE_SITE: usize = 2;
+const DRILLS_PER_RUN: usize = 2;
 
-/// The error says which promise was broken.
-type Checked<T = ()> = Result<T, String>;
+/// The error says which guarantee was violated.
+type CheckResult<T = ()> = Result<T, String>;
 
 /// What a seed chooses in advance.
 #[derive(Debug)]
@@ -64,10 +68,10 @@ struct World {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
-    objects: Arc<Objects>,
+    objects: Arc<SimObjectStore>,
     /// The archive without faults, and with the key.
     archive: Archive,
-    files: Box<Path>,
+    temp_dir: Box<Path>,
     setup: Setup,
     sites: Vec<Site>,
     random: RefCell<Random>,
@@ -89,32 +93,36 @@ struct World {
 }
 
 /// Runs a seed. Must be called inside the simulation's runtime.
-pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
-    let first = Drill::ALL[(seed % Drill::ALL.len() as u64) as usize];
-    let world = World::new(seed, first, files, shown).expect("the temporary folder can be written");
-    world.trace.say(format_args!("{:?}", world.setup));
-    let ended = tokio::select! {
+pub(crate) async fn run(seed: u64, temp_dir: &Path, is_verbose: bool) -> Outcome {
+    let first_drill = Drill::ALL[(seed % Drill::ALL.len() as u64) as usize];
+    let world = World::new(seed, first_drill, temp_dir, is_verbose)
+        .expect("the temporary folder can be written");
+    world.trace.log(format_args!("{:?}", world.setup));
+
+    let result = tokio::select! {
         biased;
-        ended = Box::pin(world.operate(first)) => ended,
-        broken = Box::pin(world.keep_checking()) => Err(broken),
-        _ = Box::pin(futures::future::join3(world.load(), world.strike(), world.strike())) => unreachable!("they never end"),
+        result = Box::pin(world.run_drills(first_drill)) => result,
+        failure = Box::pin(world.monitor_primary_role()) => Err(failure),
+        _ = Box::pin(futures::future::join3(world.run_load(), world.inject_faults(), world.inject_faults())) => unreachable!("they never end"),
     };
-    if let Err(what) = ended {
-        world.verdict.violated(what);
+    if let Err(violation) = result {
+        world.verdict.add_violation(violation);
     }
-    let (trace, notes) = world.trace.hash();
+
+    let (trace, event_count) = world.trace.hash_and_event_count();
     let outcome = Outcome {
         seed,
         trace,
-        notes,
+        notes: event_count,
         simulated_ms: world.trace.now_ns() / 1_000_000,
         operations: world.operations.get(),
         acknowledged: world.ledger.borrow().acknowledged(),
         faults: world.faults.get(),
         power_cuts: world.sites.iter().map(|site| site.power_cuts.get()).sum(),
-        violations: world.verdict.all(),
+        violations: world.verdict.violations(),
         ..Outcome::default()
     };
+
     // Skip the slow teardown, because the process is about to exit.
     std::mem::forget(world);
     outcome
@@ -122,56 +130,71 @@ pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
 
 impl World {
     #[expect(deprecated, reason = "age-keygen makes such keys by default")]
-    fn new(seed: u64, first: Drill, files: &Path, shown: bool) -> io::Result<World> {
-        let trace = Arc::new(Trace::new(shown));
+    fn new(seed: u64, first_drill: Drill, temp_dir: &Path, is_verbose: bool) -> io::Result<World> {
+        let trace = Arc::new(Trace::new(is_verbose));
         let verdict = Verdict::new(trace.clone());
-        let mut random = Random::of(seed, "sites");
+        let mut random = Random::for_purpose(seed, "sites");
         let weather = Weather {
             delay_ms_min: 0,
-            delay_ms_max: random.among(1..20),
+            delay_ms_max: random.in_range(1..20),
             lost_percent: 0,
         };
-        let net = Net::new(trace.clone(), Random::of(seed, "network"), weather.clone());
+        let net = Net::new(
+            trace.clone(),
+            Random::for_purpose(seed, "network"),
+            weather.clone(),
+        );
+
         let identity = age::x25519::Identity::generate();
-        std::fs::write(files.join("key"), identity.to_string().expose_secret())?;
+        std::fs::write(temp_dir.join("key"), identity.to_string().expose_secret())?;
         let setup = Setup {
-            follows_archive: first.follows_archive().unwrap_or(random.percent(50)),
-            recipient: (first.needs_encryption() || random.percent(20))
+            follows_archive: first_drill
+                .follows_archive()
+                .unwrap_or(random.chance_percent(50)),
+            recipient: (first_drill.needs_encryption() || random.chance_percent(20))
                 .then(|| identity.to_public().to_string()),
-            retention: if random.percent(50) { "40s" } else { "1h" },
+            retention: if random.chance_percent(50) {
+                "40s"
+            } else {
+                "1h"
+            },
         };
-        let objects = Objects::new(
-            Random::of(seed, "objects"),
+
+        let objects = SimObjectStore::new(
+            Random::for_purpose(seed, "objects"),
             setup.recipient.is_some(),
             verdict.clone(),
         );
-        let mut archive = Archive::open(URL)
+        let mut archive = Archive::open(ARCHIVE_URL)
             .map_err(io::Error::other)?
-            .decrypting(Identities::load(&files.join("key")).map_err(io::Error::other)?);
-        kv_archive::internals::replace_store(&mut archive, objects.direct());
-        let outside = Outside::with_store(files.to_owned(), {
+            .decrypting(Identities::load(&temp_dir.join("key")).map_err(io::Error::other)?);
+        kv_archive::internals::replace_store(&mut archive, objects.without_faults());
+        let storage = ExternalStorage::with_store(temp_dir.to_owned(), {
             let objects = objects.clone();
-            Arc::new(move |host| objects.link(Site::of_host(host)))
+            Arc::new(move |host| objects.for_site(Site::number_for_host(host)))
         });
-        let site = |number| {
-            let nodes = if number != SPARE && random.percent(25) {
+
+        let env = SiteEnv {
+            net: &net,
+            trace: &trace,
+            verdict: &verdict,
+            storage: &storage,
+            seed,
+        };
+        let mut sites = Vec::new();
+        for number in 0..SITE_COUNT {
+            let nodes = if number != SPARE_SITE && random.chance_percent(25) {
                 3
             } else {
                 1
             };
-            Site::new(
-                number,
-                nodes,
-                &weather,
-                (&net, &trace, &verdict),
-                &outside,
-                seed,
-            )
-        };
+            sites.push(Site::new(number, nodes, &weather, &env));
+        }
+
         Ok(World {
-            sites: (0..SITES).map(site).collect(),
+            sites,
             random: RefCell::new(random),
-            files: files.into(),
+            temp_dir: temp_dir.into(),
             ledger: RefCell::default(),
             production: Cell::new(0),
             must_stay_writable: Cell::new(true),
@@ -190,36 +213,38 @@ impl World {
         })
     }
 
-    async fn operate(&self, first: Drill) -> Checked {
+    async fn run_drills(&self, first_drill: Drill) -> CheckResult {
         self.set_up().await?;
-        let mut drill = first;
-        for _ in 0..DRILLS {
-            self.pause(0..8_000).await;
-            self.trace.say(format_args!("DRILL {drill:?}"));
-            self.drill(drill)
+
+        let mut drill = first_drill;
+        for _ in 0..DRILLS_PER_RUN {
+            self.sleep_random_ms(0..8_000).await;
+            self.trace.log(format_args!("DRILL {drill:?}"));
+            self.run_drill(drill)
                 .await
-                .map_err(|what| format!("{drill:?}: {what}"))?;
+                .map_err(|violation| format!("{drill:?}: {violation}"))?;
             self.repair()
                 .await
-                .map_err(|what| format!("after {drill:?}: {what}"))?;
+                .map_err(|violation| format!("after {drill:?}: {violation}"))?;
             drill = *self.random.borrow_mut().pick(&Drill::ALL);
         }
+
         let _faults_paused = self.fault_lock.write().await;
-        self.check_end()
+        self.check_final_state()
             .await
-            .map_err(|what| format!("in the end: {what}"))
+            .map_err(|violation| format!("in the end: {violation}"))
     }
 
-    fn percent(&self, percent: u64) -> bool {
-        self.random.borrow_mut().percent(percent)
+    fn chance_percent(&self, percent: u64) -> bool {
+        self.random.borrow_mut().chance_percent(percent)
     }
 
-    fn among(&self, range: std::ops::Range<u64>) -> u64 {
-        self.random.borrow_mut().among(range)
+    fn random_in(&self, range: std::ops::Range<u64>) -> u64 {
+        self.random.borrow_mut().in_range(range)
     }
 
-    async fn pause(&self, range_ms: std::ops::Range<u64>) {
-        sleep(Duration::from_millis(self.among(range_ms))).await;
+    async fn sleep_random_ms(&self, range_ms: std::ops::Range<u64>) {
+        sleep(Duration::from_millis(self.random_in(range_ms))).await;
     }
 
     fn primary(&self) -> &Site {

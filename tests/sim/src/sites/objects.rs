@@ -15,11 +15,11 @@ use object_store::{
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::SITES;
+use super::SITE_COUNT;
 use crate::{random::Random, verdict::Verdict};
 
 /// A slow download arrives in pieces of this size.
-const PIECE_BYTES: usize = 8 << 10;
+const CHUNK_BYTES: usize = 8 << 10;
 
 /// How the store treats the requests of one site.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,17 +35,21 @@ pub(super) struct Condition {
     pub conflicts_once: bool,
 }
 
-pub(super) struct Objects {
+pub(super) struct SimObjectStore {
     store: Arc<InMemory>,
     random: Mutex<Random>,
-    pub conditions: Mutex<[Condition; SITES]>,
+    pub conditions: Mutex<[Condition; SITE_COUNT]>,
     is_encrypted: bool,
     verdict: Arc<Verdict>,
 }
 
-impl Objects {
-    pub(super) fn new(random: Random, is_encrypted: bool, verdict: Arc<Verdict>) -> Arc<Objects> {
-        Arc::new(Objects {
+impl SimObjectStore {
+    pub(super) fn new(
+        random: Random,
+        is_encrypted: bool,
+        verdict: Arc<Verdict>,
+    ) -> Arc<SimObjectStore> {
+        Arc::new(SimObjectStore {
             store: Arc::default(),
             random: Mutex::new(random),
             conditions: Mutex::default(),
@@ -55,20 +59,20 @@ impl Objects {
     }
 
     /// The store without faults.
-    pub(super) fn direct(&self) -> Arc<dyn ObjectStore> {
+    pub(super) fn without_faults(&self) -> Arc<dyn ObjectStore> {
         self.store.clone()
     }
 
     /// The store as a site sees it.
-    pub(super) fn link(self: &Arc<Objects>, site: usize) -> Arc<dyn ObjectStore> {
-        Arc::new(Link {
+    pub(super) fn for_site(self: &Arc<SimObjectStore>, site: usize) -> Arc<dyn ObjectStore> {
+        Arc::new(SiteLink {
             objects: self.clone(),
             site,
         })
     }
 
     /// All paths that contain a text.
-    pub(super) async fn find(&self, text: &str) -> Vec<Path> {
+    pub(super) async fn find_paths(&self, text: &str) -> Vec<Path> {
         let all: Vec<ObjectMeta> = self
             .store
             .list(None)
@@ -86,66 +90,87 @@ impl Objects {
     }
 }
 
+/// The connection of one site to the store, which injects that site's faults.
 #[derive(Clone)]
-struct Link {
-    objects: Arc<Objects>,
+struct SiteLink {
+    objects: Arc<SimObjectStore>,
     site: usize,
 }
 
-fn failure<T>(what: &'static str) -> Result<T> {
+/// How a put fails after it has reached the store.
+#[derive(Clone, Copy, PartialEq)]
+enum PutFault {
+    SpuriousConflict,
+    LostResponse,
+    LateExecution,
+    DuplicateRequest,
+}
+
+fn simulated_error<T>(message: &'static str) -> Result<T> {
     Err(Error::Generic {
         store: "simulated",
-        source: what.into(),
+        source: message.into(),
     })
 }
 
-impl Link {
+impl SiteLink {
     fn condition(&self) -> Condition {
         self.objects.conditions.lock()[self.site]
     }
 
-    fn roll(&self, percent: u64) -> bool {
-        percent > 0 && self.objects.random.lock().percent(percent)
+    fn chance_percent(&self, percent: u64) -> bool {
+        percent > 0 && self.objects.random.lock().chance_percent(percent)
     }
 
-    async fn carry(&self, bytes: usize) {
+    async fn wait_for_transfer(&self, bytes: usize) {
         if let Some(ms) = (bytes as u64 * 1000).checked_div(self.condition().bytes_per_s) {
             sleep(Duration::from_millis(ms)).await;
         }
     }
 
     /// Simulates the transit of a request to the store.
-    async fn arrive(&self, bytes: usize) -> Result<()> {
+    async fn simulate_request(&self, bytes: usize) -> Result<()> {
         let condition = self.condition();
         let latency_ms = 1 + self.objects.random.lock().below(condition.latency_ms + 20);
         sleep(Duration::from_millis(latency_ms)).await;
-        self.carry(bytes).await;
-        if self.roll(condition.hanging_percent) {
+        self.wait_for_transfer(bytes).await;
+
+        if self.chance_percent(condition.hanging_percent) {
             std::future::pending::<()>().await;
         }
-        if self.roll(condition.failing_percent) {
-            failure("503 SlowDown")
+        if self.chance_percent(condition.failing_percent) {
+            simulated_error("503 SlowDown")
         } else {
             Ok(())
         }
     }
 
+    fn draw_put_fault(&self) -> Option<PutFault> {
+        if !self.chance_percent(self.condition().failing_percent) {
+            return None;
+        }
+
+        Some(match self.objects.random.lock().below(4) {
+            0 => PutFault::SpuriousConflict,
+            1 => PutFault::LostResponse,
+            2 => PutFault::LateExecution,
+            _ => PutFault::DuplicateRequest,
+        })
+    }
+
     fn check_encrypted(&self, path: &Path, payload: &PutPayload) {
-        let has = |text: &[u8]| {
-            payload
-                .iter()
-                .any(|bytes| bytes.windows(text.len()).any(|window| window == text))
-        };
+        let marker: &[u8] = b"\"is_encrypted\":false";
+        let mut windows = payload.iter().flat_map(|bytes| bytes.windows(marker.len()));
         if self.objects.is_encrypted
-            && (path.extension() == Some("db") || has(b"\"is_encrypted\":false"))
+            && (path.extension() == Some("db") || windows.any(|window| window == marker))
         {
             self.objects
                 .verdict
-                .violated(format!("{path} is not encrypted"));
+                .add_violation(format!("{path} is not encrypted"));
         }
     }
 
-    fn conflicts(&self, path: &Path) -> bool {
+    fn take_pending_conflict(&self, path: &Path) -> bool {
         let is_merged = path
             .filename()
             .and_then(|name| name.split_once('-'))
@@ -154,20 +179,20 @@ impl Link {
     }
 }
 
-impl fmt::Display for Link {
+impl fmt::Display for SiteLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the link of site {}", self.site)
     }
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for SiteLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
 #[async_trait::async_trait]
-impl ObjectStore for Link {
+impl ObjectStore for SiteLink {
     async fn put_opts(
         &self,
         path: &Path,
@@ -175,23 +200,25 @@ impl ObjectStore for Link {
         options: PutOptions,
     ) -> Result<PutResult> {
         self.check_encrypted(path, &payload);
-        self.arrive(payload.content_length()).await?;
+        self.simulate_request(payload.content_length()).await?;
+
         let store = self.objects.store.clone();
-        let mishap = self
-            .roll(self.condition().failing_percent)
-            .then(|| self.objects.random.lock().below(4));
-        if options.mode == PutMode::Create && (self.conflicts(path) || mishap == Some(0)) {
+        let fault = self.draw_put_fault();
+        if options.mode == PutMode::Create
+            && (self.take_pending_conflict(path) || fault == Some(PutFault::SpuriousConflict))
+        {
             return Err(Error::AlreadyExists {
                 path: path.to_string(),
                 source: "409 ConditionalRequestConflict".into(),
             });
         }
-        match mishap {
-            Some(1) => store
+
+        match fault {
+            Some(PutFault::LostResponse) => store
                 .put_opts(path, payload, options)
                 .await
-                .and_then(|_| failure("the answer was lost")),
-            Some(2) => {
+                .and_then(|_| simulated_error("the answer was lost")),
+            Some(PutFault::LateExecution) => {
                 let path = path.clone();
                 let delay = Duration::from_millis(self.objects.random.lock().below(20_000));
                 tokio::spawn(async move {
@@ -199,10 +226,10 @@ impl ObjectStore for Link {
                     // Nobody waits for the answer any more.
                     let _ = store.put_opts(&path, payload, options).await;
                 });
-                failure("timed out")
+                simulated_error("timed out")
             }
             // The answer is lost, and the library sends the request again.
-            Some(3) => {
+            Some(PutFault::DuplicateRequest) => {
                 store
                     .put_opts(path, payload.clone(), options.clone())
                     .await?;
@@ -218,7 +245,7 @@ impl ObjectStore for Link {
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         self.check_encrypted(path, &PutPayload::new());
-        self.arrive(0).await?;
+        self.simulate_request(0).await?;
         let upload = self.objects.store.put_multipart_opts(path, options).await?;
         Ok(Box::new(Upload {
             link: self.clone(),
@@ -227,22 +254,24 @@ impl ObjectStore for Link {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        self.arrive(0).await?;
-        let found = self.objects.store.get_opts(path, options).await?;
-        let meta = found.meta.clone();
-        let range = found.range.clone();
+        self.simulate_request(0).await?;
+        let object = self.objects.store.get_opts(path, options).await?;
+        let meta = object.meta.clone();
+        let range = object.range.clone();
+
         let link = self.clone();
-        let bytes = found.bytes().await?;
-        let pieces = stream::iter((0..bytes.len()).step_by(PIECE_BYTES)).then(move |start| {
+        let bytes = object.bytes().await?;
+        let chunks = stream::iter((0..bytes.len()).step_by(CHUNK_BYTES)).then(move |start| {
             let link = link.clone();
-            let piece = bytes.slice(start..bytes.len().min(start + PIECE_BYTES));
+            let chunk = bytes.slice(start..bytes.len().min(start + CHUNK_BYTES));
             async move {
-                link.carry(piece.len()).await;
-                Ok(piece)
+                link.wait_for_transfer(chunk.len()).await;
+                Ok(chunk)
             }
         });
+
         Ok(GetResult {
-            payload: GetResultPayload::Stream(pieces.boxed()),
+            payload: GetResultPayload::Stream(chunks.boxed()),
             meta,
             range,
             attributes: Default::default(),
@@ -255,40 +284,38 @@ impl ObjectStore for Link {
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         let link = self.clone();
-        let reaches = move |path| {
+        let delivered = paths.and_then(move |path| {
             let link = link.clone();
-            async move { link.arrive(0).await.map(|()| path) }
-        };
-        self.objects
-            .store
-            .delete_stream(paths.and_then(reaches).boxed())
+            async move { link.simulate_request(0).await.map(|()| path) }
+        });
+        self.objects.store.delete_stream(delivered.boxed())
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let link = self.clone();
         let prefix = prefix.cloned();
-        let listed = async move {
-            link.arrive(0)
+        let listing = async move {
+            link.simulate_request(0)
                 .await
                 .map(|()| link.objects.store.list(prefix.as_ref()))
         };
-        stream::once(listed).try_flatten().boxed()
+        stream::once(listing).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.arrive(0).await?;
+        self.simulate_request(0).await?;
         self.objects.store.list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.arrive(0).await?;
+        self.simulate_request(0).await?;
         self.objects.store.copy_opts(from, to, options).await
     }
 }
 
 #[derive(Debug)]
 struct Upload {
-    link: Link,
+    link: SiteLink,
     upload: Box<dyn MultipartUpload>,
 }
 
@@ -299,17 +326,20 @@ impl MultipartUpload for Upload {
         let bytes = data.content_length();
         let stored = self.upload.put_part(data);
         async move {
-            link.arrive(bytes).await?;
+            link.simulate_request(bytes).await?;
             stored.await
         }
         .boxed()
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        self.link.arrive(0).await?;
+        self.link.simulate_request(0).await?;
         let completed = self.upload.complete().await?;
-        if self.link.roll(self.link.condition().failing_percent) {
-            failure("the answer was lost")
+        if self
+            .link
+            .chance_percent(self.link.condition().failing_percent)
+        {
+            simulated_error("the answer was lost")
         } else {
             Ok(completed)
         }

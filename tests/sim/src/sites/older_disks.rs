@@ -3,19 +3,20 @@
 
 use kv_core::Command;
 
-use super::{Checked, World, load::put, operator::until, site::Site};
+use super::{CheckResult, World, load::put, operator::wait_for, site::Site};
 use crate::host::Machine;
 
 const LOST_KEYS: usize = 10;
 
 impl World {
-    pub(super) async fn older_disks(&self) -> Checked {
+    pub(super) async fn run_older_disks(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        let (primary, standby) = (self.primary(), self.standby());
+        let primary = self.primary();
+        let standby = self.standby();
         self.may_compact.set(false);
         // A restart ends the requests that still hang after earlier faults.
         self.restart(standby, &self.standby_flags(primary)).await;
-        let copied = self.roll_back_primary().await?;
+        let copied_revision = self.roll_back_primary().await?;
 
         // With its archive, the primary would notice the rollback itself, and begin another
         // lineage. If it only lacked the flag, it would keep the compacted revisions.
@@ -23,24 +24,24 @@ impl World {
         primary.start();
         // Otherwise the standby never sees the primary behind it, and only the terms of the log
         // reveal the rollback.
-        if self.percent(50) {
-            until("a leader", async || primary.current().await).await?;
-            self.pause(20_000..25_000).await;
+        if self.chance_percent(50) {
+            wait_for("a leader", async || primary.up_to_date_leader().await).await?;
+            self.sleep_random_ms(20_000..25_000).await;
         }
 
         standby.kill();
-        self.overtake_and_compact(primary, copied).await?;
+        self.overtake_and_compact(primary, copied_revision).await?;
         standby.start();
-        self.pause(10_000..15_000).await;
+        self.sleep_random_ms(10_000..15_000).await;
 
         primary.kill();
-        self.must_force(standby, copied).await
+        self.expect_forced_promotion(standby, copied_revision).await
     }
 
     /// Stops the primary with older disks. Returns a later revision that the standby has.
-    async fn roll_back_primary(&self) -> Checked<i64> {
+    async fn roll_back_primary(&self) -> CheckResult<i64> {
         let primary = self.primary();
-        self.catch_up(self.standby()).await?;
+        self.wait_for_catch_up(self.standby()).await?;
         let images: Vec<_> = primary
             .machines
             .borrow()
@@ -51,27 +52,27 @@ impl World {
         for _ in 0..LOST_KEYS {
             self.write_key(primary).await;
         }
-        let copied = self.catch_up(self.standby()).await?;
+        let copied_revision = self.wait_for_catch_up(self.standby()).await?;
 
         primary.kill();
-        primary.is_outcast.set(true);
+        primary.is_abandoned.set(true);
         primary.has_clients.set(false);
         for (machine, image) in primary.machines.borrow_mut().iter_mut().zip(images) {
             machine.restore_disks(image);
         }
-        Ok(copied)
+        Ok(copied_revision)
     }
 
     /// Leaves nothing in the site's store that contradicts the lost revisions.
-    async fn overtake_and_compact(&self, site: &Site, revision: i64) -> Checked {
+    async fn overtake_and_compact(&self, site: &Site, revision: i64) -> CheckResult {
         // The load changes these keys, so their old values would reveal the rollback.
-        self.delete("hot/").await;
+        self.delete_prefix("hot/").await;
 
-        let heartbeat = async || site.ask(Command::Put(put("heartbeat", "v"))).await;
-        while until("a write", heartbeat).await?.revision < revision + 20 {}
+        let write_heartbeat = async || site.execute(Command::Put(put("heartbeat", "v"))).await;
+        while wait_for("a write", write_heartbeat).await?.revision < revision + 20 {}
         self.compact(site).await;
         // Backups contain compacted revisions until they are swept.
-        self.pause(5_000..6_000).await;
+        self.sleep_random_ms(5_000..6_000).await;
         site.has_clients.set(true);
         Ok(())
     }

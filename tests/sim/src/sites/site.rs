@@ -16,10 +16,10 @@ use kv_store::SweepStep;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    host::{Ending, Machine},
+    host::{CrashKind, Machine},
     net::{Host, Net, Weather},
     plan::{ClusterSettings, JOINERS_MAX},
-    settings::Outside,
+    settings::ExternalStorage,
     trace::Trace,
     verdict::Verdict,
 };
@@ -27,17 +27,26 @@ use crate::{
 const HOSTS_PER_SITE: usize = 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What the machines of all sites share.
+pub(super) struct SiteEnv<'a> {
+    pub net: &'a Arc<Net>,
+    pub trace: &'a Arc<Trace>,
+    pub verdict: &'a Arc<Verdict>,
+    pub storage: &'a ExternalStorage,
+    pub seed: u64,
+}
+
 pub(super) struct Site {
     pub number: usize,
     /// The founders, and then the one that has joined, if any.
     pub machines: RefCell<Vec<Machine>>,
     founders: usize,
     /// Machines that may join. Each does so at most once.
-    reserve: RefCell<Vec<Machine>>,
+    spare_machines: RefCell<Vec<Machine>>,
     /// Whether the operator wants it to run. A fault starts a node again only then.
-    pub is_on: Cell<bool>,
+    pub is_enabled: Cell<bool>,
     /// Whether the writes that this site acknowledges are expected to be lost.
-    pub is_outcast: Cell<bool>,
+    pub is_abandoned: Cell<bool>,
     /// Whether the background load writes to it.
     pub has_clients: Cell<bool>,
     /// Counts how often its data were replaced.
@@ -46,14 +55,7 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(
-        number: usize,
-        nodes: usize,
-        weather: &Weather,
-        (net, trace, verdict): (&Arc<Net>, &Arc<Trace>, &Arc<Verdict>),
-        outside: &Outside,
-        seed: u64,
-    ) -> Site {
+    pub(super) fn new(number: usize, nodes: usize, weather: &Weather, env: &SiteEnv<'_>) -> Site {
         let cluster = ClusterSettings {
             first_host: number * HOSTS_PER_SITE,
             nodes,
@@ -69,31 +71,33 @@ impl Site {
             has_large_values: false,
             diagnoses: false,
         };
-        let machine = |at| {
+
+        let new_machine = |index| {
             Machine::new(
-                cluster.first_host + at,
-                net.clone(),
-                trace.clone(),
-                verdict.clone(),
+                cluster.first_host + index,
+                env.net.clone(),
+                env.trace.clone(),
+                env.verdict.clone(),
                 cluster.clone(),
-                outside.clone(),
-                seed,
+                env.storage.clone(),
+                env.seed,
             )
         };
+
         Site {
             number,
-            machines: RefCell::new((0..nodes).map(machine).collect()),
+            machines: RefCell::new((0..nodes).map(new_machine).collect()),
             founders: nodes,
-            reserve: RefCell::new((nodes..nodes + JOINERS_MAX).map(machine).collect()),
-            is_on: Cell::new(false),
-            is_outcast: Cell::new(false),
+            spare_machines: RefCell::new((nodes..nodes + JOINERS_MAX).map(new_machine).collect()),
+            is_enabled: Cell::new(false),
+            is_abandoned: Cell::new(false),
             has_clients: Cell::new(true),
             generation: Cell::new(0),
             power_cuts: Cell::new(0),
         }
     }
 
-    pub(super) fn of_host(host: Host) -> usize {
+    pub(super) fn number_for_host(host: Host) -> usize {
         host / HOSTS_PER_SITE
     }
 
@@ -111,7 +115,7 @@ impl Site {
 
     /// Starts a node that is no founder.
     pub(super) fn add_node(&self) {
-        if let Some(mut machine) = self.reserve.borrow_mut().pop() {
+        if let Some(mut machine) = self.spare_machines.borrow_mut().pop() {
             machine.start();
             self.machines.borrow_mut().push(machine);
         }
@@ -120,7 +124,7 @@ impl Site {
     /// Kills the added node, and forgets its machine.
     pub(super) fn drop_added_node(&self) {
         for mut machine in self.machines.borrow_mut().drain(self.founders..) {
-            machine.crash(Ending::Process);
+            machine.crash(CrashKind::Process);
         }
     }
 
@@ -132,7 +136,7 @@ impl Site {
 
     /// Sets the flags of all nodes, from their next start on.
     pub(super) fn set_flags(&self, flags: &str) {
-        for machines in [&self.machines, &self.reserve] {
+        for machines in [&self.machines, &self.spare_machines] {
             machines
                 .borrow_mut()
                 .iter_mut()
@@ -141,7 +145,7 @@ impl Site {
     }
 
     pub(super) fn start(&self) {
-        self.is_on.set(true);
+        self.is_enabled.set(true);
         self.machines
             .borrow_mut()
             .iter_mut()
@@ -149,16 +153,16 @@ impl Site {
     }
 
     pub(super) fn kill(&self) {
-        self.is_on.set(false);
+        self.is_enabled.set(false);
         self.machines
             .borrow_mut()
             .iter_mut()
-            .for_each(|machine| machine.crash(Ending::Process));
+            .for_each(|machine| machine.crash(CrashKind::Process));
     }
 
     /// Stops all nodes at once, as an operator does.
     pub(super) async fn stop(&self) {
-        self.is_on.set(false);
+        self.is_enabled.set(false);
         let stopping: Vec<_> = self
             .machines
             .borrow_mut()
@@ -189,7 +193,7 @@ impl Site {
     }
 
     /// The leader, once it has applied everything that was acknowledged.
-    pub(super) async fn current(&self) -> Option<Node> {
+    pub(super) async fn up_to_date_leader(&self) -> Option<Node> {
         let node = self.leader()?;
         node.read_barrier(Instant::now() + REQUEST_TIMEOUT)
             .await
@@ -198,12 +202,12 @@ impl Site {
     }
 
     pub(super) async fn role(&self) -> Option<Role> {
-        Some(self.current().await?.store().with_state(role))
+        Some(self.up_to_date_leader().await?.store().with_state(role))
     }
 
     /// Removes compacted revisions even if they are not archived, as `compact --physical` does.
     pub(super) async fn sweep(&self) {
-        let Some(leader) = self.current().await else {
+        let Some(leader) = self.up_to_date_leader().await else {
             return;
         };
         while matches!(leader.store().sweep_step(), Ok(SweepStep::Removed)) {
@@ -217,7 +221,7 @@ impl Site {
     }
 
     /// The outcome of a command, if it was executed without an error.
-    pub(super) async fn ask(&self, command: Command) -> Option<Outcome> {
+    pub(super) async fn execute(&self, command: Command) -> Option<Outcome> {
         let outcome = self
             .leader()?
             .propose(command, Instant::now() + REQUEST_TIMEOUT)
@@ -227,15 +231,16 @@ impl Site {
     }
 
     /// Whether its APIs would pass on a write. A fenced cluster is left to reject that itself.
-    pub(super) fn takes_writes(&self) -> bool {
-        let is_open = |node: Node| {
-            let is_unused = node.store().with_state(kv_core::State::is_unused);
-            !is_unused
-                || node
-                    .checks()
-                    .iter()
-                    .all(|check| check.name != "standby" || check.failure.is_none())
+    pub(super) fn is_accepting_writes(&self) -> bool {
+        let Some(node) = self.leader() else {
+            return false;
         };
-        self.leader().is_some_and(is_open)
+
+        let is_unused = node.store().with_state(kv_core::State::is_unused);
+        !is_unused
+            || node
+                .checks()
+                .iter()
+                .all(|check| check.name != "standby" || check.failure.is_none())
     }
 }

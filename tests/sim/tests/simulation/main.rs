@@ -10,15 +10,15 @@ use std::process::Command;
 use quorate_sim::Outcome;
 
 fn run(seed: u64, seconds: u64) -> Outcome {
-    run_with(seed, seconds, &[])
+    run_with_flags(seed, seconds, &[])
 }
 
-fn simulation() -> Command {
+fn simulation_command() -> Command {
     Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
 }
 
-fn run_with(seed: u64, seconds: u64, more: &[&str]) -> Outcome {
-    let output = simulation()
+fn run_with_flags(seed: u64, seconds: u64, extra_flags: &[&str]) -> Outcome {
+    let output = simulation_command()
         .args([
             "run",
             &seed.to_string(),
@@ -26,7 +26,7 @@ fn run_with(seed: u64, seconds: u64, more: &[&str]) -> Outcome {
             &seconds.to_string(),
             "--json",
         ])
-        .args(more)
+        .args(extra_flags)
         .output()
         .expect("the simulation starts");
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
@@ -45,21 +45,22 @@ fn the_same_seed_gives_the_same_trace() {
             "seed {seed}"
         );
     }
+
     assert_ne!(run(1, 5).trace, run(2, 5).trace);
 }
 
 /// For `scripts/test slow`.
 #[test]
-fn a_few_seeds_hold() {
-    hold(20..23);
+fn a_few_seeds_have_no_violations() {
+    assert_no_violations(20..23);
 }
 
 #[test]
-fn seeds_hold() {
-    hold(23..30);
+fn further_seeds_have_no_violations() {
+    assert_no_violations(23..30);
 }
 
-fn hold(seeds: impl IntoIterator<Item = u64>) {
+fn assert_no_violations(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
         let outcome = run(seed, 20);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
@@ -67,9 +68,9 @@ fn hold(seeds: impl IntoIterator<Item = u64>) {
 }
 
 #[test]
-fn undo_revert_and_import_hold() {
+fn undo_revert_and_import_cause_no_violations() {
     for seed in 30..34 {
-        let outcome = run_with(seed, 20, &["--operators"]);
+        let outcome = run_with_flags(seed, 20, &["--operators"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -77,13 +78,13 @@ fn undo_revert_and_import_hold() {
 #[test]
 fn damaged_stores_are_repaired() {
     for seed in 40..43 {
-        let outcome = run_with(seed, 15, &["--damage"]);
+        let outcome = run_with_flags(seed, 15, &["--damage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
 
 #[test]
-fn a_standby_follows_an_archive_or_a_cluster_in_the_same_way_each_time() {
+fn standby_follows_archive_or_cluster_deterministically() {
     for source in [
         "s3://bucket/a",
         "http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379",
@@ -95,11 +96,16 @@ fn a_standby_follows_an_archive_or_a_cluster_in_the_same_way_each_time() {
             "--standby-flags",
             &standby,
         ];
-        let outcome = run_with(21, 10, &flags);
+        let outcome = run_with_flags(21, 10, &flags);
         assert_eq!(outcome.violations, [""; 0], "{source}");
-        assert_eq!(outcome.trace, run_with(21, 10, &flags).trace, "{source}");
+        assert_eq!(
+            outcome.trace,
+            run_with_flags(21, 10, &flags).trace,
+            "{source}"
+        );
     }
-    let without_archive = run_with(21, 1, &["--standby-flags", "--standby-of s3://bucket/a"]);
+
+    let without_archive = run_with_flags(21, 1, &["--standby-flags", "--standby-of s3://bucket/a"]);
     assert_eq!(
         without_archive.violations,
         ["the standby does not catch up"]
@@ -107,15 +113,16 @@ fn a_standby_follows_an_archive_or_a_cluster_in_the_same_way_each_time() {
 }
 
 #[test]
-fn nodes_take_the_flags_of_real_ones() {
+fn simulated_nodes_accept_production_flags() {
     let dir = tempfile::tempdir().expect("a directory");
     let audit = dir.path().join("audit.log");
     let flags = format!(
         "--compatible-with 0.1.1 --auto-compaction-retention 1h --wal-dir /log --audit-log {}",
         audit.display()
     );
+
     assert_eq!(
-        run_with(22, 10, &["--node-flags", &flags]).violations,
+        run_with_flags(22, 10, &["--node-flags", &flags]).violations,
         [""; 0]
     );
     let lines = std::fs::read_to_string(audit).expect("the nodes have written it");
@@ -126,7 +133,7 @@ fn nodes_take_the_flags_of_real_ones() {
 #[test]
 fn a_busy_machine_keeps_its_leader() {
     for seed in 0..4 {
-        let outcome = run_with(seed, 60, &["--busy"]);
+        let outcome = run_with_flags(seed, 60, &["--busy"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -136,7 +143,7 @@ fn a_healthy_majority_serves_while_faults_last() {
     // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader
     // has a slow link and a broken one. In 48, each probe of a low-bandwidth link takes seconds.
     for seed in (0..6).chain([48, 114, 210]) {
-        let outcome = run_with(seed, 0, &["--outage"]);
+        let outcome = run_with_flags(seed, 0, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }

@@ -10,7 +10,7 @@ fn replay(file: &str) {
         .join("regressions")
         .join(file);
     // The plan contains its own seed.
-    let output = super::simulation()
+    let output = super::simulation_command()
         .args(["run", "0", "--json", "--plan"])
         .arg(plan)
         .output()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use crate::run_with;
+use crate::run_with_flags;
 
 /// Seeds that together reach all cases. Any change in timing changes what a seed does, and then
 /// further seeds run.
@@ -22,11 +22,12 @@ const CASES: [&str; 8] = [
 ];
 
 #[test]
-fn seeds_hold_and_reach_each_case() {
+fn seeds_have_no_violations_and_reach_each_case() {
     let mut counts = BTreeMap::from(CASES.map(|case| (case, 0)));
     for seed in SEEDS.into_iter().chain(FURTHER_SEEDS) {
-        let outcome = run_with(seed, 0, &["--restores=disks"]);
+        let outcome = run_with_flags(seed, 0, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+
         for (case, count) in &mut counts {
             *count += outcome.counts.get(*case).unwrap_or(&0);
         }
@@ -42,7 +43,7 @@ fn seeds_hold_and_reach_each_case() {
 #[test]
 fn a_side_with_the_majority_serves() {
     for seed in [430_157, 430_127, 500_898, 500_959] {
-        let outcome = run_with(seed, 0, &["--restores=disks"]);
+        let outcome = run_with_flags(seed, 0, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -57,14 +58,14 @@ fn no_situation_leads_to_two_clusters_or_a_false_fork() {
         "missed-terms",
         "second-process",
     ] {
-        let outcome = run_with(0, 0, &[&format!("--restores={situation}")]);
+        let outcome = run_with_flags(0, 0, &[&format!("--restores={situation}")]);
         assert_eq!(outcome.violations, [""; 0], "{situation}: {outcome:?}");
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [first, second] = [(); 2].map(|()| run_with(11, 0, &["--restores=disks"]));
+    let [first, second] = [(); 2].map(|()| run_with_flags(11, 0, &["--restores=disks"]));
     assert!(first.acknowledged > 0, "{first:?}");
     assert_eq!(
         (first.trace, first.notes, first.counts),

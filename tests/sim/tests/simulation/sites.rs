@@ -5,24 +5,25 @@ use quorate_sim::{Drill, Outcome};
 /// Maximum number of seeds to try for a mistake.
 const SEEDS_MAX: u64 = 12;
 
-fn run(drill: Drill, round: u64, more: &[&str]) -> Outcome {
-    let first = Drill::ALL
+fn run_drill(drill: Drill, round: u64, extra_flags: &[&str]) -> Outcome {
+    let first_seed = Drill::ALL
         .iter()
         .position(|other| *other == drill)
         .expect("all are listed") as u64;
-    let seed = (first + round * Drill::ALL.len() as u64).to_string();
-    let output = crate::simulation()
+    let seed = (first_seed + round * Drill::ALL.len() as u64).to_string();
+
+    let output = crate::simulation_command()
         .args(["run", &seed, "--sites", "--json"])
-        .args(more)
+        .args(extra_flags)
         .output()
         .expect("the simulation starts");
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
 }
 
 #[test]
-fn every_drill_holds() {
+fn every_drill_runs_without_violations() {
     for drill in Drill::ALL {
-        let outcome = run(drill, 0, &[]);
+        let outcome = run_drill(drill, 0, &[]);
         assert!(
             outcome.violations.is_empty() && outcome.acknowledged > 0,
             "{drill:?}: {outcome:?}"
@@ -32,30 +33,30 @@ fn every_drill_holds() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [first, second] = [(); 2].map(|()| run(Drill::Restore, 1, &[]));
+    let [first, second] = [(); 2].map(|()| run_drill(Drill::Restore, 1, &[]));
     assert_eq!(
         (first.trace, first.notes, first.acknowledged),
         (second.trace, second.notes, second.acknowledged)
     );
 }
 
-fn finds(mistake: &str, drill: Drill, by: &str) {
+fn assert_detected(mistake: &str, drill: Drill, expected_violation: &str) {
     let mut violations =
-        (0..SEEDS_MAX).flat_map(|round| run(drill, round, &["--plant", mistake]).violations);
+        (0..SEEDS_MAX).flat_map(|round| run_drill(drill, round, &["--plant", mistake]).violations);
     assert!(
-        violations.any(|violation| violation.contains(by)),
+        violations.any(|violation| violation.contains(expected_violation)),
         "{mistake} is not found"
     );
 }
 
 /// Makes a test for each mistake, from its name, the drill that finds it, and a part of the
 /// violation. `TESTED` lists the names.
-macro_rules! found {
-    ($($mistake:ident $drill:ident $by:literal;)*) => {
+macro_rules! detection_tests {
+    ($($mistake:ident $drill:ident $violation:literal;)*) => {
         $(
             #[test]
             fn $mistake() {
-                finds(&stringify!($mistake).replace('_', "-"), Drill::$drill, $by);
+                assert_detected(&stringify!($mistake).replace('_', "-"), Drill::$drill, $violation);
             }
         )*
 
@@ -68,14 +69,14 @@ macro_rules! found {
 mod every_run {
     use quorate_planted::OF_SITES;
 
-    use super::{Drill, finds};
+    use super::{Drill, assert_detected};
 
-    found! {
+    detection_tests! {
         stop_without_last_upload Restore "is lost";
     }
 
     #[test]
-    fn none_is_left_out() {
+    fn every_mistake_has_a_test() {
         let mut tested = [super::TESTED, TESTED].concat();
         let mut planted = OF_SITES.map(|mistake| mistake.name.replace('-', "_"));
         tested.sort_unstable();
@@ -84,7 +85,7 @@ mod every_run {
     }
 }
 
-found! {
+detection_tests! {
     conflict_counts_as_stored LostObjects "a conflict has cost segments";
     missing_objects_unnoticed LostObjects "the archive cannot be restored";
     deadline_for_whole_upload SlowUpload "a backup arrives over a slow link";

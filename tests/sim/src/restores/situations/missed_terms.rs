@@ -4,18 +4,18 @@
 
 use tokio::time::{Instant, sleep};
 
-use super::PROBE_PAUSE;
+use super::PROBE_INTERVAL;
 use crate::{
     host::Disks,
     net::Host,
-    restores::{Checked, DEADLINE, World, setup::NO_SNAPSHOTS},
+    restores::{CheckResult, STEP_TIMEOUT, World, setup::NO_SNAPSHOTS},
 };
 
 /// The number of terms in a short log summary.
 const SUMMARY_TERMS: usize = 64;
 
 impl World {
-    pub(in crate::restores) async fn play_missed_terms(&self) -> Checked {
+    pub(in crate::restores) async fn run_missed_terms(&self) -> CheckResult {
         self.prepare_cluster().await?;
         let mut others = self.member_hosts();
         self.shuffle(&mut others);
@@ -23,7 +23,7 @@ impl World {
 
         self.take_down(absent).await?;
         self.check_majority_serves().await?;
-        let terms = SUMMARY_TERMS + 2 + self.below(8);
+        let terms = SUMMARY_TERMS + 2 + self.random_below(8);
         for host in others.iter().cycle().take(terms) {
             self.make_leader(*host).await?;
         }
@@ -45,9 +45,9 @@ impl World {
     }
 
     /// Transfers the leadership, and waits until the new term has a committed entry.
-    async fn make_leader(&self, host: Host) -> Checked {
+    async fn make_leader(&self, host: Host) -> CheckResult {
         let node = self.node(host).ok_or(format!("node {host} has stopped"))?;
-        let deadline = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
             self.transfer_leadership(host).await;
             if node.read_barrier(deadline).await.is_ok()
@@ -55,7 +55,7 @@ impl World {
             {
                 return Ok(());
             }
-            sleep(PROBE_PAUSE).await;
+            sleep(PROBE_INTERVAL).await;
         }
         Err(format!("node {host} does not take over the leadership"))
     }

@@ -12,28 +12,28 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{Checked, DEADLINE, POLL, World, machines::Role};
+use super::{CheckResult, POLL_INTERVAL, STEP_TIMEOUT, World, machines::Role};
 use crate::net::{Host, Net};
 
 /// How long a node is watched for something that it must not do. It covers an election, and a
 /// restart by the supervisor.
-const OBSERVATION: Duration = Duration::from_secs(3);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 /// Pause between two reads from a node that must not serve, not even briefly.
-const PROBE_PAUSE: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 impl World {
     /// Creates a cluster with some history, in which all members serve.
-    async fn prepare_cluster(&self) -> Checked {
-        self.found().await?;
-        self.grow().await?;
-        self.disturb(self.below(6)).await?;
+    async fn prepare_cluster(&self) -> CheckResult {
+        self.bootstrap().await?;
+        self.grow_cluster().await?;
+        self.run_random_events(self.random_below(6)).await?;
         self.start_members().await
     }
 
     /// Starts the members that are down, and waits until all serve.
-    async fn start_members(&self) -> Checked {
+    async fn start_members(&self) -> CheckResult {
         for host in self.member_hosts() {
-            if !self.is_on(host) {
+            if !self.is_enabled(host) {
                 self.start(host);
             }
         }
@@ -41,8 +41,8 @@ impl World {
     }
 
     /// Shuts a node down, kills it, or cuts its power.
-    async fn take_down(&self, host: Host) -> Checked {
-        if self.percent(50) {
+    async fn take_down(&self, host: Host) -> CheckResult {
+        if self.chance_percent(50) {
             self.stop(&[host]).await
         } else {
             self.inject(|| self.crash(host))
@@ -50,12 +50,16 @@ impl World {
     }
 
     /// Restarts the members one by one, or sometimes all at once.
-    async fn restart_members(&self) -> Checked {
+    async fn restart_members(&self) -> CheckResult {
         let mut hosts = self.member_hosts();
         self.shuffle(&mut hosts);
 
-        let at_once = if self.percent(25) { hosts.len() } else { 1 };
-        for group in hosts.chunks(at_once) {
+        let group_size = if self.chance_percent(25) {
+            hosts.len()
+        } else {
+            1
+        };
+        for group in hosts.chunks(group_size) {
             self.stop(group).await?;
             self.start_members().await?;
         }
@@ -64,8 +68,8 @@ impl World {
 
     /// Takes a spare machine into use.
     fn add_machine(&self, role: Role) -> Host {
-        let host = self.size.get();
-        self.size.set(host + 1);
+        let host = self.host_count.get();
+        self.host_count.set(host + 1);
         self.set_role(host, role);
         host
     }
@@ -77,7 +81,7 @@ impl World {
     /// Gives a machine the name of a member, and flags that list either the whole cluster or only
     /// that machine.
     fn configure_as_copy(&self, host: Host, original: Host) {
-        let peers = if self.percent(50) {
+        let peers = if self.chance_percent(50) {
             self.setup.flags(false)
         } else {
             format!("--initial-cluster=n{original}={}", Net::peer_url(host))
@@ -86,28 +90,29 @@ impl World {
     }
 
     /// Waits until a node outside the cluster answers reads.
-    async fn until_outsider_serves(&self, host: Host) -> Checked {
-        let began = Instant::now();
+    async fn wait_until_outsider_serves(&self, host: Host) -> CheckResult {
+        let started_at = Instant::now();
         while self.probe(host).await.is_none() {
-            if began.elapsed() > DEADLINE {
+            if started_at.elapsed() > STEP_TIMEOUT {
                 return Err(format!(
                     "the separate cluster on node {host} does not serve"
                 ));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Fails with `violation` if one of these nodes answers a read during the [`OBSERVATION`].
-    pub(super) async fn check_none_serves(&self, hosts: &[Host], violation: &str) -> Checked {
-        let began = Instant::now();
-        while began.elapsed() < OBSERVATION {
-            let answers = join_all(hosts.iter().map(|host| self.probe(*host))).await;
-            if let Some(index) = answers.iter().position(Option::is_some) {
+    /// Fails with `violation` if one of these nodes answers a read during the
+    /// [`OBSERVATION_PERIOD`].
+    pub(super) async fn check_none_serves(&self, hosts: &[Host], violation: &str) -> CheckResult {
+        let started_at = Instant::now();
+        while started_at.elapsed() < OBSERVATION_PERIOD {
+            let responses = join_all(hosts.iter().map(|host| self.probe(*host))).await;
+            if let Some(index) = responses.iter().position(Option::is_some) {
                 return Err(format!("{violation}: node {} answers a read", hosts[index]));
             }
-            sleep(PROBE_PAUSE).await;
+            sleep(PROBE_INTERVAL).await;
         }
         Ok(())
     }

@@ -1,43 +1,47 @@
-//! A cluster moves to new machines, whose flags still list the old ones. Those are wiped and found
-//! another cluster, which must not affect the real one.
+//! A cluster moves to new machines, whose flags still list the old ones. Those are wiped and
+//! bootstrap another cluster, which must not affect the real one.
 
 use crate::{
     host::Disks,
     net::Host,
-    restores::{Checked, World, machines::Role},
+    restores::{CheckResult, World, machines::Role},
 };
 
 impl World {
-    pub(in crate::restores) async fn play_moved_cluster(&self) -> Checked {
+    pub(in crate::restores) async fn run_moved_cluster(&self) -> CheckResult {
         self.prepare_cluster().await?;
         let old_hosts = self.member_hosts();
         self.move_members(&old_hosts).await?;
 
         // A founder that receives one of the last calls for its former member rightly creates no
         // cluster.
-        self.pause(1_000..2_000).await;
+        self.sleep_random_ms(1_000..2_000).await;
 
-        if self.percent(20) {
+        if self.chance_percent(20) {
             self.start_practice_recovery(self.member_hosts()[0], old_hosts[0])
                 .await?;
         } else {
-            self.found_again().await?;
+            self.bootstrap_old_hosts().await?;
         }
 
         self.restart_members().await?;
-        self.pause(0..2_000).await;
+        self.sleep_random_ms(0..2_000).await;
         self.check_majority().await
     }
 
     /// Replaces the members one by one, or adds all new ones first.
-    async fn move_members(&self, old_hosts: &[Host]) -> Checked {
-        let at_once = if self.percent(50) { old_hosts.len() } else { 1 };
-        for group in old_hosts.chunks(at_once) {
+    async fn move_members(&self, old_hosts: &[Host]) -> CheckResult {
+        let group_size = if self.chance_percent(50) {
+            old_hosts.len()
+        } else {
+            1
+        };
+        for group in old_hosts.chunks(group_size) {
             let oldest = group[0];
             for _ in group {
                 let host = self.add_machine(Role::Intact);
-                self.set_flags(host, self.setup.flags_listing(oldest..host + 1, false));
-                self.add(oldest, host).await?;
+                self.set_flags(host, self.setup.flags_for_hosts(oldest..host + 1, false));
+                self.add_member(oldest, host).await?;
             }
             for host in group {
                 self.remove_and_wipe(*host).await?;
@@ -46,11 +50,12 @@ impl World {
         Ok(())
     }
 
-    async fn remove_and_wipe(&self, host: Host) -> Checked {
+    async fn remove_and_wipe(&self, host: Host) -> CheckResult {
         let node = self.node(host).ok_or(format!("node {host} has stopped"))?;
-        let newest = self.size.get() - 1;
+        let newest = self.host_count.get() - 1;
         self.set_role(host, Role::Outsider);
-        self.remove(newest, node.identity().member_id).await?;
+        self.remove_member(newest, node.identity().member_id)
+            .await?;
 
         self.stop(&[host]).await?;
         self.inject(|| self.replace_disks(host, Disks::empty()))
@@ -58,16 +63,17 @@ impl World {
 
     /// Starts the wiped founders. With their usual static flags, they get the ID of the real
     /// cluster.
-    async fn found_again(&self) -> Checked {
-        let token = if self.percent(25) {
+    async fn bootstrap_old_hosts(&self) -> CheckResult {
+        let token = if self.chance_percent(25) {
             "--initial-cluster-token=other"
         } else {
             ""
         };
+
         for host in 0..self.setup.cluster.nodes {
             self.set_flags(host, format!("{} {token}", self.setup.flags(true)));
             self.start(host);
         }
-        self.until_outsider_serves(0).await
+        self.wait_until_outsider_serves(0).await
     }
 }

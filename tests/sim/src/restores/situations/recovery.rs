@@ -11,96 +11,99 @@ use kv_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceCli
 
 use crate::{
     host::Disks,
-    net::{CLIENTS, Host},
+    net::{FIRST_CLIENT_HOST, Host},
     restores::{
-        Checked, World,
-        contents::Write,
+        CheckResult, World,
+        contents::WriteId,
         machines::{Role, links_between},
     },
-    settings::Outside,
+    settings::ExternalStorage,
 };
 
 const NOT_FENCED: &str = "a replaced member is not fenced";
 
 impl World {
-    pub(in crate::restores) async fn play_recovery(&self) -> Checked {
+    pub(in crate::restores) async fn run_recovery(&self) -> CheckResult {
         self.prepare_cluster().await?;
-        let mut lost = self.member_hosts();
-        self.shuffle(&mut lost);
-        let survivor = lost.remove(0);
+        let mut lost_hosts = self.member_hosts();
+        self.shuffle(&mut lost_hosts);
+        let survivor = lost_hosts.remove(0);
         let recovered = self.recover(survivor, survivor).await?;
 
-        let is_partition = self.percent(50);
-        self.net.cut(&links_between(survivor, &lost));
+        let is_partition = self.chance_percent(50);
+        self.net.cut(&links_between(survivor, &lost_hosts));
         if !is_partition {
-            self.inject(|| lost.iter().for_each(|host| self.crash(*host)))?;
+            self.inject(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;
         }
-        self.start_successor(survivor, recovered, &lost).await?;
+        self.start_successor(survivor, recovered, &lost_hosts)
+            .await?;
+
         let mut histories = Vec::new();
-        for host in &lost {
+        for host in &lost_hosts {
             histories.push((*host, self.contents(*host)?.committed));
         }
 
-        self.net.heal(&links_between(survivor, &lost));
+        self.net.heal(&links_between(survivor, &lost_hosts));
         if is_partition {
-            self.count("partitions that heal after a recovery");
-            self.until_fenced(&lost).await?;
+            self.count_case("partitions that heal after a recovery");
+            self.wait_until_fenced(&lost_hosts).await?;
         } else {
-            self.count("lost machines that boot after a recovery");
-            self.boot_fenced(&lost).await?;
+            self.count_case("lost machines that boot after a recovery");
+            self.start_fenced_members(&lost_hosts).await?;
         }
         self.check_majority().await?;
 
-        self.restart_without_successor(survivor, &lost).await?;
+        self.restart_without_successor(survivor, &lost_hosts)
+            .await?;
         for (host, history) in histories {
             self.check_data_kept(host, &history)?;
         }
-        self.rejoin(survivor, lost[0]).await
+        self.rejoin(survivor, lost_hosts[0]).await
     }
 
-    pub(in crate::restores) async fn play_practice_recovery(&self) -> Checked {
+    pub(in crate::restores) async fn run_practice_recovery(&self) -> CheckResult {
         self.prepare_cluster().await?;
-        let original = self.below(self.size.get());
+        let original = self.random_below(self.host_count.get());
         let spare = self.add_machine(Role::Outsider);
         self.start_practice_recovery(original, spare).await?;
 
-        self.pause(0..2_000).await;
+        self.sleep_random_ms(0..2_000).await;
         self.restart_members().await?;
         self.check_majority().await
     }
 
     /// Recovers a copy of a running member on a machine outside the cluster, and waits until it
     /// serves.
-    pub(super) async fn start_practice_recovery(&self, original: Host, host: Host) -> Checked {
+    pub(super) async fn start_practice_recovery(&self, original: Host, host: Host) -> CheckResult {
         let recovered = self.recover(original, host).await?;
         self.inject(|| self.replace_disks(host, recovered))?;
         self.configure_as_copy(host, original);
         self.start(host);
-        self.until_outsider_serves(host).await
+        self.wait_until_outsider_serves(host).await
     }
 
     /// Puts a backup of the survivor into the data directory of `target`. Returns the disks with
     /// which that machine must start.
-    async fn recover(&self, survivor: Host, target: Host) -> Checked<Disks> {
+    async fn recover(&self, survivor: Host, target: Host) -> CheckResult<Disks> {
         let hash = Box::pin(self.save_backup(survivor, target)).await;
         let hash = hash.map_err(|error| format!("cannot back up node {survivor}: {error:#}"))?;
         Ok(self.servers[survivor]
             .borrow()
             .machine
             .copy_disks()
-            .recovered(hash))
+            .to_recovered(hash))
     }
 
     /// Returns the hash of the backup.
     async fn save_backup(&self, source: Host, target: Host) -> anyhow::Result<String> {
-        let mut client = MaintenanceClient::new(self.net.client(CLIENTS + 2, source));
-        let mut pieces = client.snapshot(SnapshotRequest {}).await?.into_inner();
+        let mut client = MaintenanceClient::new(self.net.client(FIRST_CLIENT_HOST + 2, source));
+        let mut chunks = client.snapshot(SnapshotRequest {}).await?.into_inner();
         let mut bytes = Vec::new();
-        while let Some(piece) = pieces.message().await? {
-            bytes.extend_from_slice(&piece.blob);
+        while let Some(chunk) = chunks.message().await? {
+            bytes.extend_from_slice(&chunk.blob);
         }
 
-        let path = Outside::new(self.files.to_path_buf())
+        let path = ExternalStorage::new(self.temp_dir.to_path_buf())
             .data_dir(target)?
             .join(RESTORE_FILE);
         fs::write(&path, bytes)?;
@@ -108,8 +111,14 @@ impl World {
     }
 
     /// Starts the recovered cluster at the survivor's address, and moves the clients to it.
-    async fn start_successor(&self, survivor: Host, recovered: Disks, lost: &[Host]) -> Checked {
-        lost.iter()
+    async fn start_successor(
+        &self,
+        survivor: Host,
+        recovered: Disks,
+        lost_hosts: &[Host],
+    ) -> CheckResult {
+        lost_hosts
+            .iter()
             .for_each(|host| self.set_role(*host, Role::Outsider));
         self.take_down(survivor).await?;
         self.inject(|| self.replace_disks(survivor, recovered))?;
@@ -120,8 +129,8 @@ impl World {
         let history = self.contents(survivor)?.all;
         self.ledger.borrow_mut().end_incident(&history);
 
-        self.pause(0..4_000).await;
-        if self.percent(50) {
+        self.sleep_random_ms(0..4_000).await;
+        if self.chance_percent(50) {
             // The successor must remember whom it has replaced.
             self.take_down(survivor).await?;
             self.start_members().await?;
@@ -130,31 +139,32 @@ impl World {
     }
 
     /// Starts replaced members, which must exit without serving.
-    async fn boot_fenced(&self, hosts: &[Host]) -> Checked {
+    async fn start_fenced_members(&self, hosts: &[Host]) -> CheckResult {
         hosts.iter().for_each(|host| self.start(*host));
         self.check_none_serves(hosts, NOT_FENCED).await?;
-        self.until_fenced(hosts).await
+        self.wait_until_fenced(hosts).await
     }
 
-    async fn until_fenced(&self, hosts: &[Host]) -> Checked {
+    async fn wait_until_fenced(&self, hosts: &[Host]) -> CheckResult {
         for host in hosts {
-            let otherwise = format!("{NOT_FENCED}: node {host} keeps running");
-            self.until(&otherwise, || self.has_refused(*host)).await?;
+            let timeout_message = format!("{NOT_FENCED}: node {host} keeps running");
+            self.wait_until(&timeout_message, || self.has_refused_to_run(*host))
+                .await?;
         }
         Ok(())
     }
 
     /// The replaced members are a majority of their cluster, so only what they have stored keeps
     /// them from serving.
-    async fn restart_without_successor(&self, survivor: Host, lost: &[Host]) -> Checked {
-        self.net.cut(&links_between(survivor, lost));
-        self.inject(|| lost.iter().for_each(|host| self.crash(*host)))?;
-        self.boot_fenced(lost).await?;
-        self.net.heal(&links_between(survivor, lost));
+    async fn restart_without_successor(&self, survivor: Host, lost_hosts: &[Host]) -> CheckResult {
+        self.net.cut(&links_between(survivor, lost_hosts));
+        self.inject(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;
+        self.start_fenced_members(lost_hosts).await?;
+        self.net.heal(&links_between(survivor, lost_hosts));
         Ok(())
     }
 
-    fn check_data_kept(&self, host: Host, history: &[Write]) -> Checked {
+    fn check_data_kept(&self, host: Host, history: &[WriteId]) -> CheckResult {
         let has_left = self.servers[host].borrow().machine.has_left();
         if has_left || !self.contents(host)?.all.starts_with(history) {
             return Err(format!("the replaced node {host} has not kept its data"));
@@ -163,11 +173,11 @@ impl World {
     }
 
     /// The fence applies to the old member, so a new one at its address must be able to join.
-    async fn rejoin(&self, survivor: Host, host: Host) -> Checked {
+    async fn rejoin(&self, survivor: Host, host: Host) -> CheckResult {
         self.stop(&[host]).await?;
         self.inject(|| self.replace_disks(host, Disks::empty()))?;
         self.set_role(host, Role::Intact);
-        self.add(survivor, host).await?;
+        self.add_member(survivor, host).await?;
         self.check_majority().await
     }
 }

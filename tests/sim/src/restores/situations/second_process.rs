@@ -3,20 +3,20 @@
 
 use tokio::time::{Instant, sleep};
 
-use super::{OBSERVATION, PROBE_PAUSE};
+use super::{OBSERVATION_PERIOD, PROBE_INTERVAL};
 use crate::{
     net::{Host, Net},
-    restores::{Checked, World, machines::Role},
+    restores::{CheckResult, World, machines::Role},
 };
 
 impl World {
-    pub(in crate::restores) async fn play_second_process(&self) -> Checked {
+    pub(in crate::restores) async fn run_second_process(&self) -> CheckResult {
         self.prepare_cluster().await?;
-        let original = self.below(self.size.get());
+        let original = self.random_below(self.host_count.get());
         let disks = self.servers[original].borrow().machine.copy_disks();
-        if self.percent(40) {
+        if self.chance_percent(40) {
             // An outdated copy takes another path: it may try to replace its member with a new one.
-            self.disturb(3).await?;
+            self.run_random_events(3).await?;
             self.start_members().await?;
         }
 
@@ -26,7 +26,7 @@ impl World {
         self.start(copy);
         self.check_not_displaced(original, copy).await?;
 
-        self.transfer_leadership(self.below(self.setup.voters))
+        self.transfer_leadership(self.random_below(self.setup.voters))
             .await;
         self.check_not_displaced(original, copy).await?;
         self.check_majority().await?;
@@ -37,15 +37,15 @@ impl World {
         self.start_members().await
     }
 
-    async fn check_not_displaced(&self, original: Host, copy: Host) -> Checked {
+    async fn check_not_displaced(&self, original: Host, copy: Host) -> CheckResult {
         let node = self
             .node(original)
             .ok_or(format!("node {original} has stopped"))?;
         let id = node.identity().member_id;
         let urls = [Net::peer_url(original)];
 
-        let began = Instant::now();
-        while began.elapsed() < OBSERVATION {
+        let started_at = Instant::now();
+        while started_at.elapsed() < OBSERVATION_PERIOD {
             for (host, node) in self.nodes() {
                 if !node
                     .members()
@@ -57,16 +57,17 @@ impl World {
                     ));
                 }
             }
+
             if self
                 .probe(copy)
                 .await
-                .is_some_and(|answer| answer.member_id == id)
+                .is_some_and(|response| response.member_id == id)
             {
                 return Err(format!(
                     "a copy displaces its member: it serves as node {original}"
                 ));
             }
-            sleep(PROBE_PAUSE).await;
+            sleep(PROBE_INTERVAL).await;
         }
         Ok(())
     }

@@ -7,14 +7,14 @@ use kv_process::words::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::disks::{DiskPace, bring_into_engine};
+use super::disks::{DiskTiming, drive_store};
 use crate::{
     net::{Net, Process},
     verdict::Verdict,
 };
 
 /// Parts of the messages of a running node after which the program restarts it instead of exiting.
-const RESTARTS_AFTER: [&str; 2] = ["the history of this member has forked", "older copy"];
+const RESTART_MESSAGES: [&str; 2] = ["the history of this member has forked", "older copy"];
 
 /// Why a process on a supervised machine has ended by itself.
 pub(crate) enum Exit {
@@ -27,94 +27,98 @@ pub(crate) enum Exit {
 pub(super) type ExitSlot = Arc<Mutex<Option<Exit>>>;
 
 /// How a process is asked to end.
-pub(super) enum How {
-    Abruptly,
-    Orderly,
+pub(super) enum StopMode {
+    Abrupt,
+    Graceful,
 }
 
-/// The life of a process.
-pub(super) struct Life {
+/// Starts a node, runs it until it is stopped or fails, and reports its exit.
+pub(super) struct ProcessLifecycle {
     pub(super) running: Running,
     pub(super) env: Env,
     pub(super) node: Arc<Mutex<Option<Node>>>,
-    pub(super) stopped: oneshot::Receiver<How>,
+    pub(super) stop_receiver: oneshot::Receiver<StopMode>,
     pub(super) verdict: Arc<Verdict>,
     pub(super) net: Arc<Net>,
-    pub(super) disk: Arc<DiskPace>,
+    pub(super) disk: Arc<DiskTiming>,
     pub(super) process: Process,
-    pub(super) exit: Option<ExitSlot>,
+    pub(super) exit_slot: Option<ExitSlot>,
 }
 
-impl Life {
+impl ProcessLifecycle {
     pub(super) async fn run(self) {
-        let slot = self.exit.clone();
-        let exit = Box::pin(self.until_exit()).await;
+        let slot = self.exit_slot.clone();
+        let exit = Box::pin(self.run_until_exit()).await;
         if let Some(slot) = slot {
             *slot.lock() = exit;
         }
     }
 
     /// Returns `None` if the process was stopped or killed.
-    async fn until_exit(mut self) -> Option<Exit> {
-        let is_supervised = self.exit.is_some();
+    async fn run_until_exit(mut self) -> Option<Exit> {
+        let is_supervised = self.exit_slot.is_some();
         let host = self.process.host;
         let started = tokio::select! {
             biased;
-            _ = &mut self.stopped => Err(None),
-            started = start(&mut self.running, &self.env, is_supervised) => started.map_err(Some),
+            _ = &mut self.stop_receiver => Err(None),
+            started = start_node(&mut self.running, &self.env, is_supervised) => started.map_err(Some),
         };
         let node = match started {
             Ok(node) => node,
             Err(exit) => {
-                if !is_supervised && let Some(Exit::Error(why)) = &exit {
+                if !is_supervised && let Some(Exit::Error(reason)) = &exit {
                     self.verdict
-                        .node_failed(host, &format!("it does not start: {why}"));
+                        .record_node_failure(host, &format!("it does not start: {reason}"));
                 }
                 self.net.detach(self.process, true);
                 self.running.abandon(None).await;
                 return exit;
             }
         };
+
         *self.node.lock() = Some(node.clone());
-        let (how, failure) = tokio::select! {
+        let (stop_mode, failure) = tokio::select! {
             biased;
-            how = &mut self.stopped => (how, None),
-            () = bring_into_engine(node.store().clone(), &self.disk) => (Ok(How::Abruptly), None),
+            stop_mode = &mut self.stop_receiver => (stop_mode, None),
+            () = drive_store(node.store().clone(), &self.disk) => (Ok(StopMode::Abrupt), None),
             // The program shuts down in this case as well.
-            why = node.failed() => (Ok(How::Orderly), Some(why)),
+            reason = node.failed() => (Ok(StopMode::Graceful), Some(reason)),
         };
-        if !is_supervised && let Some(why) = &failure {
-            self.verdict.node_failed(host, why);
+        if !is_supervised && let Some(reason) = &failure {
+            self.verdict.record_node_failure(host, reason);
         }
+
         *self.node.lock() = None;
-        match how {
-            Ok(How::Orderly) => {
+        match stop_mode {
+            Ok(StopMode::Graceful) => {
                 self.running.stop(&node).await;
                 self.net.detach(self.process, true);
             }
-            Ok(How::Abruptly) | Err(_) => self.running.abandon(Some(node)).await,
+            Ok(StopMode::Abrupt) | Err(_) => self.running.abandon(Some(node)).await,
         }
-        let why = failure?;
-        let restarts = RESTARTS_AFTER.iter().any(|part| why.contains(part));
-        Some(if restarts {
-            Exit::Restart(why)
+
+        let reason = failure?;
+        let should_restart = RESTART_MESSAGES.iter().any(|part| reason.contains(part));
+        Some(if should_restart {
+            Exit::Restart(reason)
         } else {
-            Exit::Error(why)
+            Exit::Error(reason)
         })
     }
 }
 
 /// Starts a node. If that fails and it `may_rejoin`, it decides as the program does whether it
 /// gives up its membership.
-async fn start(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Node, Exit> {
+async fn start_node(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Node, Exit> {
     let error = match running.start(env.clone()).await {
         Ok(node) => return Ok(node),
         Err(error) if may_rejoin => error,
         Err(error) => return Err(Exit::Error(with_causes(&error))),
     };
+
     Err(match prepare_rejoin(running, &error, env).await {
         Ok(true) => Exit::Restart("it joins as a new member".to_owned()),
         Ok(false) => Exit::Error(with_causes(&error)),
-        Err(later) => Exit::Error(with_causes(&later)),
+        Err(rejoin_error) => Exit::Error(with_causes(&rejoin_error)),
     })
 }

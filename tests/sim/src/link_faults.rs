@@ -8,13 +8,13 @@ use tokio::time::Instant;
 /// From one host to another.
 pub(crate) type Link = (usize, usize);
 
-/// The largest message that passes a link with [`Flaw::DropsLarge`].
+/// The largest message that passes a link with [`LinkFault::DropsLarge`].
 const MTU_BYTES: usize = 1400;
 
 /// What is wrong with a link, in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Flaw {
+pub(crate) enum LinkFault {
     /// A large message never arrives, and so nothing after it on the same connection.
     DropsLarge,
     /// A firewall drops the connections that are opened in this direction.
@@ -29,7 +29,7 @@ pub(crate) enum Flaw {
 /// How name servers answer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Lookups {
+pub(crate) enum DnsBehavior {
     #[default]
     #[serde(rename = "sound")]
     Healthy,
@@ -38,40 +38,43 @@ pub(crate) enum Lookups {
     Failing,
 }
 
-/// The present flaws of a network.
+/// The current partial faults of a network.
 #[derive(Default)]
-pub(crate) struct Flaws {
-    pub links: BTreeMap<Link, Flaw>,
-    pub lookups: Lookups,
+pub(crate) struct NetworkFaults {
+    pub links: BTreeMap<Link, LinkFault>,
+    pub dns: DnsBehavior,
     /// When each low-bandwidth link will have sent its queued bytes.
     busy_until: BTreeMap<Link, Instant>,
 }
 
-impl Flaws {
-    pub(crate) fn is_closed(&self, opened: Link) -> bool {
-        self.links.get(&opened) == Some(&Flaw::Closed)
+impl NetworkFaults {
+    /// Whether a firewall drops the connections that are opened in the direction of `link`.
+    pub(crate) fn is_closed(&self, link: Link) -> bool {
+        self.links.get(&link) == Some(&LinkFault::Closed)
     }
 
-    pub(crate) fn drops(&self, link: Link, bytes: usize) -> bool {
-        bytes > MTU_BYTES && self.links.get(&link) == Some(&Flaw::DropsLarge)
+    pub(crate) fn should_drop(&self, link: Link, bytes: usize) -> bool {
+        bytes > MTU_BYTES && self.links.get(&link) == Some(&LinkFault::DropsLarge)
     }
 
     pub(crate) fn delay(&self, link: Link) -> Duration {
         match self.links.get(&link) {
-            Some(Flaw::Far { ms }) => Duration::from_millis(*ms),
+            Some(LinkFault::Far { ms }) => Duration::from_millis(*ms),
             _ => Duration::ZERO,
         }
     }
 
     /// Queues bytes on a link. Returns when they will have been sent, if the link's bandwidth is
     /// limited.
-    pub(crate) fn queue(&mut self, link: Link, bytes: usize) -> Option<Instant> {
-        let Flaw::LowBandwidth { bytes_per_s } = self.links.get(&link)? else {
+    pub(crate) fn enqueue(&mut self, link: Link, bytes: usize) -> Option<Instant> {
+        let LinkFault::LowBandwidth { bytes_per_s } = self.links.get(&link)? else {
             return None;
         };
+
         let now = Instant::now();
-        let sent = self.busy_until.entry(link).or_insert(now);
-        *sent = now.max(*sent) + Duration::from_micros(bytes as u64 * 1_000_000 / bytes_per_s);
-        Some(*sent)
+        let sent_at = self.busy_until.entry(link).or_insert(now);
+        *sent_at =
+            now.max(*sent_at) + Duration::from_micros(bytes as u64 * 1_000_000 / bytes_per_s);
+        Some(*sent_at)
     }
 }

@@ -10,14 +10,14 @@ use kv_node::{
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{POLL, deadline, until};
+use super::{POLL_INTERVAL, deadline, wait_until};
 use crate::{
-    host::{Opened, disks::bring_into_engine},
+    host::{PreparedProcess, disks::drive_store},
     net::{Host, Net, Process},
 };
 
 /// A running node. If it fails, it keeps running until the script stops it.
-pub(super) struct Up {
+pub(super) struct RunningNode {
     pub node: Node,
     pub running: Box<Running>,
     process: Process,
@@ -26,28 +26,38 @@ pub(super) struct Up {
     killed: CancellationToken,
 }
 
-impl Up {
-    pub(super) async fn start(opened: Opened, net: Arc<Net>) -> Result<Up, RunError> {
-        let mut running = Box::new(opened.running);
-        let node = match running.start(opened.env).await {
+impl RunningNode {
+    pub(super) async fn start(
+        prepared: PreparedProcess,
+        net: Arc<Net>,
+    ) -> Result<RunningNode, RunError> {
+        let mut running = Box::new(prepared.running);
+        let node = match running.start(prepared.env).await {
             Ok(node) => node,
             Err(error) => {
-                net.detach(opened.process, true);
-                opened.killed.cancel();
+                net.detach(prepared.process, true);
+                prepared.killed.cancel();
                 Box::pin(running.abandon(None)).await;
                 return Err(error);
             }
         };
+
         let store = node.store().clone();
-        let disk = opened.disk;
-        let writing = async move { bring_into_engine(store, &disk).await };
-        tokio::spawn(opened.killed.clone().run_until_cancelled_owned(writing));
-        Ok(Up {
+        let disk = prepared.disk;
+        let store_driver = async move { drive_store(store, &disk).await };
+        tokio::spawn(
+            prepared
+                .killed
+                .clone()
+                .run_until_cancelled_owned(store_driver),
+        );
+
+        Ok(RunningNode {
             node,
             running,
-            process: opened.process,
+            process: prepared.process,
             net,
-            killed: opened.killed,
+            killed: prepared.killed,
         })
     }
 
@@ -74,12 +84,12 @@ impl Up {
         self.node.identity().member_id
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.node.status().leader == Some(self.id())
     }
 
     pub(super) async fn put(&self, key: &str, value: &str) {
-        self.ask(Command::Put(Put {
+        self.execute(Command::Put(Put {
             key: key.to_owned().into(),
             value: value.to_owned().into(),
             ..Put::default()
@@ -88,11 +98,13 @@ impl Up {
     }
 
     /// Waits for a leader and executes a command, which must succeed.
-    pub(super) async fn ask(&self, command: Command) {
+    pub(super) async fn execute(&self, command: Command) {
         let deadline = deadline();
         loop {
             match self.node.propose(command.clone(), deadline).await {
-                Err(ProposeError::NoLeader) if Instant::now() < deadline => sleep(POLL).await,
+                Err(ProposeError::NoLeader) if Instant::now() < deadline => {
+                    sleep(POLL_INTERVAL).await
+                }
                 outcome => {
                     outcome.unwrap().result.unwrap();
                     return;
@@ -109,8 +121,9 @@ impl Up {
                 error == ReadBarrierError::NoLeader && Instant::now() < deadline,
                 "{error}"
             );
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
+
         let range = Range {
             key: key.to_owned().into(),
             ..Range::default()
@@ -119,13 +132,17 @@ impl Up {
         read.result.kvs.into_iter().next().map(|kv| kv.value)
     }
 
-    pub(super) async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+    pub(super) async fn change_members(&self, change: Change) -> Result<Changed, ChangeError> {
         self.node.change_members(change, deadline()).await
     }
 
     /// Adds the member that will run on a machine.
-    pub(super) async fn add(&self, host: Host, is_learner: bool) -> Result<Changed, ChangeError> {
-        self.change(Change::Add {
+    pub(super) async fn add_member(
+        &self,
+        host: Host,
+        is_learner: bool,
+    ) -> Result<Changed, ChangeError> {
+        self.change_members(Change::Add {
             peer_urls: vec![Net::peer_url(host)],
             is_learner,
         })
@@ -133,40 +150,40 @@ impl Up {
     }
 
     /// Transfers the leadership to another node, if this one leads.
-    pub(super) async fn transfer_leadership(&self, to: &Up) {
-        if self.leads() {
+    pub(super) async fn transfer_leadership(&self, to: &RunningNode) {
+        if self.is_leader() {
             assert!(self.node.transfer_leader(to.id(), deadline()).await);
-            until("the leadership is transferred", || to.leads()).await;
+            wait_until("the leadership is transferred", || to.is_leader()).await;
         }
     }
 }
 
 /// The position of the node that leads, ignoring one position.
-pub(super) fn leader_of(nodes: &[Up], except: Option<usize>) -> Option<usize> {
-    (0..nodes.len()).find(|&at| Some(at) != except && nodes[at].leads())
+pub(super) fn find_leader(nodes: &[RunningNode], except: Option<usize>) -> Option<usize> {
+    (0..nodes.len()).find(|&index| Some(index) != except && nodes[index].is_leader())
 }
 
 /// Waits until a node leads, and returns its position.
-pub(super) async fn until_leader(nodes: &[Up]) -> usize {
-    until("a leader", || leader_of(nodes, None).is_some()).await;
-    leader_of(nodes, None).unwrap()
+pub(super) async fn wait_for_leader(nodes: &[RunningNode]) -> usize {
+    wait_until("a leader", || find_leader(nodes, None).is_some()).await;
+    find_leader(nodes, None).unwrap()
 }
 
 /// Waits until all nodes have the same revision and the same hash of their keys.
-pub(super) async fn until_equal(nodes: &[Up]) {
-    let state = |up: &Up| {
-        let store = up.node.store();
+pub(super) async fn wait_until_converged(nodes: &[RunningNode]) {
+    let state = |server: &RunningNode| {
+        let store = server.node.store();
         (store.revision(), store.hash_kv(0).unwrap().hash)
     };
-    until("equal hashes on all nodes", || {
+    wait_until("equal hashes on all nodes", || {
         let first = state(&nodes[0]);
-        nodes[1..].iter().all(|up| state(up) == first)
+        nodes[1..].iter().all(|server| state(server) == first)
     })
     .await;
 }
 
-pub(super) async fn stop_all(nodes: Vec<Up>) {
-    for up in nodes {
-        up.stop().await;
+pub(super) async fn stop_all(nodes: Vec<RunningNode>) {
+    for server in nodes {
+        server.stop().await;
     }
 }

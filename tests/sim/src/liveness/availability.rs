@@ -1,0 +1,112 @@
+//! The availability that a member must provide to its clients during an outage.
+
+use std::{ops::Range, time::Duration};
+
+use tokio::time::Instant;
+
+/// The time between two requests of a kind.
+pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The outcome of one request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sample {
+    pub sent_at: Instant,
+    /// `None` while the request is pending.
+    pub response: Option<SampleResponse>,
+}
+
+/// When a response arrived, and whether it was a success.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SampleResponse {
+    pub received_at: Instant,
+    pub is_ok: bool,
+}
+
+/// What the clients of one member have seen.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Observations {
+    pub writes: Vec<Sample>,
+    pub reads: Vec<Sample>,
+    pub has_lost_lease: bool,
+    pub last_event: Option<Instant>,
+    pub has_watch_ended: bool,
+    /// Whether the watch has to stay open, as in etcd: it requires no leader, and its member has
+    /// none at the end of the outage.
+    pub may_watch_be_silent: bool,
+    /// Whether it was ready at the end of the outage, before and after it failed a read.
+    pub is_wrongly_ready: bool,
+}
+
+impl Observations {
+    /// Checks a member of the healthy majority: no pause may exceed `pause_max`.
+    pub(super) fn check_serves(
+        &self,
+        window: Range<Instant>,
+        pause_max: Duration,
+    ) -> Result<(), String> {
+        for (kind, samples) in [("write", &self.writes), ("read", &self.reads)] {
+            let pause = longest_pause(samples.iter().filter_map(success_time), &window);
+            // The next request may only be sent a period after the member has begun to serve.
+            if pause > pause_max + REQUEST_INTERVAL {
+                return Err(format!("serves no {kind} for {} ms", pause.as_millis()));
+            }
+        }
+
+        if self.has_lost_lease {
+            return Err("has lost a lease that was being renewed".to_owned());
+        }
+        self.check_watch_not_silent(window.end - pause_max)
+    }
+
+    /// Checks a member outside the healthy majority, which must notice its fault within
+    /// `detection_timeout`. Writes are checked separately, because they may be all that fails.
+    pub(super) fn check_serves_or_rejects(
+        &self,
+        window: Range<Instant>,
+        election_timeout: Duration,
+        detection_timeout: Duration,
+    ) -> Result<(), String> {
+        for (kind, samples) in [("writes", &self.writes), ("reads", &self.reads)] {
+            // A prompt error counts too, because the client can then try another member.
+            let response_times = samples.iter().filter_map(|sample| {
+                let response = sample.response?;
+                let is_prompt = response.received_at < sample.sent_at + election_timeout / 2;
+                (response.is_ok || is_prompt).then_some(response.received_at)
+            });
+            let pause = longest_pause(response_times, &window);
+            if pause > detection_timeout {
+                return Err(format!("lets its {kind} wait for {} ms", pause.as_millis()));
+            }
+        }
+
+        if self.is_wrongly_ready {
+            return Err("is ready, but does not serve".to_owned());
+        }
+        if self.may_watch_be_silent {
+            return Ok(());
+        }
+        self.check_watch_not_silent(window.end - 6 * election_timeout)
+    }
+
+    fn check_watch_not_silent(&self, since: Instant) -> Result<(), String> {
+        if self.has_watch_ended || self.last_event >= Some(since) {
+            Ok(())
+        } else {
+            Err("has a silent watch".to_owned())
+        }
+    }
+}
+
+fn success_time(sample: &Sample) -> Option<Instant> {
+    let response = sample.response?;
+    response.is_ok.then_some(response.received_at)
+}
+
+/// The longest time without a response.
+fn longest_pause(responses: impl Iterator<Item = Instant>, window: &Range<Instant>) -> Duration {
+    let mut times: Vec<Instant> = responses.filter(|time| window.contains(time)).collect();
+    times.extend([window.start, window.end]);
+    times.sort();
+    let pauses = times.windows(2).map(|pair| pair[1] - pair[0]);
+    pauses.max().unwrap_or_default()
+}
