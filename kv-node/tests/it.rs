@@ -1,7 +1,7 @@
 //! Tests of whole nodes, which run in the test's process.
 //!
 //! `cargo test` runs them all in one process. A test of process-wide state needs
-//! [`common::in_own_process`].
+//! [`common::run_in_child_process`].
 
 #![allow(clippy::unwrap_used, reason = "a test that panics fails")]
 

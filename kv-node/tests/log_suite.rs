@@ -18,14 +18,14 @@ use parking_lot::Mutex;
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, ()>;
 
 #[derive(Clone, Default)]
-pub(crate) struct Plain {
+pub(crate) struct MinimalStateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Shared with the builder, because its snapshot becomes the current one of the state machine.
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Plain {
+impl RaftSnapshotBuilder<TypeConfig> for MinimalStateMachine {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
@@ -38,9 +38,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Plain {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Plain {
+impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
     type SnapshotData = ();
-    type SnapshotBuilder = Plain;
+    type SnapshotBuilder = MinimalStateMachine;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
@@ -62,7 +62,7 @@ impl RaftStateMachine<TypeConfig> for Plain {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Plain {
+    async fn get_snapshot_builder(&mut self) -> MinimalStateMachine {
         self.clone()
     }
 
@@ -82,16 +82,16 @@ impl RaftStateMachine<TypeConfig> for Plain {
     }
 }
 
-struct Builder;
+struct SuiteStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, Plain> for Builder {
-    async fn build(&self) -> Result<((), LogStore, Plain), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, MinimalStateMachine> for SuiteStoreBuilder {
+    async fn build(&self) -> Result<((), LogStore, MinimalStateMachine), StorageError<TypeConfig>> {
         let (wal, _) = Wal::open(Arc::new(SimDisk::new()), Options::default()).unwrap();
-        Ok(((), LogStore::new(wal), Plain::default()))
+        Ok(((), LogStore::new(wal), MinimalStateMachine::default()))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passes_openrafts_suite() {
-    Suite::test_all(Builder).await.unwrap();
+    Suite::test_all(SuiteStoreBuilder).await.unwrap();
 }

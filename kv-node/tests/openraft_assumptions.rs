@@ -29,28 +29,28 @@ use openraft::{
 };
 use parking_lot::Mutex;
 
-use crate::log_suite::Plain;
+use crate::log_suite::MinimalStateMachine;
 
-type Raft = openraft::Raft<TypeConfig, Plain>;
+type Raft = openraft::Raft<TypeConfig, MinimalStateMachine>;
 type Entry = EntryOf<TypeConfig>;
 type Vote = VoteOf<TypeConfig>;
-type Append = AppendEntriesRequest<TypeConfig>;
-type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+type AppendRequest = AppendEntriesRequest<TypeConfig>;
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 /// The instance under test.
-const NODE: u64 = 1;
-const LEADER: u64 = 2;
-const OTHER: u64 = 3;
+const LOCAL_ID: u64 = 1;
+const LEADER_ID: u64 = 2;
+const PEER_ID: u64 = 3;
 
 /// `consensus/raft/elections.rs` gives up a dead leader in this way.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_to_node_0_ends_the_lease_for_the_rest_of_the_term() {
-    let (raft, peers) = follower().await;
-    let request = || VoteRequest::<TypeConfig>::new(Vote::new(2, OTHER), Some(log_id(1)));
+    let (raft, peers) = start_follower().await;
+    let request = || VoteRequest::<TypeConfig>::new(Vote::new(2, PEER_ID), Some(log_id(1)));
     assert!(!raft.pre_vote(request()).await.unwrap().vote_granted);
     assert!(!raft.vote(request()).await.unwrap().vote_granted);
 
-    assert!(transfer(&raft, 0, None).await);
+    assert!(request_transfer(&raft, 0, None).await);
     assert!(peers.votes.lock().is_empty(), "the node does not campaign");
     assert!(raft.pre_vote(request()).await.unwrap().vote_granted);
 
@@ -63,13 +63,13 @@ async fn a_transfer_to_node_0_ends_the_lease_for_the_rest_of_the_term() {
 /// `force` in `consensus/raft/transfer.rs` builds such a request.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_without_a_last_log_id_makes_a_lagging_follower_campaign() {
-    let (raft, peers) = follower().await;
+    let (raft, peers) = start_follower().await;
     // openraft's own request names the leader's last entry, which this follower lacks.
-    assert!(!transfer(&raft, NODE, Some(log_id(5))).await);
+    assert!(!request_transfer(&raft, LOCAL_ID, Some(log_id(5))).await);
     assert!(peers.votes.lock().is_empty());
 
-    assert!(transfer(&raft, NODE, None).await);
-    assert_eq!(raft.current_leader().await, Some(NODE));
+    assert!(request_transfer(&raft, LOCAL_ID, None).await);
+    assert_eq!(raft.current_leader().await, Some(LOCAL_ID));
     let request = peers.votes.lock()[0].clone();
     assert_eq!(
         request.leadership_transfer_from,
@@ -83,7 +83,7 @@ async fn a_transfer_without_a_last_log_id_makes_a_lagging_follower_campaign() {
     );
 
     let requests = peers.votes.lock().len();
-    transfer(&raft, NODE, None).await;
+    request_transfer(&raft, LOCAL_ID, None).await;
     assert_eq!(
         peers.votes.lock().len(),
         requests,
@@ -95,8 +95,10 @@ async fn a_transfer_without_a_last_log_id_makes_a_lagging_follower_campaign() {
 #[tokio::test(start_paused = true)]
 async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() {
     let (raft, peers) = start().await;
-    raft.initialize(membership(&[NODE, OTHER])).await.unwrap();
-    until_idle().await;
+    raft.initialize(membership(&[LOCAL_ID, PEER_ID]))
+        .await
+        .unwrap();
+    wait_until_idle().await;
     peers.appends.lock().clear();
     let write = async |raft: Raft| {
         let proposal = Proposal {
@@ -107,46 +109,49 @@ async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() 
 
     // The poll that is already waiting yields the first write. The leader commits it without
     // another poll.
-    let paused = peers.polling.lock().await;
+    let paused = peers.poll_gate.lock().await;
     let first = write(raft.clone()).await;
-    until_idle().await;
+    wait_until_idle().await;
     let resume = async {
-        until_idle().await;
+        wait_until_idle().await;
         assert_eq!(peers.appends.lock().len(), 1);
         drop(paused);
     };
     let (second, ()) = tokio::join!(write(raft.clone()), resume);
-    until_idle().await;
+    wait_until_idle().await;
 
-    let summary = |request: &Append| (request.entries.len(), request.leader_commit.unwrap().index);
+    let summary =
+        |request: &AppendRequest| (request.entries.len(), request.leader_commit.unwrap().index);
     let sent: Vec<_> = peers.appends.lock().iter().map(summary).collect();
     assert_eq!(sent, [(1, first - 1), (1, first), (0, second)]);
 
     // Without further entries, the delayed commit gets a request of its own.
-    let paused = peers.polling.lock().await;
+    let paused = peers.poll_gate.lock().await;
     let third = write(raft.clone()).await;
-    until_idle().await;
+    wait_until_idle().await;
     assert_eq!(peers.appends.lock().last().map(summary), Some((1, second)));
     drop(paused);
-    until_idle().await;
+    wait_until_idle().await;
     assert_eq!(peers.appends.lock().last().map(summary), Some((0, third)));
 }
 
 /// `entries_stream` in `consensus/raft/log_store.rs` returns blank entries in place of commands.
 #[tokio::test(start_paused = true)]
 async fn blank_entries_for_the_state_machine_complete_writes_and_are_not_replicated() {
-    let log = Log::default();
+    let log = MemoryLog::default();
     let (raft, peers) = start_with_log(log.clone()).await;
-    raft.initialize(membership(&[NODE, OTHER])).await.unwrap();
-    until_idle().await;
+    raft.initialize(membership(&[LOCAL_ID, PEER_ID]))
+        .await
+        .unwrap();
+    wait_until_idle().await;
     peers.appends.lock().clear();
 
     let proposal = Proposal {
         encoded: "put".into(),
     };
     let written = raft.client_write(proposal.clone()).await.unwrap().log_id;
-    until_idle().await;
-    assert_eq!(*log.blanked.lock(), [written.index]);
+    wait_until_idle().await;
+    assert_eq!(*log.blanked_indexes.lock(), [written.index]);
 
     let appends = peers.appends.lock();
     let mut sent = appends.iter().flat_map(|request| &request.entries);
@@ -155,11 +160,11 @@ async fn blank_entries_for_the_state_machine_complete_writes_and_are_not_replica
 }
 
 /// Starts an instance without timers, as the node does. No lease expires during a test.
-async fn start() -> (Raft, Peers) {
-    start_with_log(Log::default()).await
+async fn start() -> (Raft, MockPeers) {
+    start_with_log(MemoryLog::default()).await
 }
 
-async fn start_with_log(log: Log) -> (Raft, Peers) {
+async fn start_with_log(log: MemoryLog) -> (Raft, MockPeers) {
     let config = Arc::new(Config {
         enable_tick: false,
         enable_elect: false,
@@ -168,23 +173,24 @@ async fn start_with_log(log: Log) -> (Raft, Peers) {
         election_timeout_max: 15_000,
         ..Config::default()
     });
-    let peers = Peers::default();
+
+    let peers = MockPeers::default();
     let raft = Box::pin(Raft::new(
-        NODE,
+        LOCAL_ID,
         config,
         peers.clone(),
         log,
-        Plain::default(),
+        MinimalStateMachine::default(),
     ));
     (raft.await.unwrap(), peers)
 }
 
-/// Starts one of three voters, which follows [`LEADER`] and has the log up to index 1.
-async fn follower() -> (Raft, Peers) {
+/// Starts one of three voters, which follows [`LEADER_ID`] and has the log up to index 1.
+async fn start_follower() -> (Raft, MockPeers) {
     let (raft, peers) = start().await;
     let members = Entry {
         log_id: LogId::new_term_index(0, 0),
-        payload: EntryPayload::Membership(membership(&[NODE, LEADER, OTHER])),
+        payload: EntryPayload::Membership(membership(&[LOCAL_ID, LEADER_ID, PEER_ID])),
     };
     let blank = Entry {
         log_id: log_id(1),
@@ -195,31 +201,31 @@ async fn follower() -> (Raft, Peers) {
 }
 
 async fn append(raft: &Raft, prev_log_id: Option<LogId>, entries: Vec<Entry>) {
-    let request = Append {
+    let request = AppendRequest {
         vote: leader_vote(),
         prev_log_id,
         entries,
         leader_commit: None,
     };
     raft.append_entries(request).await.unwrap().unwrap();
-    until_idle().await;
+    wait_until_idle().await;
 }
 
-/// Delivers a transfer request from [`LEADER`], and returns whether it was accepted.
-async fn transfer(raft: &Raft, to: u64, last_log_id: Option<LogId>) -> bool {
+/// Delivers a transfer request from [`LEADER_ID`], and returns whether it was accepted.
+async fn request_transfer(raft: &Raft, to: u64, last_log_id: Option<LogId>) -> bool {
     let request = TransferLeaderRequest::new(leader_vote(), to, last_log_id);
     let response = raft.handle_transfer_leader(request).await.unwrap();
-    until_idle().await;
+    wait_until_idle().await;
     response.is_ok()
 }
 
 /// Returns once all other tasks wait, because a paused clock advances only then.
-async fn until_idle() {
+async fn wait_until_idle() {
     tokio::time::sleep(Duration::from_millis(100)).await;
 }
 
 fn leader_vote() -> Vote {
-    Vote::new_committed(1, LEADER)
+    Vote::new_committed(1, LEADER_ID)
 }
 
 fn log_id(index: u64) -> LogId {
@@ -233,29 +239,29 @@ fn membership(voters: &[u64]) -> Membership<u64, Member> {
 
 /// Mock peers, which record the requests, grant every vote and acknowledge every entry.
 #[derive(Clone, Default)]
-struct Peers {
+struct MockPeers {
     votes: Arc<Mutex<Vec<VoteRequest<TypeConfig>>>>,
-    appends: Arc<Mutex<Vec<Append>>>,
+    appends: Arc<Mutex<Vec<AppendRequest>>>,
     /// While a test holds this lock, no stream is asked for a further request.
-    polling: Arc<tokio::sync::Mutex<()>>,
+    poll_gate: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Peers {
-    type Network = Peers;
+impl RaftNetworkFactory<TypeConfig> for MockPeers {
+    type Network = MockPeers;
 
-    async fn new_client(&mut self, _: u64, _: &Member) -> Peers {
+    async fn new_client(&mut self, _: u64, _: &Member) -> MockPeers {
         self.clone()
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Peers {
+impl RaftNetworkV2<TypeConfig> for MockPeers {
     type SnapshotData = ();
 
     async fn append_entries(
         &mut self,
-        request: Append,
+        request: AppendRequest,
         _: RPCOption,
-    ) -> Rpc<AppendResult<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let last = request.entries.last().map(|entry| entry.log_id);
         let matched = last.or(request.prev_log_id);
         self.appends.lock().push(request);
@@ -266,16 +272,16 @@ impl RaftNetworkV2<TypeConfig> for Peers {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
-        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         let input = stream::unfold(
-            (input, self.polling.clone()),
-            |(mut input, polling)| async move {
-                drop(polling.lock().await);
+            (input, self.poll_gate.clone()),
+            |(mut input, poll_gate)| async move {
+                drop(poll_gate.lock().await);
                 let request = input.next().await?;
-                Some((request, (input, polling)))
+                Some((request, (input, poll_gate)))
             },
         );
         stream_append_sequential::<TypeConfig, _, _>(self, Box::pin(input), option)
@@ -285,7 +291,7 @@ impl RaftNetworkV2<TypeConfig> for Peers {
         &mut self,
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Rpc<VoteResponse<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.votes.lock().push(request.clone());
         Ok(VoteResponse::new(request.vote, None, true))
     }
@@ -303,14 +309,14 @@ impl RaftNetworkV2<TypeConfig> for Peers {
 
 /// An append-only log in memory.
 #[derive(Clone, Default)]
-struct Log {
+struct MemoryLog {
     vote: Arc<Mutex<Option<Vote>>>,
     entries: Arc<Mutex<BTreeMap<u64, Entry>>>,
     /// The indexes of the commands that were returned as blank entries.
-    blanked: Arc<Mutex<Vec<u64>>>,
+    blanked_indexes: Arc<Mutex<Vec<u64>>>,
 }
 
-impl RaftLogReader<TypeConfig> for Log {
+impl RaftLogReader<TypeConfig> for MemoryLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -334,7 +340,7 @@ impl RaftLogReader<TypeConfig> for Log {
         for entry in &mut entries {
             if matches!(entry.payload, EntryPayload::Normal(_)) {
                 entry.payload = EntryPayload::Blank;
-                self.blanked.lock().push(entry.log_id.index);
+                self.blanked_indexes.lock().push(entry.log_id.index);
             }
         }
         stream::iter(entries.into_iter().map(Ok::<Entry, io::Error>))
@@ -345,8 +351,8 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Log {
-    type LogReader = Log;
+impl RaftLogStorage<TypeConfig> for MemoryLog {
+    type LogReader = MemoryLog;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         Ok(LogState {
@@ -359,7 +365,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         })
     }
 
-    async fn get_log_reader(&mut self) -> Log {
+    async fn get_log_reader(&mut self) -> MemoryLog {
         self.clone()
     }
 

@@ -1,7 +1,7 @@
 //! Clusters with TLS: mutual authentication, rejected clients and members, and ports that accept
 //! both http and https.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use axum::{Extension, Router, routing::get};
 use kv_core::{AuthCommand, Command, Permission, PermissionKind, PermissionRange, Secret};
@@ -27,7 +27,9 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::common::{DEADLINE, Machine, free_address, start, stop_all, until, until_waiting_for};
+use crate::common::{
+    Machine, TEST_TIMEOUT, free_address, start, stop_all, wait_for_readyz_message, wait_until,
+};
 
 const FLAGS: Flags = Flags {
     cert: "--cert",
@@ -60,7 +62,7 @@ fn client_files(ca: PathBuf, pair: Option<&Pair>) -> ClientFiles {
 
 /// Mutual TLS with the same certificate for all connections. Clients and members must present
 /// certificates of the CA.
-fn mutual(ca: &Authority, pair: &Pair) -> Tls {
+fn mutual_tls(ca: &Authority, pair: &Pair) -> Tls {
     Tls {
         client: Some(server_files(pair, Some(ca.cert()))),
         peer: Some(server_files(pair, Some(ca.cert()))),
@@ -71,7 +73,7 @@ fn mutual(ca: &Authority, pair: &Pair) -> Tls {
 
 fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls) -> Config {
     let machine = Machine::new(dir.path(), name);
-    let client = format!("https://{}", machine.client);
+    let client = format!("https://{}", machine.client_address);
     let peer = format!("https://{peer}");
     let listen = |url: &String| listen_urls(std::slice::from_ref(url), "").unwrap();
     Config {
@@ -85,7 +87,7 @@ fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls)
 }
 
 /// A gRPC client of a node.
-fn kv(url: &str, files: ClientFiles) -> KvClient<Channel> {
+fn kv_client(url: &str, files: ClientFiles) -> KvClient<Channel> {
     let connector = Connector {
         tls: Some(ClientTls::load(files).unwrap()),
         alpn: Alpn::Http2,
@@ -104,7 +106,7 @@ async fn put(client: &mut KvClient<Channel>, key: &str) -> Result<(), Status> {
     client.put(request).await.map(drop)
 }
 
-async fn get_one(client: &mut KvClient<Channel>, key: &str) -> usize {
+async fn count_keys(client: &mut KvClient<Channel>, key: &str) -> usize {
     let request = RangeRequest {
         key: key.as_bytes().to_vec().into(),
         ..Default::default()
@@ -113,35 +115,37 @@ async fn get_one(client: &mut KvClient<Channel>, key: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_with_client_certificates() {
+async fn mutual_tls_rejects_untrusted_clients_and_members() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
-    let stranger_ca = Authority::new(dir.path(), "stranger-ca");
+    let untrusted_ca = Authority::new(dir.path(), "stranger-ca");
     let peers = [free_address(), free_address(), free_address()];
     let members = peers
         .iter()
         .enumerate()
-        .map(|(at, peer)| (format!("n{at}"), vec![format!("https://{peer}")]));
+        .map(|(index, peer)| (format!("n{index}"), vec![format!("https://{peer}")]));
     let bootstrap = Bootstrap::Static {
         members: members.collect::<BTreeMap<_, _>>(),
         token: "tls".to_owned(),
         existing: false,
     };
-    let starting = peers.iter().enumerate().map(|(at, peer)| {
-        let name = format!("n{at}");
+
+    let starting = peers.iter().enumerate().map(|(index, peer)| {
+        let name = format!("n{index}");
         let pair = ca.issue(&name, Wanted::default());
         start(config(
             &dir,
             &name,
             peer,
             bootstrap.clone(),
-            mutual(&ca, &pair),
+            mutual_tls(&ca, &pair),
         ))
     });
-    let nodes = timeout(DEADLINE, futures::future::join_all(starting))
+    let nodes = timeout(TEST_TIMEOUT, futures::future::join_all(starting))
         .await
         .unwrap();
-    until("client URLs", || {
+
+    wait_until("client URLs", || {
         let urls: Vec<String> = nodes[0]
             .node
             .members()
@@ -165,10 +169,10 @@ async fn a_cluster_with_client_certificates() {
             ..Wanted::default()
         },
     );
-    for (at, url) in urls.iter().enumerate() {
-        let mut client = kv(url, client_files(ca.cert(), Some(&alice)));
-        put(&mut client, &format!("key{at}")).await.unwrap();
-        assert_eq!(get_one(&mut client, &format!("key{at}")).await, 1);
+    for (index, url) in urls.iter().enumerate() {
+        let mut client = kv_client(url, client_files(ca.cert(), Some(&alice)));
+        put(&mut client, &format!("key{index}")).await.unwrap();
+        assert_eq!(count_keys(&mut client, &format!("key{index}")).await, 1);
     }
 
     let expired = ca.issue(
@@ -178,22 +182,26 @@ async fn a_cluster_with_client_certificates() {
             ..Wanted::default()
         },
     );
-    let stranger = stranger_ca.issue("stranger", Wanted::default());
-    for pair in [None, Some(&expired), Some(&stranger)] {
-        let refused = put(&mut kv(&urls[0], client_files(ca.cert(), pair)), "refused")
-            .await
-            .unwrap_err();
-        assert_ne!(refused.code(), Code::Ok, "{refused:?}");
+    let untrusted = untrusted_ca.issue("stranger", Wanted::default());
+    for pair in [None, Some(&expired), Some(&untrusted)] {
+        let rejected = put(
+            &mut kv_client(&urls[0], client_files(ca.cert(), pair)),
+            "refused",
+        )
+        .await
+        .unwrap_err();
+        assert_ne!(rejected.code(), Code::Ok, "{rejected:?}");
     }
-    let refused = put(
-        &mut kv(&urls[0], client_files(stranger_ca.cert(), Some(&alice))),
+
+    let rejected = put(
+        &mut kv_client(&urls[0], client_files(untrusted_ca.cert(), Some(&alice))),
         "refused",
     )
     .await;
-    assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(rejected.unwrap_err().code(), Code::Unavailable);
     assert_eq!(
-        get_one(
-            &mut kv(&urls[0], client_files(ca.cert(), Some(&alice))),
+        count_keys(
+            &mut kv_client(&urls[0], client_files(ca.cert(), Some(&alice))),
             "refused"
         )
         .await,
@@ -201,27 +209,29 @@ async fn a_cluster_with_client_certificates() {
     );
 
     // A node with the wrong certificate cannot join.
-    let join = |tls| {
-        let bootstrap = Bootstrap::Dynamic {
-            join: vec![format!(
-                "https://localhost:{}",
-                peers[0].rsplit_once(':').unwrap().1
-            )],
-            expect: None,
-        };
-        config(&dir, "late", &free_address(), bootstrap, tls)
+    let peer_port = peers[0].rsplit_once(':').unwrap().1;
+    let join = Bootstrap::Dynamic {
+        join: vec![format!("https://localhost:{peer_port}")],
+        expect: None,
     };
-    let probes = free_address();
-    let late = Config {
-        listen_metrics: listen_urls(&[format!("http://{probes}")], "").unwrap(),
-        ..join(mutual(&ca, &stranger))
+    let metrics_address = free_address();
+    let joiner = Config {
+        listen_metrics: listen_urls(&[format!("http://{metrics_address}")], "").unwrap(),
+        ..config(
+            &dir,
+            "late",
+            &free_address(),
+            join,
+            mutual_tls(&ca, &untrusted),
+        )
     };
-    let mut late = Running::open(late).await.unwrap();
+
+    let mut joiner = Running::open(joiner).await.unwrap();
     tokio::select! {
-        _ = late.start(Env::real()) => panic!("it does not wait"),
-        () = until_waiting_for("no member of a cluster answers", &probes) => {}
+        _ = joiner.start(Env::real()) => panic!("it does not wait"),
+        () = wait_for_readyz_message("no member of a cluster answers", &metrics_address) => {}
     }
-    drop(late);
+    drop(joiner);
     assert_eq!(nodes[0].node.members().len(), 3);
 
     stop_all(nodes).await;
@@ -230,7 +240,7 @@ async fn a_cluster_with_client_certificates() {
 /// The certificates of the peers contain the name by which they are discovered, but none of their
 /// addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_found_by_a_name_that_their_certificates_hold() {
+async fn members_are_discovered_by_the_host_name_in_their_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let pair = ca.issue(
@@ -242,30 +252,32 @@ async fn members_are_found_by_a_name_that_their_certificates_hold() {
     );
     let tls = Tls {
         client: None,
-        ..mutual(&ca, &pair)
+        ..mutual_tls(&ca, &pair)
     };
+
     let localhost = |address: &str| format!("localhost:{}", address.rsplit_once(':').unwrap().1);
     let peers = [localhost(&free_address()), localhost(&free_address())];
-    let starting = peers.iter().enumerate().map(|(at, peer)| {
+    let starting = peers.iter().enumerate().map(|(index, peer)| {
         let bootstrap = Bootstrap::Dynamic {
             join: peers.iter().map(|peer| format!("https://{peer}")).collect(),
             expect: Some(2),
         };
-        let mut config = config(&dir, &format!("n{at}"), peer, bootstrap, tls.clone());
+        let mut config = config(&dir, &format!("n{index}"), peer, bootstrap, tls.clone());
         config.listen_client = vec![Listen::from(free_address())];
         start(config)
     });
-    let nodes = timeout(DEADLINE, futures::future::join_all(starting))
+    let nodes = timeout(TEST_TIMEOUT, futures::future::join_all(starting))
         .await
         .unwrap();
-    until("a leader", || nodes[0].node.status().leader.is_some()).await;
+
+    wait_until("a leader", || nodes[0].node.status().leader.is_some()).await;
     assert_eq!(nodes[0].node.members().len(), 2);
     stop_all(nodes).await;
 }
 
 /// One port for http and https. The client's certificate is a request extension.
 #[tokio::test]
-async fn both_on_one_port() {
+async fn one_port_serves_http_and_https() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let pair = ca.issue("server", Wanted::default());
@@ -277,16 +289,15 @@ async fn both_on_one_port() {
         },
     );
     let tls = ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap();
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let who = async |peer: Option<Extension<PeerCertificate>>| {
-        peer.map_or_else(
-            || "nobody".into(),
-            |Extension(peer)| Arc::<str>::clone(&peer.common_name).to_string(),
-        )
+    let echo_common_name = async |peer: Option<Extension<PeerCertificate>>| match peer {
+        Some(Extension(peer)) => peer.common_name.to_string(),
+        None => "nobody".to_owned(),
     };
     let stop = CancellationToken::new();
-    let service = Router::new().route("/", get(who));
+    let service = Router::new().route("/", get(echo_common_name));
     let serving = tokio::spawn(serve(
         listener,
         Security::Either(tls),
@@ -296,17 +307,18 @@ async fn both_on_one_port() {
         Duration::MAX,
     ));
 
-    let ask = async |mut stream: kv_tls::Stream| {
+    let http_get = async |mut stream: kv_tls::Stream| {
         stream
             .write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
             .await
             .unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer.lines().last().unwrap().to_owned()
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response.lines().last().unwrap().to_owned()
     };
     let plain = TcpStream::connect(&address).await.unwrap();
-    assert_eq!(ask(kv_tls::Stream::Plain(plain)).await, "nobody");
+    assert_eq!(http_get(kv_tls::Stream::Plain(plain)).await, "nobody");
+
     let connector = Connector {
         tls: Some(ClientTls::load(client_files(ca.cert(), Some(&alice))).unwrap()),
         alpn: Alpn::Http1,
@@ -316,17 +328,18 @@ async fn both_on_one_port() {
         .connect(&format!("https://{address}").parse().unwrap())
         .await
         .unwrap();
-    assert_eq!(ask(secured).await, "alice");
+    assert_eq!(http_get(secured).await, "alice");
+
     // A client that never starts the handshake does not delay the shutdown.
     let _silent = TcpStream::connect(&address).await.unwrap();
     stop.cancel();
-    timeout(DEADLINE, serving).await.unwrap().unwrap();
+    timeout(TEST_TIMEOUT, serving).await.unwrap().unwrap();
 }
 
 /// With `--client-cert-auth`, the common name of a certificate identifies the user. Without it,
 /// certificates identify no user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_says_who_asks() {
+async fn certificate_common_name_identifies_the_user() {
     for client_certificates in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(dir.path(), "ca");
@@ -344,37 +357,43 @@ async fn a_certificate_says_who_asks() {
                     join: Vec::new(),
                     expect: Some(1),
                 },
-                mutual(&ca, &pair),
+                mutual_tls(&ca, &pair),
             )
         };
         let url = config.client_urls[0].clone();
-        let up = start(config).await;
-        let certified = |name: &'static str| {
-            let wanted = Wanted {
+        let test_node = start(config).await;
+
+        let client_for = |name: &'static str| {
+            let options = Wanted {
                 common_name: name,
                 ..Wanted::default()
             };
-            kv(&url, client_files(ca.cert(), Some(&ca.issue(name, wanted))))
+            kv_client(
+                &url,
+                client_files(ca.cert(), Some(&ca.issue(name, options))),
+            )
         };
-        put(&mut certified("somebody"), "app").await.unwrap();
-        for command in users() {
+        put(&mut client_for("somebody"), "app").await.unwrap();
+
+        for command in auth_setup_commands() {
             let command = Command::Auth(command);
-            let done = up
+            let outcome = test_node
                 .node
-                .propose(command, Instant::now() + DEADLINE)
+                .propose(command, Instant::now() + TEST_TIMEOUT)
                 .await
                 .unwrap();
-            done.result.unwrap();
+            outcome.result.unwrap();
         }
-        let code = async |name, key| match put(&mut certified(name), key).await {
+
+        let put_as = async |name, key| match put(&mut client_for(name), key).await {
             Ok(()) => Code::Ok,
             Err(status) => status.code(),
         };
-        let answers = [
-            code("alice", "app").await,
-            code("alice", "other").await,
-            code("root", "other").await,
-            code("somebody", "app").await,
+        let codes = [
+            put_as("alice", "app").await,
+            put_as("alice", "other").await,
+            put_as("root", "other").await,
+            put_as("somebody", "app").await,
         ];
         let expected = if client_certificates {
             [
@@ -386,13 +405,13 @@ async fn a_certificate_says_who_asks() {
         } else {
             [Code::InvalidArgument; 4]
         };
-        assert_eq!(answers, expected);
-        up.stop().await;
+        assert_eq!(codes, expected);
+        test_node.stop().await;
     }
 }
 
 /// Creates root, and alice, who may access the key `app`. Neither has a password.
-fn users() -> Vec<AuthCommand> {
+fn auth_setup_commands() -> Vec<AuthCommand> {
     let user = |name: &str| AuthCommand::UserAdd {
         name: name.into(),
         password: None,
@@ -409,6 +428,7 @@ fn users() -> Vec<AuthCommand> {
             range_end: "".into(),
         },
     };
+
     vec![
         user("root"),
         role("root", "root"),

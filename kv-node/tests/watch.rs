@@ -16,7 +16,7 @@ use kv_node::watch::{
 use kv_store::{Options, Store};
 use proptest::prelude::ProptestConfig;
 
-use crate::common::until;
+use crate::common::wait_until;
 
 #[test]
 fn watches_deliver_every_event_once_and_in_order() {
@@ -25,12 +25,12 @@ fn watches_deliver_every_event_once_and_in_order() {
         source_file: Some(file!()),
         ..ProptestConfig::default()
     };
-    if let Err(broken) = property::check(config) {
-        panic!("{broken}");
+    if let Err(failure) = property::check(config) {
+        panic!("{failure}");
     }
 }
 
-fn put_of(key: &str, value: impl Into<Bytes>) -> Command {
+fn put_command(key: &str, value: impl Into<Bytes>) -> Command {
     Command::Put(Put {
         key: Bytes::from(key.to_owned()),
         value: value.into(),
@@ -38,7 +38,7 @@ fn put_of(key: &str, value: impl Into<Bytes>) -> Command {
     })
 }
 
-fn everything() -> Interest {
+fn all_keys() -> Interest {
     Interest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -52,61 +52,70 @@ async fn readers_of_any_speed_see_every_revision() {
     const WRITES: i64 = 6_000;
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
-    let mut sleeper = hub.subscribe(everything(), 2).unwrap();
+    let mut late_reader = hub.subscribe(all_keys(), 2).unwrap();
+
     let writer = hub.clone();
-    let written = tokio::task::spawn_blocking(move || {
+    let writer_task = tokio::task::spawn_blocking(move || {
         for index in 1..=WRITES {
-            let entry = (index.cast_unsigned(), Some(put_of("a", vec![b'v'; 2_000])));
+            let entry = (
+                index.cast_unsigned(),
+                Some(put_command("a", vec![b'v'; 2_000])),
+            );
             writer.publish(&store.apply(&[entry], Bytes::new()).unwrap().records);
         }
     });
+
     let readers = (0..8_i64).map(|reader| {
         let hub = hub.clone();
         tokio::spawn(async move {
-            let passed = async |revision: i64| {
-                until("more writes", || {
+            let wait_for_revision = async |revision: i64| {
+                wait_until("more writes", || {
                     hub.published() >= revision.min(WRITES + 1)
                 })
                 .await;
             };
-            passed(reader * 200).await;
+            wait_for_revision(reader * 200).await;
             // Half of them start at the beginning, the others at the next revision.
             let start = if reader % 2 == 0 {
                 2
             } else {
                 hub.published() + 1
             };
-            let mut subscription = hub.subscribe(everything(), start).unwrap();
-            let mut next = start;
-            while next <= WRITES + 1 {
+
+            let mut subscription = hub.subscribe(all_keys(), start).unwrap();
+            let mut next_revision = start;
+            while next_revision <= WRITES + 1 {
                 for event in subscription.next().await.unwrap() {
-                    assert_eq!(event.at.main, next);
-                    next += 1;
+                    assert_eq!(event.at.main, next_revision);
+                    next_revision += 1;
                 }
-                passed(next - 1 + reader * 100).await;
+                wait_for_revision(next_revision - 1 + reader * 100).await;
             }
         })
     });
+
     for reader in readers.collect::<Vec<_>>() {
         reader.await.unwrap();
     }
-    written.await.unwrap();
+    writer_task.await.unwrap();
+
     // This reader only begins now, with far more to read than is kept for it.
-    let mut next = 2;
-    while next <= WRITES + 1 {
-        for event in sleeper.next().await.unwrap() {
-            assert_eq!(event.at.main, next);
-            next += 1;
+    let mut next_revision = 2;
+    while next_revision <= WRITES + 1 {
+        for event in late_reader.next().await.unwrap() {
+            assert_eq!(event.at.main, next_revision);
+            next_revision += 1;
         }
     }
-    drop(sleeper);
+
+    drop(late_reader);
     let stats = hub.stats();
     assert_eq!((stats.watches, stats.waiting_bytes), (0, 0));
     assert!(stats.fell_behind > 0, "no reader fell behind: {stats:?}");
 }
 
 #[tokio::test]
-async fn a_subscription_waits_and_hears_of_compaction() {
+async fn subscription_waits_for_events_and_reports_compaction() {
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
     let mut index = 0;
@@ -123,17 +132,20 @@ async fn a_subscription_waits_and_hears_of_compaction() {
         key: "lock".into(),
         range_end: Bytes::new(),
     };
-    apply(put_of("lock", "held"));
+
+    apply(put_command("lock", "held"));
     let mut waiting = hub.subscribe(interest.clone(), 3).unwrap();
     assert!(waiting.next().now_or_never().is_none());
-    apply(put_of("other", "1"));
+    apply(put_command("other", "1"));
     assert!(waiting.next().now_or_never().is_none());
+
     apply(Command::DeleteRange(DeleteRange {
         key: "lock".into(),
         ..DeleteRange::default()
     }));
     let events = waiting.next().await.unwrap();
     assert!(matches!(&events[0].record, Record::Delete { key } if key == "lock"));
+
     apply(Command::Compact(Compact { revision: 3 }));
     let mut late = hub.subscribe(interest, 2).unwrap();
     assert!(matches!(
@@ -143,7 +155,7 @@ async fn a_subscription_waits_and_hears_of_compaction() {
 }
 
 #[tokio::test]
-async fn watches_have_a_bound() {
+async fn watches_per_feed_are_limited() {
     let hub = Hub::new(Store::in_memory(Options::default()).unwrap());
     let mut feed = hub.feed().unwrap();
     let spec = WatchSpec {
@@ -156,6 +168,7 @@ async fn watches_have_a_bound() {
         previous: false,
         tag: 0,
     };
+
     for _ in 0..kv_node::watch::FEED_WATCHES_MAX {
         feed.add(spec.clone()).unwrap();
     }
@@ -164,12 +177,13 @@ async fn watches_have_a_bound() {
         hub.feed().unwrap().add(spec.clone()).is_ok(),
         "another stream is not affected"
     );
+
     drop(feed);
     assert_eq!(hub.stats().watches, 0);
 }
 
 /// The events that a feed with one watch receives, up to a revision.
-async fn events_through(feed: &mut Feed, revision: i64) -> Vec<Arc<Event>> {
+async fn collect_events_until(feed: &mut Feed, revision: i64) -> Vec<Arc<Event>> {
     let mut received: Vec<Arc<Event>> = Vec::new();
     while received.last().is_none_or(|last| last.at.main < revision) {
         for notification in feed.next().await.unwrap() {
@@ -183,7 +197,7 @@ async fn events_through(feed: &mut Feed, revision: i64) -> Vec<Arc<Event>> {
 }
 
 #[tokio::test]
-async fn watches_share_events_wherever_they_come_from() {
+async fn watches_share_live_and_stored_events() {
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
     let apply = |index, command| {
@@ -193,7 +207,7 @@ async fn watches_share_events_wherever_they_come_from() {
     let watch = |start_revision| {
         let mut feed = hub.feed().unwrap();
         let spec = WatchSpec {
-            interest: everything(),
+            interest: all_keys(),
             start_revision,
             filter: Filter::default(),
             previous: true,
@@ -202,7 +216,8 @@ async fn watches_share_events_wherever_they_come_from() {
         feed.add(spec).unwrap();
         feed
     };
-    let put = |index| apply(index, put_of("a", vec![b'v'; 100_000]));
+    let put = |index| apply(index, put_command("a", vec![b'v'; 100_000]));
+
     (1..=5).for_each(put);
     let mut live: Vec<Feed> = (0..100).map(|_| watch(0)).collect();
     // More than an inbox takes.
@@ -212,20 +227,27 @@ async fn watches_share_events_wherever_they_come_from() {
         stats.fell_behind == 100 && stats.waiting_bytes < 2 << 20,
         "{stats:?}"
     );
-    let same = |a: &[Arc<Event>], b: &[Arc<Event>]| {
+
+    let same_allocations = |a: &[Arc<Event>], b: &[Arc<Event>]| {
         a.iter().map(Arc::as_ptr).eq(b.iter().map(Arc::as_ptr))
     };
-    let first = events_through(&mut live[0], 31).await;
-    assert!(same(&first, &events_through(&mut live[1], 31).await));
-    let stored = events_through(&mut watch(2), 31).await;
-    assert!(same(&stored, &events_through(&mut watch(2), 31).await));
+    let first = collect_events_until(&mut live[0], 31).await;
+    assert!(same_allocations(
+        &first,
+        &collect_events_until(&mut live[1], 31).await
+    ));
+    let stored = collect_events_until(&mut watch(2), 31).await;
+    assert!(same_allocations(
+        &stored,
+        &collect_events_until(&mut watch(2), 31).await
+    ));
 
     // As in etcd, a compaction takes the previous value of its own revision, although others still
     // hold it.
     for (index, revision) in [(31, 4), (32, 30)] {
         assert!(stored[revision as usize - 2].previous().is_some());
         apply(index, Command::Compact(Compact { revision }));
-        let events = events_through(&mut watch(revision), 31).await;
+        let events = collect_events_until(&mut watch(revision), 31).await;
         assert!(events[0].previous().is_none() && events[1].previous().is_some());
     }
 }

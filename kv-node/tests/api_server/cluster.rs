@@ -4,19 +4,19 @@ use kv_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::api_server::harness::Server;
-use crate::common::{DEADLINE, until};
+use crate::api_server::harness::TestServer;
+use crate::common::{TEST_TIMEOUT, wait_until};
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
+fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
-fn failed(text: &str) -> (Code, String) {
+fn failed_precondition(text: &str) -> (Code, String) {
     (Code::FailedPrecondition, text.to_owned())
 }
 
-fn add(url: &str, is_learner: bool) -> pb::MemberAddRequest {
+fn add_request(url: &str, is_learner: bool) -> pb::MemberAddRequest {
     pb::MemberAddRequest {
         peer_ur_ls: vec![url.to_owned()],
         is_learner,
@@ -24,43 +24,56 @@ fn add(url: &str, is_learner: bool) -> pb::MemberAddRequest {
 }
 
 #[tokio::test]
-async fn members_are_changed_and_refused_as_etcd_does() {
-    let server = Server::start().await;
+async fn membership_changes_and_their_errors_match_etcd() {
+    let server = TestServer::start().await;
     let mut cluster = server.cluster();
-    let own = server.node.members().remove(0);
-    let not_enough = (
+    let local_member = server.node.members().remove(0);
+    let not_enough_members = (
         Code::Unknown,
         "etcdserver: re-configuration failed due to not enough started members".to_owned(),
     );
     let not_found = (Code::NotFound, "etcdserver: member not found".to_owned());
-    let bad = (
+    let invalid_urls = (
         Code::InvalidArgument,
         "etcdserver: given member URLs are invalid".to_owned(),
     );
-    assert_eq!(refusal(cluster.member_add(add("bla", false)).await), bad);
-    let exists = failed("etcdserver: Peer URLs already exists");
+
     assert_eq!(
-        refusal(cluster.member_add(add(&own.peer_urls[0], false)).await),
-        exists
+        grpc_error(cluster.member_add(add_request("bla", false)).await),
+        invalid_urls
     );
+    let urls_exist = failed_precondition("etcdserver: Peer URLs already exists");
+    assert_eq!(
+        grpc_error(
+            cluster
+                .member_add(add_request(&local_member.peer_urls[0], false))
+                .await
+        ),
+        urls_exist
+    );
+
     let remove = |id| pb::MemberRemoveRequest { id };
     assert_eq!(
-        refusal(cluster.member_remove(remove(own.id)).await),
-        not_enough
+        grpc_error(cluster.member_remove(remove(local_member.id)).await),
+        not_enough_members
     );
-    assert_eq!(refusal(cluster.member_remove(remove(77)).await), not_found);
+    assert_eq!(
+        grpc_error(cluster.member_remove(remove(77)).await),
+        not_found
+    );
+
     let promote = |id| pb::MemberPromoteRequest { id };
     assert_eq!(
-        refusal(cluster.member_promote(promote(77)).await),
+        grpc_error(cluster.member_promote(promote(77)).await),
         not_found
     );
     assert_eq!(
-        refusal(cluster.member_promote(promote(own.id)).await),
-        failed("etcdserver: can only promote a learner member")
+        grpc_error(cluster.member_promote(promote(local_member.id)).await),
+        failed_precondition("etcdserver: can only promote a learner member")
     );
 
     let learner = cluster
-        .member_add(add("http://127.0.0.1:1", true))
+        .member_add(add_request("http://127.0.0.1:1", true))
         .await
         .unwrap()
         .into_inner();
@@ -70,20 +83,28 @@ async fn members_are_changed_and_refused_as_etcd_does() {
         (member.peer_ur_ls.as_slice(), learner.members.len()),
         (&["http://127.0.0.1:1".to_owned()][..], 2)
     );
+
     assert_eq!(
-        refusal(cluster.member_promote(promote(member.id)).await),
-        failed("etcdserver: can only promote a learner member which is in sync with leader")
+        grpc_error(cluster.member_promote(promote(member.id)).await),
+        failed_precondition(
+            "etcdserver: can only promote a learner member which is in sync with leader"
+        )
     );
     assert_eq!(
-        refusal(cluster.member_add(add("http://127.0.0.1:2", true)).await),
-        failed("etcdserver: too many learner members in cluster")
+        grpc_error(
+            cluster
+                .member_add(add_request("http://127.0.0.1:2", true))
+                .await
+        ),
+        failed_precondition("etcdserver: too many learner members in cluster")
     );
+
     let update = |id, url: &str| pb::MemberUpdateRequest {
         id,
         peer_ur_ls: vec![url.to_owned()],
     };
     assert_eq!(
-        refusal(
+        grpc_error(
             cluster
                 .member_update(update(77, "http://127.0.0.1:3"))
                 .await
@@ -91,17 +112,18 @@ async fn members_are_changed_and_refused_as_etcd_does() {
         not_found
     );
     assert_eq!(
-        refusal(
+        grpc_error(
             cluster
-                .member_update(update(member.id, &own.peer_urls[0]))
+                .member_update(update(member.id, &local_member.peer_urls[0]))
                 .await
         ),
-        exists
+        urls_exist
     );
     assert_eq!(
-        refusal(cluster.member_update(update(member.id, "bla")).await),
-        bad
+        grpc_error(cluster.member_update(update(member.id, "bla")).await),
+        invalid_urls
     );
+
     let updated = cluster
         .member_update(update(member.id, "http://127.0.0.1:3"))
         .await
@@ -113,35 +135,42 @@ async fn members_are_changed_and_refused_as_etcd_does() {
         .find(|other| other.id == member.id)
         .unwrap();
     assert_eq!(moved.peer_ur_ls, ["http://127.0.0.1:3"]);
-    let left = cluster
+
+    let after_removal = cluster
         .member_remove(remove(member.id))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(left.members.len(), 1);
+    assert_eq!(after_removal.members.len(), 1);
 
     // While a new voter has not started, no other can be added, but the cluster keeps working.
     let voter = cluster
-        .member_add(add("http://127.0.0.1:4", false))
+        .member_add(add_request("http://127.0.0.1:4", false))
         .await
         .unwrap()
         .into_inner();
     assert!(!voter.member.as_ref().unwrap().is_learner);
     assert_eq!(
-        refusal(cluster.member_add(add("http://127.0.0.1:5", false)).await),
-        not_enough
+        grpc_error(
+            cluster
+                .member_add(add_request("http://127.0.0.1:5", false))
+                .await
+        ),
+        not_enough_members
     );
+
     let target_id = voter.member.as_ref().unwrap().id;
     let mut maintenance = server.maintenance();
     assert_eq!(
-        refusal(
+        grpc_error(
             maintenance
                 .move_leader(pb::MoveLeaderRequest { target_id })
                 .await
         ),
-        failed("etcdserver: bad leader transferee"),
+        failed_precondition("etcdserver: bad leader transferee"),
         "it has no vote yet, so it cannot take over"
     );
+
     let put = pb::PutRequest {
         key: "still".into(),
         ..Default::default()
@@ -155,32 +184,38 @@ async fn members_are_changed_and_refused_as_etcd_does() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_changes() {
-    let server = Server::start_without_quorum().await;
-    let refused = refusal(
+async fn member_add_fails_without_quorum() {
+    let server = TestServer::start_without_quorum().await;
+
+    let error = grpc_error(
         server
             .cluster()
-            .member_add(add("http://127.0.0.1:1", true))
+            .member_add(add_request("http://127.0.0.1:1", true))
             .await,
     );
     assert_eq!(
-        refused,
+        error,
         (Code::Unavailable, "etcdserver: no leader".to_owned())
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn upkeep() {
-    let server = Server::start().await;
+async fn maintenance_requests_match_etcd() {
+    let server = TestServer::start().await;
     let mut maintenance = server.maintenance();
-    let own = server.node.identity().member_id;
-    let to = |target_id| pb::MoveLeaderRequest { target_id };
-    maintenance.move_leader(to(own)).await.unwrap();
+    let local_id = server.node.identity().member_id;
+
+    let transfer_to = |target_id| pb::MoveLeaderRequest { target_id };
+    maintenance
+        .move_leader(transfer_to(local_id))
+        .await
+        .unwrap();
     assert_eq!(
-        refusal(maintenance.move_leader(to(77)).await),
-        failed("etcdserver: bad leader transferee")
+        grpc_error(maintenance.move_leader(transfer_to(77)).await),
+        failed_precondition("etcdserver: bad leader transferee")
     );
+
     maintenance
         .defragment(pb::DefragmentRequest {})
         .await
@@ -191,13 +226,13 @@ async fn upkeep() {
         .unwrap()
         .into_inner()
         .hash;
-    let same = maintenance
+    let kv_hash = maintenance
         .hash_kv(pb::HashKvRequest::default())
         .await
         .unwrap()
         .into_inner()
         .hash;
-    assert_eq!(hash, same);
+    assert_eq!(hash, kv_hash);
 
     use pb::downgrade_request::DowngradeAction;
     let downgrade = |action: i32, version: &str| pb::DowngradeRequest {
@@ -205,41 +240,46 @@ async fn upkeep() {
         version: version.to_owned(),
     };
     let invalid = |text: &str| (Code::InvalidArgument, text.to_owned());
+
     for action in [DowngradeAction::Validate, DowngradeAction::Enable] {
         for version in ["3.4", "3.4.0", "9.9.9"] {
-            let refused = refusal(
+            let error = grpc_error(
                 maintenance
                     .downgrade(downgrade(action.into(), version))
                     .await,
             );
             assert_eq!(
-                refused,
+                error,
                 invalid("etcdserver: invalid downgrade target version")
             );
         }
-        let refused = refusal(maintenance.downgrade(downgrade(action.into(), "bla")).await);
+        let error = grpc_error(maintenance.downgrade(downgrade(action.into(), "bla")).await);
         assert_eq!(
-            refused,
+            error,
             invalid("etcdserver: wrong downgrade target version format")
         );
     }
-    let refused = refusal(
+
+    let error = grpc_error(
         maintenance
             .downgrade(downgrade(DowngradeAction::Cancel.into(), ""))
             .await,
     );
-    assert_eq!(refused, failed("etcdserver: no inflight downgrade job"));
-    let refused = refusal(maintenance.downgrade(downgrade(9, "")).await);
     assert_eq!(
-        refused,
+        error,
+        failed_precondition("etcdserver: no inflight downgrade job")
+    );
+    let error = grpc_error(maintenance.downgrade(downgrade(9, "")).await);
+    assert_eq!(
+        error,
         (Code::Unknown, "etcdserver: unknown method".to_owned())
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn defragmenting_says_that_a_backup_keeps_space() {
-    let server = Server::start().await;
+async fn defragment_reports_space_held_by_a_backup() {
+    let server = TestServer::start().await;
     let mut kv = server.kv();
     let mut maintenance = server.maintenance();
     let put = pb::PutRequest {
@@ -254,16 +294,19 @@ async fn defragmenting_says_that_a_backup_keeps_space() {
         .header
         .unwrap()
         .revision;
-    let view = server.node.store().snapshot().unwrap();
+
+    let snapshot = server.node.store().snapshot().unwrap();
     let compact = pb::CompactionRequest {
         revision,
         ..Default::default()
     };
     kv.compact(compact).await.unwrap();
-    let refused = refusal(maintenance.defragment(pb::DefragmentRequest {}).await);
-    let words = "quorate: not all space is free yet: a backup or snapshot is being read";
-    assert_eq!(refused, (Code::ResourceExhausted, words.to_owned()));
-    drop(view);
+
+    let error = grpc_error(maintenance.defragment(pb::DefragmentRequest {}).await);
+    let message = "quorate: not all space is free yet: a backup or snapshot is being read";
+    assert_eq!(error, (Code::ResourceExhausted, message.to_owned()));
+
+    drop(snapshot);
     maintenance
         .defragment(pb::DefragmentRequest {})
         .await
@@ -272,15 +315,10 @@ async fn defragmenting_says_that_a_backup_keeps_space() {
 }
 
 #[tokio::test]
-async fn alarms_refuse_what_etcds_do() {
-    let server = Server::start().await;
+async fn alarms_reject_the_same_requests_as_in_etcd() {
+    let server = TestServer::start().await;
     let mut maintenance = server.maintenance();
     let member_id = server.node.identity().member_id;
-    let ask = |action: pb::alarm_request::AlarmAction, alarm: pb::AlarmType| pb::AlarmRequest {
-        action: action.into(),
-        member_id,
-        alarm: alarm.into(),
-    };
     use pb::{AlarmType::*, alarm_request::AlarmAction::*};
     let put = || pb::PutRequest {
         key: "a".into(),
@@ -290,9 +328,14 @@ async fn alarms_refuse_what_etcds_do() {
         key: "a".into(),
         ..Default::default()
     };
-    let mut alarm = async |action, kind| {
+    let mut alarm = async |action: pb::alarm_request::AlarmAction, kind: pb::AlarmType| {
+        let request = pb::AlarmRequest {
+            action: action.into(),
+            member_id,
+            alarm: kind.into(),
+        };
         maintenance
-            .alarm(ask(action, kind))
+            .alarm(request)
             .await
             .unwrap()
             .into_inner()
@@ -311,12 +354,13 @@ async fn alarms_refuse_what_etcds_do() {
     );
     assert_eq!(alarm(Activate, Nospace).await, [member(Nospace)]);
     assert_eq!(alarm(Activate, Nospace).await, [member(Nospace)]);
-    let full = (
+    let no_space = (
         Code::ResourceExhausted,
         "etcdserver: mvcc: database space exceeded".to_owned(),
     );
-    assert_eq!(refusal(server.kv().put(put()).await), full);
+    assert_eq!(grpc_error(server.kv().put(put()).await), no_space);
     server.kv().delete_range(delete()).await.unwrap();
+
     let status = server
         .maintenance()
         .status(pb::StatusRequest {})
@@ -348,8 +392,11 @@ async fn alarms_refuse_what_etcds_do() {
     assert_eq!(alarm(Get, None).await, [member(Nospace), member(Corrupt)]);
     assert_eq!(alarm(Get, Corrupt).await, [member(Corrupt)]);
     let corrupt = (Code::DataLoss, "etcdserver: corrupt cluster".to_owned());
-    assert_eq!(refusal(server.kv().put(put()).await), corrupt);
-    assert_eq!(refusal(server.kv().delete_range(delete()).await), corrupt);
+    assert_eq!(grpc_error(server.kv().put(put()).await), corrupt);
+    assert_eq!(
+        grpc_error(server.kv().delete_range(delete()).await),
+        corrupt
+    );
     let range = pb::RangeRequest {
         key: "a".into(),
         ..Default::default()
@@ -365,25 +412,30 @@ async fn alarms_refuse_what_etcds_do() {
 }
 
 #[tokio::test]
-async fn no_change_of_members_relies_on_one_that_is_silent() {
-    let mut servers = Server::start_three().await;
-    let at = servers.iter().position(Server::leads).unwrap();
-    let leader = servers.swap_remove(at);
-    let one = servers.pop().unwrap();
-    let other = servers.pop().unwrap();
+async fn membership_changes_are_rejected_while_a_member_is_down() {
+    let mut servers = TestServer::start_three().await;
+    let leader_index = servers.iter().position(TestServer::is_leader).unwrap();
+    let leader = servers.swap_remove(leader_index);
+    let stopped_follower = servers.pop().unwrap();
+    let running_follower = servers.pop().unwrap();
+
     // Both followers have to be started members, or the refusal has another reason.
-    let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
-    until("all announced", || {
-        leader.node.members().iter().all(is_started)
+    wait_until("all announced", || {
+        leader
+            .node
+            .members()
+            .iter()
+            .all(|member| !member.client_urls.is_empty())
     })
     .await;
     leader
         .node
-        .read_barrier(Instant::now() + DEADLINE)
+        .read_barrier(Instant::now() + TEST_TIMEOUT)
         .await
         .unwrap();
-    one.stop().await;
-    let add = || pb::MemberAddRequest {
+
+    stopped_follower.stop().await;
+    let add = pb::MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         is_learner: false,
     };
@@ -391,10 +443,11 @@ async fn no_change_of_members_relies_on_one_that_is_silent() {
         Code::Unavailable,
         "etcdserver: unhealthy cluster".to_owned(),
     );
+
     let mut cluster = leader.cluster();
-    let refused = loop {
+    let error = loop {
         // The leader accepts changes until its followers have been silent for some time.
-        let added = cluster.member_add(add()).await;
+        let added = cluster.member_add(add.clone()).await;
         match added {
             Err(status) => break status,
             Ok(added) => {
@@ -406,52 +459,65 @@ async fn no_change_of_members_relies_on_one_that_is_silent() {
             }
         }
     };
-    assert_eq!((refused.code(), refused.message().to_owned()), unhealthy);
-    let left = pb::MemberRemoveRequest {
-        id: other.node.identity().member_id,
+    assert_eq!((error.code(), error.message().to_owned()), unhealthy);
+
+    let remove_running = pb::MemberRemoveRequest {
+        id: running_follower.node.identity().member_id,
     };
-    assert_eq!(refusal(cluster.member_remove(left).await), unhealthy);
-    Server::stop_all(vec![leader, other]).await;
+    assert_eq!(
+        grpc_error(cluster.member_remove(remove_running).await),
+        unhealthy
+    );
+    TestServer::stop_all(vec![leader, running_follower]).await;
 }
 
 /// The responses of a leader without followers, before it notices that it no longer leads.
 #[tokio::test]
-async fn a_leader_that_is_being_left() {
-    let mut servers = Server::start_three_impatient().await;
-    let at = servers.iter().position(Server::leads).unwrap();
-    let leader = servers.swap_remove(at);
-    let one = servers.pop().unwrap();
-    let other = servers.pop().unwrap();
-    let put = || pb::PutRequest {
+async fn leader_without_followers_times_out_writes_and_transfers() {
+    let mut servers = TestServer::start_three_with_short_timeout().await;
+    let leader_index = servers.iter().position(TestServer::is_leader).unwrap();
+    let leader = servers.swap_remove(leader_index);
+    let first_follower = servers.pop().unwrap();
+    let second_follower = servers.pop().unwrap();
+    let put = pb::PutRequest {
         key: "a".into(),
         ..Default::default()
     };
+
     // A new cluster may need longer than these requests wait.
-    let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
-    until("all announced", || {
-        leader.node.members().iter().all(is_started)
+    wait_until("all announced", || {
+        leader
+            .node
+            .members()
+            .iter()
+            .all(|member| !member.client_urls.is_empty())
     })
     .await;
     leader
         .node
-        .read_barrier(Instant::now() + DEADLINE)
+        .read_barrier(Instant::now() + TEST_TIMEOUT)
         .await
         .unwrap();
-    let gone = one.node.identity().member_id;
-    tokio::join!(one.stop(), other.stop());
-    assert!(leader.leads());
+
+    let stopped_id = first_follower.node.identity().member_id;
+    tokio::join!(first_follower.stop(), second_follower.stop());
+    assert!(leader.is_leader());
+
     // The write may have been executed; the client has to find out.
     let timed_out = (
         Code::Unavailable,
         "etcdserver: request timed out".to_owned(),
     );
-    assert_eq!(refusal(leader.kv().put(put()).await), timed_out);
-    let moved = leader
+    assert_eq!(grpc_error(leader.kv().put(put).await), timed_out);
+
+    let transfer = leader
         .maintenance()
-        .move_leader(pb::MoveLeaderRequest { target_id: gone })
+        .move_leader(pb::MoveLeaderRequest {
+            target_id: stopped_id,
+        })
         .await;
     assert_eq!(
-        refusal(moved),
+        grpc_error(transfer),
         (
             Code::Unavailable,
             "etcdserver: request timed out, leader transfer took too long".to_owned()
@@ -461,8 +527,8 @@ async fn a_leader_that_is_being_left() {
 }
 
 #[tokio::test]
-async fn there_is_an_end_to_alarms() {
-    let server = Server::start().await;
+async fn number_of_alarms_is_limited() {
+    let server = TestServer::start().await;
     let mut maintenance = server.maintenance();
     let mut raise = async |member_id| {
         let request = pb::AlarmRequest {
@@ -472,12 +538,14 @@ async fn there_is_an_end_to_alarms() {
         };
         maintenance.alarm(request).await
     };
+
     for member_id in 1..=kv_core::ALARMS_MAX as u64 {
         raise(member_id).await.unwrap();
     }
-    let beyond = refusal(raise(u64::MAX).await);
+
+    let error = grpc_error(raise(u64::MAX).await);
     assert_eq!(
-        beyond,
+        error,
         (
             Code::ResourceExhausted,
             "quorate: too many alarms".to_owned()

@@ -3,33 +3,34 @@
 use std::process::Command;
 
 use clap::Args;
-use prost_reflect::{DescriptorPool, MessageDescriptor};
+use prost_reflect::DescriptorPool;
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/etcd-compatibility.md");
 /// The flags that have no effect, or are rejected.
-const OTHER_FLAGS: &str = include_str!("../../../docs/reference/etcd-flags.md");
+const UNSUPPORTED_FLAGS: &str = include_str!("../../../docs/reference/etcd-flags.md");
 
 /// The table row with this first cell.
-fn row(first: &str) -> Option<&'static str> {
-    let begin = format!("| {first} |");
-    DOCUMENT.lines().find(|line| line.starts_with(&begin))
+fn find_row(first_cell: &str) -> Option<&'static str> {
+    let prefix = format!("| {first_cell} |");
+    DOCUMENT.lines().find(|line| line.starts_with(&prefix))
 }
 
-fn is_etcds(package: &str) -> bool {
+fn is_etcd_package(package: &str) -> bool {
     !package.starts_with("quorate") && !package.starts_with("google")
 }
 
 #[test]
 fn every_field_and_method_is_in_the_document() {
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap();
-    let tells =
-        |message: &MessageDescriptor| message.fields().any(|field| field.name() != "header");
     let messages = pool
         .all_messages()
-        .filter(|message| is_etcds(message.package_name()) && tells(message));
-    let mut seen = 0;
+        .filter(|message| is_etcd_package(message.package_name()))
+        .filter(|message| message.fields().any(|field| field.name() != "header"));
+
+    let mut checked_fields = 0;
     for message in messages {
-        let row = row(message.name()).unwrap_or_else(|| panic!("no row for {}", message.name()));
+        let row =
+            find_row(message.name()).unwrap_or_else(|| panic!("no row for {}", message.name()));
         for field in message.fields() {
             let name = format!("`{}`", field.name());
             assert!(
@@ -38,17 +39,20 @@ fn every_field_and_method_is_in_the_document() {
                 field.name(),
                 message.name()
             );
-            seen += 1;
+            checked_fields += 1;
         }
     }
-    assert!(seen > 150, "{seen}");
+    assert!(checked_fields > 150, "{checked_fields}");
+
     let services = pool
         .services()
-        .filter(|service| is_etcds(service.package_name()));
+        .filter(|service| is_etcd_package(service.package_name()));
     for method in services.flat_map(|service| service.methods().collect::<Vec<_>>()) {
-        let named = |cell: &str| cell.split([' ', ',']).any(|word| word == method.name());
-        let mut rows = DOCUMENT.lines().filter_map(|line| line.split('|').nth(1));
-        assert!(rows.any(named), "{}", method.name());
+        let mut words = DOCUMENT
+            .lines()
+            .filter_map(|line| line.split('|').nth(1))
+            .flat_map(|first_cell| first_cell.split([' ', ',']));
+        assert!(words.any(|word| word == method.name()), "{}", method.name());
     }
 }
 
@@ -57,6 +61,7 @@ fn every_flag_of_etcd_is_known() {
     if !quorate_oracle::is_here() {
         return;
     }
+
     let help = Command::new(quorate_oracle::dir().join("etcd"))
         .arg("--help")
         .output()
@@ -70,22 +75,24 @@ fn every_flag_of_etcd_is_known() {
         .filter(|flag| !flag.ends_with(')'))
         .collect();
     assert!(flags.len() > 80, "{help}");
+
     let node = kv_node::cli::Args::augment_args(clap::Command::new("kv-node"));
     for flag in flags {
-        let known = node.get_arguments().find(|arg| {
+        let argument = node.get_arguments().find(|arg| {
             let aliases = arg.get_all_aliases().unwrap_or_default();
             arg.get_long() == Some(flag) || aliases.contains(&flag)
         });
-        let known = known.unwrap_or_else(|| panic!("--{flag} is not known"));
-        let is_ours = !known.is_hide_set() && known.get_long() == Some(flag);
+        let argument = argument.unwrap_or_else(|| panic!("--{flag} is not known"));
+        let is_supported = !argument.is_hide_set() && argument.get_long() == Some(flag);
+
         // Most of these flags lost their prefix in etcd 3.6.
-        let newer = flag.strip_prefix("experimental-").unwrap_or(flag);
+        let unprefixed = flag.strip_prefix("experimental-").unwrap_or(flag);
         let is_listed = |flag: &str| {
-            let named = format!("`--{flag}`");
-            DOCUMENT.contains(&named) || OTHER_FLAGS.contains(&named)
+            let quoted = format!("`--{flag}`");
+            DOCUMENT.contains(&quoted) || UNSUPPORTED_FLAGS.contains(&quoted)
         };
         assert!(
-            is_ours || is_listed(flag) || is_listed(newer),
+            is_supported || is_listed(flag) || is_listed(unprefixed),
             "--{flag} is not in the document"
         );
     }

@@ -6,15 +6,19 @@ use std::time::Duration;
 use kv_proto::cluster::{Age, Cluster, Trace};
 use serde_json::{Value, json};
 
-use crate::api_server::harness::Server;
-use crate::common::DEADLINE;
+use crate::api_server::harness::TestServer;
+use crate::common::TEST_TIMEOUT;
 
 #[tokio::test]
-async fn the_page_loads_only_files_of_its_node() {
-    let server = Server::start().await;
+async fn console_loads_only_same_origin_files() {
+    let server = TestServer::start().await;
+
     // A browser that opens the address of a node is sent to the console.
-    let page = server.ask("GET", "/", &[("accept", "text/html")], "").await;
+    let page = server
+        .request("GET", "/", &[("accept", "text/html")], "")
+        .await;
     assert!(page.text().contains("<title>Quorate</title>"), "{page:?}");
+
     for path in ["/console/", "/console/raft.html"] {
         let page = server.get(path).await;
         let policy = page.header("content-security-policy");
@@ -36,8 +40,8 @@ async fn the_page_loads_only_files_of_its_node() {
 }
 
 #[tokio::test]
-async fn scripts_get_what_the_console_shows() {
-    let server = Server::start().await;
+async fn cluster_api_serves_report_events_trace_and_revisions() {
+    let server = TestServer::start().await;
     let report: Cluster = serde_json::from_value(server.get("/v1/cluster").await.json()).unwrap();
     assert_eq!(report.members.len(), 1);
     assert_eq!(report.leader.as_ref(), Some(&report.members[0].id));
@@ -51,7 +55,7 @@ async fn scripts_get_what_the_console_shows() {
         }
     }
 
-    let trace = server.ask("POST", "/v1/cluster/trace", &[], "").await;
+    let trace = server.request("POST", "/v1/cluster/trace", &[], "").await;
     let trace: Trace = serde_json::from_value(trace.json()).unwrap();
     for stage in [
         "received",
@@ -67,11 +71,12 @@ async fn scripts_get_what_the_console_shows() {
             "{stage}: {trace:?}"
         );
     }
-    let left = server.get("/v1/kv/?prefix=quorate/trace/").await.json();
-    assert_eq!(left["items"], json!([]));
+
+    let leftover_keys = server.get("/v1/kv/?prefix=quorate/trace/").await.json();
+    assert_eq!(leftover_keys["items"], json!([]));
 
     let latest = server.node.store().revision();
-    let known = async {
+    let poll_ages = async {
         loop {
             let ages = server.get("/v1/cluster/revisions").await.json();
             let ages: Vec<Age> = serde_json::from_value(ages).unwrap();
@@ -81,7 +86,7 @@ async fn scripts_get_what_the_console_shows() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let ages = tokio::time::timeout(DEADLINE, known).await.unwrap();
+    let ages = tokio::time::timeout(TEST_TIMEOUT, poll_ages).await.unwrap();
     assert!(ages.is_sorted_by_key(|age| age.revision), "{ages:?}");
     drop(events);
     server.stop().await;
@@ -91,36 +96,50 @@ async fn scripts_get_what_the_console_shows() {
 /// has found all of them.
 #[tokio::test]
 async fn deletions_can_be_listed() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     for method in ["PUT", "DELETE", "PUT", "DELETE", "PUT"] {
-        server.ask(method, "/v1/kv/a", &[], "").await;
+        server.request(method, "/v1/kv/a", &[], "").await;
     }
+
     let body = r#"{"create_request":{"key":"YQ==","start_revision":1,"filters":["NOPUT"]}}
         {"progress_request":{}}"#;
     let watch = server.http.post(server.url("/v3/watch")).body(body);
-    let mut answers = watch.send().await.unwrap();
-    let mut text = Vec::<u8>::new();
-    let mut deleted = Vec::new();
+    let mut responses = watch.send().await.unwrap();
+
+    let mut buffer = Vec::<u8>::new();
+    let mut deletion_revisions = Vec::new();
     loop {
-        let Some(end) = text.iter().position(|byte| *byte == b'\n') else {
-            text.extend(answers.chunk().await.unwrap().expect("the watch continues"));
+        let Some(end) = buffer.iter().position(|byte| *byte == b'\n') else {
+            buffer.extend(
+                responses
+                    .chunk()
+                    .await
+                    .unwrap()
+                    .expect("the watch continues"),
+            );
             continue;
         };
-        let line: Vec<u8> = text.drain(..=end).collect();
-        let answer: Value = serde_json::from_slice(&line).unwrap();
-        for event in answer["result"]["events"].as_array().into_iter().flatten() {
+        let line: Vec<u8> = buffer.drain(..=end).collect();
+        let response: Value = serde_json::from_slice(&line).unwrap();
+
+        for event in response["result"]["events"]
+            .as_array()
+            .into_iter()
+            .flatten()
+        {
             assert_eq!(event["type"], "DELETE");
-            deleted.push(event["kv"]["mod_revision"].as_str().unwrap().to_owned());
+            deletion_revisions.push(event["kv"]["mod_revision"].as_str().unwrap().to_owned());
         }
-        if answer["result"]["watch_id"] == "-1" {
+        if response["result"]["watch_id"] == "-1" {
             break;
         }
     }
+
     let latest = server.node.store().revision();
     assert_eq!(
-        deleted,
+        deletion_revisions,
         [(latest - 3).to_string(), (latest - 1).to_string()]
     );
-    drop(answers);
+    drop(responses);
     server.stop().await;
 }

@@ -4,14 +4,14 @@
 use std::{fs, path::Path};
 
 /// The error tables. Texts in attributes are for the log and do not count.
-const ROWS: [&str; 2] = [
+const TABLE_SOURCES: [&str; 2] = [
     include_str!("../../src/api/errors.rs"),
     include_str!("../../src/api/errors/cluster.rs"),
 ];
 /// The texts that the tables share with clients.
-const MESSAGES: &str = include_str!("../../../crates/proto/src/internals/messages.rs");
+const MESSAGES_SOURCE: &str = include_str!("../../../crates/proto/src/internals/messages.rs");
 /// The errors of watches, whose texts are in attributes.
-const WATCHES: &str = include_str!("../../src/api/etcd/watch/stream.rs");
+const WATCH_SOURCE: &str = include_str!("../../src/api/etcd/watch/stream.rs");
 
 /// Errors that no request in these tests can cause.
 const NOT_TESTED: [(&str, &str); 8] = [
@@ -50,17 +50,18 @@ const NOT_TESTED: [(&str, &str); 8] = [
 ];
 
 /// The error texts: all string literals that contain a space.
-fn texts() -> Vec<&'static str> {
-    let rows = ROWS.into_iter().flat_map(|source| {
-        let lines = own_lines(source);
+fn error_texts() -> Vec<&'static str> {
+    let rows = TABLE_SOURCES.into_iter().flat_map(|source| {
+        let lines = non_test_lines(source);
         lines.filter(|line| {
             !["#[", "//", "tracing::"]
                 .iter()
-                .any(|other| line.starts_with(other))
+                .any(|prefix| line.starts_with(prefix))
         })
     });
-    let watches = own_lines(WATCHES).filter(|line| line.starts_with("#[error("));
-    let mut texts: Vec<&str> = rows.chain(watches).flat_map(literals).collect();
+    let watches = non_test_lines(WATCH_SOURCE).filter(|line| line.starts_with("#[error("));
+
+    let mut texts: Vec<&str> = rows.chain(watches).flat_map(string_literals).collect();
     texts.extend(shared_texts());
     texts.retain(|text| text.contains(' '));
     texts.sort_unstable();
@@ -70,64 +71,71 @@ fn texts() -> Vec<&'static str> {
 
 /// The shared texts to which the tables refer.
 fn shared_texts() -> impl Iterator<Item = &'static str> {
-    MESSAGES
+    MESSAGES_SOURCE
         .split("pub const ")
         .skip(1)
         .filter_map(|definition| {
             let reference = format!("messages::{}", definition.split_once(':')?.0);
-            let is_used = ROWS.iter().any(|source| source.contains(&reference));
-            is_used.then(|| literals(definition)[0])
+            let is_used = TABLE_SOURCES
+                .iter()
+                .any(|source| source.contains(&reference));
+            is_used.then(|| string_literals(definition)[0])
         })
 }
 
 /// The lines of a source file above its unit tests.
-fn own_lines(source: &str) -> impl Iterator<Item = &str> {
-    let above = source.split("#[cfg(test)]").next().unwrap_or_default();
-    above.lines().map(str::trim)
+fn non_test_lines(source: &str) -> impl Iterator<Item = &str> {
+    let before_tests = source.split("#[cfg(test)]").next().unwrap_or_default();
+    before_tests.lines().map(str::trim)
 }
 
 /// The string literals in a line, with their escapes.
-fn literals(line: &str) -> Vec<&str> {
-    let mut ends = Vec::new();
+fn string_literals(line: &str) -> Vec<&str> {
+    let mut quote_offsets = Vec::new();
     let mut is_escaped = false;
-    for (at, c) in line.char_indices() {
+    for (offset, c) in line.char_indices() {
         if c == '"' && !is_escaped {
-            ends.push(at);
+            quote_offsets.push(offset);
         }
         is_escaped = c == '\\' && !is_escaped;
     }
-    ends.chunks_exact(2)
+
+    quote_offsets
+        .chunks_exact(2)
         .map(|pair| &line[pair[0] + 1..pair[1]])
         .collect()
 }
 
 /// The sources of all tests in a directory, except this file and `side.rs`, which only replaces one
 /// of etcd's texts by another.
-fn sources(dir: &Path) -> String {
-    let mut found = String::new();
+fn read_test_sources(dir: &Path) -> String {
+    let mut contents = String::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found += &sources(&path);
+            contents += &read_test_sources(&path);
         } else if !path.ends_with("api_server/errors.rs") && !path.ends_with("differential/side.rs")
         {
-            found += &fs::read_to_string(&path).unwrap();
+            contents += &fs::read_to_string(&path).unwrap();
         }
     }
-    found
+    contents
 }
 
 #[test]
 fn every_error_message_is_covered_by_a_test() {
-    let own = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     let dirs = [
         ".",
         "../../tests/sim/src/scenarios",
         "../../tests/system/space",
     ];
-    let tests = dirs.map(|dir| sources(&own.join(dir))).concat();
-    let texts = texts();
+    let tests = dirs
+        .map(|dir| read_test_sources(&manifest_dir.join(dir)))
+        .concat();
+    let texts = error_texts();
     assert!(texts.len() > 60, "{texts:?}");
+
     for text in &texts {
         // Some tests omit the common prefix, and some contain the text in a transcript.
         let forms = [
@@ -144,6 +152,7 @@ fn every_error_message_is_covered_by_a_test() {
             }
         }
     }
+
     for (text, _) in NOT_TESTED {
         assert!(texts.contains(&text), "{text:?} is not in the tables");
     }

@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::api_server::harness::{Answer, MAX_REQUEST_BYTES, Server};
+use crate::api_server::harness::{HttpResponse, MAX_REQUEST_BYTES, TestServer};
 
 /// The JSON of a response, without fields that depend on the node.
-fn masked(answer: &Answer) -> (u16, Value) {
-    let mut json = answer.json();
-    mask(&mut json);
-    (answer.status, json)
+fn masked_response(response: &HttpResponse) -> (u16, Value) {
+    let mut json = response.json();
+    mask_ids(&mut json);
+    (response.status, json)
 }
 
-fn mask(json: &mut Value) {
+fn mask_ids(json: &mut Value) {
     match json {
         Value::Object(fields) => {
             for name in ["cluster_id", "member_id", "raft_term"] {
@@ -32,9 +32,9 @@ fn mask(json: &mut Value) {
                     *value = "_".into();
                 }
             }
-            fields.values_mut().for_each(mask);
+            fields.values_mut().for_each(mask_ids);
         }
-        Value::Array(items) => items.iter_mut().for_each(mask),
+        Value::Array(items) => items.iter_mut().for_each(mask_ids),
         _ => {}
     }
 }
@@ -44,27 +44,28 @@ fn header(revision: &str) -> Value {
 }
 
 /// An error response with this message.
-fn refused(status: u16, code: Code, message: &str) -> (u16, Value) {
+fn error_response(status: u16, code: Code, message: &str) -> (u16, Value) {
     let json = json!({"error": message, "code": code as i32, "message": message});
     (status, json)
 }
 
-impl Server {
-    pub(crate) async fn post(&self, path: &str, json: impl Into<reqwest::Body>) -> Answer {
-        self.ask("POST", path, &[], json).await
+impl TestServer {
+    pub(crate) async fn post(&self, path: &str, json: impl Into<reqwest::Body>) -> HttpResponse {
+        self.request("POST", path, &[], json).await
     }
 }
 
 // The expected responses were recorded from etcd 3.5.1.
 #[tokio::test]
-async fn key_values() {
-    let server = Server::start().await;
+async fn kv_responses_match_etcd() {
+    let server = TestServer::start().await;
     let put = server
         .post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#)
         .await;
-    assert_eq!(masked(&put), (200, json!({"header": header("3")})));
+    assert_eq!(masked_response(&put), (200, json!({"header": header("3")})));
+
     let kv = json!({"key": "Zm9v", "create_revision": "3", "mod_revision": "3", "version": "1", "value": "YmFy"});
-    let found = (
+    let expected_range = (
         200,
         json!({"header": header("3"), "kvs": [kv], "count": "1"}),
     );
@@ -75,8 +76,9 @@ async fn key_values() {
                 r#"{"key":"Zm9v","sortOrder":"DESCEND","sort_target":2}"#,
             )
             .await;
-        assert_eq!(masked(&range), found, "{path}");
+        assert_eq!(masked_response(&range), expected_range, "{path}");
     }
+
     let txn = server
         .post(
             "/v3/kv/txn",
@@ -86,15 +88,16 @@ async fn key_values() {
         )
         .await;
     let kv = json!({"key": "Zm9v", "create_revision": "3", "mod_revision": "4", "version": "2"});
-    let own = json!({"revision": "4"});
+    let inner_header = json!({"revision": "4"});
     let responses = json!([
-        {"response_put": {"header": own}},
-        {"response_range": {"header": own, "kvs": [kv], "count": "1"}},
+        {"response_put": {"header": inner_header}},
+        {"response_range": {"header": inner_header, "kvs": [kv], "count": "1"}},
         {"response_txn": {"header": {}, "succeeded": true}},
-        {"response_delete_range": {"header": own}},
+        {"response_delete_range": {"header": inner_header}},
     ]);
     let expected = json!({"header": header("4"), "succeeded": true, "responses": responses});
-    assert_eq!(masked(&txn), (200, expected));
+    assert_eq!(masked_response(&txn), (200, expected));
+
     let delete = server
         .post(
             "/v3/kv/deleterange",
@@ -105,142 +108,159 @@ async fn key_values() {
         (delete.status, &delete.json()["deleted"]),
         (200, &json!("2"))
     );
+
     let compaction = server.post("/v3/kv/compaction", r#"{"revision":4}"#).await;
-    assert_eq!(masked(&compaction), (200, json!({"header": header("5")})));
-    let past = server
+    assert_eq!(
+        masked_response(&compaction),
+        (200, json!({"header": header("5")}))
+    );
+    let old_range = server
         .post("/v3/kv/range", r#"{"key":"Zm9v","revision":3}"#)
         .await;
     let compacted = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(masked(&past), refused(400, Code::OutOfRange, compacted));
+    assert_eq!(
+        masked_response(&old_range),
+        error_response(400, Code::OutOfRange, compacted)
+    );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn what_cannot_be_served_is_said_in_the_gateways_form() {
-    let server = Server::start().await;
-    let no_key = refused(
+async fn invalid_requests_return_gateway_errors() {
+    let server = TestServer::start().await;
+    let no_key = error_response(
         400,
         Code::InvalidArgument,
         "etcdserver: key is not provided",
     );
-    for nothing in ["", "{}", "null", r#"{"keyy":"Zm9v"}"#] {
+    for without_key in ["", "{}", "null", r#"{"keyy":"Zm9v"}"#] {
         assert_eq!(
-            masked(&server.post("/v3/kv/range", nothing).await),
+            masked_response(&server.post("/v3/kv/range", without_key).await),
             no_key,
-            "{nothing}"
+            "{without_key}"
         );
     }
+
     for (method, path, status, code) in [
         ("GET", "/v3/kv/range", 405, Code::Unimplemented),
         ("PUT", "/v3/watch", 405, Code::Unimplemented),
         ("POST", "/v3/kv/nosuch", 404, Code::NotFound),
         ("POST", "/v3/kv/range/", 404, Code::NotFound),
     ] {
-        let answer = server.ask(method, path, &[], "{}").await;
+        let response = server.request(method, path, &[], "{}").await;
         assert_eq!(
-            (answer.status, &answer.json()["code"]),
+            (response.status, &response.json()["code"]),
             (status, &json!(code as i32)),
             "{path}"
         );
     }
+
     for (json, reason) in [
         ("{", "EOF"),
         (r#"{"key":"!!"}"#, "base64"),
         (r#"{"sort_order":"UP"}"#, "UP"),
     ] {
-        let answer = server.post("/v3/kv/range", json).await;
-        let (status, answer) = masked(&answer);
+        let response = server.post("/v3/kv/range", json).await;
+        let (status, response) = masked_response(&response);
         assert_eq!(
-            (status, &answer["code"]),
+            (status, &response["code"]),
             (400, &json!(Code::InvalidArgument as i32))
         );
         assert!(
-            answer["error"].as_str().unwrap().contains(reason),
-            "{answer}"
+            response["error"].as_str().unwrap().contains(reason),
+            "{response}"
         );
-        assert_eq!(answer["error"], answer["message"]);
+        assert_eq!(response["error"], response["message"]);
     }
-    let value_of =
+
+    let put_with_size =
         |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 3));
     let large = server
-        .post("/v3/kv/put", value_of(MAX_REQUEST_BYTES + 1000))
+        .post("/v3/kv/put", put_with_size(MAX_REQUEST_BYTES + 1000))
         .await;
-    let too_large = refused(
+    let too_large = error_response(
         400,
         Code::InvalidArgument,
         "etcdserver: request is too large",
     );
-    assert_eq!(masked(&large), too_large);
+    assert_eq!(masked_response(&large), too_large);
+
     let larger_than_a_message = [2 * MAX_REQUEST_BYTES, 20 * MAX_REQUEST_BYTES];
     for bytes in larger_than_a_message {
-        let answer = server.post("/v3/kv/put", value_of(bytes)).await;
-        let expected = refused(
+        let response = server.post("/v3/kv/put", put_with_size(bytes)).await;
+        let expected = error_response(
             429,
             Code::ResourceExhausted,
             "grpc: received message larger than max",
         );
-        assert_eq!(masked(&answer), expected);
+        assert_eq!(masked_response(&response), expected);
     }
     server.stop().await;
 }
 
 #[tokio::test]
 async fn without_a_quorum_the_code_allows_failover() {
-    let server = Server::start_without_quorum().await;
-    let answer = server.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await;
-    let (status, answer) = masked(&answer);
+    let server = TestServer::start_without_quorum().await;
+    let response = server.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await;
+    let (status, response) = masked_response(&response);
     assert_eq!(
-        (status, &answer["code"]),
+        (status, &response["code"]),
         (503, &json!(Code::Unavailable as i32)),
-        "{answer}"
+        "{response}"
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn streams_of_requests() {
-    let server = Server::start().await;
+async fn streamed_requests_get_one_response_each() {
+    let server = TestServer::start().await;
     let grant = server
         .post("/v3/lease/grant", r#"{"TTL":60,"ID":"77"}"#)
         .await;
     assert_eq!(grant.status, 200);
+
     // One response for each request, and the stream ends after the last one.
-    let alive = server
+    let keepalive = server
         .post("/v3/lease/keepalive", r#"{"ID":77}{"ID":"99"}"#)
         .await;
-    let answers: Vec<Value> = alive
+    let responses: Vec<Value> = keepalive
         .text()
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    let results: Vec<_> = answers
+    let results: Vec<_> = responses
         .iter()
-        .map(|answer| (&answer["result"]["ID"], &answer["result"]["TTL"]))
+        .map(|response| (&response["result"]["ID"], &response["result"]["TTL"]))
         .collect();
     assert_eq!(
         results,
         [(&json!("77"), &json!("60")), (&json!("99"), &Value::Null)]
     );
+
     // If the first request is malformed, the response has an error status.
-    let bad = server
+    let malformed = server
         .post("/v3/watch", r#"{"create_request":{"key":"!!"}}"#)
         .await;
     assert_eq!(
-        (bad.status, &bad.json()["code"]),
+        (malformed.status, &malformed.json()["code"]),
         (400, &json!(Code::InvalidArgument as i32))
     );
+
     let url = server.url("/v3/watch");
-    let (more, rest) = tokio::sync::mpsc::channel::<&'static str>(1);
-    more.send(r#"{"create_request":{"key":"YQ=="}}"#)
+    let (body_tx, body_rx) = tokio::sync::mpsc::channel::<&'static str>(1);
+    body_tx
+        .send(r#"{"create_request":{"key":"YQ=="}}"#)
         .await
         .unwrap();
-    let frames =
-        ReceiverStream::new(rest).map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
+    let frames = ReceiverStream::new(body_rx)
+        .map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
     let body = reqwest::Body::wrap(StreamBody::new(frames));
     let mut stream = server.http.post(url).body(body).send().await.unwrap();
     let created: Value = serde_json::from_slice(&stream.chunk().await.unwrap().unwrap()).unwrap();
     assert_eq!(created["result"]["created"], true);
-    more.send(r#"{"create_request":{"key":"!!"}}"#)
+
+    body_tx
+        .send(r#"{"create_request":{"key":"!!"}}"#)
         .await
         .unwrap();
     let error: Value = serde_json::from_slice(&stream.chunk().await.unwrap().unwrap()).unwrap();
@@ -257,7 +277,7 @@ async fn streams_of_requests() {
 const CASES: usize = 200;
 
 /// Requests that change nothing: reads, and transactions that only read or are rejected.
-fn requests() -> impl Strategy<Value = pb::TxnRequest> {
+fn read_only_txns() -> impl Strategy<Value = pb::TxnRequest> {
     let key = || prop_oneof![Just(""), Just("a"), Just("b"), Just("c"), Just("\0")];
     let range = (
         key(),
@@ -280,6 +300,7 @@ fn requests() -> impl Strategy<Value = pb::TxnRequest> {
                 ..Default::default()
             }
         });
+
     let compare =
         (key(), -1i32..5, -1i32..6, 0i64..6).prop_map(|(key, result, target, operand)| {
             pb::Compare {
@@ -290,6 +311,7 @@ fn requests() -> impl Strategy<Value = pb::TxnRequest> {
                 ..Default::default()
             }
         });
+
     let op = prop_oneof![
         9 => range.prop_map(pb::request_op::Request::RequestRange).prop_map(Some),
         1 => Just(None),
@@ -298,6 +320,7 @@ fn requests() -> impl Strategy<Value = pb::TxnRequest> {
         let op = op.clone().prop_map(|request| pb::RequestOp { request });
         proptest::collection::vec(op, 0..3)
     };
+
     (proptest::collection::vec(compare, 0..2), ops(), ops()).prop_map(
         |(compare, success, failure)| pb::TxnRequest {
             compare,
@@ -307,11 +330,11 @@ fn requests() -> impl Strategy<Value = pb::TxnRequest> {
     )
 }
 
-fn json_of(pool: &DescriptorPool, name: &str, message: &impl Message) -> Value {
-    let desc = pool
+fn to_json(pool: &DescriptorPool, name: &str, message: &impl Message) -> Value {
+    let descriptor = pool
         .get_message_by_name(&format!("etcdserverpb.{name}"))
         .unwrap();
-    let mut dynamic = DynamicMessage::new(desc);
+    let mut dynamic = DynamicMessage::new(descriptor);
     dynamic.transcode_from(message).unwrap();
     let options = SerializeOptions::new().use_proto_field_name(true);
     dynamic
@@ -320,16 +343,16 @@ fn json_of(pool: &DescriptorPool, name: &str, message: &impl Message) -> Value {
 }
 
 /// The response that the gateway should give, derived from that of gRPC.
-fn expected(answer: Result<Value, tonic::Status>) -> (bool, Value) {
-    match answer {
+fn expected_response(response: Result<Value, tonic::Status>) -> (bool, Value) {
+    match response {
         Ok(json) => (true, json),
-        Err(status) => (false, refused(0, status.code(), status.message()).1),
+        Err(status) => (false, error_response(0, status.code(), status.message()).1),
     }
 }
 
 #[tokio::test]
-async fn json_and_grpc_give_the_same_answers() {
-    let server = Server::start().await;
+async fn json_and_grpc_return_the_same_responses() {
+    let server = TestServer::start().await;
     for key in ["a", "b", "a", "c"] {
         let request =
             json!({"key": key.replace('a', "YQ==").replace('b', "Yg==").replace('c', "Yw==")});
@@ -338,37 +361,47 @@ async fn json_and_grpc_give_the_same_answers() {
             200
         );
     }
+
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap();
     let mut runner = TestRunner::deterministic();
-    let requests = requests();
+    let requests = read_only_txns();
     let mut kv = server.kv();
-    let mut refusals = 0;
+    let mut rejections = 0;
+
     for _ in 0..CASES {
         let txn = requests.new_tree(&mut runner).unwrap().current();
-        let text = json_of(&pool, "TxnRequest", &txn).to_string();
+        let text = to_json(&pool, "TxnRequest", &txn).to_string();
         let json = server.post("/v3/kv/txn", text).await;
         let grpc = kv
             .txn(txn.clone())
             .await
-            .map(|answer| json_of(&pool, "TxnResponse", answer.get_ref()));
-        refusals += usize::from(grpc.is_err());
-        assert_eq!((json.status == 200, json.json()), expected(grpc), "{txn:?}");
+            .map(|response| to_json(&pool, "TxnResponse", response.get_ref()));
+        if grpc.is_err() {
+            rejections += 1;
+        }
+        assert_eq!(
+            (json.status == 200, json.json()),
+            expected_response(grpc),
+            "{txn:?}"
+        );
+
         let ranges = txn.success.iter().filter_map(|op| op.request.clone());
         for op in ranges {
             let pb::request_op::Request::RequestRange(range) = op else {
                 continue;
             };
-            let text = json_of(&pool, "RangeRequest", &range).to_string();
+            let text = to_json(&pool, "RangeRequest", &range).to_string();
             let json = server.post("/v3/kv/range", text).await;
             let grpc = kv.range(range.clone()).await;
-            let grpc = grpc.map(|answer| json_of(&pool, "RangeResponse", answer.get_ref()));
+            let grpc = grpc.map(|response| to_json(&pool, "RangeResponse", response.get_ref()));
             assert_eq!(
                 (json.status == 200, json.json()),
-                expected(grpc),
+                expected_response(grpc),
                 "{range:?}"
             );
         }
     }
-    assert!((20..CASES - 20).contains(&refusals), "{refusals}");
+
+    assert!((20..CASES - 20).contains(&rejections), "{rejections}");
     server.stop().await;
 }

@@ -8,7 +8,7 @@ use kv_proto::etcdserverpb::{
 };
 use tonic::{Code, Status, codec::CompressionEncoding};
 
-use crate::api_server::harness::{MAX_REQUEST_BYTES, Server};
+use crate::api_server::harness::{MAX_REQUEST_BYTES, TestServer};
 
 fn put(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest {
@@ -31,26 +31,28 @@ fn op(request: Request) -> RequestOp {
     }
 }
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
+fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
 #[tokio::test]
 async fn writes_and_reads_with_full_headers() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     let mut kv = server.kv();
-    let ids = server.node.identity();
+    let identity = server.node.identity();
     let header = |revision| ResponseHeader {
-        cluster_id: ids.cluster_id,
-        member_id: ids.member_id,
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
         revision,
         raft_term: server.node.status().term,
     };
+
     // Revision 2 was written by the harness.
     let first = kv.put(put("a", "1")).await.unwrap().into_inner();
     assert_eq!((first.header, first.prev_kv), (Some(header(3)), None));
     assert!(header(3).raft_term > 0);
+
     let second = kv
         .put(PutRequest {
             prev_kv: true,
@@ -63,6 +65,7 @@ async fn writes_and_reads_with_full_headers() {
         (second.header, second.prev_kv.unwrap().value),
         (Some(header(4)), Bytes::from("1"))
     );
+
     for serializable in [false, true] {
         let read = kv
             .range(RangeRequest {
@@ -83,7 +86,8 @@ async fn writes_and_reads_with_full_headers() {
             (3, 4, 2)
         );
     }
-    let past = kv
+
+    let old_read = kv
         .range(RangeRequest {
             revision: 3,
             ..range("a")
@@ -92,10 +96,11 @@ async fn writes_and_reads_with_full_headers() {
         .unwrap()
         .into_inner();
     assert_eq!(
-        (past.header, &past.kvs[0].value[..]),
+        (old_read.header, &old_read.kvs[0].value[..]),
         (Some(header(4)), &b"1"[..])
     );
-    let nothing = kv
+
+    let noop_delete = kv
         .delete_range(DeleteRangeRequest {
             key: "b".into(),
             ..Default::default()
@@ -103,9 +108,10 @@ async fn writes_and_reads_with_full_headers() {
         .await
         .unwrap();
     assert_eq!(
-        (nothing.get_ref().header, nothing.get_ref().deleted),
+        (noop_delete.get_ref().header, noop_delete.get_ref().deleted),
         (Some(header(4)), 0)
     );
+
     let delete = DeleteRangeRequest {
         key: "a".into(),
         range_end: "b".into(),
@@ -118,8 +124,8 @@ async fn writes_and_reads_with_full_headers() {
 }
 
 #[tokio::test]
-async fn transactions() {
-    let server = Server::start().await;
+async fn txn_runs_the_branch_selected_by_its_compares() {
+    let server = TestServer::start().await;
     let mut kv = server.kv();
     let absent = Compare {
         key: "lock".into(),
@@ -127,7 +133,7 @@ async fn transactions() {
         target_union: Some(TargetUnion::CreateRevision(0)),
         ..Default::default()
     };
-    let take = TxnRequest {
+    let acquire = TxnRequest {
         compare: vec![absent],
         success: vec![
             op(Request::RequestPut(put("lock", "mine"))),
@@ -135,10 +141,11 @@ async fn transactions() {
         ],
         failure: vec![op(Request::RequestRange(range("lock")))],
     };
-    let won = kv.txn(take.clone()).await.unwrap().into_inner();
-    assert!(won.succeeded);
-    assert_eq!(won.header.unwrap().revision, 3);
-    match &won.responses[1].response {
+
+    let first_attempt = kv.txn(acquire.clone()).await.unwrap().into_inner();
+    assert!(first_attempt.succeeded);
+    assert_eq!(first_attempt.header.unwrap().revision, 3);
+    match &first_attempt.responses[1].response {
         Some(Response::ResponseRange(read)) => {
             assert_eq!(
                 (&read.kvs[0].value[..], read.kvs[0].mod_revision),
@@ -154,15 +161,19 @@ async fn transactions() {
         }
         other => panic!("{other:?}"),
     }
-    let lost = kv.txn(take).await.unwrap().into_inner();
-    assert!(!lost.succeeded);
+
+    let second_attempt = kv.txn(acquire).await.unwrap().into_inner();
+    assert!(!second_attempt.succeeded);
     assert_eq!(
-        (lost.header.unwrap().revision, lost.responses.len()),
+        (
+            second_attempt.header.unwrap().revision,
+            second_attempt.responses.len()
+        ),
         (3, 1)
     );
 
     // Transactions without a write do not grow the log.
-    let before = server.node.status().last_log_index;
+    let last_index_before = server.node.status().last_log_index;
     for serializable in [false, true] {
         let read = op(Request::RequestRange(RangeRequest {
             serializable,
@@ -185,24 +196,26 @@ async fn transactions() {
             (true, 3, 1)
         );
     }
-    assert_eq!(server.node.status().last_log_index, before);
+    assert_eq!(server.node.status().last_log_index, last_index_before);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn refusals_are_etcds() {
-    let server = Server::start().await;
+async fn invalid_requests_return_etcd_errors() {
+    let server = TestServer::start().await;
     let mut kv = server.kv();
     let invalid = |message: &str| (Code::InvalidArgument, message.to_owned());
+
     let empty_key = invalid("etcdserver: key is not provided");
-    assert_eq!(refusal(kv.put(put("", "v")).await), empty_key);
-    assert_eq!(refusal(kv.range(range("")).await), empty_key);
+    assert_eq!(grpc_error(kv.put(put("", "v")).await), empty_key);
+    assert_eq!(grpc_error(kv.range(range("")).await), empty_key);
     assert_eq!(
-        refusal(kv.delete_range(DeleteRangeRequest::default()).await),
+        grpc_error(kv.delete_range(DeleteRangeRequest::default()).await),
         empty_key
     );
+
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.put(PutRequest {
                 ignore_value: true,
                 ..put("nobody", "")
@@ -212,7 +225,7 @@ async fn refusals_are_etcds() {
         invalid("etcdserver: key not found")
     );
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.put(PutRequest {
                 ignore_value: true,
                 ..put("k", "v")
@@ -221,8 +234,9 @@ async fn refusals_are_etcds() {
         ),
         invalid("etcdserver: value is provided")
     );
+
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.put(PutRequest {
                 ignore_lease: true,
                 lease: 1,
@@ -233,7 +247,7 @@ async fn refusals_are_etcds() {
         invalid("etcdserver: lease is provided")
     );
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.put(PutRequest {
                 lease: 7,
                 ..put("k", "v")
@@ -245,8 +259,9 @@ async fn refusals_are_etcds() {
             "etcdserver: requested lease not found".to_owned()
         )
     );
+
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.range(RangeRequest {
                 sort_order: 9,
                 ..range("k")
@@ -255,6 +270,7 @@ async fn refusals_are_etcds() {
         ),
         invalid("etcdserver: invalid sort option")
     );
+
     let ops = |count| vec![op(Request::RequestRange(range("k"))); count];
     kv.txn(TxnRequest {
         success: ops(128),
@@ -263,7 +279,7 @@ async fn refusals_are_etcds() {
     .await
     .unwrap();
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.txn(TxnRequest {
                 success: ops(129),
                 ..Default::default()
@@ -272,42 +288,46 @@ async fn refusals_are_etcds() {
         ),
         invalid("etcdserver: too many operations in txn request")
     );
-    let unheard_of = Compare {
+
+    let invalid_compare = Compare {
         result: 9,
         key: "k".into(),
         ..Default::default()
     };
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.txn(TxnRequest {
-                compare: vec![unheard_of],
+                compare: vec![invalid_compare],
                 ..Default::default()
             })
             .await
         ),
         invalid("quorate: compare with an unknown result or target")
     );
-    let twice = vec![op(Request::RequestPut(put("k", "1"))); 2];
+
+    let duplicate_puts = vec![op(Request::RequestPut(put("k", "1"))); 2];
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.txn(TxnRequest {
-                success: twice,
+                success: duplicate_puts,
                 ..Default::default()
             })
             .await
         ),
         invalid("etcdserver: duplicate key given in txn request")
     );
-    let nothing = TxnRequest {
+
+    let empty_op = TxnRequest {
         success: vec![RequestOp { request: None }],
         ..Default::default()
     };
     assert_eq!(
-        refusal(kv.txn(nothing).await),
+        grpc_error(kv.txn(empty_op).await),
         invalid("etcdserver: key not found")
     );
+
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.range(RangeRequest {
                 revision: 99,
                 ..range("k")
@@ -319,6 +339,7 @@ async fn refusals_are_etcds() {
             "etcdserver: mvcc: required revision is a future revision".to_owned()
         )
     );
+
     assert_eq!(
         kv.range(range("k"))
             .await
@@ -334,22 +355,24 @@ async fn refusals_are_etcds() {
 }
 
 #[tokio::test]
-async fn compaction() {
-    let server = Server::start().await;
+async fn compaction_makes_older_revisions_unreadable() {
+    let server = TestServer::start().await;
     let mut kv = server.kv();
     for value in ["1", "2", "3"] {
         kv.put(put("a", value)).await.unwrap();
     }
+
     let compact = |revision, physical| CompactionRequest { revision, physical };
-    let done = kv.compact(compact(4, true)).await.unwrap().into_inner();
-    assert_eq!(done.header.unwrap().revision, 5);
+    let response = kv.compact(compact(4, true)).await.unwrap().into_inner();
+    assert_eq!(response.header.unwrap().revision, 5);
+
     let compacted = (
         Code::OutOfRange,
         "etcdserver: mvcc: required revision has been compacted".to_owned(),
     );
-    assert_eq!(refusal(kv.compact(compact(4, false)).await), compacted);
+    assert_eq!(grpc_error(kv.compact(compact(4, false)).await), compacted);
     assert_eq!(
-        refusal(
+        grpc_error(
             kv.range(RangeRequest {
                 revision: 3,
                 ..range("a")
@@ -358,7 +381,8 @@ async fn compaction() {
         ),
         compacted
     );
-    let at = kv
+
+    let oldest_read = kv
         .range(RangeRequest {
             revision: 4,
             ..range("a")
@@ -366,20 +390,21 @@ async fn compaction() {
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(&at.kvs[0].value[..], b"2");
+    assert_eq!(&oldest_read.kvs[0].value[..], b"2");
     assert_eq!(
-        refusal(kv.compact(compact(99, false)).await).0,
+        grpc_error(kv.compact(compact(99, false)).await).0,
         Code::OutOfRange
     );
+
     let hash = |revision| pb::HashKvRequest { revision };
     let mut maintenance = server.maintenance();
-    assert_eq!(refusal(maintenance.hash_kv(hash(3)).await), compacted);
-    let now = maintenance.hash_kv(hash(0)).await.unwrap().into_inner();
+    assert_eq!(grpc_error(maintenance.hash_kv(hash(3)).await), compacted);
+    let latest = maintenance.hash_kv(hash(0)).await.unwrap().into_inner();
     assert_eq!(
         (
-            now.compact_revision,
-            now.hash_revision,
-            now.header.unwrap().revision
+            latest.compact_revision,
+            latest.hash_revision,
+            latest.header.unwrap().revision
         ),
         (4, 5, 5)
     );
@@ -390,15 +415,16 @@ async fn compaction() {
             .unwrap()
             .into_inner()
             .hash,
-        now.hash
+        latest.hash
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn status_and_members() {
-    let server = Server::start().await;
+async fn status_and_member_list_describe_the_node() {
+    let server = TestServer::start().await;
     let member = server.node.identity().member_id;
+
     let status = server
         .maintenance()
         .status(pb::StatusRequest {})
@@ -421,6 +447,7 @@ async fn status_and_members() {
         (1 << 30, "3.7.0")
     );
     assert!(status.version.starts_with("3.7."));
+
     for linearizable in [true, false] {
         let request = pb::MemberListRequest { linearizable };
         let list = server
@@ -433,53 +460,70 @@ async fn status_and_members() {
             (list.header.unwrap().member_id, list.members.len()),
             (member, 1)
         );
-        let only = &list.members[0];
+        let listed_member = &list.members[0];
         assert_eq!(
-            (only.id, only.name.as_str(), only.is_learner),
+            (
+                listed_member.id,
+                listed_member.name.as_str(),
+                listed_member.is_learner
+            ),
             (member, "n0", false)
         );
-        assert_eq!(only.client_ur_ls, [server.url("")]);
-        assert_eq!(only.peer_ur_ls.len(), 1);
+        assert_eq!(listed_member.client_ur_ls, [server.url("")]);
+        assert_eq!(listed_member.peer_ur_ls.len(), 1);
     }
     server.stop().await;
 }
 
 #[tokio::test]
-async fn sizes() {
-    let server = Server::start().await;
+async fn size_limit_applies_to_requests_but_not_responses() {
+    let server = TestServer::start().await;
     let mut kv = server.kv();
-    let of = |bytes| PutRequest {
+    let put_with_size = |bytes| PutRequest {
         key: "k".into(),
         value: vec![7; bytes].into(),
         ..Default::default()
     };
-    kv.put(of(MAX_REQUEST_BYTES - 100)).await.unwrap();
+
+    kv.put(put_with_size(MAX_REQUEST_BYTES - 100))
+        .await
+        .unwrap();
     let too_large = (
         Code::InvalidArgument,
         "etcdserver: request is too large".to_owned(),
     );
-    assert_eq!(refusal(kv.put(of(MAX_REQUEST_BYTES)).await), too_large);
     assert_eq!(
-        refusal(kv.put(of(MAX_REQUEST_BYTES + (500 << 10))).await),
+        grpc_error(kv.put(put_with_size(MAX_REQUEST_BYTES)).await),
+        too_large
+    );
+    assert_eq!(
+        grpc_error(kv.put(put_with_size(MAX_REQUEST_BYTES + (500 << 10))).await),
         too_large
     );
     let txn = TxnRequest {
-        success: vec![op(Request::RequestPut(of(MAX_REQUEST_BYTES)))],
+        success: vec![op(Request::RequestPut(put_with_size(MAX_REQUEST_BYTES)))],
         ..Default::default()
     };
-    assert_eq!(refusal(kv.txn(txn).await), too_large);
-    let beyond = refusal(kv.put(of(MAX_REQUEST_BYTES + (513 << 10))).await);
+    assert_eq!(grpc_error(kv.txn(txn).await), too_large);
+
+    let error = grpc_error(kv.put(put_with_size(MAX_REQUEST_BYTES + (513 << 10))).await);
     assert_eq!(
-        beyond,
+        error,
         (
             Code::ResourceExhausted,
             "grpc: received message larger than max".to_owned()
         )
     );
+
     // Responses have no size limit.
     for number in 0..6 {
         let key = Bytes::from(format!("large/{number}"));
-        kv.put(PutRequest { key, ..of(1 << 20) }).await.unwrap();
+        kv.put(PutRequest {
+            key,
+            ..put_with_size(1 << 20)
+        })
+        .await
+        .unwrap();
     }
     let all = RangeRequest {
         range_end: "large0".into(),
@@ -490,18 +534,18 @@ async fn sizes() {
 }
 
 /// More metadata than a node accepts, in bytes.
-const METADATA_BEYOND: usize = 3 << 20;
+const OVERSIZED_METADATA_BYTES: usize = 3 << 20;
 
 #[tokio::test]
-async fn what_is_not_served_is_unimplemented() {
-    let server = Server::start().await;
+async fn unknown_methods_return_unimplemented() {
+    let server = TestServer::start().await;
     for path in ["/etcdserverpb.KV/Nothing", "/nothing.At/All"] {
         let mut grpc = tonic::client::Grpc::new(server.channel());
         grpc.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<RangeRequest, pb::RangeResponse>::default();
         let request = tonic::Request::new(range("a"));
-        let answer = grpc.unary(request, path.parse().unwrap(), codec).await;
-        assert_eq!(refusal(answer).0, Code::Unimplemented, "{path}");
+        let response = grpc.unary(request, path.parse().unwrap(), codec).await;
+        assert_eq!(grpc_error(response).0, Code::Unimplemented, "{path}");
     }
     server.stop().await;
 }
@@ -509,18 +553,19 @@ async fn what_is_not_served_is_unimplemented() {
 /// The limit applies to what a compressed request contains, or a small one could fill the memory.
 #[tokio::test]
 async fn requests_can_be_compressed() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     let mut kv = server.kv().send_compressed(CompressionEncoding::Gzip);
     let zeros = |bytes: usize| PutRequest {
         key: "zeros".into(),
         value: vec![0; bytes].into(),
         ..Default::default()
     };
+
     kv.put(zeros(MAX_REQUEST_BYTES / 2)).await.unwrap();
     let stored = kv.range(range("zeros")).await.unwrap().into_inner();
     assert_eq!(stored.kvs[0].value.len(), MAX_REQUEST_BYTES / 2);
     assert_eq!(
-        refusal(kv.put(zeros(MAX_REQUEST_BYTES * 2)).await).0,
+        grpc_error(kv.put(zeros(MAX_REQUEST_BYTES * 2)).await).0,
         Code::ResourceExhausted
     );
     server.stop().await;
@@ -528,9 +573,10 @@ async fn requests_can_be_compressed() {
 
 /// Unreadable requests are rejected, and the connection stays open.
 #[tokio::test]
-async fn a_malformed_message_and_too_much_metadata_cost_one_request() {
-    let server = Server::start().await;
+async fn malformed_message_or_oversized_metadata_fails_only_that_request() {
+    let server = TestServer::start().await;
     let channel = server.channel();
+
     // The first field of this message is a number, but a range request expects bytes there.
     let grant = pb::LeaseGrantRequest { ttl: 1, id: 1 };
     let mut grpc = tonic::client::Grpc::new(channel.clone());
@@ -540,14 +586,16 @@ async fn a_malformed_message_and_too_much_metadata_cost_one_request() {
     let malformed = grpc
         .unary(tonic::Request::new(grant), range_path, codec)
         .await;
-    assert_eq!(refusal(malformed).0, Code::Internal);
+    assert_eq!(grpc_error(malformed).0, Code::Internal);
 
     let mut kv = kv_proto::etcdserverpb::kv_client::KvClient::new(channel);
-    let mut crowded = tonic::Request::new(range("a"));
-    let much = "m".repeat(METADATA_BEYOND);
-    crowded.metadata_mut().insert("much", much.parse().unwrap());
-    let refused = kv.range(crowded).await;
-    assert!(refused.is_err(), "{refused:?}");
+    let mut oversized = tonic::Request::new(range("a"));
+    let padding = "m".repeat(OVERSIZED_METADATA_BYTES);
+    oversized
+        .metadata_mut()
+        .insert("much", padding.parse().unwrap());
+    let result = kv.range(oversized).await;
+    assert!(result.is_err(), "{result:?}");
     kv.range(range("a")).await.unwrap();
     server.stop().await;
 }

@@ -11,8 +11,8 @@ use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::common::{
-    DEADLINE, ELECTION_TIMEOUT_MS, HandClock, Launcher, SHORT_ELECTION_TIMEOUT_MS, Up, start_in,
-    stop_all, until, until_ready,
+    ELECTION_TIMEOUT_MS, Launcher, ManualClock, SHORT_ELECTION_TIMEOUT_MS, TEST_TIMEOUT, TestNode,
+    start_with_env, stop_all, wait_until, wait_until_ready,
 };
 
 /// Maximum size of a request to the nodes of the tests, the same as in etcd.
@@ -22,8 +22,8 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 1536 << 10;
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running node, and clients for it.
-pub(crate) struct Server {
-    up: Up,
+pub(crate) struct TestServer {
+    test_node: TestNode,
     pub(crate) node: Node,
     pub(crate) address: String,
     pub(crate) http: reqwest::Client,
@@ -33,60 +33,65 @@ pub(crate) struct Server {
 
 /// Timeouts of a node.
 #[derive(Clone, Copy)]
-struct Times {
+struct Timeouts {
     request: Duration,
     election_ms: u64,
 }
 
-impl Times {
+impl Timeouts {
     /// A single voter never loses its leadership, so it keeps etcd's election timeout, which
     /// determines the shortest TTL.
-    const SINGLE: Times = Times {
-        request: DEADLINE,
+    const SINGLE: Timeouts = Timeouts {
+        request: TEST_TIMEOUT,
         election_ms: 1000,
     };
     /// A busy machine causes neither timeouts nor elections.
-    const CLUSTER: Times = Times {
-        request: DEADLINE,
+    const CLUSTER: Timeouts = Timeouts {
+        request: TEST_TIMEOUT,
         election_ms: ELECTION_TIMEOUT_MS,
     };
     /// A lost quorum is noticed soon, and so are requests that need one.
-    const WITHOUT_QUORUM: Times = Times {
+    const WITHOUT_QUORUM: Timeouts = Timeouts {
         request: Duration::from_millis(300),
         election_ms: SHORT_ELECTION_TIMEOUT_MS,
     };
     /// Requests time out long before a leader that lost its followers steps down.
-    const IMPATIENT: Times = Times {
+    const SHORT_REQUEST: Timeouts = Timeouts {
         request: Duration::from_millis(400),
         election_ms: 3000,
     };
 }
 
-fn launcher(count: usize, times: Times) -> Arc<Launcher> {
+fn launcher(count: usize, timeouts: Timeouts) -> Arc<Launcher> {
     Arc::new(Launcher::new(count).with_settings(move |_, settings| {
         settings.autopilot = Policy::default();
-        settings.election_timeout_ms = times.election_ms;
+        settings.election_timeout_ms = timeouts.election_ms;
         settings.snapshot_count = 1000;
         settings.watch_progress_interval = PROGRESS_INTERVAL;
         settings.limits = Limits {
             max_request_bytes: MAX_REQUEST_BYTES,
             max_txn_ops: 128,
-            request_timeout: times.request,
+            request_timeout: timeouts.request,
         };
     }))
 }
 
-impl Server {
+impl TestServer {
     /// Starts a cluster of one node.
-    pub(crate) async fn start() -> Server {
-        Server::start_in(Env::real()).await
+    pub(crate) async fn start() -> TestServer {
+        TestServer::start_with_env(Env::real()).await
     }
 
-    /// Starts a cluster of one node.
-    pub(crate) async fn start_in(env: Env) -> Server {
-        let launcher = launcher(1, Times::SINGLE);
-        let server = Server::new(start_in(env, launcher.settings(0)).await, &launcher, 0);
-        until("a leader", || server.leads()).await;
+    /// Starts a cluster of one node, and writes the key `started` at revision 2.
+    pub(crate) async fn start_with_env(env: Env) -> TestServer {
+        let launcher = launcher(1, Timeouts::SINGLE);
+        let server = TestServer::new(
+            start_with_env(env, launcher.settings(0)).await,
+            &launcher,
+            0,
+        );
+        wait_until("a leader", || server.is_leader()).await;
+
         let put = kv_proto::etcdserverpb::PutRequest {
             key: "started".into(),
             ..Default::default()
@@ -96,79 +101,81 @@ impl Server {
     }
 
     /// Starts a cluster of one node whose leases expire by the clock that is returned.
-    pub(crate) async fn start_with_clock() -> (Server, HandClock) {
-        let clock = HandClock::default();
+    pub(crate) async fn start_with_clock() -> (TestServer, ManualClock) {
+        let clock = ManualClock::default();
         let env = Env {
             monotonic: clock.monotonic(),
             ..Env::real()
         };
-        (Server::start_in(env).await, clock)
+        (TestServer::start_with_env(env).await, clock)
     }
 
     /// Starts a cluster of one node to which nothing has been written.
-    pub(crate) async fn start_unused() -> Server {
-        Server::found(1, Times::SINGLE).await.remove(0)
+    pub(crate) async fn start_empty() -> TestServer {
+        TestServer::bootstrap(1, Timeouts::SINGLE).await.remove(0)
     }
 
     /// Starts two nodes and stops the follower. Returns the other one, once it has noticed that
     /// there is no leader.
-    pub(crate) async fn start_without_quorum() -> Server {
-        let mut servers = Server::found(2, Times::WITHOUT_QUORUM).await;
-        let leader = servers.remove(usize::from(!servers[0].leads()));
+    pub(crate) async fn start_without_quorum() -> TestServer {
+        let mut servers = TestServer::bootstrap(2, Timeouts::WITHOUT_QUORUM).await;
+        let leader_index = if servers[0].is_leader() { 0 } else { 1 };
+        let leader = servers.remove(leader_index);
         let follower = servers.remove(0);
+
         // A node only serves serializable reads without a quorum if it has been ready since its
         // start.
-        until_ready(&leader.address).await;
+        wait_until_ready(&leader.address).await;
         follower.stop().await;
-        until("no leader", || leader.node.status().leader.is_none()).await;
+        wait_until("no leader", || leader.node.status().leader.is_none()).await;
         leader
     }
 
     /// Starts a cluster of three nodes and waits for a leader.
-    pub(crate) async fn start_three() -> Vec<Server> {
-        Server::found(3, Times::CLUSTER).await
+    pub(crate) async fn start_three() -> Vec<TestServer> {
+        TestServer::bootstrap(3, Timeouts::CLUSTER).await
     }
 
-    /// Like [`Server::start_three`], but requests time out long before a leader that lost its
+    /// Like [`TestServer::start_three`], but requests time out long before a leader that lost its
     /// followers steps down.
-    pub(crate) async fn start_three_impatient() -> Vec<Server> {
-        Server::found(3, Times::IMPATIENT).await
+    pub(crate) async fn start_three_with_short_timeout() -> Vec<TestServer> {
+        TestServer::bootstrap(3, Timeouts::SHORT_REQUEST).await
     }
 
     /// Starts a cluster and waits for a leader.
-    async fn found(count: usize, times: Times) -> Vec<Server> {
-        let launcher = launcher(count, times);
-        let nodes = launcher.found().await.into_iter().enumerate();
-        let servers: Vec<Server> = nodes
-            .map(|(at, up)| Server::new(up, &launcher, at))
+    async fn bootstrap(count: usize, timeouts: Timeouts) -> Vec<TestServer> {
+        let launcher = launcher(count, timeouts);
+        let nodes = launcher.start_cluster().await.into_iter().enumerate();
+        let servers: Vec<TestServer> = nodes
+            .map(|(index, test_node)| TestServer::new(test_node, &launcher, index))
             .collect();
-        until("a leader", || servers.iter().any(Server::leads)).await;
+        wait_until("a leader", || servers.iter().any(TestServer::is_leader)).await;
         servers
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        self.up.leads()
+    pub(crate) fn is_leader(&self) -> bool {
+        self.test_node.is_leader()
     }
 
-    fn new(up: Up, launcher: &Arc<Launcher>, at: usize) -> Server {
-        Server {
-            node: up.node.clone(),
-            up,
-            address: launcher.machines[at].client.clone(),
+    fn new(test_node: TestNode, launcher: &Arc<Launcher>, index: usize) -> TestServer {
+        TestServer {
+            node: test_node.node.clone(),
+            test_node,
+            address: launcher.machines[index].client_address.clone(),
             http: reqwest::Client::new(),
             launcher: launcher.clone(),
         }
     }
 
     pub(crate) async fn stop(self) {
-        self.up.stop().await;
+        self.test_node.stop().await;
     }
 
     /// Stops the nodes of a cluster. See [`stop_all`].
-    pub(crate) async fn stop_all(servers: Vec<Server>) {
+    pub(crate) async fn stop_all(servers: Vec<TestServer>) {
         let (nodes, _launchers): (Vec<_>, Vec<_>) = servers
             .into_iter()
-            .map(|server| (server.up, server.launcher))
+            .map(|server| (server.test_node, server.launcher))
             .unzip();
         stop_all(nodes).await;
     }
@@ -203,18 +210,18 @@ impl Server {
         format!("http://{}{path}", self.address)
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
-        self.ask("GET", path, &[], "").await
+    pub(crate) async fn get(&self, path: &str) -> HttpResponse {
+        self.request("GET", path, &[], "").await
     }
 
     /// Sends an HTTP request with headers and a body.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<reqwest::Body>,
-    ) -> Answer {
+    ) -> HttpResponse {
         let mut request = self
             .http
             .request(method.parse().unwrap(), self.url(path))
@@ -222,10 +229,11 @@ impl Server {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let response = request.send().await.unwrap();
         let status = response.status().as_u16();
         let headers = response.headers().clone();
-        Answer {
+        HttpResponse {
             status,
             headers,
             body: response.bytes().await.unwrap().to_vec(),
@@ -235,13 +243,13 @@ impl Server {
 
 /// An HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     headers: reqwest::header::HeaderMap,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The value of a header; empty if it is missing.
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers
@@ -259,7 +267,7 @@ impl Answer {
     }
 
     /// The status and the name of the error.
-    pub(crate) fn problem(&self) -> (u16, String) {
+    pub(crate) fn status_and_error(&self) -> (u16, String) {
         (
             self.status,
             self.json()["error"].as_str().unwrap().to_owned(),

@@ -6,20 +6,21 @@ use kv_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status, transport::Channel};
 
-use crate::api_server::harness::Server;
-use crate::common::{DEADLINE, in_own_process, until};
+use crate::api_server::harness::TestServer;
+use crate::common::{TEST_TIMEOUT, run_in_child_process, wait_until};
 
-impl Server {
+impl TestServer {
     fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel())
     }
 }
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
+fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
+/// Grants a lease, and returns the ID and TTL in the response.
 async fn grant(lease: &mut LeaseClient<Channel>, id: i64, ttl: i64) -> Result<(i64, i64), Status> {
     let granted = lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await?;
     let granted = granted.into_inner();
@@ -45,9 +46,10 @@ fn put(key: &'static str, lease: i64) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn grants_as_etcd() {
-    let server = Server::start().await;
+async fn lease_grant_matches_etcd() {
+    let server = TestServer::start().await;
     let mut lease = server.lease();
+
     assert_eq!(grant(&mut lease, 7, 60).await.unwrap(), (7, 60));
     assert_eq!(grant(&mut lease, 8, 1).await.unwrap(), (8, 2));
     assert_eq!(grant(&mut lease, 9, 0).await.unwrap(), (9, 2));
@@ -56,10 +58,11 @@ async fn grants_as_etcd() {
         grant(&mut lease, 10, 9_000_000_000).await.unwrap(),
         (10, 9_000_000_000)
     );
-    let (chosen, ttl) = grant(&mut lease, 0, 100).await.unwrap();
-    assert!(chosen > 0 && ttl == 100);
+    let (generated_id, ttl) = grant(&mut lease, 0, 100).await.unwrap();
+    assert!(generated_id > 0 && ttl == 100);
+
     assert_eq!(
-        refusal(grant(&mut lease, 7, 60).await),
+        grpc_error(grant(&mut lease, 7, 60).await),
         (
             Code::FailedPrecondition,
             "etcdserver: lease already exists".to_owned()
@@ -67,26 +70,31 @@ async fn grants_as_etcd() {
     );
     for id in [11, 7] {
         assert_eq!(
-            refusal(grant(&mut lease, id, 9_000_000_001).await),
+            grpc_error(grant(&mut lease, id, 9_000_000_001).await),
             (
                 Code::OutOfRange,
                 "etcdserver: too large lease TTL".to_owned()
             )
         );
     }
-    let all = lease
+
+    let listing = lease
         .lease_leases(pb::LeaseLeasesRequest {})
         .await
         .unwrap()
         .into_inner();
-    let ids: Vec<i64> = all.leases.iter().map(|lease| lease.id).collect();
-    assert_eq!(ids[ids.len() - 3..], [7, chosen, 10], "sorted by expiry");
+    let ids: Vec<i64> = listing.leases.iter().map(|lease| lease.id).collect();
+    assert_eq!(
+        ids[ids.len() - 3..],
+        [7, generated_id, 10],
+        "sorted by expiry"
+    );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_revoked_lease_takes_its_keys_along() {
-    let (server, _clock) = Server::start_with_clock().await;
+async fn revoking_a_lease_deletes_its_keys() {
+    let (server, _clock) = TestServer::start_with_clock().await;
     let mut lease = server.lease();
     let mut kv = server.kv();
     grant(&mut lease, 7, 60).await.unwrap();
@@ -94,33 +102,40 @@ async fn a_revoked_lease_takes_its_keys_along() {
         kv.put(put(key, 7)).await.unwrap();
     }
     assert_eq!(
-        refusal(kv.put(put("c", 8)).await),
+        grpc_error(kv.put(put("c", 8)).await),
         (
             Code::NotFound,
             "etcdserver: requested lease not found".to_owned()
         )
     );
+
     let alive = time_to_live(&mut lease, 7).await;
     assert_eq!((alive.id, alive.granted_ttl, alive.ttl), (7, 60, 60));
     assert_eq!(alive.keys, ["a", "b"]);
-    let before = alive.header.unwrap().revision;
+
+    let revision_before = alive.header.unwrap().revision;
     let revoked = lease
         .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
         .await
         .unwrap();
-    assert_eq!(revoked.into_inner().header.unwrap().revision, before + 1);
+    assert_eq!(
+        revoked.into_inner().header.unwrap().revision,
+        revision_before + 1
+    );
+
     for id in [7, 0] {
-        let gone = time_to_live(&mut lease, id).await;
-        assert_eq!((gone.id, gone.ttl, gone.granted_ttl), (id, -1, 0));
-        assert!(gone.keys.is_empty());
+        let missing = time_to_live(&mut lease, id).await;
+        assert_eq!((missing.id, missing.ttl, missing.granted_ttl), (id, -1, 0));
+        assert!(missing.keys.is_empty());
         assert_eq!(
-            refusal(lease.lease_revoke(pb::LeaseRevokeRequest { id }).await),
+            grpc_error(lease.lease_revoke(pb::LeaseRevokeRequest { id }).await),
             (
                 Code::NotFound,
                 "etcdserver: requested lease not found".to_owned()
             )
         );
     }
+
     let range = pb::RangeRequest {
         key: "a".into(),
         range_end: "c".into(),
@@ -131,39 +146,42 @@ async fn a_revoked_lease_takes_its_keys_along() {
 }
 
 #[tokio::test]
-async fn keepalives_are_answered_in_order_and_unknown_leases_with_0() {
-    let server = Server::start().await;
+async fn keepalive_responses_are_ordered_and_unknown_leases_have_ttl_0() {
+    let server = TestServer::start().await;
     let mut lease = server.lease();
     grant(&mut lease, 7, 30).await.unwrap();
     grant(&mut lease, 8, 40).await.unwrap();
+
     let ids = [7, 9, 8, 7, 0];
     let requests = ids.map(|id| pb::LeaseKeepAliveRequest { id });
-    let answers = lease
+    let responses = lease
         .lease_keep_alive(tokio_stream::iter(requests))
         .await
         .unwrap();
-    let mut answers = answers.into_inner();
-    let mut got = Vec::new();
+    let mut responses = responses.into_inner();
+
+    let mut actual = Vec::new();
     // The responses end with the requests.
-    while let Some(answer) = answers.message().await.unwrap() {
-        assert!(answer.header.is_some());
-        got.push((answer.id, answer.ttl));
+    while let Some(response) = responses.message().await.unwrap() {
+        assert!(response.header.is_some());
+        actual.push((response.id, response.ttl));
     }
-    assert_eq!(got, [(7, 30), (9, 0), (8, 40), (7, 30), (0, 0)]);
+    assert_eq!(actual, [(7, 30), (9, 0), (8, 40), (7, 30), (0, 0)]);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_lease_expires_but_not_before_its_ttl() {
-    let (server, clock) = Server::start_with_clock().await;
+    let (server, clock) = TestServer::start_with_clock().await;
     let mut lease = server.lease();
     let mut kv = server.kv();
     grant(&mut lease, 7, 60).await.unwrap();
     grant(&mut lease, 8, 61).await.unwrap();
     kv.put(put("a", 7)).await.unwrap();
     let keys = server.node.store().keys();
+
     clock.advance(Duration::from_secs(60));
-    until("the key is gone", || server.node.store().keys() < keys).await;
+    wait_until("the key is gone", || server.node.store().keys() < keys).await;
     assert_eq!(time_to_live(&mut lease, 7).await.ttl, -1);
     assert_eq!(time_to_live(&mut lease, 8).await.ttl, 1);
     server.stop().await;
@@ -172,65 +190,81 @@ async fn a_lease_expires_but_not_before_its_ttl() {
 /// An idle stream does not delay a node that stops. Its client gets an error that tells it to use
 /// another node.
 #[tokio::test]
-async fn streams_end_with_the_node() {
-    let server = Server::start().await;
+async fn shutdown_ends_keepalive_streams() {
+    let server = TestServer::start().await;
     let mut lease = server.lease();
     let idle = lease
         .lease_keep_alive(tokio_stream::pending())
         .await
         .unwrap();
-    let ended = tokio::spawn(async move { idle.into_inner().message().await });
+    let result = tokio::spawn(async move { idle.into_inner().message().await });
+
     server.stop().await;
-    let ended = timeout(DEADLINE, ended).await.unwrap().unwrap();
+    let result = timeout(TEST_TIMEOUT, result).await.unwrap().unwrap();
     // If the node had waited for the stream, it would have cut it off, without this message.
     assert_eq!(
-        refusal(ended),
+        grpc_error(result),
         (Code::Unavailable, "etcdserver: server stopped".to_owned())
     );
 }
 
 #[tokio::test]
 async fn clients_that_require_a_leader_get_an_error_without_one() {
-    let server = Server::start_without_quorum().await;
-    let needs_leader = |answer: &str| {
+    let server = TestServer::start_without_quorum().await;
+    let keepalive_request = |has_leader: &str| {
         let mut request = Request::new(tokio_stream::pending::<pb::LeaseKeepAliveRequest>());
         request
             .metadata_mut()
-            .insert("hasleader", answer.parse().unwrap());
+            .insert("hasleader", has_leader.parse().unwrap());
         request
     };
+
     let no_leader = (Code::Unavailable, "etcdserver: no leader".to_owned());
-    let refused = server.lease().lease_keep_alive(needs_leader("true")).await;
-    assert_eq!(refusal(refused), no_leader);
+    let rejected = server
+        .lease()
+        .lease_keep_alive(keepalive_request("true"))
+        .await;
+    assert_eq!(grpc_error(rejected), no_leader);
     server
         .lease()
-        .lease_keep_alive(needs_leader("false"))
+        .lease_keep_alive(keepalive_request("false"))
         .await
         .unwrap();
     server.stop().await;
 
     // An open stream ends with the same error if the leader is lost later.
-    let mut servers = Server::start_three().await;
-    let at = servers.iter().position(|server| !server.leads()).unwrap();
-    let left = servers.swap_remove(at);
-    until("it knows the leader", || left.node.leader().is_some()).await;
-    let began = left.lease().lease_keep_alive(needs_leader("true")).await;
-    let mut answers = began.unwrap().into_inner();
-    Server::stop_all(servers).await;
-    let ended = timeout(DEADLINE, answers.message()).await.unwrap();
-    assert_eq!(refusal(ended), no_leader);
-    left.stop().await;
+    let mut servers = TestServer::start_three().await;
+    let index = servers
+        .iter()
+        .position(|server| !server.is_leader())
+        .unwrap();
+    let follower = servers.swap_remove(index);
+    wait_until("it knows the leader", || follower.node.leader().is_some()).await;
+    let opened = follower
+        .lease()
+        .lease_keep_alive(keepalive_request("true"))
+        .await;
+    let mut responses = opened.unwrap().into_inner();
+
+    TestServer::stop_all(servers).await;
+    let result = timeout(TEST_TIMEOUT, responses.message()).await.unwrap();
+    assert_eq!(grpc_error(result), no_leader);
+    follower.stop().await;
 }
 
 #[tokio::test]
 async fn leases_are_counted() {
     // These metrics count the leases of all nodes in the process.
-    in_own_process("api_server::lease::leases_are_counted", count_leases).await;
+    run_in_child_process(
+        "api_server::lease::leases_are_counted",
+        assert_lease_metrics,
+    )
+    .await;
 }
 
-async fn count_leases() {
-    let (server, clock) = Server::start_with_clock().await;
-    let count = async |name: &str| -> f64 {
+async fn assert_lease_metrics() {
+    let (server, clock) = TestServer::start_with_clock().await;
+    let metric = async |name: &str| -> f64 {
         let page = server.get("/metrics").await;
         let line = page
             .text()
@@ -247,31 +281,34 @@ async fn count_leases() {
         "etcd_debugging_server_lease_expired_total",
         "etcd_debugging_lease_ttl_total_count",
     ];
+
     let mut lease = server.lease();
     grant(&mut lease, 1, 600).await.unwrap();
     grant(&mut lease, 2, 1).await.unwrap();
     let renewals = tokio_stream::iter([1, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut answers = lease.lease_keep_alive(renewals).await.unwrap().into_inner();
-    while answers.message().await.unwrap().is_some() {}
+    let mut responses = lease.lease_keep_alive(renewals).await.unwrap().into_inner();
+    while responses.message().await.unwrap().is_some() {}
     lease
         .lease_revoke(pb::LeaseRevokeRequest { id: 1 })
         .await
         .unwrap();
+
     clock.advance(Duration::from_secs(2));
-    until("the other is over", || {
+    wait_until("the other is over", || {
         server
             .node
             .store()
             .with_state(|state| state.lease(2).is_none())
     })
     .await;
+
     let mut counts = Vec::new();
     for name in NAMES {
-        counts.push(count(name).await);
+        counts.push(metric(name).await);
     }
     assert_eq!(counts, [2.0, 2.0, 1.0, 1.0, 2.0]);
     assert_eq!(
-        count("etcd_debugging_lease_ttl_total_bucket{le=\"2\"}").await,
+        metric("etcd_debugging_lease_ttl_total_bucket{le=\"2\"}").await,
         1.0
     );
     server.stop().await;

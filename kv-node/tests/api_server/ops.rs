@@ -7,12 +7,12 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use crate::api_server::harness::Server;
-use crate::common::until;
+use crate::api_server::harness::TestServer;
+use crate::common::wait_until;
 
 #[tokio::test]
-async fn a_node_that_can_serve() {
-    let server = Server::start().await;
+async fn healthy_node_passes_probes_and_reports_its_version() {
+    let server = TestServer::start().await;
     let health = server.get("/health").await;
     assert_eq!(
         (health.status, health.json()),
@@ -20,6 +20,7 @@ async fn a_node_that_can_serve() {
     );
     assert_eq!(server.get("/health?serializable=true").await.status, 200);
     assert_eq!(server.get("/livez").await.text(), "ok\n");
+
     let ready = server.get("/readyz").await;
     assert_eq!((ready.status, ready.text()), (200, "ok\n"));
     let verbose = server.get("/readyz?verbose").await;
@@ -31,6 +32,7 @@ async fn a_node_that_can_serve() {
     ] {
         assert!(verbose.text().contains(check), "{}", verbose.text());
     }
+
     let version = server.get("/version").await.json();
     assert_eq!(
         (&version["etcdserver"], &version["etcdcluster"]),
@@ -38,79 +40,88 @@ async fn a_node_that_can_serve() {
     );
     assert_eq!(version["storage"], version["etcdcluster"]);
     let status = server
-        .ask("POST", "/v3/maintenance/status", &[], "{}")
+        .request("POST", "/v3/maintenance/status", &[], "{}")
         .await;
     assert_eq!(status.json()["downgradeInfo"], json!({}));
     assert_eq!(server.get("/readyz/non_learner").await.status, 200);
     assert_eq!(version["quorate"], env!("CARGO_PKG_VERSION"));
-    let head = server.ask("HEAD", "/health", &[], "").await;
+
+    let head = server.request("HEAD", "/health", &[], "").await;
     assert_eq!((head.status, head.body.len()), (200, 0));
     server.stop().await;
 }
 
 /// What Kubernetes, HAProxy and gRPC clients ask for.
 #[tokio::test]
-async fn other_probes_are_answered() {
-    let server = Server::start().await;
+async fn individual_checks_and_grpc_health_succeed() {
+    let server = TestServer::start().await;
     for path in [
         "/livez/serializable_read",
         "/readyz/data_corruption",
         "/readyz/linearizable_read",
     ] {
-        let answer = server.get(path).await;
-        assert_eq!((answer.status, answer.text()), (200, "ok\n"), "{path}");
+        let response = server.get(path).await;
+        assert_eq!((response.status, response.text()), (200, "ok\n"), "{path}");
     }
     assert_eq!(server.get("/readyz/nonsense").await.status, 404);
-    let rest = server.get("/readyz?verbose&exclude=leader").await;
+
+    let filtered = server.get("/readyz?verbose&exclude=leader").await;
     assert!(
-        !rest.text().contains("leader") && rest.text().contains("running"),
+        !filtered.text().contains("leader") && filtered.text().contains("running"),
         "{}",
-        rest.text()
+        filtered.text()
     );
-    assert_eq!(server.ask("OPTIONS", "/", &[], "").await.status, 200);
+    assert_eq!(server.request("OPTIONS", "/", &[], "").await.status, 200);
 
     let mut health = HealthClient::new(server.channel());
-    let asked = |service: &str| HealthCheckRequest {
+    let check_request = |service: &str| HealthCheckRequest {
         service: service.to_owned(),
     };
-    let state = health.check(asked("")).await.unwrap().into_inner();
+    let state = health.check(check_request("")).await.unwrap().into_inner();
     assert_eq!(state.status(), ServingStatus::Serving);
-    let mut states = health.watch(asked("")).await.unwrap().into_inner();
+
+    let mut states = health.watch(check_request("")).await.unwrap().into_inner();
     let first = states.message().await.unwrap().unwrap();
     assert_eq!(first.status(), ServingStatus::Serving);
-    let unknown = health.check(asked("nonsense")).await.unwrap_err();
+
+    let unknown = health.check(check_request("nonsense")).await.unwrap_err();
     assert_eq!(unknown.code(), Code::NotFound);
     drop(states);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_said_clearly() {
-    let server = Server::start().await;
+async fn unknown_paths_and_methods_return_descriptive_errors() {
+    let server = TestServer::start().await;
     for path in ["/", "/v1", "/v2/keys", "/v3alpha/kv/range", "/metric"] {
-        let answer = server.get(path).await;
-        assert_eq!(answer.problem(), (404, "no_such_path".to_owned()), "{path}");
-        let paths = answer.json()["paths"].to_string();
+        let response = server.get(path).await;
+        assert_eq!(
+            response.status_and_error(),
+            (404, "no_such_path".to_owned()),
+            "{path}"
+        );
+        let paths = response.json()["paths"].to_string();
         assert!(
             paths.contains("/v1/kv/{key}") && paths.contains("/metrics"),
             "{paths}"
         );
     }
+
     for path in ["/health", "/livez", "/readyz", "/version", "/metrics"] {
-        let answer = server.ask("POST", path, &[], "").await;
+        let response = server.request("POST", path, &[], "").await;
         assert_eq!(
-            answer.problem(),
+            response.status_and_error(),
             (405, "method_not_allowed".to_owned()),
             "{path}"
         );
-        assert_eq!(answer.header("allow"), "GET, HEAD");
+        assert_eq!(response.header("allow"), "GET, HEAD");
     }
     server.stop().await;
 }
 
 #[tokio::test]
 async fn metrics_count_requests() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     let mut kv = server.kv();
     kv.range(RangeRequest {
         key: "a".into(),
@@ -121,12 +132,14 @@ async fn metrics_count_requests() {
     kv.range(RangeRequest::default()).await.unwrap_err();
     server.get("/v1/kv/nothing").await;
     server.get("/health").await;
+
     let page = server.get("/metrics").await;
     assert_eq!(
         page.header("content-type"),
         "text/plain; version=0.0.4; charset=utf-8"
     );
     let page = page.text();
+
     let service = r#"grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     for line in [
         "etcd_server_has_leader 1".to_owned(),
@@ -150,11 +163,12 @@ async fn metrics_count_requests() {
         ),
     ] {
         assert!(
-            page.lines().any(|shown| shown == line),
+            page.lines().any(|actual| actual == line),
             "{line} is not in\n{page}"
         );
     }
-    let value = |name: &str| -> f64 {
+
+    let metric = |name: &str| -> f64 {
         let line = page
             .lines()
             .find(|line| line.split(' ').next() == Some(name));
@@ -165,16 +179,17 @@ async fn metrics_count_requests() {
             .parse()
             .unwrap()
     };
-    assert!(value("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
-    assert!(value("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}") >= 1.0);
+
+    assert!(metric("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
+    assert!(metric("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}") >= 1.0);
     if cfg!(target_os = "linux") {
-        assert!(value("process_resident_memory_bytes") > 1e6 && value("process_open_fds") > 3.0);
+        assert!(metric("process_resident_memory_bytes") > 1e6 && metric("process_open_fds") > 3.0);
     }
     assert!(
-        value("etcd_server_proposals_committed_total")
-            >= value("etcd_server_proposals_applied_total")
+        metric("etcd_server_proposals_committed_total")
+            >= metric("etcd_server_proposals_applied_total")
     );
-    assert!(value("etcd_mvcc_db_total_size_in_bytes") > 0.0);
+    assert!(metric("etcd_mvcc_db_total_size_in_bytes") > 0.0);
     for name in [
         "etcd_mvcc_put_total",
         "etcd_mvcc_range_total",
@@ -183,8 +198,9 @@ async fn metrics_count_requests() {
         "os_fd_used",
         "os_fd_limit",
     ] {
-        assert!(value(name) >= 1.0, "{name}");
+        assert!(metric(name) >= 1.0, "{name}");
     }
+
     for family in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = family.split(' ').next().unwrap();
         assert_eq!(
@@ -197,8 +213,8 @@ async fn metrics_count_requests() {
 }
 
 #[tokio::test]
-async fn without_a_quorum() {
-    let server = Server::start_without_quorum().await;
+async fn node_without_quorum_is_unready_and_serves_only_stale_reads() {
+    let server = TestServer::start_without_quorum().await;
     let health = server.get("/health").await;
     assert_eq!(
         (health.status, health.json()),
@@ -206,6 +222,7 @@ async fn without_a_quorum() {
     );
     assert_eq!(server.get("/health?serializable=true").await.status, 200);
     assert_eq!(server.get("/livez").await.status, 200);
+
     let ready = server.get("/readyz").await;
     assert_eq!(ready.status, 503);
     assert!(
@@ -216,8 +233,8 @@ async fn without_a_quorum() {
 
     // A leader without followers keeps trying to reach them. The outcome of writes that it appends
     // to its log meanwhile is unknown.
-    let put = server.ask("PUT", "/v1/kv/a", &[], "1").await;
-    let (status, error) = put.problem();
+    let put = server.request("PUT", "/v1/kv/a", &[], "1").await;
+    let (status, error) = put.status_and_error();
     let outcome = put.json()["outcome"].to_string();
     let retry_after = put.header("retry-after");
     match error.as_str() {
@@ -228,30 +245,33 @@ async fn without_a_quorum() {
         "timed_out" => assert_eq!((status, &*outcome, retry_after), (504, "\"unknown\"", "")),
         other => panic!("{other}"),
     }
+
     let read = server.get("/v1/kv/a").await;
     assert!(matches!(read.status, 503 | 504), "{read:?}");
     assert_eq!(read.json()["outcome"], "not executed");
     let stale = server.get("/v1/kv/a?consistency=serializable").await;
-    assert_eq!(stale.problem(), (404, "key_not_found".to_owned()));
+    assert_eq!(stale.status_and_error(), (404, "key_not_found".to_owned()));
 
     let mut kv = server.kv();
-    let refused = kv
+    let rejection = kv
         .put(PutRequest {
             key: "a".into(),
             ..Default::default()
         })
         .await
         .unwrap_err();
-    assert_eq!(refused.code(), Code::Unavailable);
+    assert_eq!(rejection.code(), Code::Unavailable);
     let expected = ["etcdserver: no leader", "etcdserver: request timed out"];
-    assert!(expected.contains(&refused.message()), "{refused:?}");
+    assert!(expected.contains(&rejection.message()), "{rejection:?}");
+
     let stale = RangeRequest {
         key: "a".into(),
         serializable: true,
         ..Default::default()
     };
     assert_eq!(kv.range(stale).await.unwrap().into_inner().count, 0);
-    until("no leader", || server.node.status().leader.is_none()).await;
+
+    wait_until("no leader", || server.node.status().leader.is_none()).await;
     let status = server
         .maintenance()
         .status(StatusRequest {})
@@ -262,6 +282,7 @@ async fn without_a_quorum() {
         (status.leader, status.errors),
         (0, vec!["etcdserver: no leader".to_owned()])
     );
+
     let members = server
         .cluster()
         .member_list(MemberListRequest {

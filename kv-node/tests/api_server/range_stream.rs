@@ -7,7 +7,7 @@ use kv_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::api_server::harness::Server;
+use crate::api_server::harness::TestServer;
 
 fn put(key: String, bytes: usize) -> pb::PutRequest {
     pb::PutRequest {
@@ -17,7 +17,7 @@ fn put(key: String, bytes: usize) -> pb::PutRequest {
     }
 }
 
-fn all() -> pb::RangeRequest {
+fn full_range() -> pb::RangeRequest {
     pb::RangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -26,27 +26,27 @@ fn all() -> pb::RangeRequest {
 }
 
 /// Merges the pieces of a range, and returns how many there were.
-async fn merged(
-    server: &Server,
+async fn collect_stream(
+    server: &TestServer,
     request: pb::RangeRequest,
 ) -> Result<(pb::RangeResponse, usize), Status> {
     let mut stream = server.kv().range_stream(request).await?.into_inner();
     let mut merged = pb::RangeResponse::default();
     let mut count = 0;
-    while let Some(piece) = stream.next().await {
-        let piece = piece?.range_response.unwrap();
-        merged.kvs.extend(piece.kvs);
-        merged.header = piece.header.or(merged.header);
-        merged.more |= piece.more;
-        merged.count = merged.count.max(piece.count);
+    while let Some(chunk) = stream.next().await {
+        let chunk = chunk?.range_response.unwrap();
+        merged.kvs.extend(chunk.kvs);
+        merged.header = chunk.header.or(merged.header);
+        merged.more |= chunk.more;
+        merged.count = merged.count.max(chunk.count);
         count += 1;
     }
     Ok((merged, count))
 }
 
 #[tokio::test]
-async fn the_pieces_make_up_the_range() {
-    let server = Server::start().await;
+async fn merged_stream_equals_range_response() {
+    let server = TestServer::start().await;
     for number in 0..40 {
         server
             .kv()
@@ -54,7 +54,8 @@ async fn the_pieces_make_up_the_range() {
             .await
             .unwrap();
     }
-    let old = server
+
+    let old_revision = server
         .kv()
         .put(put("k00".to_owned(), 1))
         .await
@@ -64,41 +65,49 @@ async fn the_pieces_make_up_the_range() {
         .unwrap()
         .revision;
     server.kv().put(put("k01".to_owned(), 1)).await.unwrap();
-    let (whole, pieces) = merged(&server, all()).await.unwrap();
-    assert_eq!(whole, server.kv().range(all()).await.unwrap().into_inner());
-    assert!(pieces > 5, "{pieces} pieces of 4 MB");
+
+    let (whole, chunks) = collect_stream(&server, full_range()).await.unwrap();
+    assert_eq!(
+        whole,
+        server.kv().range(full_range()).await.unwrap().into_inner()
+    );
+    assert!(chunks > 5, "{chunks} pieces of 4 MB");
+
     for request in [
-        pb::RangeRequest { limit: 7, ..all() },
+        pb::RangeRequest {
+            limit: 7,
+            ..full_range()
+        },
         pb::RangeRequest {
             keys_only: true,
-            ..all()
+            ..full_range()
         },
         pb::RangeRequest {
             count_only: true,
-            ..all()
+            ..full_range()
         },
         pb::RangeRequest {
-            revision: old,
-            ..all()
+            revision: old_revision,
+            ..full_range()
         },
         pb::RangeRequest {
-            min_mod_revision: old,
-            ..all()
+            min_mod_revision: old_revision,
+            ..full_range()
         },
         pb::RangeRequest {
             sort_order: SortOrder::Ascend.into(),
-            ..all()
+            ..full_range()
         },
         pb::RangeRequest {
             serializable: true,
-            ..all()
+            ..full_range()
         },
         pb::RangeRequest {
             key: "nothing".into(),
             ..Default::default()
         },
     ] {
-        let (streamed, _) = merged(&server, request.clone()).await.unwrap();
+        let (streamed, _) = collect_stream(&server, request.clone()).await.unwrap();
         assert_eq!(
             streamed,
             server
@@ -114,50 +123,53 @@ async fn the_pieces_make_up_the_range() {
 }
 
 #[tokio::test]
-async fn refuses_what_is_not_known_before_the_end() {
-    let server = Server::start().await;
-    let refusal = async |request| {
-        let status = merged(&server, request).await.unwrap_err();
+async fn unsupported_sort_orders_and_invalid_ranges_are_rejected() {
+    let server = TestServer::start().await;
+    let stream_error = async |request| {
+        let status = collect_stream(&server, request).await.unwrap_err();
         (status.code(), status.message().to_owned())
     };
-    let by = |order: SortOrder, target: SortTarget| pb::RangeRequest {
+    let sorted_by = |order: SortOrder, target: SortTarget| pb::RangeRequest {
         sort_order: order.into(),
         sort_target: target.into(),
-        ..all()
+        ..full_range()
     };
-    let unsorted = (
+
+    let unsupported_sort = (
         Code::Unimplemented,
         "RangeStream does not support custom sort orders".to_owned(),
     );
     assert_eq!(
-        refusal(by(SortOrder::Descend, SortTarget::Key)).await,
-        unsorted
+        stream_error(sorted_by(SortOrder::Descend, SortTarget::Key)).await,
+        unsupported_sort
     );
     assert_eq!(
-        refusal(by(SortOrder::Ascend, SortTarget::Value)).await,
-        unsorted
+        stream_error(sorted_by(SortOrder::Ascend, SortTarget::Value)).await,
+        unsupported_sort
     );
     assert_eq!(
-        refusal(by(SortOrder::None, SortTarget::Value)).await,
-        unsorted
+        stream_error(sorted_by(SortOrder::None, SortTarget::Value)).await,
+        unsupported_sort
     );
-    let empty = (
+
+    let empty_key = (
         Code::InvalidArgument,
         "etcdserver: key is not provided".to_owned(),
     );
-    assert_eq!(refusal(pb::RangeRequest::default()).await, empty);
+    assert_eq!(stream_error(pb::RangeRequest::default()).await, empty_key);
+
     let future = pb::RangeRequest {
         revision: 99,
-        ..all()
+        ..full_range()
     };
     let text = "etcdserver: mvcc: required revision is a future revision".to_owned();
-    assert_eq!(refusal(future).await, (Code::OutOfRange, text));
+    assert_eq!(stream_error(future).await, (Code::OutOfRange, text));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn ends_when_what_is_to_come_is_compacted() {
-    let server = Server::start().await;
+async fn stream_fails_when_its_revision_is_compacted() {
+    let server = TestServer::start().await;
     // More data than the transport buffers.
     for number in 0..60 {
         server
@@ -166,8 +178,15 @@ async fn ends_when_what_is_to_come_is_compacted() {
             .await
             .unwrap();
     }
-    let mut stream = server.kv().range_stream(all()).await.unwrap().into_inner();
+
+    let mut stream = server
+        .kv()
+        .range_stream(full_range())
+        .await
+        .unwrap()
+        .into_inner();
     stream.next().await.unwrap().unwrap();
+
     let delete = pb::DeleteRangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -187,7 +206,8 @@ async fn ends_when_what_is_to_come_is_compacted() {
         physical: true,
     };
     server.kv().compact(compaction).await.unwrap();
-    let ended = loop {
+
+    let error = loop {
         match stream.next().await {
             Some(Ok(_)) => {}
             Some(Err(status)) => break status,
@@ -195,7 +215,7 @@ async fn ends_when_what_is_to_come_is_compacted() {
         }
     };
     assert_eq!(
-        (ended.code(), ended.message()),
+        (error.code(), error.message()),
         (
             Code::OutOfRange,
             "etcdserver: mvcc: required revision has been compacted"

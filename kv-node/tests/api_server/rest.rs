@@ -6,11 +6,11 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use serde_json::{Value, json};
 
-use crate::api_server::harness::{MAX_REQUEST_BYTES, Server};
+use crate::api_server::harness::{MAX_REQUEST_BYTES, TestServer};
 
 #[tokio::test]
-async fn any_bytes_in_and_out() {
-    let server = Server::start().await;
+async fn arbitrary_keys_and_values_round_trip() {
+    let server = TestServer::start().await;
     let value: Vec<u8> = (0..=255).collect();
     for path in [
         "/v1/kv/a",
@@ -19,10 +19,11 @@ async fn any_bytes_in_and_out() {
         "/v1/kv/%00%ff%2f%25",
         "/v1/kv/ä%20b+c",
     ] {
-        let put = server.ask("PUT", path, &[], value.clone()).await;
+        let put = server.request("PUT", path, &[], value.clone()).await;
         assert_eq!(put.status, 200, "{path}: {put:?}");
         let revision = put.json()["revision"].as_i64().unwrap().to_string();
         assert_eq!(put.header("quorate-revision"), revision);
+
         let get = server.get(path).await;
         assert_eq!((get.status, &get.body), (200, &value), "{path}");
         assert_eq!(get.header("content-type"), "application/octet-stream");
@@ -43,6 +44,7 @@ async fn any_bytes_in_and_out() {
         );
         assert_eq!(get.header("etag"), format!("\"{revision}\""));
     }
+
     // Percent-encoded paths name the same key.
     assert_eq!(server.get("/v1/kv/app%2Fconfig%2Fx").await.status, 200);
     let list = server.get("/v1/kv/?prefix=%00&keys_only").await.json();
@@ -51,11 +53,12 @@ async fn any_bytes_in_and_out() {
 }
 
 #[tokio::test]
-async fn reads() {
-    let server = Server::start().await;
+async fn get_supports_revisions_consistency_and_etags() {
+    let server = TestServer::start().await;
     for value in ["one", "two"] {
-        server.ask("PUT", "/v1/kv/k", &[], value).await;
+        server.request("PUT", "/v1/kv/k", &[], value).await;
     }
+
     assert_eq!(server.get("/v1/kv/k?rev=3").await.text(), "one");
     assert_eq!(
         server
@@ -64,39 +67,50 @@ async fn reads() {
             .header("quorate-revision"),
         "4"
     );
+
     assert_eq!(
         server.get("/v1/kv/k?consistency=serializable").await.text(),
         "two"
     );
     let header = [("quorate-consistency", "serializable")];
     assert_eq!(
-        server.ask("GET", "/v1/kv/k", &header, "").await.text(),
+        server.request("GET", "/v1/kv/k", &header, "").await.text(),
         "two"
     );
-    let head = server.ask("HEAD", "/v1/kv/k", &[], "").await;
+
+    let head = server.request("HEAD", "/v1/kv/k", &[], "").await;
     assert_eq!(
         (head.status, head.body.len(), head.header("content-length")),
         (200, 0, "3")
     );
     assert_eq!(head.header("etag"), "\"4\"");
     assert_eq!(
-        server.ask("HEAD", "/v1/kv/nothing", &[], "").await.status,
+        server
+            .request("HEAD", "/v1/kv/nothing", &[], "")
+            .await
+            .status,
         404
     );
-    let known = server
-        .ask("GET", "/v1/kv/k", &[("if-none-match", "\"4\"")], "")
+
+    let not_modified = server
+        .request("GET", "/v1/kv/k", &[("if-none-match", "\"4\"")], "")
         .await;
     assert_eq!(
-        (known.status, known.body.len(), known.header("etag")),
+        (
+            not_modified.status,
+            not_modified.body.len(),
+            not_modified.header("etag")
+        ),
         (304, 0, "\"4\"")
     );
     assert_eq!(
         server
-            .ask("GET", "/v1/kv/k", &[("if-none-match", "\"3\"")], "")
+            .request("GET", "/v1/kv/k", &[("if-none-match", "\"3\"")], "")
             .await
             .status,
         200
     );
+
     let missing = server.get("/v1/kv/nothing").await;
     let expected = json!({"error": "key_not_found", "message": "there is no such key", "outcome": "not executed"});
     assert_eq!(
@@ -107,8 +121,9 @@ async fn reads() {
         ),
         (404, expected, "4")
     );
+
     assert_eq!(
-        server.get("/v1/kv/k?rev=5").await.problem(),
+        server.get("/v1/kv/k?rev=5").await.status_and_error(),
         (400, "future_revision".to_owned())
     );
     let compact = kv_proto::etcdserverpb::CompactionRequest {
@@ -117,60 +132,72 @@ async fn reads() {
     };
     server.kv().compact(compact).await.unwrap();
     assert_eq!(
-        server.get("/v1/kv/k?rev=3").await.problem(),
+        server.get("/v1/kv/k?rev=3").await.status_and_error(),
         (410, "compacted".to_owned())
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn conditional_writes() {
-    let server = Server::start().await;
+async fn writes_honor_etag_preconditions() {
+    let server = TestServer::start().await;
     let path = "/v1/kv/k";
-    let absent = [("if-none-match", "*")];
+    let if_absent = [("if-none-match", "*")];
+
     assert_eq!(
         server
-            .ask("PUT", path, &[("if-match", "*")], "0")
+            .request("PUT", path, &[("if-match", "*")], "0")
             .await
             .status,
         412
     );
-    let created = server.ask("PUT", path, &absent, "1").await;
+
+    let created = server.request("PUT", path, &if_absent, "1").await;
     assert_eq!((created.status, created.header("etag")), (201, "\"3\""));
-    let again = server.ask("PUT", path, &absent, "2").await;
-    assert_eq!(again.problem(), (412, "precondition_failed".to_owned()));
+    let duplicate = server.request("PUT", path, &if_absent, "2").await;
     assert_eq!(
-        (again.header("etag"), &again.json()["mod_revision"]),
+        duplicate.status_and_error(),
+        (412, "precondition_failed".to_owned())
+    );
+    assert_eq!(
+        (duplicate.header("etag"), &duplicate.json()["mod_revision"]),
         ("\"3\"", &json!(3))
     );
-    assert_eq!(again.json()["outcome"], "not executed");
-    let changed = server.ask("PUT", path, &[("if-match", "\"3\"")], "2").await;
+    assert_eq!(duplicate.json()["outcome"], "not executed");
+
+    let changed = server
+        .request("PUT", path, &[("if-match", "\"3\"")], "2")
+        .await;
     assert_eq!((changed.status, changed.header("etag")), (200, "\"4\""));
     assert_eq!(
         server
-            .ask("PUT", path, &[("if-match", "\"3\"")], "3")
+            .request("PUT", path, &[("if-match", "\"3\"")], "3")
             .await
             .status,
         412
     );
+
     assert_eq!(
         server
-            .ask("DELETE", path, &[("if-match", "\"3\"")], "")
+            .request("DELETE", path, &[("if-match", "\"3\"")], "")
             .await
             .status,
         412
     );
     assert_eq!(server.get(path).await.text(), "2");
     let deleted = server
-        .ask("DELETE", path, &[("if-match", "\"4\"")], "")
+        .request("DELETE", path, &[("if-match", "\"4\"")], "")
         .await;
     assert_eq!(
         (deleted.status, deleted.json()),
         (200, json!({"revision": 5, "deleted": 1}))
     );
-    let gone = server.ask("DELETE", path, &[("if-match", "*")], "").await;
+
+    let missing = server
+        .request("DELETE", path, &[("if-match", "*")], "")
+        .await;
     assert_eq!(
-        (gone.status, &gone.json()["mod_revision"]),
+        (missing.status, &missing.json()["mod_revision"]),
         (412, &Value::Null)
     );
     server.stop().await;
@@ -178,31 +205,42 @@ async fn conditional_writes() {
 
 #[tokio::test]
 async fn writes_return_the_previous_state() {
-    let server = Server::start().await;
-    let first = server.ask("PUT", "/v1/kv/k?prev", &[], "1").await.json();
+    let server = TestServer::start().await;
+    let first = server
+        .request("PUT", "/v1/kv/k?prev", &[], "1")
+        .await
+        .json();
     assert_eq!(first, json!({"revision": 3, "prev": null}));
-    let second = server.ask("PUT", "/v1/kv/k?prev", &[], "2").await.json();
+
+    let second = server
+        .request("PUT", "/v1/kv/k?prev", &[], "2")
+        .await
+        .json();
     let prev =
         json!({"key": "k", "value": "1", "create_revision": 3, "mod_revision": 3, "version": 1});
     assert_eq!(second, json!({"revision": 4, "prev": prev}));
-    let gone = server
-        .ask("DELETE", "/v1/kv/k?prev=true", &[], "")
+
+    let deleted = server
+        .request("DELETE", "/v1/kv/k?prev=true", &[], "")
         .await
         .json();
     assert_eq!(
-        (&gone["deleted"], &gone["prev"]["value"]),
+        (&deleted["deleted"], &deleted["prev"]["value"]),
         (&json!(1), &json!("2"))
     );
     assert_eq!(
-        server.ask("DELETE", "/v1/kv/k", &[], "").await.problem(),
+        server
+            .request("DELETE", "/v1/kv/k", &[], "")
+            .await
+            .status_and_error(),
         (404, "key_not_found".to_owned())
     );
     server.stop().await;
 }
 
-async fn keys_of_pages(server: &Server, first: &str) -> Vec<String> {
+async fn list_all_pages(server: &TestServer, first_path: &str) -> Vec<String> {
     let mut keys = Vec::new();
-    let mut path = first.to_owned();
+    let mut path = first_path.to_owned();
     loop {
         let page = server.get(&path).await;
         assert_eq!(page.status, 200, "{page:?}");
@@ -213,6 +251,7 @@ async fn keys_of_pages(server: &Server, first: &str) -> Vec<String> {
                 .iter()
                 .map(|item| item["key"].as_str().unwrap().to_owned()),
         );
+
         match page["cursor"].as_str() {
             None => {
                 assert_eq!(
@@ -225,7 +264,7 @@ async fn keys_of_pages(server: &Server, first: &str) -> Vec<String> {
                 assert_eq!(page["more"], true);
                 // Writes between two pages do not appear in the listing.
                 let name = format!("/v1/kv/app/{:03}", 500 + keys.len());
-                server.ask("PUT", &name, &[], "later").await;
+                server.request("PUT", &name, &[], "later").await;
                 path = format!("/v1/kv/?limit=7&cursor={cursor}");
             }
         }
@@ -234,30 +273,38 @@ async fn keys_of_pages(server: &Server, first: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn listings_show_one_revision() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     let names: Vec<String> = (0..150).map(|number| format!("app/{number:03}")).collect();
     for name in &names {
-        server.ask("PUT", &format!("/v1/kv/{name}"), &[], "v").await;
+        server
+            .request("PUT", &format!("/v1/kv/{name}"), &[], "v")
+            .await;
     }
-    server.ask("PUT", "/v1/kv/apple", &[], "v").await;
+    server.request("PUT", "/v1/kv/apple", &[], "v").await;
+
     let first = server.get("/v1/kv/?prefix=app/&limit=7").await.json();
     assert_eq!(
         (&first["items"][0]["value"], &first["remaining"]),
         (&json!("v"), &json!(143))
     );
     assert_eq!(
-        keys_of_pages(&server, "/v1/kv/?prefix=app/&limit=7").await,
+        list_all_pages(&server, "/v1/kv/?prefix=app/&limit=7").await,
         names
     );
+
     // This page needs more than one read of the store.
-    let whole = server
+    let large_page = server
         .get("/v1/kv/?prefix=app/&limit=140&rev=153")
         .await
         .json();
     assert_eq!(
-        (whole["items"].as_array().unwrap().len(), &whole["revision"]),
+        (
+            large_page["items"].as_array().unwrap().len(),
+            &large_page["revision"]
+        ),
         (140, &json!(153))
     );
+
     let everything = server.get("/v1/kv?limit=1000&keys_only").await.json();
     let items = everything["items"].as_array().unwrap();
     assert!(items.len() > 152 && items.iter().all(|item| item.get("value").is_none()));
@@ -272,17 +319,17 @@ async fn listings_show_one_revision() {
         physical: false,
     };
     server.kv().compact(compact).await.unwrap();
-    let gone = server.get(&format!("/v1/kv/?cursor={cursor}")).await;
-    assert_eq!(gone.problem(), (410, "compacted".to_owned()));
+    let compacted = server.get(&format!("/v1/kv/?cursor={cursor}")).await;
+    assert_eq!(compacted.status_and_error(), (410, "compacted".to_owned()));
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_page_of_large_values_ends_early() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     for number in 0..70 {
         server
-            .ask(
+            .request(
                 "PUT",
                 &format!("/v1/kv/large/{number:02}"),
                 &[],
@@ -290,6 +337,7 @@ async fn a_page_of_large_values_ends_early() {
             )
             .await;
     }
+
     let page = server.get("/v1/kv/?prefix=large/").await;
     let bytes = page.body.len();
     let page = page.json();
@@ -298,6 +346,7 @@ async fn a_page_of_large_values_ends_early() {
         (42, &json!(28))
     );
     assert!(bytes < 5 << 20, "{bytes}");
+
     let next = server
         .get(&format!(
             "/v1/kv/?cursor={}",
@@ -314,7 +363,7 @@ async fn a_page_of_large_values_ends_early() {
 
 #[tokio::test]
 async fn bad_input_gets_a_clear_error() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     for (method, path, status, error) in [
         ("PUT", "/v1/kv/", 400, "empty_key"),
         ("DELETE", "/v1/kv/", 400, "empty_key"),
@@ -334,38 +383,48 @@ async fn bad_input_gets_a_clear_error() {
         ("PATCH", "/v1/kv/a", 405, "method_not_allowed"),
         ("POST", "/v1/kv/", 405, "method_not_allowed"),
     ] {
-        let answer = server.ask(method, path, &[], "").await;
+        let response = server.request(method, path, &[], "").await;
         assert_eq!(
-            answer.problem(),
+            response.status_and_error(),
             (status, error.to_owned()),
             "{method} {path}"
         );
-        assert_eq!(answer.json()["outcome"], "not executed");
+        assert_eq!(response.json()["outcome"], "not executed");
     }
+
     assert_eq!(
         server
-            .ask("POST", "/v1/kv/a", &[], "")
+            .request("POST", "/v1/kv/a", &[], "")
             .await
             .header("allow"),
         "GET, HEAD, PUT, DELETE"
     );
     assert_eq!(
-        server.ask("POST", "/v1/kv/", &[], "").await.header("allow"),
+        server
+            .request("POST", "/v1/kv/", &[], "")
+            .await
+            .header("allow"),
         "GET, HEAD"
     );
-    let empty = server.ask("PUT", "/v1/kv/", &[], "").await.json();
+
+    let empty = server.request("PUT", "/v1/kv/", &[], "").await.json();
     assert_eq!(empty["message"], "etcdserver: key is not provided");
     for condition in [("if-match", "3"), ("if-none-match", "\"3\"")] {
-        let answer = server.ask("PUT", "/v1/kv/a", &[condition], "").await;
+        let response = server.request("PUT", "/v1/kv/a", &[condition], "").await;
         assert_eq!(
-            answer.problem(),
+            response.status_and_error(),
             (400, "bad_precondition".to_owned()),
             "{condition:?}"
         );
     }
+
     let header = [("quorate-consistency", "none")];
     assert_eq!(
-        server.ask("GET", "/v1/kv/a", &header, "").await.problem().0,
+        server
+            .request("GET", "/v1/kv/a", &header, "")
+            .await
+            .status_and_error()
+            .0,
         400
     );
     assert_eq!(
@@ -378,34 +437,36 @@ async fn bad_input_gets_a_clear_error() {
 
 #[tokio::test]
 async fn bodies_are_bounded() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     assert_eq!(
         server
-            .ask("PUT", "/v1/kv/k", &[], vec![7; MAX_REQUEST_BYTES - 1])
+            .request("PUT", "/v1/kv/k", &[], vec![7; MAX_REQUEST_BYTES - 1])
             .await
             .status,
         200
     );
+
     let too_large = (413, "request_too_large".to_owned());
     assert_eq!(
         server
-            .ask("PUT", "/v1/kv/k", &[], vec![7; MAX_REQUEST_BYTES])
+            .request("PUT", "/v1/kv/k", &[], vec![7; MAX_REQUEST_BYTES])
             .await
-            .problem(),
+            .status_and_error(),
         too_large
     );
+
     // Without a Content-Length, the server only notices the size while it reads the body.
     let chunks =
         (0..20).map(|_| Ok::<_, std::io::Error>(Frame::data(Bytes::from(vec![7; 100 << 10]))));
-    let endless = reqwest::Body::wrap(StreamBody::new(stream::iter(chunks)));
-    let sent = server
+    let chunked_body = reqwest::Body::wrap(StreamBody::new(stream::iter(chunks)));
+    let response = server
         .http
         .put(server.url("/v1/kv/k"))
-        .body(endless)
+        .body(chunked_body)
         .send()
         .await
         .unwrap();
-    assert_eq!(sent.status(), 413);
+    assert_eq!(response.status(), 413);
     assert_eq!(
         server.get("/v1/kv/k").await.body.len(),
         MAX_REQUEST_BYTES - 1

@@ -6,38 +6,43 @@ use kv_proto::etcdserverpb::{
 };
 use serde_json::{Value, json};
 
-use crate::api_server::harness::{Answer, Server};
+use crate::api_server::harness::{HttpResponse, TestServer};
 
-async fn put(server: &Server, target: &str, value: &'static str) -> i64 {
-    revision(
-        &server
-            .ask("PUT", &format!("/v1/kv/{target}"), &[], value)
-            .await,
-    )
+async fn put(server: &TestServer, target: &str, value: &'static str) -> i64 {
+    let response = server
+        .request("PUT", &format!("/v1/kv/{target}"), &[], value)
+        .await;
+    expect_revision(&response)
 }
 
-async fn post(server: &Server, target: &str, body: Value) -> Answer {
+async fn post(server: &TestServer, target: &str, body: Value) -> HttpResponse {
     server
-        .ask("POST", &format!("/v1/{target}"), &[], body.to_string())
+        .request("POST", &format!("/v1/{target}"), &[], body.to_string())
         .await
 }
 
-async fn call(server: &Server, target: String) -> Answer {
+async fn post_without_body(server: &TestServer, target: String) -> HttpResponse {
     post(server, &target, Value::Null).await
 }
 
-fn revision(answer: &Answer) -> i64 {
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.json()["revision"].as_i64().unwrap()
+/// Asserts that the request succeeded, and returns its revision.
+fn expect_revision(response: &HttpResponse) -> i64 {
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.json()["revision"].as_i64().unwrap()
 }
 
-fn refusal(answer: &Answer) -> String {
-    let problem = answer.json();
+/// The status and message of a request that must not have been executed.
+fn rejection(response: &HttpResponse) -> String {
+    let problem = response.json();
     assert_eq!(problem["outcome"], "not executed");
-    format!("{} {}", answer.status, problem["message"].as_str().unwrap())
+    format!(
+        "{} {}",
+        response.status,
+        problem["message"].as_str().unwrap()
+    )
 }
 
-async fn delete_app(server: &Server) -> i64 {
+async fn delete_app_keys(server: &TestServer) -> i64 {
     let delete = DeleteRangeRequest {
         key: "app/".into(),
         range_end: "app0".into(),
@@ -55,30 +60,31 @@ async fn delete_app(server: &Server) -> i64 {
 }
 
 /// The keys below `app/`, as `key=value`.
-async fn app(server: &Server) -> Vec<String> {
+async fn list_app_keys(server: &TestServer) -> Vec<String> {
     let page = server.get("/v1/kv/?prefix=app/").await.json();
-    let pair = |item: &Value| {
-        format!(
+    let mut pairs = Vec::new();
+    for item in page["items"].as_array().unwrap() {
+        pairs.push(format!(
             "{}={}",
             item["key"].as_str().unwrap(),
             item["value"].as_str().unwrap()
-        )
-    };
-    page["items"].as_array().unwrap().iter().map(pair).collect()
+        ));
+    }
+    pairs
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
-    let servers = Server::start_three().await;
-    let follower = servers.iter().find(|server| !server.leads()).unwrap();
+    let servers = TestServer::start_three().await;
+    let follower = servers.iter().find(|server| !server.is_leader()).unwrap();
     let keys: Vec<_> = (0..10_000)
         .map(|n| json!({"key": format!("app/{n:06}"), "value": n.to_string()}))
         .collect();
-    let imported = revision(&post(follower, "import", json!({ "keys": keys })).await);
-    let deleted = delete_app(follower).await;
+    let imported = expect_revision(&post(follower, "import", json!({ "keys": keys })).await);
+    let deleted = delete_app_keys(follower).await;
     assert_eq!(deleted, imported + 1);
 
-    let report = call(follower, format!("undo?revision={deleted}"))
+    let report = post_without_body(follower, format!("undo?revision={deleted}"))
         .await
         .json();
     assert_eq!(
@@ -86,6 +92,7 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
         (&json!(deleted + 1), &json!(10_000))
     );
     assert_eq!(report["changes"].as_array().unwrap().len(), 100);
+
     for server in &servers {
         let page = server.get("/v1/kv/?prefix=app/&limit=1").await.json();
         assert_eq!(
@@ -100,23 +107,24 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
             "9999"
         );
     }
-    Server::stop_all(servers).await;
+    TestServer::stop_all(servers).await;
 }
 
 #[tokio::test]
-async fn later_changes_stop_an_undo_and_a_preview() {
-    let server = Server::start().await;
+async fn later_changes_conflict_with_undo_and_previewed_revert() {
+    let server = TestServer::start().await;
     put(&server, "app/a", "1").await;
-    let both = put(&server, "app/b", "2").await;
-    let deleted = delete_app(&server).await;
+    let before_delete = put(&server, "app/b", "2").await;
+    let deleted = delete_app_keys(&server).await;
     let later = put(&server, "app/b", "3").await;
-    let refused = call(&server, format!("undo?revision={deleted}")).await;
+
+    let rejected = post_without_body(&server, format!("undo?revision={deleted}")).await;
     assert_eq!(
-        refusal(&refused),
+        rejection(&rejected),
         format!(r#"409 key "app/b" has changed since the revision to undo, at revision {later}"#)
     );
 
-    let preview = call(&server, format!("undo?revision={deleted}&force&dry_run"))
+    let preview = post_without_body(&server, format!("undo?revision={deleted}&force&dry_run"))
         .await
         .json();
     let changes = json!([
@@ -127,32 +135,36 @@ async fn later_changes_stop_an_undo_and_a_preview() {
         (&preview["changes"], &preview["applied"]),
         (&changes, &json!(false))
     );
+
     let newest = put(&server, "app/c", "4").await;
-    let refused = call(
+    let rejected = post_without_body(
         &server,
-        format!("revert?prefix=app/&to={both}&previewed={later}"),
+        format!("revert?prefix=app/&to={before_delete}&previewed={later}"),
     )
     .await;
     assert_eq!(
-        refusal(&refused),
+        rejection(&rejected),
         format!(r#"409 key "app/c" has changed since the preview, at revision {newest}"#)
     );
-    assert_eq!(app(&server).await, ["app/b=3", "app/c=4"]);
+    assert_eq!(list_app_keys(&server).await, ["app/b=3", "app/c=4"]);
 
-    revision(
-        &call(
+    expect_revision(
+        &post_without_body(
             &server,
             format!("undo?revision={deleted}&force&previewed={later}"),
         )
         .await,
     );
-    assert_eq!(app(&server).await, ["app/a=1", "app/b=2", "app/c=4"]);
+    assert_eq!(
+        list_app_keys(&server).await,
+        ["app/a=1", "app/b=2", "app/c=4"]
+    );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn compacted_history_is_named() {
-    let server = Server::start().await;
+async fn undo_of_compacted_history_reports_the_oldest_revision() {
+    let server = TestServer::start().await;
     let old = put(&server, "app/a", "1").await;
     let oldest = put(&server, "app/a", "2").await;
     let newest = put(&server, "app/a", "3").await;
@@ -164,6 +176,7 @@ async fn compacted_history_is_named() {
         })
         .await
         .unwrap();
+
     for target in [
         format!("undo?revision={old}"),
         format!("undo?revision={oldest}"),
@@ -173,8 +186,12 @@ async fn compacted_history_is_named() {
         let expected = format!(
             "410 the history that this needs has been compacted: the oldest revision left is {oldest}"
         );
-        assert_eq!(refusal(&call(&server, target).await), expected);
+        assert_eq!(
+            rejection(&post_without_body(&server, target).await),
+            expected
+        );
     }
+
     for target in [
         "undo?revision=99",
         "revert?key=app/a&to=99",
@@ -183,27 +200,28 @@ async fn compacted_history_is_named() {
         "undo",
     ] {
         assert_eq!(
-            call(&server, target.to_owned()).await.status,
+            post_without_body(&server, target.to_owned()).await.status,
             400,
             "{target}"
         );
     }
-    revision(&call(&server, format!("undo?revision={newest}")).await);
+
+    expect_revision(&post_without_body(&server, format!("undo?revision={newest}")).await);
     assert!(
-        refusal(&call(&server, format!("undo?revision={newest}")).await)
+        rejection(&post_without_body(&server, format!("undo?revision={newest}")).await)
             .ends_with("which is the same undo")
     );
-    assert_eq!(app(&server).await, ["app/a=2"]);
+    assert_eq!(list_app_keys(&server).await, ["app/a=2"]);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
-    let server = Server::start().await;
+async fn leased_keys_are_not_pruned_or_restored_after_revocation() {
+    let server = TestServer::start().await;
     let mut leases = LeaseClient::new(server.channel());
     put(&server, "app/old", "1").await;
     let written = server
-        .ask("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me")
+        .request("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me")
         .await;
     let id = written.header("quorate-lease").parse().unwrap();
     let lease = leases
@@ -212,15 +230,16 @@ async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
         .unwrap()
         .into_inner();
     assert_eq!((lease.granted_ttl, lease.keys.len()), (61, 1));
-    let taken = server
-        .ask(
+
+    let conflict = server
+        .request(
             "PUT",
             "/v1/kv/app/lock?ttl=1h",
             &[("if-none-match", "*")],
             "you",
         )
         .await;
-    assert_eq!(taken.status, 412);
+    assert_eq!(conflict.status, 412);
     assert_eq!(
         leases
             .lease_leases(LeaseLeasesRequest {})
@@ -233,15 +252,16 @@ async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
     );
 
     let dump = json!({"prefix": "app/", "keys": [{"key": "app/new", "value": "2"}]});
-    revision(&post(&server, "import?prune", dump).await);
-    assert_eq!(app(&server).await, ["app/lock=me", "app/new=2"]);
+    expect_revision(&post(&server, "import?prune", dump).await);
+    assert_eq!(list_app_keys(&server).await, ["app/lock=me", "app/new=2"]);
+
     leases
         .lease_revoke(LeaseRevokeRequest { id })
         .await
         .unwrap();
-    let report = call(
+    let report = post_without_body(
         &server,
-        format!("revert?prefix=app/&to={}", revision(&written)),
+        format!("revert?prefix=app/&to={}", expect_revision(&written)),
     )
     .await
     .json();
@@ -249,39 +269,40 @@ async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
         report["changes"][0],
         json!({"action": "leave_out", "key": "app/lock"})
     );
-    assert_eq!(app(&server).await, ["app/old=1"]);
+    assert_eq!(list_app_keys(&server).await, ["app/old=1"]);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_bad_import_changes_nothing() {
-    let server = Server::start().await;
-    let good = json!({"key": "app/a", "value": "1"});
+    let server = TestServer::start().await;
+    let valid = json!({"key": "app/a", "value": "1"});
     for (dump, expected) in [
         (
-            json!({"prefix": "app/", "keys": [good, good]}),
+            json!({"prefix": "app/", "keys": [valid, valid]}),
             r#"400 key "app/a" occurs twice"#,
         ),
         (
-            json!({"prefix": "app/", "keys": [good, {"key": "b", "value": ""}]}),
+            json!({"prefix": "app/", "keys": [valid, {"key": "b", "value": ""}]}),
             r#"400 key "b" does not begin"#,
         ),
-        (json!({"keys": [good]}), "400 pruning needs a prefix"),
+        (json!({"keys": [valid]}), "400 pruning needs a prefix"),
         (
-            json!({"prefix": "app/", "keys": [good, {"key": "app/b", "value": "v".repeat(2 << 20)}]}),
+            json!({"prefix": "app/", "keys": [valid, {"key": "app/b", "value": "v".repeat(2 << 20)}]}),
             "413 ",
         ),
     ] {
-        let refused = refusal(&post(&server, "import?prune", dump).await);
-        assert!(refused.starts_with(expected), "{refused}");
+        let rejected = rejection(&post(&server, "import?prune", dump).await);
+        assert!(rejected.starts_with(expected), "{rejected}");
     }
-    assert!(app(&server).await.is_empty());
+
+    assert!(list_app_keys(&server).await.is_empty());
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
-    let server = Server::start().await;
+async fn glob_revert_restores_only_matching_keys_and_appears_in_history() {
+    let server = TestServer::start().await;
     for key in [
         "app/pods/shop/a",
         "app/services/specs/shop/b",
@@ -289,20 +310,22 @@ async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
     ] {
         put(&server, key, "1").await;
     }
-    let before = delete_app(&server).await - 1;
-    revision(
-        &call(
+    let before = delete_app_keys(&server).await - 1;
+
+    expect_revision(
+        &post_without_body(
             &server,
             format!("revert?prefix=app/*/shop/&glob&to={before}"),
         )
         .await,
     );
     assert_eq!(
-        app(&server).await,
+        list_app_keys(&server).await,
         ["app/pods/shop/a=1", "app/services/specs/shop/b=1"]
     );
+
     let history = server.get("/v1/history?prefix=app/&limit=2").await.json();
-    let [reverted, deleted] = [0, 1].map(|at| &history["revisions"][at]);
+    let [reverted, deleted] = [0, 1].map(|index| &history["revisions"][index]);
     assert_eq!(
         (&reverted["rewrite"], &deleted["rewrite"]),
         (
@@ -315,11 +338,12 @@ async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
 }
 
 #[tokio::test]
-async fn a_write_ignores_nothing_that_limits_it() {
-    let server = Server::start().await;
+async fn writes_reject_unsupported_conditions_and_dry_runs() {
+    let server = TestServer::start().await;
     let written = put(&server, "app/a", "whole").await;
     let undo = format!("/v1/undo?revision={written}");
     let deletion = r#"{"key": "YXBwL2E="}"#;
+
     for (method, target, headers, body) in [
         ("POST", undo.as_str(), &[][..], r#"{"dry_run": true}"#),
         ("POST", &undo, &[("if-match", "\"1\"")], ""),
@@ -358,35 +382,40 @@ async fn a_write_ignores_nothing_that_limits_it() {
         ),
         ("POST", "/v1/cluster/trace?dry_run", &[], ""),
     ] {
-        let answer = server.ask(method, target, headers, body).await;
+        let response = server.request(method, target, headers, body).await;
         assert_eq!(
-            answer.status,
+            response.status,
             400,
             "{method} {target} {body}: {}",
-            answer.text()
+            response.text()
         );
     }
-    assert_eq!(revision(&server.get("/v1/revision").await), written);
+
+    assert_eq!(expect_revision(&server.get("/v1/revision").await), written);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn numbers_from_the_future_are_explained() {
-    let server = Server::start().await;
+async fn future_revisions_return_descriptive_errors() {
+    let server = TestServer::start().await;
     for bound in ["until", "since"] {
-        let refused = refusal(
+        let rejected = rejection(
             &server
                 .get(&format!("/v1/history?key=a&{bound}=1772375400"))
                 .await,
         );
         assert!(
-            refused.starts_with("400") && refused.ends_with("write @1772375400"),
-            "{refused}"
+            rejected.starts_with("400") && rejected.ends_with("write @1772375400"),
+            "{rejected}"
         );
     }
+
     let resumed = server
-        .ask("GET", "/v1/kv/a?watch", &[("last-event-id", "1000")], "")
+        .request("GET", "/v1/kv/a?watch", &[("last-event-id", "1000")], "")
         .await;
-    assert_eq!(resumed.problem(), (410, "future_event_id".to_owned()));
+    assert_eq!(
+        resumed.status_and_error(),
+        (410, "future_event_id".to_owned())
+    );
     server.stop().await;
 }

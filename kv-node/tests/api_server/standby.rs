@@ -3,7 +3,7 @@
 use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 
-use crate::api_server::harness::Server;
+use crate::api_server::harness::TestServer;
 
 const PATH: &str = "/v1/cluster/standby";
 const SOURCE: Source = Source {
@@ -12,17 +12,17 @@ const SOURCE: Source = Source {
     cutover: 0,
 };
 
-impl Server {
+impl TestServer {
     /// The status, and the message if the change was rejected.
     async fn change_standby(&self, change: StandbyChange) -> (u16, String) {
-        let answer = self
-            .ask("POST", PATH, &[], change.to_bytes().unwrap())
+        let response = self
+            .request("POST", PATH, &[], change.to_bytes().unwrap())
             .await;
-        let message = answer.json()["message"]
+        let message = response.json()["message"]
             .as_str()
             .unwrap_or_default()
             .to_owned();
-        (answer.status, message)
+        (response.status, message)
     }
 }
 
@@ -33,51 +33,64 @@ fn put(key: &'static str) -> PutRequest {
     }
 }
 
-fn copied(main: i64, key: &'static str) -> StandbyChange {
+/// The change that copies a put from the source cluster.
+fn copy_put(revision: i64, key: &'static str) -> StandbyChange {
     let kv = KeyValue {
         key: key.into(),
         value: "copied".into(),
-        create_revision: main,
-        mod_revision: main,
+        create_revision: revision,
+        mod_revision: revision,
         version: 1,
         lease: 0,
     };
     StandbyChange::Copy(Copied {
-        records: vec![(Revision { main, sub: 0 }, Record::Put(kv))],
+        records: vec![(
+            Revision {
+                main: revision,
+                sub: 0,
+            },
+            Record::Put(kv),
+        )],
         ..Copied::default()
     })
 }
 
 #[tokio::test]
 async fn a_cluster_is_copied_and_promoted() {
-    let server = Server::start_unused().await;
-    let done = || (200, String::new());
+    let server = TestServer::start_empty().await;
+    let success = || (200, String::new());
     let conflict = |message: &str| (409, message.to_owned());
     let promote = |id, revision| StandbyChange::Promote { id, revision };
+
     assert_eq!(
-        server.change_standby(copied(2, "a")).await,
+        server.change_standby(copy_put(2, "a")).await,
         conflict("quorate: this cluster is not a standby")
     );
+
     assert_eq!(
         server.change_standby(StandbyChange::Begin(SOURCE)).await,
-        done()
+        success()
     );
-    assert_eq!(server.change_standby(copied(7, "a")).await, done());
+    assert_eq!(server.change_standby(copy_put(7, "a")).await, success());
     assert_eq!(
-        server.change_standby(copied(8, "")).await,
+        server.change_standby(copy_put(8, "")).await,
         (400, "quorate: the copied data is invalid".to_owned())
     );
 
     // Until the promotion, only reads that may be outdated are possible.
-    let refusal = "quorate: this cluster is a standby: it can be used once it has been promoted";
+    let standby_error =
+        "quorate: this cluster is a standby: it can be used once it has been promoted";
     let mut kv = server.kv();
     let read = |serializable| RangeRequest {
         key: "a".into(),
         serializable,
         ..RangeRequest::default()
     };
-    assert_eq!(kv.put(put("b")).await.unwrap_err().message(), refusal);
-    assert_eq!(kv.range(read(false)).await.unwrap_err().message(), refusal);
+    assert_eq!(kv.put(put("b")).await.unwrap_err().message(), standby_error);
+    assert_eq!(
+        kv.range(read(false)).await.unwrap_err().message(),
+        standby_error
+    );
     assert_eq!(
         kv.range(read(true)).await.unwrap().into_inner().kvs[0].mod_revision,
         7
@@ -88,7 +101,7 @@ async fn a_cluster_is_copied_and_promoted() {
         server
             .change_standby(StandbyChange::Cutover { id: 5 })
             .await,
-        done()
+        success()
     );
     assert_eq!(
         server.change_standby(promote(4, 7)).await,
@@ -98,12 +111,14 @@ async fn a_cluster_is_copied_and_promoted() {
         server.change_standby(promote(5, 8)).await,
         conflict("quorate: the standby is at another revision")
     );
+
     let status = server.get(PATH).await.json();
     assert_eq!(
         (&status["source"], &status["has_cutover"]),
         (&"c1".into(), &true.into())
     );
-    assert_eq!(server.change_standby(promote(5, 7)).await, done());
+
+    assert_eq!(server.change_standby(promote(5, 7)).await, success());
     assert_eq!(
         kv.put(put("b"))
             .await
@@ -115,11 +130,15 @@ async fn a_cluster_is_copied_and_promoted() {
         8
     );
     assert_eq!(server.get("/readyz").await.status, 200);
+
     assert_eq!(
         server.change_standby(StandbyChange::Begin(SOURCE)).await,
         conflict("quorate: this cluster already contains data, so it cannot become a standby")
     );
-    let unreadable = server.ask("POST", PATH, &[], "nonsense").await;
-    assert_eq!(unreadable.problem(), (400, "not_understood".to_owned()));
+    let malformed = server.request("POST", PATH, &[], "nonsense").await;
+    assert_eq!(
+        malformed.status_and_error(),
+        (400, "not_understood".to_owned())
+    );
     server.stop().await;
 }

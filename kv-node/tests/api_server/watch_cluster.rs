@@ -11,17 +11,17 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::api_server::harness::Server;
-use crate::common::DEADLINE;
+use crate::api_server::harness::TestServer;
+use crate::common::TEST_TIMEOUT;
 
 /// The key of the last put.
-const END: &[u8] = b"end";
+const LAST_KEY: &[u8] = b"end";
 
 /// Revision, key and value of events, and the error that ended them, if one did.
-type Received = (Vec<(i64, Bytes, Bytes)>, Option<Status>);
+type WatchOutcome = (Vec<(i64, Bytes, Bytes)>, Option<Status>);
 
 /// Watches all keys from a revision on, until the last put or an error.
-async fn follow(server: &Server, start_revision: i64) -> JoinHandle<Received> {
+async fn spawn_watcher(server: &TestServer, start_revision: i64) -> JoinHandle<WatchOutcome> {
     let (requests, queue) = mpsc::channel(1);
     let create = WatchCreateRequest {
         key: "\0".into(),
@@ -33,28 +33,30 @@ async fn follow(server: &Server, start_revision: i64) -> JoinHandle<Received> {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
     requests.send(create).await.unwrap();
-    let mut answers = server
+
+    let mut responses = server
         .watch()
         .watch(ReceiverStream::new(queue))
         .await
         .unwrap()
         .into_inner();
-    assert!(answers.message().await.unwrap().unwrap().created);
+    assert!(responses.message().await.unwrap().unwrap().created);
+
     tokio::spawn(async move {
         let _requests = requests;
         let mut received = Vec::new();
         loop {
-            let answer: WatchResponse = match answers.message().await {
-                Ok(answer) => answer.unwrap(),
+            let response: WatchResponse = match responses.message().await {
+                Ok(response) => response.unwrap(),
                 Err(status) => return (received, Some(status)),
             };
-            assert!(!answer.canceled, "{answer:?}");
-            for event in answer.events {
+            assert!(!response.canceled, "{response:?}");
+            for event in response.events {
                 let kv = event.kv.unwrap();
-                assert!(kv.mod_revision <= answer.header.as_ref().unwrap().revision);
+                assert!(kv.mod_revision <= response.header.as_ref().unwrap().revision);
                 received.push((kv.mod_revision, kv.key, kv.value));
             }
-            if received.last().is_some_and(|(_, key, _)| key == END) {
+            if received.last().is_some_and(|(_, key, _)| key == LAST_KEY) {
                 return (received, None);
             }
         }
@@ -70,7 +72,7 @@ async fn put(kv: &mut KvClient<Channel>, key: &'static [u8], value: String) -> i
     };
     loop {
         match kv.put(put.clone()).await {
-            Ok(done) => return done.into_inner().header.unwrap().revision,
+            Ok(response) => return response.into_inner().header.unwrap().revision,
             Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
         }
     }
@@ -78,24 +80,28 @@ async fn put(kv: &mut KvClient<Channel>, key: &'static [u8], value: String) -> i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_on_all_nodes_agree_while_the_leader_changes() {
-    let mut servers = Box::pin(Server::start_three()).await;
-    let mut followers = Vec::new();
+    let mut servers = Box::pin(TestServer::start_three()).await;
+    let mut watchers = Vec::new();
     for server in &servers {
-        followers.push(follow(server, 2).await);
+        watchers.push(spawn_watcher(server, 2).await);
     }
-    let leads = servers.iter().position(Server::leads).unwrap();
-    let leader = servers.swap_remove(leads);
-    let leaders = followers.swap_remove(leads);
+
+    let leader_index = servers.iter().position(TestServer::is_leader).unwrap();
+    let leader = servers.swap_remove(leader_index);
+    let leader_watcher = watchers.swap_remove(leader_index);
+
     let mut kv = servers[0].kv();
     let mut acknowledged = BTreeMap::new();
     for n in 0..60 {
         acknowledged.insert(put(&mut kv, b"a", n.to_string()).await, n.to_string());
     }
+
     let stopping = tokio::spawn(leader.stop());
     for n in 60..120 {
         acknowledged.insert(put(&mut kv, b"a", n.to_string()).await, n.to_string());
     }
     stopping.await.unwrap();
+
     let revision = *acknowledged.keys().last().unwrap() - 20;
     kv.compact(CompactionRequest {
         revision,
@@ -103,23 +109,27 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
     })
     .await
     .unwrap();
-    let late = follow(&servers[1], revision).await;
-    let end = put(&mut kv, END, String::new()).await;
+    let late_watcher = spawn_watcher(&servers[1], revision).await;
+    let last_revision = put(&mut kv, LAST_KEY, String::new()).await;
 
     let mut received = Vec::new();
-    for follower in followers {
-        let (events, error) = tokio::time::timeout(DEADLINE, follower)
+    for watcher in watchers {
+        let (events, error) = tokio::time::timeout(TEST_TIMEOUT, watcher)
             .await
             .unwrap()
             .unwrap();
         assert!(error.is_none(), "{error:?}");
         received.push(events);
     }
+
     let first = &received[0];
     let second = &received[1];
     assert_eq!(first, second);
     assert!(
-        first.iter().map(|(revision, ..)| *revision).eq(2..=end),
+        first
+            .iter()
+            .map(|(revision, ..)| *revision)
+            .eq(2..=last_revision),
         "each revision once"
     );
     for (revision, _, value) in first {
@@ -132,11 +142,16 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
         BTreeMap::new(),
         "all acknowledged writes were seen"
     );
-    let (until_it_stopped, error) = leaders.await.unwrap();
+
+    let (leader_events, error) = leader_watcher.await.unwrap();
     assert_eq!(error.unwrap().message(), "etcdserver: server stopped");
-    assert_eq!(until_it_stopped, first[..until_it_stopped.len()]);
-    let (late, _) = tokio::time::timeout(DEADLINE, late).await.unwrap().unwrap();
-    assert_eq!(late, first[first.len() - late.len()..]);
-    assert_eq!(late[0].0, revision);
-    Server::stop_all(servers).await;
+    assert_eq!(leader_events, first[..leader_events.len()]);
+
+    let (late_events, _) = tokio::time::timeout(TEST_TIMEOUT, late_watcher)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(late_events, first[first.len() - late_events.len()..]);
+    assert_eq!(late_events[0].0, revision);
+    TestServer::stop_all(servers).await;
 }

@@ -10,10 +10,10 @@ use tokio_tungstenite::{
     tungstenite::{Error, Message, client::IntoClientRequest, protocol::frame::coding::CloseCode},
 };
 
-use crate::api_server::harness::{MAX_REQUEST_BYTES, Server};
-use crate::common::DEADLINE;
+use crate::api_server::harness::{MAX_REQUEST_BYTES, TestServer};
+use crate::common::TEST_TIMEOUT;
 
-const WATCH: &str = r#"{"create_request": {"key": "YQ=="}}"#;
+const WATCH_REQUEST: &str = r#"{"create_request": {"key": "YQ=="}}"#;
 
 struct Socket(WebSocketStream<TcpStream>);
 
@@ -30,6 +30,7 @@ impl Socket {
         for (name, value) in headers {
             request.headers_mut().insert(*name, value.parse().unwrap());
         }
+
         match client_async(request, TcpStream::connect(address).await.unwrap()).await {
             Ok((socket, _)) => Ok(Socket(socket)),
             Err(Error::Http(response)) => Err(response.status().as_u16()),
@@ -46,12 +47,12 @@ impl Socket {
     }
 
     async fn next(&mut self) -> Message {
-        let message = tokio::time::timeout(DEADLINE, self.0.next()).await;
+        let message = tokio::time::timeout(TEST_TIMEOUT, self.0.next()).await;
         message.expect("in time").expect("not the end").unwrap()
     }
 
     /// The next response, without its header.
-    async fn hear(&mut self) -> Value {
+    async fn next_response(&mut self) -> Value {
         let Message::Text(text) = self.next().await else {
             panic!("expected text");
         };
@@ -63,12 +64,12 @@ impl Socket {
         response
     }
 
-    async fn ask(&mut self, message: impl Into<Message>) -> Value {
+    async fn request(&mut self, message: impl Into<Message>) -> Value {
         self.send(message).await;
-        self.hear().await
+        self.next_response().await
     }
 
-    async fn closed(&mut self) -> CloseCode {
+    async fn expect_close(&mut self) -> CloseCode {
         match self.next().await {
             Message::Close(Some(frame)) => frame.code,
             other => panic!("{other:?}"),
@@ -82,30 +83,42 @@ async fn post(address: &str, path: &str, request: Value) -> Value {
     response.error_for_status().unwrap().json().await.unwrap()
 }
 
-async fn streams(address: &str) {
+async fn assert_watch_and_keepalive_streams(address: &str) {
     let created = |id: &str| json!({"result": {"watch_id": id, "created": true}});
     let mut watch = Socket::open(address, "/v3beta/watch?method=DELETE").await;
-    assert_eq!(watch.ask(WATCH).await, json!({"result": {"created": true}}));
+    assert_eq!(
+        watch.request(WATCH_REQUEST).await,
+        json!({"result": {"created": true}})
+    );
+
     // Larger than a fragment.
     let value = BASE64_STANDARD.encode([b'v'; 40_000]);
     let put = post(address, "kv/put", json!({"key": "YQ==", "value": value})).await;
-    let at = &put["header"]["revision"];
-    let kv = json!({"key": "YQ==", "create_revision": at, "mod_revision": at, "version": "1", "value": value});
+    let revision = &put["header"]["revision"];
+    let kv = json!({"key": "YQ==", "create_revision": revision, "mod_revision": revision, "version": "1", "value": value});
     assert_eq!(
-        watch.hear().await,
+        watch.next_response().await,
         json!({"result": {"events": [{"kv": kv}]}})
     );
 
-    assert_eq!(watch.ask(WATCH.repeat(2).into_bytes()).await, created("1"));
-    assert_eq!(watch.hear().await, created("2"));
-    let (begin, end) = WATCH.split_once(' ').unwrap();
-    watch.send(begin).await;
-    assert_eq!(watch.ask(end).await, created("3"));
+    assert_eq!(
+        watch.request(WATCH_REQUEST.repeat(2).into_bytes()).await,
+        created("1")
+    );
+    assert_eq!(watch.next_response().await, created("2"));
+
+    let (first_half, second_half) = WATCH_REQUEST.split_once(' ').unwrap();
+    watch.send(first_half).await;
+    assert_eq!(watch.request(second_half).await, created("3"));
+
     let canceled = json!({"result": {"watch_id": "1", "canceled": true}});
     assert_eq!(
-        watch.ask(r#"{"cancel_request": {"watch_id": 1}}"#).await,
+        watch
+            .request(r#"{"cancel_request": {"watch_id": 1}}"#)
+            .await,
         canceled
     );
+
     watch.send(Message::Ping("there?".into())).await;
     assert_eq!(watch.next().await, Message::Pong("there?".into()));
     watch.send(Message::Close(None)).await;
@@ -114,11 +127,11 @@ async fn streams(address: &str) {
     post(address, "lease/grant", json!({"ID": 7, "TTL": 600})).await;
     let mut lease = Socket::open(address, "/v3/lease/keepalive").await;
     assert_eq!(
-        lease.ask(r#"{"ID": 7}"#).await,
+        lease.request(r#"{"ID": 7}"#).await,
         json!({"result": {"ID": "7", "TTL": "600"}})
     );
     assert_eq!(
-        lease.ask(r#"{"ID": 8}"#).await,
+        lease.request(r#"{"ID": 8}"#).await,
         json!({"result": {"ID": "8"}})
     );
 }
@@ -126,32 +139,32 @@ async fn streams(address: &str) {
 #[tokio::test]
 async fn streams_work_as_in_etcd() {
     if let Some(etcd) = Etcd::start().await {
-        streams(&etcd.address).await;
+        assert_watch_and_keepalive_streams(&etcd.address).await;
     }
-    let server = Server::start().await;
-    streams(&server.address).await;
+    let server = TestServer::start().await;
+    assert_watch_and_keepalive_streams(&server.address).await;
     server.stop().await;
 }
 
 /// As in etcd 3.5.30. etcd 3.5.1 waits for the end of the request, which a socket cannot signal.
 #[tokio::test]
 async fn a_single_request_gets_the_response_of_a_post() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     server.post("/v3/kv/put", r#"{"key": "YQ=="}"#).await;
     for request in [r#"{"key": "YQ=="}"#, "{}", r#"{"key": 1}"#] {
         let mut socket = Socket::open(&server.address, "/v3/kv/range").await;
         assert_eq!(
-            socket.ask(request).await,
+            socket.request(request).await,
             server.post("/v3/kv/range", request).await.json()
         );
-        assert_eq!(socket.closed().await, CloseCode::Normal);
+        assert_eq!(socket.expect_close().await, CloseCode::Normal);
     }
     server.stop().await;
 }
 
 #[tokio::test]
 async fn the_token_is_in_the_subprotocols_or_a_cookie() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     let address = &server.address;
     let root = json!({"name": "root", "password": "secret"});
     post(address, "auth/user/add", root.clone()).await;
@@ -165,6 +178,7 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
     post(address, "auth/enable", json!({})).await;
     let token = post(address, "auth/authenticate", root).await;
     let token = token["token"].as_str().unwrap();
+
     for (name, value, expected) in [
         ("sec-websocket-protocol", format!("Bearer, {token}"), ""),
         ("sec-websocket-protocol", format!("Bearer,{token}"), ""),
@@ -176,7 +190,7 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
         let mut watch = Socket::try_open(address, "/v3/watch", &[(name, &value)])
             .await
             .unwrap();
-        let response = watch.ask(WATCH).await;
+        let response = watch.request(WATCH_REQUEST).await;
         assert_eq!(response["result"]["created"], true);
         let reason = response["result"]["cancel_reason"]
             .as_str()
@@ -191,21 +205,21 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
 }
 
 #[tokio::test]
-async fn the_rules_of_other_requests_apply() {
-    let server = Server::start().await;
+async fn sockets_enforce_origin_and_size_limits_and_close_on_shutdown() {
+    let server = TestServer::start().await;
     let address = &server.address;
-    let own = format!("http://{address}");
-    let rebound = [("host", "evil.example"), ("origin", "http://evil.example")];
-    for (path, headers, refusal) in [
-        ("/v3/watch", &[("origin", own.as_str())][..], None),
+    let same_origin = format!("http://{address}");
+    let dns_rebinding = [("host", "evil.example"), ("origin", "http://evil.example")];
+    for (path, headers, rejection) in [
+        ("/v3/watch", &[("origin", same_origin.as_str())][..], None),
         ("/v3/watch", &[("origin", "http://evil.example")], Some(403)),
-        ("/v3/watch", &rebound, Some(421)),
+        ("/v3/watch", &dns_rebinding, Some(421)),
         ("/v3/watch", &[("sec-websocket-version", "8")], Some(400)),
         ("/v3/nothing", &[], Some(404)),
     ] {
         assert_eq!(
             Socket::try_open(address, path, headers).await.err(),
-            refusal,
+            rejection,
             "{headers:?}"
         );
     }
@@ -214,16 +228,21 @@ async fn the_rules_of_other_requests_apply() {
     large
         .send(" ".repeat(2 * MAX_REQUEST_BYTES + (2 << 20)))
         .await;
-    assert_eq!(large.closed().await, CloseCode::Size);
+    assert_eq!(large.expect_close().await, CloseCode::Size);
     let mut incomplete = Socket::open(address, "/v3/watch").await;
-    let refusal = incomplete.ask(format!("{{{}", " ".repeat(40_000))).await;
-    assert_eq!(refusal["message"], "grpc: received message larger than max");
+    let rejection = incomplete
+        .request(format!("{{{}", " ".repeat(40_000)))
+        .await;
+    assert_eq!(
+        rejection["message"],
+        "grpc: received message larger than max"
+    );
 
     let mut watch = Socket::open(address, "/v3/watch").await;
-    watch.ask(WATCH).await;
-    let is_told = async move {
-        assert_eq!(watch.hear().await["error"]["http_code"], 503);
-        assert_eq!(watch.closed().await, CloseCode::Normal);
+    watch.request(WATCH_REQUEST).await;
+    let expect_shutdown_error = async move {
+        assert_eq!(watch.next_response().await["error"]["http_code"], 503);
+        assert_eq!(watch.expect_close().await, CloseCode::Normal);
     };
-    tokio::join!(server.stop(), is_told);
+    tokio::join!(server.stop(), expect_shutdown_error);
 }

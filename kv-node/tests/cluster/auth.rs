@@ -21,8 +21,8 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn of(machine: &Machine) -> Client {
-        let endpoint = Endpoint::from_shared(format!("http://{}", machine.client)).unwrap();
+    pub(super) fn new(machine: &Machine) -> Client {
+        let endpoint = Endpoint::from_shared(format!("http://{}", machine.client_address)).unwrap();
         Client {
             channel: endpoint.connect_lazy(),
             token: String::new(),
@@ -33,7 +33,7 @@ impl Client {
         self.channel.clone()
     }
 
-    pub(super) fn with(&self, token: &str) -> Client {
+    pub(super) fn with_token(&self, token: &str) -> Client {
         Client {
             channel: self.channel.clone(),
             token: token.to_owned(),
@@ -55,8 +55,8 @@ impl Client {
             name: name.into(),
             password: password.into(),
         };
-        let answer = self.auth().authenticate(request).await.unwrap();
-        answer.into_inner().token
+        let response = self.auth().authenticate(request).await.unwrap();
+        response.into_inner().token
     }
 
     async fn put(&self) -> Result<(), Code> {
@@ -64,10 +64,10 @@ impl Client {
             key: "app".into(),
             ..PutRequest::default()
         };
-        let answer = KvClient::new(self.channel.clone())
+        let response = KvClient::new(self.channel.clone())
             .put(self.request(put))
             .await;
-        answer.map(drop).map_err(|status| status.code())
+        response.map(drop).map_err(|status| status.code())
     }
 
     async fn get(&self) -> Result<(), Code> {
@@ -75,10 +75,10 @@ impl Client {
             key: "app".into(),
             ..RangeRequest::default()
         };
-        let answer = KvClient::new(self.channel.clone())
+        let response = KvClient::new(self.channel.clone())
             .range(self.request(range))
             .await;
-        answer.map(drop).map_err(|status| status.code())
+        response.map(drop).map_err(|status| status.code())
     }
 
     pub(super) fn auth(&self) -> AuthClient<Channel> {
@@ -105,7 +105,7 @@ impl Client {
             .map(drop)
     }
 
-    pub(super) async fn grant(&self) {
+    pub(super) async fn grant_app_permission(&self) {
         let request = AuthRoleGrantPermissionRequest {
             name: "app".into(),
             perm: Some(kv_proto::authpb::Permission {
@@ -120,7 +120,7 @@ impl Client {
             .unwrap();
     }
 
-    async fn revoke(&self) {
+    async fn revoke_app_permission(&self) {
         let request = AuthRoleRevokePermissionRequest {
             role: "app".into(),
             key: "app".into(),
@@ -133,13 +133,16 @@ impl Client {
     }
 }
 
-pub(super) async fn enable(client: &Client) {
+/// Enables authentication with the users `root` and `alice`, whose role `app` has no permissions.
+pub(super) async fn enable_auth(client: &Client) {
     client.user_add("root", "root's").await.unwrap();
     client.user_grant_role("root", "root").await.unwrap();
+
     client.user_add("alice", "alice's").await.unwrap();
     let role = AuthRoleAddRequest { name: "app".into() };
     client.auth().role_add(role).await.unwrap();
     client.user_grant_role("alice", "app").await.unwrap();
+
     client
         .auth()
         .auth_enable(AuthEnableRequest {})
@@ -148,62 +151,65 @@ pub(super) async fn enable(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_of_one_node_counts_on_all_and_changes_take_effect_in_order() {
+async fn token_is_valid_on_all_nodes_and_auth_changes_apply_in_order() {
     let root_dir = tempfile::tempdir().unwrap();
-    let machines = machines(root_dir.path(), 3);
-    let nodes = static_cluster(&machines).await;
-    let clients: Vec<Client> = machines.iter().map(Client::of).collect();
+    let machines = create_machines(root_dir.path(), 3);
+    let nodes = start_static_cluster(&machines).await;
+    let clients: Vec<Client> = machines.iter().map(Client::new).collect();
     // The first request waits for the election.
     nodes[0].put("first", "").await;
-    enable(&clients[0]).await;
+    enable_auth(&clients[0]).await;
 
     let root = clients[1].login("root", "root's").await;
     let alice = clients[2].login("alice", "alice's").await;
     for round in 0..6 {
-        let admin = clients[round % 3].with(&root);
-        admin.grant().await;
+        let admin = clients[round % 3].with_token(&root);
+        admin.grant_app_permission().await;
         for client in &clients {
-            let client = client.with(&alice);
+            let client = client.with_token(&alice);
             assert_eq!((client.put().await, client.get().await), (Ok(()), Ok(())));
         }
-        admin.revoke().await;
+
+        admin.revoke_app_permission().await;
         for client in &clients {
-            let client = client.with(&alice);
+            let client = client.with_token(&alice);
             let denied = Err(Code::PermissionDenied);
             assert_eq!((client.put().await, client.get().await), (denied, denied));
         }
     }
-    clients[0].with(&root).grant().await;
+    clients[0].with_token(&root).grant_app_permission().await;
+
     // A new password invalidates the token on all nodes, and works on all nodes immediately.
     let change = AuthUserChangePasswordRequest {
         name: "alice".into(),
         password: "another".into(),
         ..Default::default()
     };
-    let admin = clients[0].with(&root);
+    let admin = clients[0].with_token(&root);
     let changed = admin
         .auth()
         .user_change_password(admin.request(change))
         .await;
     changed.unwrap();
     for client in &clients {
-        let old = client.with(&alice);
-        assert_eq!(old.get().await, Err(Code::Unauthenticated));
-        assert_eq!(old.put().await, Err(Code::Unauthenticated));
+        let stale_client = client.with_token(&alice);
+        assert_eq!(stale_client.get().await, Err(Code::Unauthenticated));
+        assert_eq!(stale_client.put().await, Err(Code::Unauthenticated));
     }
+
     let alice = clients[1].login("alice", "another").await;
     for client in &clients {
-        assert_eq!(client.with(&alice).put().await, Ok(()));
+        assert_eq!(client.with_token(&alice).put().await, Ok(()));
         assert_eq!(client.put().await, Err(Code::InvalidArgument));
     }
 
     // Users and tokens survive a restart of all nodes.
     stop_all(nodes).await;
-    let nodes = static_cluster(&machines).await;
-    let clients: Vec<Client> = machines.iter().map(Client::of).collect();
+    let nodes = start_static_cluster(&machines).await;
+    let clients: Vec<Client> = machines.iter().map(Client::new).collect();
     nodes[2].put("first", "").await;
     for client in &clients {
-        assert_eq!(client.with(&alice).put().await, Ok(()));
+        assert_eq!(client.with_token(&alice).put().await, Ok(()));
         assert_eq!(client.get().await, Err(Code::InvalidArgument));
     }
     stop_all(nodes).await;
@@ -211,37 +217,40 @@ async fn a_token_of_one_node_counts_on_all_and_changes_take_effect_in_order() {
 
 /// Users and roles are part of a snapshot.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_comes_later_knows_the_users() {
+async fn joining_node_gets_users_from_the_snapshot() {
     let root_dir = tempfile::tempdir().unwrap();
-    let machines = machines(root_dir.path(), 2);
-    let first = start(machines[0].config("n0", dynamic(&machines[..1], 1))).await;
+    let machines = create_machines(root_dir.path(), 2);
+    let first = start(machines[0].config("n0", dynamic_bootstrap(&machines[..1], 1))).await;
     first.put("first", "").await;
-    let client = Client::of(&machines[0]);
-    enable(&client).await;
+
+    let client = Client::new(&machines[0]);
+    enable_auth(&client).await;
     let root = client.login("root", "root's").await;
-    client.with(&root).grant().await;
+    client.with_token(&root).grant_app_permission().await;
     let alice = client.login("alice", "alice's").await;
+
     // Write far more than `snapshot_count` entries, so that the log no longer reaches back to the
     // beginning.
     first.put_keys(400, "v").await;
-    until("a purged log", || first.node.wal().purged().is_some()).await;
+    wait_until("a purged log", || first.node.wal().purged().is_some()).await;
+
     let join = Bootstrap::Dynamic {
-        join: vec![machines[0].peer.clone()],
+        join: vec![machines[0].peer_address.clone()],
         expect: None,
     };
-    let late = start(machines[1].config("n1", join)).await;
-    let there = Client::of(&machines[1]);
-    assert_eq!(there.with(&alice).get().await, Ok(()));
-    assert_eq!(there.with(&alice).put().await, Ok(()));
-    assert_eq!(there.get().await, Err(Code::InvalidArgument));
-    stop_all(vec![first, late]).await;
+    let joiner = start(machines[1].config("n1", join)).await;
+    let joiner_client = Client::new(&machines[1]);
+    assert_eq!(joiner_client.with_token(&alice).get().await, Ok(()));
+    assert_eq!(joiner_client.with_token(&alice).put().await, Ok(()));
+    assert_eq!(joiner_client.get().await, Err(Code::InvalidArgument));
+    stop_all(vec![first, joiner]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_our_client_is_told_that_a_user_cannot_have_a_password() {
+async fn password_change_of_passwordless_user_fails_only_for_quorate_client() {
     let launcher = Launcher::new(1);
-    let nodes = launcher.found().await;
-    let mut auth = Client::of(&launcher.machines[0]).auth();
+    let nodes = launcher.start_cluster().await;
+    let mut auth = Client::new(&launcher.machines[0]).auth();
     let user = AuthUserAddRequest {
         name: "ann".into(),
         options: Some(kv_proto::authpb::UserAddOptions { no_password: true }),

@@ -2,15 +2,15 @@
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/autopilot.rs`.
 
-use super::{membership::existing, *};
+use super::{membership::existing_cluster_bootstrap, *};
 
 /// Short enough for a test. Running voters are not at risk, because no voter is removed without a
 /// replacement.
 const REAP_AFTER: Duration = Duration::from_secs(3);
 
 /// The names of the members, sorted.
-fn names(up: &Up) -> Vec<String> {
-    let mut names: Vec<String> = up
+fn member_names(test_node: &TestNode) -> Vec<String> {
+    let mut names: Vec<String> = test_node
         .node
         .members()
         .into_iter()
@@ -21,9 +21,9 @@ fn names(up: &Up) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_of_a_static_list_that_is_dead_is_replaced_by_a_new_member() {
+async fn dead_initial_member_is_replaced_by_a_new_member() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 4);
+    let machines = create_machines(root.path(), 4);
     let config = |i: usize, bootstrap| Config {
         autopilot: Policy {
             reap_after: Some(REAP_AFTER),
@@ -31,15 +31,19 @@ async fn a_founder_of_a_static_list_that_is_dead_is_replaced_by_a_new_member() {
         },
         ..machines[i].config(&format!("n{i}"), bootstrap)
     };
-    let list = static_list(&machines[..3]);
-    let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i, list.clone())))).await;
+
+    let initial_cluster = static_bootstrap(&machines[..3]);
+    let mut nodes =
+        futures::future::join_all((0..3).map(|i| start(config(i, initial_cluster.clone())))).await;
     nodes[0].put("a", "1").await;
+
     nodes.pop().unwrap().stop().await;
-    nodes.push(start(config(3, existing(&machines))).await);
-    until("n3 has replaced n2 as a voter", || {
-        nodes
-            .iter()
-            .all(|up| names(up) == ["n0", "n1", "n3"] && up.node.voters() == 3)
+    nodes.push(start(config(3, existing_cluster_bootstrap(&machines))).await);
+
+    wait_until("n3 has replaced n2 as a voter", || {
+        nodes.iter().all(|test_node| {
+            member_names(test_node) == ["n0", "n1", "n3"] && test_node.node.voters() == 3
+        })
     })
     .await;
     stop_all(nodes).await;

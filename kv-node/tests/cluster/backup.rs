@@ -11,14 +11,14 @@ use kv_proto::{
 };
 
 use super::*;
-use crate::common::{POLL, until_ready};
+use crate::common::{POLL_INTERVAL, wait_until_ready};
 
 /// How the timeline mentions a backup.
-const TAKEN: &str = "A backup of revision";
+const BACKUP_EVENT: &str = "A backup of revision";
 
 /// Fetches a backup like a client. Only the last piece may say that no bytes remain.
-async fn backup(machine: &Machine) -> Vec<u8> {
-    let client = MaintenanceClient::connect(format!("http://{}", machine.client))
+async fn fetch_backup(machine: &Machine) -> Vec<u8> {
+    let client = MaintenanceClient::connect(format!("http://{}", machine.client_address))
         .await
         .unwrap();
     let mut client = client.max_decoding_message_size(usize::MAX);
@@ -27,6 +27,7 @@ async fn backup(machine: &Machine) -> Vec<u8> {
         .await
         .unwrap()
         .into_inner();
+
     let mut file = Vec::new();
     let mut remaining = Vec::new();
     while let Some(part) = parts.message().await.unwrap() {
@@ -34,12 +35,13 @@ async fn backup(machine: &Machine) -> Vec<u8> {
         file.extend_from_slice(&part.blob);
         remaining.push(part.remaining_bytes);
     }
+
     assert_eq!(remaining.pop(), Some(0));
     assert!(!remaining.contains(&0));
     file
 }
 
-fn restore(file: &[u8], machine: &Machine) {
+fn place_restore_file(file: &[u8], machine: &Machine) {
     std::fs::create_dir_all(&machine.dir).unwrap();
     std::fs::write(machine.dir.join(RESTORE_FILE), file).unwrap();
 }
@@ -49,20 +51,21 @@ fn summary(file: &[u8]) -> Summary {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
+async fn backup_taken_during_writes_restores_a_cluster() {
     let root = tempfile::tempdir().unwrap();
-    let old = machines(&root.path().join("old"), 1);
-    let up = static_cluster(&old).await.remove(0);
+    let old_machines = create_machines(&root.path().join("old"), 1);
+    let test_node = start_static_cluster(&old_machines).await.remove(0);
     let grant = Command::LeaseGrant(LeaseGrant {
         id: 7,
         ttl_s: 600,
         now_ms: 0,
     });
-    up.ask(grant).await;
-    up.put_keys(200, &"v".repeat(2000)).await;
+    test_node.execute(grant).await;
+    test_node.put_keys(200, &"v".repeat(2000)).await;
+
     let (stop, mut stopped) = tokio::sync::watch::channel(false);
-    let node = up.node.clone();
-    let writing = tokio::spawn(async move {
+    let node = test_node.node.clone();
+    let writer = tokio::spawn(async move {
         let mut written = 0;
         while !*stopped.borrow_and_update() {
             let put = Put {
@@ -70,7 +73,7 @@ async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
                 value: "x".into(),
                 ..Put::default()
             };
-            node.propose(Command::Put(put), Instant::now() + DEADLINE)
+            node.propose(Command::Put(put), Instant::now() + TEST_TIMEOUT)
                 .await
                 .unwrap()
                 .result
@@ -79,51 +82,67 @@ async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
         }
         written
     });
-    let file = backup(&old[0]).await;
+
+    let file = fetch_backup(&old_machines[0]).await;
     stop.send_replace(true);
-    let written: i64 = writing.await.unwrap();
-    let made = summary(&file);
-    assert_eq!(made.compacted, -1);
+    let written: i64 = writer.await.unwrap();
+
+    let backup_summary = summary(&file);
+    assert_eq!(backup_summary.compacted, -1);
     // Every revision adds one key here, so the backup is from a single revision, somewhere among
     // the writes.
     let keys = Database::open(&file[..]).unwrap().records().count();
-    assert_eq!(keys as i64, made.revision - 1);
-    assert!((201..=201 + written).contains(&made.revision));
-    let hash_then = up.node.store().hash_kv(made.revision).unwrap().hash;
-    let old_cluster = up.node.identity().cluster_id;
-    up.stop().await;
+    assert_eq!(keys as i64, backup_summary.revision - 1);
+    assert!((201..=201 + written).contains(&backup_summary.revision));
+    let expected_hash = test_node
+        .node
+        .store()
+        .hash_kv(backup_summary.revision)
+        .unwrap()
+        .hash;
+    let old_cluster_id = test_node.node.identity().cluster_id;
+    test_node.stop().await;
 
-    let new = machines(&root.path().join("new"), 4);
-    for machine in &new[..3] {
-        restore(&file, machine);
+    let new_machines = create_machines(&root.path().join("new"), 4);
+    for machine in &new_machines[..3] {
+        place_restore_file(&file, machine);
     }
-    let mut nodes = static_cluster(&new[..3]).await;
-    assert_ne!(nodes[0].node.identity().cluster_id, old_cluster);
-    for up in &nodes {
-        assert_eq!(up.get("k199").await.unwrap().len(), 2000);
-        let hashed = up.node.store().hash_kv(0).unwrap();
-        assert_eq!((hashed.hash, hashed.revision), (hash_then, made.revision));
-        assert!(up.node.store().with_state(|state| state.lease(7).is_some()));
+    let mut nodes = start_static_cluster(&new_machines[..3]).await;
+    assert_ne!(nodes[0].node.identity().cluster_id, old_cluster_id);
+    for test_node in &nodes {
+        assert_eq!(test_node.get("k199").await.unwrap().len(), 2000);
+        let hashed = test_node.node.store().hash_kv(0).unwrap();
+        assert_eq!(
+            (hashed.hash, hashed.revision),
+            (expected_hash, backup_summary.revision)
+        );
+        assert!(
+            test_node
+                .node
+                .store()
+                .with_state(|state| state.lease(7).is_some())
+        );
     }
     nodes[0].put("new", "1").await;
+
     // Nodes that join later, and nodes that restart, have all data.
-    nodes.push(start(new[3].config("n3", dynamic(&new, 3))).await);
+    nodes.push(start(new_machines[3].config("n3", dynamic_bootstrap(&new_machines, 3))).await);
     assert_eq!(nodes[3].get("k0").await.unwrap().len(), 2000);
-    until_equal(&nodes).await;
+    wait_for_equal_hashes(&nodes).await;
     nodes.remove(2).stop().await;
-    nodes.push(start(new[2].config("n2", static_list(&new[..3]))).await);
+    nodes.push(start(new_machines[2].config("n2", static_bootstrap(&new_machines[..3]))).await);
     assert_eq!(nodes[3].get("new").await.unwrap(), "1");
-    until_equal(&nodes).await;
-    assert!(!new[0].dir.join(RESTORE_FILE).exists());
+    wait_for_equal_hashes(&nodes).await;
+    assert!(!new_machines[0].dir.join(RESTORE_FILE).exists());
     stop_all(nodes).await;
 }
 
 async fn small_backup(root: &Path, value: &str) -> Vec<u8> {
-    let machine = machines(root, 1);
-    let up = static_cluster(&machine).await.remove(0);
-    up.put("a", value).await;
-    let file = backup(&machine[0]).await;
-    up.stop().await;
+    let machine = create_machines(root, 1);
+    let test_node = start_static_cluster(&machine).await.remove(0);
+    test_node.put("a", value).await;
+    let file = fetch_backup(&machine[0]).await;
+    test_node.stop().await;
     file
 }
 
@@ -131,64 +150,79 @@ async fn small_backup(root: &Path, value: &str) -> Vec<u8> {
 async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
-    let other = small_backup(&root.path().join("b"), "2").await;
-    let new = machines(&root.path().join("new"), 3);
-    restore(&file, &new[0]);
-    restore(&file, &new[1]);
-    let nodes = futures::future::join_all(
-        (0..2).map(|i| start(new[i].config(&format!("n{i}"), static_list(&new)))),
-    )
-    .await;
+    let other_file = small_backup(&root.path().join("b"), "2").await;
+
+    let new_machines = create_machines(&root.path().join("new"), 3);
+    place_restore_file(&file, &new_machines[0]);
+    place_restore_file(&file, &new_machines[1]);
+    let nodes =
+        futures::future::join_all((0..2).map(|i| {
+            start(new_machines[i].config(&format!("n{i}"), static_bootstrap(&new_machines)))
+        }))
+        .await;
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+
     // The third node starts without a backup, and then with a different one.
     let hash = summary(&file).hash;
-    let refused = refusal(new[2].config("n2", static_list(&new))).await;
+    let error =
+        run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
     assert!(
-        refused.contains("this node starts without a backup"),
-        "{refused}"
+        error.contains("this node starts without a backup"),
+        "{error}"
     );
     assert!(
-        refused.contains(&format!("starts with the backup {hash}")),
-        "{refused}"
+        error.contains(&format!("starts with the backup {hash}")),
+        "{error}"
     );
-    std::fs::remove_dir_all(&new[2].dir).unwrap();
-    restore(&other, &new[2]);
-    let refused = refusal(new[2].config("n2", static_list(&new))).await;
+
+    std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
+    place_restore_file(&other_file, &new_machines[2]);
+    let error =
+        run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
     assert!(
-        refused.contains("restore the same backup on every member"),
-        "{refused}"
+        error.contains("restore the same backup on every member"),
+        "{error}"
     );
+
     // The node gets the right backup, and later loses its disk.
-    std::fs::remove_dir_all(&new[2].dir).unwrap();
-    restore(&file, &new[2]);
-    let third = start(new[2].config("n2", static_list(&new))).await;
+    std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
+    place_restore_file(&file, &new_machines[2]);
+    let third = start(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
     // Until a member has announced itself, the others cannot know that it had any data.
-    until_ready(&new[2].client).await;
+    wait_until_ready(&new_machines[2].client_address).await;
     assert_eq!(third.get("a").await.unwrap(), "1");
     third.stop().await;
-    std::fs::remove_dir_all(&new[2].dir).unwrap();
-    let refused = refusal(new[2].config("n2", static_list(&new))).await;
-    assert!(refused.contains("its data directory is lost"), "{refused}");
+
+    std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
+    let error =
+        run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
+    assert!(error.contains("its data directory is lost"), "{error}");
     stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_without_the_backup_does_not_stop_the_majority() {
+async fn initial_member_without_the_backup_does_not_block_the_majority() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
-    let other = small_backup(&root.path().join("b"), "2").await;
-    for (case, third) in [("none", None), ("other", Some(&other))] {
-        let new = machines(&root.path().join(case), 3);
-        let config = |i: usize| new[i].config(&format!("n{i}"), static_list(&new));
-        restore(&file, &new[0]);
-        restore(&file, &new[1]);
+    let other_file = small_backup(&root.path().join("b"), "2").await;
+    for (case, third) in [("none", None), ("other", Some(&other_file))] {
+        let new_machines = create_machines(&root.path().join(case), 3);
+        let config =
+            |i: usize| new_machines[i].config(&format!("n{i}"), static_bootstrap(&new_machines));
+        place_restore_file(&file, &new_machines[0]);
+        place_restore_file(&file, &new_machines[1]);
         if let Some(file) = third {
-            restore(file, &new[2]);
+            place_restore_file(file, &new_machines[2]);
         }
+
         // The third founder only responds, as if it had not asked the others yet.
         let _third = Running::open(config(2)).await.unwrap();
         let second = async {
-            until_waiting_for("has another backup or none", &new[0].client).await;
+            wait_for_readyz_message(
+                "has another backup or none",
+                &new_machines[0].client_address,
+            )
+            .await;
             start(config(1)).await
         };
         let (first, second) = tokio::join!(start(config(0)), second);
@@ -198,64 +232,82 @@ async fn a_founder_without_the_backup_does_not_stop_the_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_in_the_wrong_place_is_refused() {
+async fn misplaced_or_corrupt_backup_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
-    let new = machines(&root.path().join("new"), 2);
+    let new_machines = create_machines(&root.path().join("new"), 2);
+
     // On a node that does not create a cluster from a static list.
-    restore(&file, &new[0]);
-    let refused = refusal(new[0].config("n0", dynamic(&new, 2))).await;
+    place_restore_file(&file, &new_machines[0]);
+    let error =
+        run_until_error(new_machines[0].config("n0", dynamic_bootstrap(&new_machines, 2))).await;
     assert!(
-        refused.contains("start them with --initial-cluster"),
-        "{refused}"
+        error.contains("start them with --initial-cluster"),
+        "{error}"
     );
+
     // In a data directory that is already in use.
-    start(new[1].config(
-        "n1",
-        Bootstrap::Static {
-            members: [("n1".to_owned(), vec![format!("http://{}", new[1].peer)])].into(),
-            token: "test".to_owned(),
-            existing: false,
-        },
-    ))
+    start(
+        new_machines[1].config(
+            "n1",
+            Bootstrap::Static {
+                members: [(
+                    "n1".to_owned(),
+                    vec![format!("http://{}", new_machines[1].peer_address)],
+                )]
+                .into(),
+                token: "test".to_owned(),
+                existing: false,
+            },
+        ),
+    )
     .await
     .stop()
     .await;
-    restore(&file, &new[1]);
-    let refused = refusal(new[1].config("n1", static_list(&new))).await;
-    assert!(refused.contains("has been used before"), "{refused}");
+    place_restore_file(&file, &new_machines[1]);
+    let error =
+        run_until_error(new_machines[1].config("n1", static_bootstrap(&new_machines))).await;
+    assert!(error.contains("has been used before"), "{error}");
+
     // A damaged backup.
     let mut damaged = file.clone();
     damaged[300] ^= 1;
-    restore(&damaged, &new[0]);
-    let refused = refusal(new[0].config("n0", static_list(&new))).await;
-    assert!(refused.contains("cannot be restored"), "{refused}");
+    place_restore_file(&damaged, &new_machines[0]);
+    let error =
+        run_until_error(new_machines[0].config("n0", static_bootstrap(&new_machines))).await;
+    assert!(error.contains("cannot be restored"), "{error}");
 }
 
 /// A member that starts with a wrong flag waits for the others. It must not keep the ID that it had
 /// meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_flag_can_be_corrected_while_a_founder_waits() {
+async fn wrong_flag_can_be_corrected_while_waiting_to_bootstrap() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
-    let new = machines(&root.path().join("new"), 3);
-    new.iter().for_each(|machine| restore(&file, machine));
-    let config = |i: usize, list| new[i].config(&format!("n{i}"), list);
-    let mut nodes =
-        futures::future::join_all((0..2).map(|i| start(config(i, static_list(&new))))).await;
-    let Bootstrap::Static { members, .. } = static_list(&new) else {
+    let new_machines = create_machines(&root.path().join("new"), 3);
+    new_machines
+        .iter()
+        .for_each(|machine| place_restore_file(&file, machine));
+    let config = |i: usize, bootstrap| new_machines[i].config(&format!("n{i}"), bootstrap);
+    let mut nodes = futures::future::join_all(
+        (0..2).map(|i| start(config(i, static_bootstrap(&new_machines)))),
+    )
+    .await;
+
+    let Bootstrap::Static { members, .. } = static_bootstrap(&new_machines) else {
         unreachable!("the list is static")
     };
-    let wrong = Bootstrap::Static {
+    let wrong_token = Bootstrap::Static {
         members,
         token: "wrong".to_owned(),
         existing: false,
     };
-    finds_another_cluster(&new[2], config(2, wrong)).await;
-    nodes.push(start(config(2, static_list(&new))).await);
+    run_until_foreign_cluster_is_detected(&new_machines[2], config(2, wrong_token)).await;
+
+    nodes.push(start(config(2, static_bootstrap(&new_machines))).await);
     assert_eq!(nodes[2].get("a").await.unwrap(), "1");
     nodes[2].put("a", "2").await;
-    until_equal(&nodes).await;
+    wait_for_equal_hashes(&nodes).await;
     stop_all(nodes).await;
 }
 
@@ -265,28 +317,31 @@ async fn a_wrong_flag_can_be_corrected_while_a_founder_waits() {
 async fn skipped_revisions_count_as_compacted() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
-    let new = machines(&root.path().join("new"), 1);
-    restore(&file, &new[0]);
+    let new_machines = create_machines(&root.path().join("new"), 1);
+    place_restore_file(&file, &new_machines[0]);
     let changes = Changes {
         revisions_skipped: 1000,
     };
-    changes.save(&new[0].dir).unwrap();
-    let up = static_cluster(&new).await.remove(0);
-    assert_eq!(up.get("a").await.unwrap(), "1");
-    let store = up.node.store();
+    changes.save(&new_machines[0].dir).unwrap();
+
+    let test_node = start_static_cluster(&new_machines).await.remove(0);
+    assert_eq!(test_node.get("a").await.unwrap(), "1");
+    let store = test_node.node.store();
     assert_eq!((store.revision(), store.compacted()), (1002, 1002));
-    up.put("a", "2").await;
-    assert_eq!(up.node.store().revision(), 1003);
-    assert!(!Changes::file(&new[0].dir).exists());
-    up.stop().await;
+
+    test_node.put("a", "2").await;
+    assert_eq!(test_node.node.store().revision(), 1003);
+    assert!(!Changes::file(&new_machines[0].dir).exists());
+    test_node.stop().await;
 }
 
 /// Waits until a node has a backup in its own timeline. It does not ask the others for this
 /// response, unlike for `/v1/cluster`.
-async fn until_noted(machine: &Machine) {
-    let peer = format!("http://{}", machine.peer);
+async fn wait_for_backup_event(machine: &Machine) {
+    let peer = format!("http://{}", machine.peer_address);
     let mut peer = ControlClient::connect(peer).await.unwrap();
-    let deadline = Instant::now() + DEADLINE;
+
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let request = ControlRequest {
             name: "state".to_owned(),
@@ -294,42 +349,43 @@ async fn until_noted(machine: &Machine) {
         };
         let state = peer.call(request).await.unwrap().into_inner().json;
         let state = String::from_utf8_lossy(&state);
-        if state.contains(TAKEN) {
+        if state.contains(BACKUP_EVENT) {
             return;
         }
         assert!(
             Instant::now() < deadline,
             "it does not know the backup: {state}"
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_timeline_keeps_the_backups_of_a_node_that_is_gone() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let mut nodes = static_cluster(&machines).await;
+    let machines = create_machines(root.path(), 3);
+    let mut nodes = start_static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
-    backup(&machines[0]).await;
-    until_noted(&machines[1]).await;
+    fetch_backup(&machines[0]).await;
+    wait_for_backup_event(&machines[1]).await;
+
     // A restarted node has an empty timeline.
     nodes.remove(1).stop().await;
-    nodes.push(start(machines[1].config("n1", static_list(&machines))).await);
-    until_noted(&machines[1]).await;
+    nodes.push(start(machines[1].config("n1", static_bootstrap(&machines))).await);
+    wait_for_backup_event(&machines[1]).await;
 
     nodes.remove(0).stop().await;
-    let url = format!("http://{}/v1/cluster", machines[1].client);
-    let shown = async {
+    let url = format!("http://{}/v1/cluster", machines[1].client_address);
+    let poll_report = async {
         loop {
             let report = reqwest::get(&url).await.unwrap().text().await.unwrap();
-            if report.contains(TAKEN) {
+            if report.contains(BACKUP_EVENT) {
                 return;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(DEADLINE, shown)
+    tokio::time::timeout(TEST_TIMEOUT, poll_report)
         .await
         .expect("the timeline shows the backup");
     stop_all(nodes).await;

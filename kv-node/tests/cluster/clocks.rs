@@ -6,10 +6,10 @@ use kv_core::{LeaseGrant, Position};
 
 use super::*;
 
-const LEADER_MS: u64 = 1_800_000_000_000;
+const LEADER_TIME_MS: u64 = 1_800_000_000_000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-fn stopped_at(unix_ms: u64) -> Env {
+fn env_with_frozen_clock(unix_ms: u64) -> Env {
     Env {
         unix_time: Arc::new(move || Duration::from_millis(unix_ms)),
         ..Env::real()
@@ -20,16 +20,23 @@ fn stopped_at(unix_ms: u64) -> Env {
 async fn the_leader_corrects_the_time_of_a_follower() {
     let root = tempfile::tempdir().unwrap();
     let machines = ["n0", "n1"].map(|name| Machine::new(root.path(), name));
-    let alone = machines[0].config("n0", static_list(&machines[..1]));
-    let leader = start_in(stopped_at(LEADER_MS), alone).await;
-    let never_leads = Config {
+    let leader_config = machines[0].config("n0", static_bootstrap(&machines[..1]));
+    let leader = start_with_env(env_with_frozen_clock(LEADER_TIME_MS), leader_config).await;
+
+    // The long election timeout keeps this node a follower.
+    let follower_config = Config {
         election_timeout_ms: 50_000,
-        ..machines[1].config("n1", dynamic(&machines[..1], 1))
+        ..machines[1].config("n1", dynamic_bootstrap(&machines[..1], 1))
     };
-    let follower = start_in(stopped_at(LEADER_MS + DAY_MS), never_leads).await;
+    let follower = start_with_env(
+        env_with_frozen_clock(LEADER_TIME_MS + DAY_MS),
+        follower_config,
+    )
+    .await;
+
     follower.put("first", "").await;
     let store = follower.node.store();
-    let from = Position {
+    let start_position = Position {
         revision: store.revision(),
         index: store.applied().unwrap().index,
     };
@@ -40,11 +47,14 @@ async fn the_leader_corrects_the_time_of_a_follower() {
         ttl_s: 600,
         now_ms: 0,
     };
-    follower.ask(Command::LeaseGrant(grant)).await;
+    follower.execute(Command::LeaseGrant(grant)).await;
 
-    let mut changes = store.changes(from, 1 << 20).unwrap();
-    assert_eq!(changes.time_of(from.revision + 1), Some(LEADER_MS));
-    changes.end_at(i64::MAX, LEADER_MS);
+    let mut changes = store.changes(start_position, 1 << 20).unwrap();
+    assert_eq!(
+        changes.time_of(start_position.revision + 1),
+        Some(LEADER_TIME_MS)
+    );
+    changes.end_at(i64::MAX, LEADER_TIME_MS);
     assert_eq!(
         changes.metadata.len(),
         1,

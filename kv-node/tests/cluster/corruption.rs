@@ -16,96 +16,112 @@ fn put(key: &'static str, value: &str) -> Command {
     })
 }
 
-/// The values of the key `a`: a small one, after `mib` large ones.
-fn values(mib: usize) -> Vec<String> {
-    let mut values = vec!["v".repeat(1 << 20); mib];
+/// The values of the key `a`: a small one, after `history_mib` large ones.
+fn values(history_mib: usize) -> Vec<String> {
+    let mut values = vec!["v".repeat(1 << 20); history_mib];
     values.push("1".to_owned());
     values
 }
 
 /// Replaces the store with one that has applied the same number of entries, but whose last value
 /// differs.
-fn forged(mib: usize) -> Env {
+fn env_with_forged_store(history_mib: usize) -> Env {
     let open = move |dir: &Path, cluster_id: u64| {
-        let honest = open_store(dir, cluster_id)?;
-        let point = honest.applied().unwrap();
-        drop(honest);
+        let original = open_store(dir, cluster_id)?;
+        let applied = original.applied().unwrap();
+        drop(original);
         std::fs::remove_dir_all(dir).unwrap();
+
         let forged = open_store(dir, cluster_id)?;
         let mut entries: Vec<kv_store::Entry> =
-            (0..=point.index).map(|index| (index, None)).collect();
-        let puts = values(mib).into_iter().map(|value| put("a", &value));
-        let at = entries.len() - mib - 2;
-        for (entry, put) in entries[at..]
+            (0..=applied.index).map(|index| (index, None)).collect();
+        let puts = values(history_mib)
+            .into_iter()
+            .map(|value| put("a", &value));
+        let first_put = entries.len() - history_mib - 2;
+        for (entry, put) in entries[first_put..]
             .iter_mut()
             .zip(puts.chain([put("b", "forged")]))
         {
             entry.1 = Some(put);
         }
-        forged.apply(&entries, point.raft).unwrap();
+
+        forged.apply(&entries, applied.raft).unwrap();
         forged.sync().unwrap();
         Ok(forged)
     };
+
     Env {
         store: Arc::new(open),
         ..Env::real()
     }
 }
 
-/// Starts three nodes with two keys, and forges the data of the last one. `own` are the checks of
-/// that node, `others` those of the other two. `mib` MiB of history come before the difference.
-async fn with_forged(
+/// Starts three nodes with two keys, and forges the data of the last one. `forged_checks` are the
+/// checks of that node, `healthy_checks` those of the other two. `history_mib` MiB of history come
+/// before the difference.
+async fn start_with_forged_member(
     root: &Path,
-    mib: usize,
-    others: CorruptionChecks,
-    own: CorruptionChecks,
-) -> Vec<Up> {
-    let machines = machines(root, 3);
+    history_mib: usize,
+    healthy_checks: CorruptionChecks,
+    forged_checks: CorruptionChecks,
+) -> Vec<TestNode> {
+    let machines = create_machines(root, 3);
     let config = |i: usize, checks| Config {
         corruption_checks: checks,
-        ..machines[i].config(&format!("n{i}"), static_list(&machines))
+        ..machines[i].config(&format!("n{i}"), static_bootstrap(&machines))
     };
-    let started = (0..3).map(|i| start(config(i, others)));
+    let started = (0..3).map(|i| start(config(i, healthy_checks)));
     let mut nodes = futures::future::join_all(started).await;
-    for value in values(mib) {
+
+    for value in values(history_mib) {
         nodes[0].put("a", &value).await;
     }
     nodes[0].put("b", "1").await;
-    until_equal(&nodes).await;
+    wait_for_equal_hashes(&nodes).await;
+
     nodes.pop().unwrap().stop().await;
-    let up = start_in(forged(mib), config(2, own)).await;
-    assert_eq!(up.node.store().revision(), 3 + mib as i64);
-    nodes.push(up);
+    let test_node =
+        start_with_env(env_with_forged_store(history_mib), config(2, forged_checks)).await;
+    assert_eq!(test_node.node.store().revision(), 3 + history_mib as i64);
+    nodes.push(test_node);
     nodes
 }
 
-async fn is_found(nodes: Vec<Up>) {
-    let culprit = nodes[2].node.identity().member_id;
-    for up in &nodes {
-        until("the alarm is raised", || !up.node.alarms().is_empty()).await;
-        let alarms = up.node.alarms();
-        let named: Vec<_> = alarms
+async fn assert_corruption_detected(nodes: Vec<TestNode>) {
+    let corrupt_id = nodes[2].node.identity().member_id;
+    for test_node in &nodes {
+        wait_until("the alarm is raised", || {
+            !test_node.node.alarms().is_empty()
+        })
+        .await;
+        let alarms = test_node.node.alarms();
+        let actual: Vec<_> = alarms
             .iter()
             .map(|alarm| (alarm.member_id, alarm.kind))
             .collect();
-        assert_eq!(named, [(culprit, AlarmKind::Corrupt)]);
+        assert_eq!(actual, [(corrupt_id, AlarmKind::Corrupt)]);
     }
-    let refused = nodes[0]
+
+    let rejected = nodes[0]
         .node
-        .propose(put("c", "1"), Instant::now() + DEADLINE)
+        .propose(put("c", "1"), Instant::now() + TEST_TIMEOUT)
         .await;
-    assert_eq!(refused.unwrap().result, Err(kv_core::Error::Corrupt));
+    assert_eq!(rejected.unwrap().result, Err(kv_core::Error::Corrupt));
     stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_differs_finds_out_when_it_starts() {
+async fn diverged_member_raises_alarm_at_startup() {
     let root = tempfile::tempdir().unwrap();
     let at_start = CorruptionChecks {
         at_start: true,
         interval: None,
     };
-    is_found(with_forged(root.path(), 0, CorruptionChecks::OFF, at_start).await).await;
+    assert_corruption_detected(
+        start_with_forged_member(root.path(), 0, CorruptionChecks::OFF, at_start).await,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,16 +131,22 @@ async fn a_difference_is_found_beyond_the_first_slice_of_a_store() {
         at_start: true,
         interval: None,
     };
-    is_found(with_forged(root.path(), 17, CorruptionChecks::OFF, at_start).await).await;
+    assert_corruption_detected(
+        start_with_forged_member(root.path(), 17, CorruptionChecks::OFF, at_start).await,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_finds_a_member_that_differs() {
+async fn leader_detects_a_diverged_member() {
     let root = tempfile::tempdir().unwrap();
     // Equal members raise no alarm: they are compared many times before one of them differs.
-    let often = CorruptionChecks {
+    let frequent_checks = CorruptionChecks {
         at_start: true,
         interval: Some(Duration::from_millis(50)),
     };
-    is_found(with_forged(root.path(), 0, often, CorruptionChecks::OFF).await).await;
+    assert_corruption_detected(
+        start_with_forged_member(root.path(), 0, frequent_checks, CorruptionChecks::OFF).await,
+    )
+    .await;
 }

@@ -17,46 +17,48 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tonic::{Code, Status};
 
 use super::{
-    auth::{Client, enable},
-    switches::{Passage, Switches, port},
+    auth::{Client, enable_auth},
+    network::{LinkState, TestNetwork, peer_port},
     *,
 };
 use crate::common::ELECTION_TIMEOUT_MS;
 
 /// Three nodes behind switches, with a leader.
-struct Cluster {
-    switches: Switches,
-    nodes: Vec<Up>,
+struct TestCluster {
+    network: TestNetwork,
+    nodes: Vec<TestNode>,
     leader: usize,
     launcher: Launcher,
 }
 
-impl Cluster {
+impl TestCluster {
     /// No request times out, so each error comes from the fault that the test causes, and not from
     /// a slow machine.
-    async fn start(election_timeout_ms: u64) -> Cluster {
-        Cluster::with_timeouts(election_timeout_ms, DEADLINE).await
+    async fn start(election_timeout_ms: u64) -> TestCluster {
+        TestCluster::with_timeouts(election_timeout_ms, TEST_TIMEOUT).await
     }
 
-    async fn with_timeouts(election_timeout_ms: u64, request_timeout: Duration) -> Cluster {
-        let switches = Switches::default();
+    async fn with_timeouts(election_timeout_ms: u64, request_timeout: Duration) -> TestCluster {
+        let network = TestNetwork::default();
         let launcher = Launcher::new(3)
-            .behind(&switches)
+            .with_network(&network)
             .with_settings(move |_, settings| {
                 settings.election_timeout_ms = election_timeout_ms;
                 settings.limits.request_timeout = request_timeout;
             });
-        let nodes = launcher.found().await;
+
+        let nodes = launcher.start_cluster().await;
         nodes[0].put("first", "").await;
         // Wait until no node adds entries to the log without a request.
-        until("all announced", || {
-            let mut members = nodes.iter().flat_map(|up| up.node.members());
+        wait_until("all announced", || {
+            let mut members = nodes.iter().flat_map(|test_node| test_node.node.members());
             members.all(|member| !member.client_urls.is_empty())
         })
         .await;
-        Cluster {
-            leader: until_leader(&nodes).await,
-            switches,
+
+        TestCluster {
+            leader: wait_for_leader(&nodes).await,
+            network,
             nodes,
             launcher,
         }
@@ -66,12 +68,12 @@ impl Cluster {
         (self.leader + 1) % 3
     }
 
-    fn port(&self, at: usize) -> u16 {
-        port(&self.launcher.machines[at])
+    fn port(&self, index: usize) -> u16 {
+        peer_port(&self.launcher.machines[index])
     }
 
-    fn client(&self, at: usize) -> Client {
-        Client::of(&self.launcher.machines[at])
+    fn client(&self, index: usize) -> Client {
+        Client::new(&self.launcher.machines[index])
     }
 
     async fn stop(self) {
@@ -88,7 +90,7 @@ async fn put(client: Client) -> Result<(), Status> {
     KvClient::new(client.channel()).put(request).await.map(drop)
 }
 
-fn error_of(result: Result<(), Status>) -> (Code, String) {
+fn grpc_error(result: Result<(), Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
@@ -100,26 +102,27 @@ fn unavailable(message: &str) -> (Code, String) {
 /// A follower that has not received the new password accepts the old token, and forwards a command
 /// that the leader receives after the change.
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_that_change_while_a_command_is_on_its_way() {
+async fn write_forwarded_with_stale_credentials_is_rejected() {
     // The timeout is long enough to prevent an election, although the follower receives nothing.
-    let cluster = Cluster::start(3000).await;
+    let cluster = TestCluster::start(3000).await;
     let leader = cluster.client(cluster.leader);
     let follower = cluster.client(cluster.follower());
-    enable(&leader).await;
-    let root = leader.with(&leader.login("root", "root's").await);
-    root.grant().await;
-    let alice = follower.with(&follower.login("alice", "alice's").await);
+    enable_auth(&leader).await;
+    let root = leader.with_token(&leader.login("root", "root's").await);
+    root.grant_app_permission().await;
+    let alice = follower.with_token(&follower.login("alice", "alice's").await);
     put(alice.clone()).await.unwrap();
 
     let from = cluster.port(cluster.leader);
     let to = cluster.port(cluster.follower());
-    cluster.switches.set(move |one, other| {
-        if (one, other) == (from, to) {
-            Passage::Still
+    cluster.network.set_rule(move |source, target| {
+        if (source, target) == (from, to) {
+            LinkState::Stalled
         } else {
-            Passage::Open
+            LinkState::Open
         }
     });
+
     let request = AuthUserChangePasswordRequest {
         name: "alice".into(),
         password: "another".into(),
@@ -129,45 +132,49 @@ async fn credentials_that_change_while_a_command_is_on_its_way() {
         .user_change_password(root.request(request))
         .await
         .unwrap();
-    let old = "etcdserver: revision of auth store is old";
+    let stale_revision = "etcdserver: revision of auth store is old";
     assert_eq!(
-        error_of(put(alice.clone()).await),
-        (Code::InvalidArgument, old.to_owned())
+        grpc_error(put(alice.clone()).await),
+        (Code::InvalidArgument, stale_revision.to_owned())
     );
-    cluster.switches.heal();
-    let token = "etcdserver: invalid auth token";
-    until_error(&alice, (Code::Unauthenticated, token.to_owned())).await;
+
+    cluster.network.heal();
+    let invalid_token = "etcdserver: invalid auth token";
+    retry_until_error(&alice, (Code::Unauthenticated, invalid_token.to_owned())).await;
     cluster.stop().await;
 }
 
 /// Repeats a write until the response is the expected one, which is the case once the node has
 /// caught up.
-async fn until_error(client: &Client, expected: (Code, String)) {
-    let deadline = Instant::now() + DEADLINE;
-    while error_of(put(client.clone()).await) != expected {
+async fn retry_until_error(client: &Client, expected: (Code, String)) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while grpc_error(put(client.clone()).await) != expected {
         assert!(Instant::now() < deadline, "never {expected:?}");
     }
 }
 
-impl Cluster {
+impl TestCluster {
     /// Breaks the leader's connections once it has appended another entry, and heals them when
     /// another node leads. `change` must cause that entry.
     async fn replace_leader_during<T>(&self, change: impl Future<Output = T>) -> T {
         let wal = self.nodes[self.leader].node.wal().clone();
         let leader = self.port(self.leader);
         let last = wal.last();
-        self.switches.set(move |from, to| {
+        self.network.set_rule(move |from, to| {
             let is_cut = (from == leader || to == leader) && wal.last() > last;
             if is_cut {
-                Passage::Broken
+                LinkState::Broken
             } else {
-                Passage::Open
+                LinkState::Open
             }
         });
+
         let heal = async {
-            let others = || leader_of(&self.nodes, Some(self.leader)).is_some();
-            until("another leader", others).await;
-            self.switches.heal();
+            wait_until("another leader", || {
+                find_leader(&self.nodes, Some(self.leader)).is_some()
+            })
+            .await;
+            self.network.heal();
         };
         tokio::join!(change, heal).0
     }
@@ -178,7 +185,7 @@ impl Cluster {
         self,
         change: impl Future<Output = Result<(), Status>>,
     ) -> (Code, String) {
-        let error = error_of(self.replace_leader_during(change).await);
+        let error = grpc_error(self.replace_leader_during(change).await);
         self.stop().await;
         error
     }
@@ -186,8 +193,8 @@ impl Cluster {
 
 /// The next leader may or may not have the entries that the old leader appended.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
-    let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
+async fn replaced_leader_reports_unknown_outcome_for_a_write() {
+    let cluster = TestCluster::start(ELECTION_TIMEOUT_MS).await;
     let write = put(cluster.client(cluster.leader));
     assert_eq!(
         Box::pin(cluster.error_from_a_replaced_leader(write)).await,
@@ -195,25 +202,28 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
     );
 }
 
-/// The other tests rely on [`Up::put`] to resolve an unknown outcome, and some of them count
+/// The other tests rely on [`TestNode::put`] to resolve an unknown outcome, and some of them count
 /// revisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conditional_write_that_is_repeated_after_a_lost_leader_takes_one_revision() {
-    let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
-    let old = &cluster.nodes[cluster.leader];
-    old.put("key", "same").await;
-    let before = old.node.store().revision();
-    cluster.replace_leader_during(old.put("key", "same")).await;
-    for up in &cluster.nodes {
-        assert_eq!(up.get("key").await.unwrap(), "same");
-        assert_eq!(up.node.store().revision(), before + 1);
+    let cluster = TestCluster::start(ELECTION_TIMEOUT_MS).await;
+    let old_leader = &cluster.nodes[cluster.leader];
+    old_leader.put("key", "same").await;
+    let before = old_leader.node.store().revision();
+
+    cluster
+        .replace_leader_during(old_leader.put("key", "same"))
+        .await;
+    for test_node in &cluster.nodes {
+        assert_eq!(test_node.get("key").await.unwrap(), "same");
+        assert_eq!(test_node.node.store().revision(), before + 1);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_change_of_members() {
-    let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
+async fn replaced_leader_reports_unknown_outcome_for_a_membership_change() {
+    let cluster = TestCluster::start(ELECTION_TIMEOUT_MS).await;
     let mut members = ClusterClient::new(cluster.client(cluster.leader).channel());
     let add = async move {
         let add = MemberAddRequest {
@@ -222,6 +232,7 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_change_of_mem
         };
         members.member_add(add).await.map(drop)
     };
+
     assert_eq!(
         Box::pin(cluster.error_from_a_replaced_leader(add)).await,
         unavailable("etcdserver: request timed out")
@@ -229,43 +240,47 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_change_of_mem
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_loses_the_leader_does_not_know_what_became_of_a_write() {
-    let cluster = Cluster::start(3000).await;
+async fn disconnected_follower_reports_unknown_outcome_for_a_write() {
+    let cluster = TestCluster::start(3000).await;
     let client = cluster.client(cluster.follower());
     put(client.clone()).await.unwrap();
     let leader = cluster.port(cluster.leader);
     let follower = cluster.port(cluster.follower());
+
     // The leader receives writes, but cannot commit them.
-    let silence = move |from, _| {
+    let stall_leader = move |from, _| {
         if from == leader {
-            Passage::Still
+            LinkState::Stalled
         } else {
-            Passage::Open
+            LinkState::Open
         }
     };
-    cluster.switches.set(silence);
+    cluster.network.set_rule(stall_leader);
+
     let written = tokio::spawn(put(client));
     let node = &cluster.nodes[cluster.leader].node;
-    until("the write has reached the leader", || {
+    wait_until("the write has reached the leader", || {
         node.pending_proposals() > 0
     })
     .await;
-    cluster.switches.set(move |from, to| {
+
+    cluster.network.set_rule(move |from, to| {
         if (from, to) == (follower, leader) {
-            Passage::Broken
+            LinkState::Broken
         } else {
-            silence(from, to)
+            stall_leader(from, to)
         }
     });
+
     assert_eq!(
-        error_of(written.await.unwrap()),
+        grpc_error(written.await.unwrap()),
         unavailable("etcdserver: request timed out, possibly due to connection lost")
     );
-    cluster.switches.heal();
+    cluster.network.heal();
     cluster.stop().await;
 }
 
-fn write() -> Command {
+fn put_command() -> Command {
     Command::Put(Put {
         key: "app".into(),
         ..Put::default()
@@ -277,49 +292,57 @@ fn write() -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
     // The timeout is long enough to prevent an election before all three writes wait.
-    let cluster = Cluster::start(3000).await;
+    let cluster = TestCluster::start(3000).await;
     let leader = cluster.port(cluster.leader);
-    let old = &cluster.nodes[cluster.leader].node;
+    let old_leader = &cluster.nodes[cluster.leader].node;
     let follower = &cluster.nodes[cluster.follower()].node;
     let propose = || {
         let node = follower.clone();
-        tokio::spawn(async move { node.propose(write(), Instant::now() + DEADLINE).await })
+        tokio::spawn(async move {
+            node.propose(put_command(), Instant::now() + TEST_TIMEOUT)
+                .await
+        })
     };
+
     // The leader receives writes, but cannot commit them.
-    cluster.switches.set(move |from, _| {
+    cluster.network.set_rule(move |from, _| {
         if from == leader {
-            Passage::Still
+            LinkState::Stalled
         } else {
-            Passage::Open
+            LinkState::Open
         }
     });
+
     let mut forwarded = Vec::new();
     for count in 1..=2 {
         forwarded.push(propose());
-        until("the write has reached the leader", || {
-            old.pending_proposals() >= count
+        wait_until("the write has reached the leader", || {
+            old_leader.pending_proposals() >= count
         })
         .await;
     }
+
     let waiting = propose();
-    until("the third write waits", || {
+    wait_until("the third write waits", || {
         follower.pending_proposals() >= 3
     })
     .await;
+
     // The others elect a new leader at once, and the old one no longer answers.
     cluster
-        .switches
-        .set(move |from, to| match (from == leader, to == leader) {
-            (true, _) => Passage::Broken,
-            (false, true) => Passage::Still,
-            (false, false) => Passage::Open,
+        .network
+        .set_rule(move |from, to| match (from == leader, to == leader) {
+            (true, _) => LinkState::Broken,
+            (false, true) => LinkState::Stalled,
+            (false, false) => LinkState::Open,
         });
+
     waiting.await.unwrap().unwrap();
     for write in forwarded {
         let error = write.await.unwrap().unwrap_err();
         assert!(error.is_unknown(), "{error:?}");
     }
-    cluster.switches.heal();
+    cluster.network.heal();
     cluster.stop().await;
 }
 
@@ -328,12 +351,13 @@ async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
 async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
     let root = tempfile::tempdir().unwrap();
     let machine = Machine::new(root.path(), "n0");
-    let list = static_list(std::slice::from_ref(&machine));
-    let up = start(machine.config("n0", list)).await;
-    up.put("first", "").await;
-    let identity = up.node.identity();
+    let bootstrap = static_bootstrap(std::slice::from_ref(&machine));
+    let test_node = start(machine.config("n0", bootstrap)).await;
+    test_node.put("first", "").await;
+
+    let identity = test_node.node.identity();
     let member = Member {
-        peer_urls: vec![format!("http://{}", machine.peer)],
+        peer_urls: vec![format!("http://{}", machine.peer_address)],
         ..Member::default()
     };
     let network = Network::new(
@@ -343,8 +367,9 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
         None,
     );
     let forwarded = ProposeRequest {
-        commands: vec![Proposal::new(&write()).unwrap().encoded],
+        commands: vec![Proposal::new(&put_command()).unwrap().encoded],
     };
+
     let mut followers = Vec::new();
     for _ in 0..8 {
         let mut leader = network
@@ -361,8 +386,9 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
             }
         }));
     }
-    until("writes arrive", || up.node.pending_proposals() > 0).await;
-    up.stop().await;
+
+    wait_until("writes arrive", || test_node.node.pending_proposals() > 0).await;
+    test_node.stop().await;
     for follower in followers {
         follower.await.unwrap();
     }
@@ -373,56 +399,62 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_follower_rejects_membership_changes() {
     // The follower refuses only when the request times out.
-    let cluster = Cluster::with_timeouts(ELECTION_TIMEOUT_MS, Duration::from_secs(5)).await;
+    let cluster = TestCluster::with_timeouts(ELECTION_TIMEOUT_MS, Duration::from_secs(5)).await;
     let leader = cluster.leader;
     let follower = cluster.follower();
     let node = &cluster.nodes[follower].node;
-    node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+    node.read_barrier(Instant::now() + TEST_TIMEOUT)
+        .await
+        .unwrap();
+
     // Also for the third member, which would otherwise take over.
-    let closed = cluster.port(follower);
-    cluster.switches.set(move |_, to| {
-        if to == closed {
-            Passage::Still
+    let follower_port = cluster.port(follower);
+    cluster.network.set_rule(move |_, to| {
+        if to == follower_port {
+            LinkState::Stalled
         } else {
-            Passage::Open
+            LinkState::Open
         }
     });
-    enable(&cluster.client(leader)).await;
+    enable_auth(&cluster.client(leader)).await;
+
     let mut members = ClusterClient::new(cluster.client(follower).channel());
     let add = MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         is_learner: true,
     };
     let added = members.member_add(add).await.map(drop);
-    assert_eq!(error_of(added), unavailable("etcdserver: no leader"));
+    assert_eq!(grpc_error(added), unavailable("etcdserver: no leader"));
     assert_eq!(cluster.nodes[leader].node.members().len(), 3);
-    cluster.switches.heal();
+    cluster.network.heal();
     cluster.stop().await;
 }
 
-/// Not with an error of etcd, at which its client libraries would end the watch for which they log
-/// in.
+/// The error differs from etcd's, which would make its client libraries end the watch for which
+/// they log in.
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_fail_without_a_leader() {
-    let cluster = Cluster::start(SHORT_ELECTION_TIMEOUT_MS).await;
-    cluster.switches.set(|_, _| Passage::Broken);
+    let cluster = TestCluster::start(SHORT_ELECTION_TIMEOUT_MS).await;
+    cluster.network.set_rule(|_, _| LinkState::Broken);
+
     let mut login = tonic::Request::new(AuthenticateRequest::default());
     // Otherwise, the call would wait for a leader for the whole request timeout.
     login
         .metadata_mut()
         .insert("hasleader", "true".parse().unwrap());
+
     let client = cluster.client(cluster.follower());
-    let refused = client.auth().authenticate(login).await.map(drop);
+    let rejected = client.auth().authenticate(login).await.map(drop);
     assert_eq!(
-        error_of(refused),
+        grpc_error(rejected),
         unavailable("quorate: a login needs a leader, try again")
     );
-    cluster.switches.heal();
+    cluster.network.heal();
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_only_verifies_tokens_makes_none() {
+async fn node_without_private_key_cannot_issue_tokens() {
     let root = tempfile::tempdir().unwrap();
     let machine = Machine::new(root.path(), "n0");
     let pub_key = root.path().join("key.pub");
@@ -437,24 +469,26 @@ async fn a_node_that_only_verifies_tokens_makes_none() {
         },
         ..AuthOptions::default()
     };
-    let list = static_list(std::slice::from_ref(&machine));
-    let up = start(Config {
+
+    let bootstrap = static_bootstrap(std::slice::from_ref(&machine));
+    let test_node = start(Config {
         auth,
-        ..machine.config("n0", list)
+        ..machine.config("n0", bootstrap)
     })
     .await;
-    up.put("first", "").await;
-    let client = Client::of(&machine);
-    enable(&client).await;
+    test_node.put("first", "").await;
+    let client = Client::new(&machine);
+    enable_auth(&client).await;
+
     let login = AuthenticateRequest {
         name: "alice".into(),
         password: "alice's".into(),
     };
-    let refused = client.auth().authenticate(login).await.map(drop);
+    let rejected = client.auth().authenticate(login).await.map(drop);
     let text = "quorate: this node cannot issue tokens: its --auth-token has no priv-key";
     assert_eq!(
-        error_of(refused),
+        grpc_error(rejected),
         (Code::FailedPrecondition, text.to_owned())
     );
-    up.stop().await;
+    test_node.stop().await;
 }

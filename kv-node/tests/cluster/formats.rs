@@ -19,7 +19,7 @@ use tonic::{Status, service::Routes, transport::Server};
 use super::*;
 
 /// What a node has stored about a member.
-fn noted(machine: &Machine, id: &Value) -> Value {
+fn stored_member(machine: &Machine, id: &Value) -> Value {
     let identity = std::fs::read(machine.dir.join("identity.json")).unwrap();
     let identity: Value = serde_json::from_slice(&identity).unwrap();
     identity["members"][id.to_string()].clone()
@@ -28,35 +28,42 @@ fn noted(machine: &Machine, id: &Value) -> Value {
 /// A node of a later release announces itself with a field that this release does not know. The
 /// field must survive in the logs, stores and snapshots of this release.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_field_of_a_member_is_passed_on() {
+async fn unknown_member_field_is_preserved() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let mut nodes = static_cluster(&machines).await;
-    until("all members announced", || {
+    let machines = create_machines(root.path(), 3);
+    let mut nodes = start_static_cluster(&machines).await;
+    wait_until("all members announced", || {
         let members = nodes[0].node.members();
         members.len() == 3 && members.iter().all(|member| !member.client_urls.is_empty())
     })
     .await;
-    let leader = until_leader(&nodes).await;
-    let later = (leader + 1) % 3;
-    let away = (leader + 2) % 3;
+    let leader = wait_for_leader(&nodes).await;
+    let newer = (leader + 1) % 3;
+    let lagging = (leader + 2) % 3;
 
     let http = reqwest::Client::new();
-    let hello = http.get(format!("http://{}/quorate/hello", machines[later].peer));
+    let hello = http.get(format!(
+        "http://{}/quorate/hello",
+        machines[newer].peer_address
+    ));
     let hello: Value = hello.send().await.unwrap().json().await.unwrap();
-    let seen = &hello["seen"];
+    let node_info = &hello["seen"];
     let rack = json!({"row": 3});
-    let mut member = seen["member"].clone();
+    let mut member = node_info["member"].clone();
     member["rack"] = rack.clone();
     let request = json!({
         "protocol": 1,
-        "cluster_id": seen["cluster_id"],
-        "node_id": seen["node_id"],
+        "cluster_id": node_info["cluster_id"],
+        "node_id": node_info["node_id"],
         "member": member,
         "join": false,
     });
-    let post = http.post(format!("http://{}/quorate/members", machines[leader].peer));
-    let answer: Value = post
+
+    let post = http.post(format!(
+        "http://{}/quorate/members",
+        machines[leader].peer_address
+    ));
+    let response: Value = post
         .json(&request)
         .send()
         .await
@@ -64,40 +71,43 @@ async fn a_new_field_of_a_member_is_passed_on() {
         .json()
         .await
         .unwrap();
-    assert_eq!(answer, json!("Done"));
-    let everywhere = || {
+    assert_eq!(response, json!("Done"));
+
+    let is_stored_everywhere = || {
         machines
             .iter()
-            .all(|machine| noted(machine, &seen["node_id"])["rack"] == rack)
+            .all(|machine| stored_member(machine, &node_info["node_id"])["rack"] == rack)
     };
-    until("the field is known", everywhere).await;
+    wait_until("the field is known", is_stored_everywhere).await;
 
-    let was = nodes[away].node.status().applied_index;
-    let up = nodes.remove(away);
-    up.stop().await;
+    let applied_before_stop = nodes[lagging].node.status().applied_index;
+    let test_node = nodes.remove(lagging);
+    test_node.stop().await;
     nodes[0].put_keys(400, "v").await;
-    until("the log is purged past where the node was", || {
-        let purged = |up: &Up| {
-            up.node
+    wait_until("the log is purged past where the node was", || {
+        nodes.iter().all(|test_node| {
+            test_node
+                .node
                 .wal()
                 .purged()
-                .is_some_and(|purged| purged.index > was)
-        };
-        nodes.iter().all(purged)
+                .is_some_and(|purged| purged.index > applied_before_stop)
+        })
     })
     .await;
-    let start_again = || start(machines[away].config(&format!("n{away}"), static_list(&machines)));
-    nodes.push(start_again().await);
-    until_equal(&nodes).await;
+
+    let restart =
+        || start(machines[lagging].config(&format!("n{lagging}"), static_bootstrap(&machines)));
+    nodes.push(restart().await);
+    wait_for_equal_hashes(&nodes).await;
     nodes.pop().unwrap().stop().await;
-    nodes.push(start_again().await);
+    nodes.push(restart().await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "v");
-    assert!(everywhere());
+    assert!(is_stored_everywhere());
     stop_all(nodes).await;
 }
 
 /// Serves the peer port of a node of release 0.1.0.
-pub(crate) async fn former_release(address: &str, router: Router) -> JoinHandle<()> {
+pub(crate) async fn serve_legacy_peer(address: &str, router: Router) -> JoinHandle<()> {
     let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async {
         let server = Server::builder().add_routes(Routes::from(router));
@@ -110,45 +120,47 @@ pub(crate) async fn former_release(address: &str, router: Router) -> JoinHandle<
 
 /// Release 0.1.0 only knows control calls that are JSON over HTTP.
 #[tokio::test(flavor = "multi_thread")]
-async fn control_calls_work_with_the_former_release() {
+async fn control_calls_work_with_release_0_1_0() {
     let root = tempfile::tempdir().unwrap();
     let machines = [
         Machine::new(root.path(), "n0"),
         Machine::new(root.path(), "n1"),
     ];
-    let up = start(machines[0].config("n0", static_list(&machines[..1]))).await;
-    let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer)).await;
+    let test_node = start(machines[0].config("n0", static_bootstrap(&machines[..1]))).await;
+    let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer_address)).await;
     let hello = hello.unwrap().bytes().await.unwrap();
 
     let running = Router::new().route("/quorate/hello", get(async move || hello));
     let starting = running
         .clone()
         .fallback(async || Status::failed_precondition("the node is starting").into_http::<Body>());
+
     let client = ControlClient::new(Arc::new(dial), None);
     for router in [running, starting] {
-        let server = former_release(&machines[1].peer, router).await;
-        let answer = client
-            .hello(&format!("http://{}", machines[1].peer))
+        let server = serve_legacy_peer(&machines[1].peer_address, router).await;
+        let response = client
+            .hello(&format!("http://{}", machines[1].peer_address))
             .await
             .unwrap();
-        assert_eq!(answer.seen.node_id, up.node.identity().member_id);
+        assert_eq!(response.seen.node_id, test_node.node.identity().member_id);
         server.abort();
         let _ = server.await;
     }
-    up.stop().await;
+    test_node.stop().await;
 }
 
 /// A follower of a later release forwards a command that this leader does not know.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_says_that_it_does_not_understand() {
+async fn leader_rejects_unknown_command() {
     let root = tempfile::tempdir().unwrap();
     let machine = Machine::new(root.path(), "n0");
-    let list = static_list(std::slice::from_ref(&machine));
-    let up = start(machine.config("n0", list)).await;
-    up.put("a", "1").await;
-    let identity = up.node.identity();
+    let bootstrap = static_bootstrap(std::slice::from_ref(&machine));
+    let test_node = start(machine.config("n0", bootstrap)).await;
+    test_node.put("a", "1").await;
+
+    let identity = test_node.node.identity();
     let member = Member {
-        peer_urls: vec![format!("http://{}", machine.peer)],
+        peer_urls: vec![format!("http://{}", machine.peer_address)],
         ..Member::default()
     };
     let network = Network::new(
@@ -160,13 +172,16 @@ async fn a_leader_says_that_it_does_not_understand() {
     let mut leader = network
         .forwarding_client(identity.member_id, &member)
         .unwrap();
+
+    // A frame with a valid checksum, whose body is not a known command.
     let body = [99];
     let frame = [&[1], &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     let forwarded = ProposeRequest {
         commands: vec![frame.into()],
     };
-    let answer = leader.propose(forwarded).await.unwrap().into_inner();
-    let attempt = decode(&answer.outcomes[0]).unwrap();
+
+    let response = leader.propose(forwarded).await.unwrap().into_inner();
+    let attempt = decode(&response.outcomes[0]).unwrap();
     let Attempt::Failed(error @ ProposeError::NotUnderstood) = attempt else {
         panic!("{attempt:?}");
     };
@@ -174,16 +189,17 @@ async fn a_leader_says_that_it_does_not_understand() {
         ApiError::from(error).row().message,
         "quorate: the leader runs an older release, which cannot read this request: upgrade all nodes"
     );
+
     // The command must not get into the log, where it would stop every node.
-    up.put("a", "2").await;
-    up.stop().await;
+    test_node.put("a", "2").await;
+    test_node.stop().await;
 }
 
-impl Up {
+impl TestNode {
     /// Adds a learner that has not started. Returns its ID.
     pub(crate) async fn add_learner(&self, address: &str) -> u64 {
         let peer_urls = vec![format!("http://{address}")];
-        let give_up = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             if let Some(added) = self
                 .node
@@ -193,21 +209,22 @@ impl Up {
             {
                 return added.id;
             }
+
             let add = Change::Add {
                 peer_urls: peer_urls.clone(),
                 is_learner: true,
             };
             // The change is refused until the members have been connected for a while.
-            if let Err(error) = self.node.change_members(add, give_up).await {
-                assert!(Instant::now() < give_up, "{error}");
-                tokio::time::sleep(common::POLL).await;
+            if let Err(error) = self.node.change_members(add, deadline).await {
+                assert!(Instant::now() < deadline, "{error}");
+                tokio::time::sleep(common::POLL_INTERVAL).await;
             }
         }
     }
 }
 
 /// Gives a node the empty store of format 3 that the previous release would have created.
-fn with_store_of_format_3() -> Env {
+fn env_with_format_3_store() -> Env {
     let real = Env::real();
     let open = real.store.clone();
     let store = move |dir: &Path, cluster_id| {
@@ -227,54 +244,64 @@ fn with_store_of_format_3() -> Env {
 async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     let root = tempfile::tempdir().unwrap();
     let machines = ["n0", "n1", "n2"].map(|name| Machine::new(root.path(), name));
-    let list = static_list(&machines[..2]);
-    let first = start(machines[0].config("n0", list.clone()));
-    let second = start(machines[1].config("n1", list.clone()));
+    let bootstrap = static_bootstrap(&machines[..2]);
+    let first = start(machines[0].config("n0", bootstrap.clone()));
+    let second = start(machines[1].config("n1", bootstrap.clone()));
     let (first, second) = tokio::join!(first, second);
-    let learner = first.add_learner(&machines[2].peer).await;
+    let learner = first.add_learner(&machines[2].peer_address).await;
+
     second.stop().await;
     std::fs::remove_dir_all(machines[1].dir.join("store")).unwrap();
-    let second = start_in(with_store_of_format_3(), machines[1].config("n1", list)).await;
+    let second = start_with_env(
+        env_with_format_3_store(),
+        machines[1].config("n1", bootstrap),
+    )
+    .await;
     second.put("a", "1").await;
     assert!(
         !second.node.members_are_upgraded(),
         "the learner does not respond"
     );
 
-    let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer)).await;
+    let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer_address)).await;
     let mut hello: Value = hello.unwrap().json().await.unwrap();
     hello["seen"]["node_id"] = json!(learner);
     hello["protocol"] = json!(1);
     let hello = Arc::new(Mutex::new(hello));
-    let asked = Arc::new(AtomicUsize::new(0));
-    let answer = hello.clone();
-    let count = asked.clone();
-    let answer = async move || {
+
+    let request_count = Arc::new(AtomicUsize::new(0));
+    let shared_hello = hello.clone();
+    let count = request_count.clone();
+    let handler = async move || {
         count.fetch_add(1, Ordering::SeqCst);
-        answer.lock().unwrap().to_string()
+        shared_hello.lock().unwrap().to_string()
     };
-    let server = former_release(
-        &machines[2].peer,
-        Router::new().route("/quorate/hello", get(answer)),
+    let server = serve_legacy_peer(
+        &machines[2].peer_address,
+        Router::new().route("/quorate/hello", get(handler)),
     )
     .await;
+
     // Both members ask once a second.
-    until("the learner was asked repeatedly", || {
-        asked.load(Ordering::SeqCst) >= 6
+    wait_until("the learner was asked repeatedly", || {
+        request_count.load(Ordering::SeqCst) >= 6
     })
     .await;
     assert!(!second.node.members_are_upgraded() && !second.node.store().format_is_current());
 
-    let undo = format!("http://{}/v1/undo?revision=2&dry_run", machines[1].client);
+    let undo = format!(
+        "http://{}/v1/undo?revision=2&dry_run",
+        machines[1].client_address
+    );
     let undo = async || reqwest::Client::new().post(&undo).send().await.unwrap();
-    let refusal: Value = undo().await.json().await.unwrap();
+    let rejection: Value = undo().await.json().await.unwrap();
     assert_eq!(
-        refusal["message"], "a member runs an older release",
-        "{refusal}"
+        rejection["message"], "a member runs an older release",
+        "{rejection}"
     );
 
     hello.lock().unwrap()["protocol"] = json!(2);
-    until("the store is upgraded", || {
+    wait_until("the store is upgraded", || {
         second.node.store().format_is_current()
     })
     .await;

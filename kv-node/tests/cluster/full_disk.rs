@@ -12,21 +12,21 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use super::*;
 
 /// A REST client of a node that may still be starting.
-struct Rest {
+struct RestClient {
     url: String,
     http: reqwest::Client,
 }
 
-impl Rest {
+impl RestClient {
     /// Retries a write until it succeeds.
     async fn put(&self, key: &str) {
-        let deadline = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let sent = self
+            let request = self
                 .http
                 .put(format!("{}/v1/kv/{key}", self.url))
                 .body(key.to_owned());
-            match sent
+            match request
                 .send()
                 .await
                 .and_then(reqwest::Response::error_for_status)
@@ -39,49 +39,50 @@ impl Rest {
     }
 
     async fn get(&self, key: &str) -> String {
-        let answer = self
+        let response = self
             .http
             .get(format!("{}/v1/kv/{key}", self.url))
             .send()
             .await;
-        answer.unwrap().text().await.unwrap()
+        response.unwrap().text().await.unwrap()
     }
 }
 
 /// A node whose store, but not its log, is on a simulated disk that can be full.
-struct Filling {
+struct FullDiskFixture {
     disk: SimDir,
-    rest: Rest,
+    rest: RestClient,
     node: JoinHandle<Result<(), RunError>>,
     stop: oneshot::Sender<()>,
     _root: tempfile::TempDir,
 }
 
-impl Filling {
-    /// Starts the node; `opening` is called each time before its store is opened.
-    fn start(opening: impl Fn(&SimDir) + Send + Sync + 'static) -> Filling {
+impl FullDiskFixture {
+    /// Starts the node; `before_open` is called each time before its store is opened.
+    fn start(before_open: impl Fn(&SimDir) + Send + Sync + 'static) -> FullDiskFixture {
         let root = tempfile::tempdir().unwrap();
         let machines = [Machine::new(root.path(), "n0")];
         let disk = SimDir::new();
-        let opened = disk.clone();
+        let store_disk = disk.clone();
         let env = Env {
             store: Arc::new(move |_: &Path, cluster_id| {
                 let options = kv_store::Options {
                     cluster_id: Some(cluster_id),
                     ..kv_store::Options::default()
                 };
-                opening(&opened);
-                Ok(Store::open_simulated(&opened, options)?)
+                before_open(&store_disk);
+                Ok(Store::open_simulated(&store_disk, options)?)
             }),
             ..Env::real()
         };
+
         let (stop, stopped) = oneshot::channel::<()>();
-        let config = machines[0].config("n0", static_list(&machines));
+        let config = machines[0].config("n0", static_bootstrap(&machines));
         let node = tokio::spawn(run_node(config, env, async move { stopped.await.unwrap() }));
-        Filling {
+        FullDiskFixture {
             disk,
-            rest: Rest {
-                url: format!("http://{}", machines[0].client),
+            rest: RestClient {
+                url: format!("http://{}", machines[0].client_address),
                 http: reqwest::Client::new(),
             },
             node,
@@ -91,19 +92,19 @@ impl Filling {
     }
 
     /// Fills the disk, and writes until the store has noticed.
-    async fn run_full(&self) {
+    async fn fill_disk(&self) {
         self.rest.put("before").await;
         self.disk.set_full(true);
         // This succeeds because the log is on another disk.
         self.rest.put("meanwhile").await;
-        until("the store has noticed the full disk", || {
+        wait_until("the store has noticed the full disk", || {
             self.disk.has_run_full()
         })
         .await;
     }
 
     /// Checks that nothing is lost and that writes succeed again, and stops the node.
-    async fn has_recovered(self) {
+    async fn assert_recovered_and_stop(self) {
         self.rest.put("after").await;
         for key in ["before", "meanwhile", "after"] {
             assert_eq!(self.rest.get(key).await, key);
@@ -114,31 +115,36 @@ impl Filling {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_ran_out_of_room_is_opened_again_when_there_is_some() {
-    let node = Filling::start(|_| {});
-    node.run_full().await;
+async fn store_is_reopened_once_space_is_available() {
+    let fixture = FullDiskFixture::start(|_| {});
+    fixture.fill_disk().await;
     assert_eq!(
-        node.rest.get("meanwhile").await,
+        fixture.rest.get("meanwhile").await,
         "meanwhile",
         "reads still work"
     );
-    node.disk.set_full(false);
-    until("the store is reopened", || !node.disk.has_run_full()).await;
-    node.has_recovered().await;
+
+    fixture.disk.set_full(false);
+    wait_until("the store is reopened", || !fixture.disk.has_run_full()).await;
+    fixture.assert_recovered_and_stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_waits_when_the_room_is_gone_again_before_its_store_is_open() {
-    let openings = Arc::new(AtomicUsize::new(0));
-    let counted = openings.clone();
-    let node = Filling::start(move |disk| {
-        if counted.fetch_add(1, Ordering::SeqCst) == 1 {
+async fn node_retries_if_disk_fills_again_while_reopening() {
+    let open_count = Arc::new(AtomicUsize::new(0));
+    let counter = open_count.clone();
+    let fixture = FullDiskFixture::start(move |disk| {
+        if counter.fetch_add(1, Ordering::SeqCst) == 1 {
             disk.set_full(true);
         }
     });
-    node.run_full().await;
-    node.disk.set_full(false);
-    until("it has tried again", || openings.load(Ordering::SeqCst) > 2).await;
-    node.disk.set_full(false);
-    node.has_recovered().await;
+
+    fixture.fill_disk().await;
+    fixture.disk.set_full(false);
+    wait_until("it has tried again", || {
+        open_count.load(Ordering::SeqCst) > 2
+    })
+    .await;
+    fixture.disk.set_full(false);
+    fixture.assert_recovered_and_stop().await;
 }

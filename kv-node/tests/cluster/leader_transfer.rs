@@ -3,18 +3,18 @@
 //! The simulation has the tests about the order of events:
 //! `tests/sim/src/scenarios/leader_transfer.rs`.
 
-use crate::common::{Launcher, Up, stop_all, until, until_ready};
+use crate::common::{Launcher, TestNode, stop_all, wait_until, wait_until_ready};
 
 async fn set_priority(launcher: &Launcher, member: &str, priority: &str) -> u16 {
-    let address = &launcher.machines[0].client;
-    until_ready(address).await;
+    let address = &launcher.machines[0].client_address;
+    wait_until_ready(address).await;
     let url = format!("http://{address}/v1/cluster/priority/{member}/{priority}");
     let response = reqwest::Client::new().post(url).send().await;
     response.unwrap().status().as_u16()
 }
 
-fn id(up: &Up) -> String {
-    format!("{:x}", up.node.identity().member_id)
+fn hex_member_id(test_node: &TestNode) -> String {
+    format!("{:x}", test_node.node.identity().member_id)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,12 +23,18 @@ async fn the_highest_priority_leads_and_can_be_changed() {
     for (flags, priority) in launcher.flags.iter_mut().zip([0, 0, 1]) {
         flags.push(format!("--leader-priority={priority}"));
     }
-    let nodes = launcher.found().await;
-    until("the flag counts", || nodes[2].leads()).await;
+    let nodes = launcher.start_cluster().await;
+    wait_until("the flag counts", || nodes[2].is_leader()).await;
 
-    assert_eq!(set_priority(&launcher, &id(&nodes[1]), "256").await, 400);
+    assert_eq!(
+        set_priority(&launcher, &hex_member_id(&nodes[1]), "256").await,
+        400
+    );
     assert_eq!(set_priority(&launcher, "1", "2").await, 404);
-    assert_eq!(set_priority(&launcher, &id(&nodes[1]), "2").await, 204);
-    until("the change counts", || nodes[1].leads()).await;
+    assert_eq!(
+        set_priority(&launcher, &hex_member_id(&nodes[1]), "2").await,
+        204
+    );
+    wait_until("the change counts", || nodes[1].is_leader()).await;
     stop_all(nodes).await;
 }

@@ -6,23 +6,24 @@ use crate::common::Launcher;
 
 /// etcd has the same minimum TTL with these timeouts.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_lasts_longer_than_an_election() {
+async fn minimum_lease_ttl_exceeds_the_election_timeout() {
     let launcher = Launcher::new(1).with_settings(|_, settings| {
         settings.heartbeat_interval_ms = 500;
         settings.election_timeout_ms = 5000;
     });
-    let up = launcher.start(0).await;
-    let granted = reqwest::Client::new()
+    let test_node = launcher.start(0).await;
+
+    let response = reqwest::Client::new()
         .post(format!(
             "http://{}/v3/lease/grant",
-            launcher.machines[0].client
+            launcher.machines[0].client_address
         ))
         .body(r#"{"TTL": 1}"#)
         .send()
         .await
         .unwrap();
-    let granted: serde_json::Value =
-        serde_json::from_slice(&granted.bytes().await.unwrap()).unwrap();
-    assert_eq!(granted["TTL"], "8", "{granted}");
-    up.stop().await;
+    let response: serde_json::Value =
+        serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
+    assert_eq!(response["TTL"], "8", "{response}");
+    test_node.stop().await;
 }

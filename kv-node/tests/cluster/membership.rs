@@ -8,8 +8,8 @@ use kv_proto::etcdserverpb::{MoveLeaderRequest, maintenance_client::MaintenanceC
 use super::*;
 
 /// The static list of founders, for a node that joins the existing cluster.
-pub(super) fn existing(machines: &[Machine]) -> Bootstrap {
-    match static_list(machines) {
+pub(super) fn existing_cluster_bootstrap(machines: &[Machine]) -> Bootstrap {
+    match static_bootstrap(machines) {
         Bootstrap::Static { members, token, .. } => Bootstrap::Static {
             members,
             token,
@@ -19,16 +19,20 @@ pub(super) fn existing(machines: &[Machine]) -> Bootstrap {
     }
 }
 
-impl Up {
-    async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+impl TestNode {
+    async fn change_members(&self, change: Change) -> Result<Changed, ChangeError> {
         self.node
-            .change_members(change, Instant::now() + DEADLINE)
+            .change_members(change, Instant::now() + TEST_TIMEOUT)
             .await
     }
 
-    async fn add(&self, machine: &Machine, is_learner: bool) -> Result<Changed, ChangeError> {
-        let peer_urls = vec![format!("http://{}", machine.peer)];
-        self.change(Change::Add {
+    async fn add_member(
+        &self,
+        machine: &Machine,
+        is_learner: bool,
+    ) -> Result<Changed, ChangeError> {
+        let peer_urls = vec![format!("http://{}", machine.peer_address)];
+        self.change_members(Change::Add {
             peer_urls,
             is_learner,
         })
@@ -41,8 +45,8 @@ impl Up {
 
     /// Waits for this number of voters in Raft. The member list for clients also shows members as
     /// voters that are still catching up.
-    async fn until_voters(&self, count: usize) {
-        until("the expected number of voters", || {
+    async fn wait_for_voters(&self, count: usize) {
+        wait_until("the expected number of voters", || {
             self.node.voters() == count
         })
         .await;
@@ -50,8 +54,8 @@ impl Up {
 }
 
 /// Waits until all members have announced themselves, which membership changes require.
-async fn until_healthy(nodes: &[Up]) {
-    until("all announced", || {
+async fn wait_until_announced(nodes: &[TestNode]) {
+    wait_until("all announced", || {
         nodes[0]
             .node
             .members()
@@ -64,57 +68,64 @@ async fn until_healthy(nodes: &[Up]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn learners_stay_learners_until_they_are_promoted() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let mut nodes = static_cluster(&machines[..1]).await;
+    let machines = create_machines(root.path(), 3);
+    let mut nodes = start_static_cluster(&machines[..1]).await;
     nodes[0].put("a", "1").await;
-    until_healthy(&nodes).await;
-    let added = nodes[0].add(&machines[1], true).await.unwrap();
+    wait_until_announced(&nodes).await;
+
+    let added = nodes[0].add_member(&machines[1], true).await.unwrap();
     let promote = Change::Promote { id: added.id };
-    let refusal = |result: Result<Changed, ChangeError>| match result.unwrap_err() {
-        ChangeError::Refused(refusal) => refusal,
+    let rejection = |result: Result<Changed, ChangeError>| match result.unwrap_err() {
+        ChangeError::Refused(rejection) => rejection,
         other => panic!("{other}"),
     };
     assert_eq!(
-        refusal(nodes[0].change(promote.clone()).await),
+        rejection(nodes[0].change_members(promote.clone()).await),
         Refusal::LearnerNotReady
     );
     assert_eq!(
-        refusal(nodes[0].add(&machines[2], true).await),
+        rejection(nodes[0].add_member(&machines[2], true).await),
         Refusal::TooManyLearners
     );
 
-    nodes.push(start(machines[1].config("n1", existing(&machines[..2]))).await);
+    nodes.push(start(machines[1].config("n1", existing_cluster_bootstrap(&machines[..2]))).await);
     assert_eq!(nodes[1].id(), added.id);
     assert!(nodes[1].node.status().is_learner);
+
     // The request goes to a node that may not be the leader.
-    let deadline = Instant::now() + DEADLINE;
-    while let Err(error) = nodes[1].change(promote.clone()).await {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while let Err(error) = nodes[1].change_members(promote.clone()).await {
         assert_eq!(error, ChangeError::Refused(Refusal::LearnerNotReady));
         assert!(Instant::now() < deadline, "the learner never caught up");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    nodes[0].until_voters(2).await;
-    assert_eq!(refusal(nodes[1].change(promote).await), Refusal::NotLearner);
+    nodes[0].wait_for_voters(2).await;
+    assert_eq!(
+        rejection(nodes[1].change_members(promote).await),
+        Refusal::NotLearner
+    );
 
     // Only the leader accepts a request to transfer its leadership.
-    let leader = nodes.iter().position(Up::leads).unwrap();
+    let leader = nodes.iter().position(TestNode::is_leader).unwrap();
     let target_id = nodes[1 - leader].id();
-    let maintenance =
-        |at: usize| MaintenanceClient::connect(format!("http://{}", machines[at].client));
+    let maintenance = |index: usize| {
+        MaintenanceClient::connect(format!("http://{}", machines[index].client_address))
+    };
     let request = MoveLeaderRequest { target_id };
-    let refused = maintenance(1 - leader)
+    let status = maintenance(1 - leader)
         .await
         .unwrap()
         .move_leader(request)
         .await
         .unwrap_err();
-    assert_eq!(refused.message(), "etcdserver: not leader");
+    assert_eq!(status.message(), "etcdserver: not leader");
+
     maintenance(leader)
         .await
         .unwrap()
         .move_leader(request)
         .await
         .unwrap();
-    until("the leader moved", || nodes[1 - leader].leads()).await;
+    wait_until("the leader moved", || nodes[1 - leader].is_leader()).await;
     stop_all(nodes).await;
 }

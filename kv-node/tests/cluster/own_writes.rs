@@ -11,23 +11,24 @@ const VALUE_BYTES: usize = 200_000;
 const ROUNDS: usize = 50;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_acknowledged_it_has_applied() {
+async fn node_applies_a_write_before_acknowledging_it() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let nodes = static_cluster(&machines).await;
+    let machines = create_machines(root.path(), 3);
+    let nodes = start_static_cluster(&machines).await;
     let value = "v".repeat(VALUE_BYTES);
+
     for round in 0..ROUNDS {
-        for (i, up) in nodes.iter().enumerate() {
+        for (i, test_node) in nodes.iter().enumerate() {
             let key = format!("{i}/{round}");
-            let store = up.node.store();
-            up.put(&key, &value).await;
+            let store = test_node.node.store();
+            test_node.put(&key, &value).await;
             let range = Range {
                 key: key.clone().into(),
                 ..Range::default()
             };
-            let found = store.range(&range).unwrap().result.kvs;
+            let kvs = store.range(&range).unwrap().result.kvs;
             assert_eq!(
-                found.len(),
+                kvs.len(),
                 1,
                 "{key} is missing on n{i}, which has acknowledged it"
             );
@@ -38,14 +39,16 @@ async fn what_a_node_acknowledged_it_has_applied() {
                 ttl_s: 600,
                 now_ms: 0,
             };
-            up.ask(Command::LeaseGrant(grant)).await;
+            test_node.execute(Command::LeaseGrant(grant)).await;
             assert!(
                 store.with_state(|state| state.lease(id)).is_some(),
                 "lease {id} on n{i}"
             );
 
             let revision = store.revision() - 1;
-            up.ask(Command::Compact(Compact { revision })).await;
+            test_node
+                .execute(Command::Compact(Compact { revision }))
+                .await;
             assert_eq!(
                 store.with_state(|state| state.compacted()),
                 revision,

@@ -3,36 +3,42 @@
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/partition.rs`.
 
 use super::{
-    switches::{Switches, port},
+    network::{TestNetwork, peer_port},
     *,
 };
 
 /// Number of values of 1 MiB in the snapshot.
-const VALUES: usize = 70;
+const LARGE_VALUES: usize = 70;
 /// Number of further writes, after which the log no longer reaches back to the beginning.
 const SMALL_VALUES: usize = 200;
 /// Bytes of the snapshot that are sent before it is cut off …
-const SENT_BEFORE: usize = 40 << 20;
+const CUT_OFF_AFTER_BYTES: usize = 40 << 20;
 /// … and maximum number of bytes that may be sent twice: flow control allows this much in transit.
-const IN_VAIN: usize = 25 << 20;
+const RESENT_BYTES_MAX: usize = 25 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_is_cut_off_resumes_where_it_was() {
-    let switches = Switches::default();
-    let launcher = Launcher::new(4).joining(3).behind(&switches);
-    let mut nodes = launcher.found().await;
-    let value = noise(1 << 20);
-    for i in 0..VALUES {
+async fn interrupted_snapshot_transfer_resumes() {
+    let network = TestNetwork::default();
+    let launcher = Launcher::new(4).with_discovery(3).with_network(&network);
+    let mut nodes = launcher.start_cluster().await;
+
+    let value = incompressible_bytes(1 << 20);
+    for i in 0..LARGE_VALUES {
         nodes[0].put(&format!("large{i}"), &value).await;
     }
     nodes[0].put_keys(SMALL_VALUES, "v").await;
-    let is_purged = || nodes.iter().all(|up| up.node.wal().purged().is_some());
-    until("purged logs", is_purged).await;
-    let to = port(&launcher.machines[3]);
-    switches.hold_after(to, SENT_BEFORE);
+    wait_until("purged logs", || {
+        nodes
+            .iter()
+            .all(|test_node| test_node.node.wal().purged().is_some())
+    })
+    .await;
+
+    let newcomer_port = peer_port(&launcher.machines[3]);
+    network.stall_after(newcomer_port, CUT_OFF_AFTER_BYTES);
     let newcomer = launcher.start(3).await;
-    until("more than half of the snapshot", || {
-        switches.sent_bytes(to) > SENT_BEFORE
+    wait_until("more than half of the snapshot", || {
+        network.sent_bytes(newcomer_port) > CUT_OFF_AFTER_BYTES
     })
     .await;
     assert_eq!(
@@ -40,26 +46,29 @@ async fn a_snapshot_that_is_cut_off_resumes_where_it_was() {
         0,
         "the snapshot has already arrived"
     );
-    switches.cut_off(to);
+
+    network.isolate(newcomer_port);
     // Only the snapshot's connection has carried a whole value.
-    switches.until_closed(to, value.len()).await;
+    network.wait_until_closed(newcomer_port, value.len()).await;
     assert_eq!(
         newcomer.node.store().keys(),
         0,
         "an incomplete snapshot was installed"
     );
+
     nodes[0].put("meanwhile", "1").await;
-    switches.heal();
+    network.heal();
     nodes.push(newcomer);
-    until("the whole snapshot", || {
-        nodes[3].node.store().keys() == VALUES + SMALL_VALUES + 1
+    wait_until("the whole snapshot", || {
+        nodes[3].node.store().keys() == LARGE_VALUES + SMALL_VALUES + 1
     })
     .await;
-    let sent_bytes = switches.sent_bytes(to);
+
+    let sent_bytes = network.sent_bytes(newcomer_port);
     assert!(
-        sent_bytes < (VALUES << 20) + IN_VAIN,
+        sent_bytes < (LARGE_VALUES << 20) + RESENT_BYTES_MAX,
         "{sent_bytes} bytes: the transfer started from the beginning"
     );
-    until_equal(&nodes).await;
+    wait_for_equal_hashes(&nodes).await;
     stop_all(nodes).await;
 }

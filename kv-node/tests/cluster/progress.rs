@@ -7,27 +7,29 @@ use kv_proto::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_list_of_members_has_the_urls_of_the_node_that_makes_it() {
+async fn first_member_list_includes_the_local_client_urls() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 4);
+    let machines = create_machines(root.path(), 4);
     let start_and_list = async |i: usize| {
-        let mut config = machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
-        config.limits.request_timeout = DEADLINE;
+        let mut config = machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
+        config.limits.request_timeout = TEST_TIMEOUT;
         config.election_timeout_ms = 2000;
-        let up = start(config).await;
-        let url = format!("http://{}", machines[i].client);
+        let test_node = start(config).await;
+
+        let url = format!("http://{}", machines[i].client_address);
         let mut cluster = ClusterClient::connect(url.clone()).await.unwrap();
-        let listed = cluster.member_list(MemberListRequest::default()).await;
-        let members = listed.unwrap().into_inner().members;
+        let response = cluster.member_list(MemberListRequest::default()).await;
+        let members = response.unwrap().into_inner().members;
         assert!(
             members
                 .iter()
                 .any(|member| member.client_ur_ls == [url.clone()]),
             "{members:?}"
         );
-        up
+        test_node
     };
+
     let mut nodes = futures::future::join_all((0..3).map(&start_and_list)).await;
     nodes.push(start_and_list(3).await);
-    futures::future::join_all(nodes.into_iter().map(Up::stop)).await;
+    futures::future::join_all(nodes.into_iter().map(TestNode::stop)).await;
 }

@@ -4,7 +4,7 @@ use kv_node::recover::{Args, run};
 
 use super::*;
 
-fn args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
+fn recover_args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
     Args {
         survivors: survivors
             .iter()
@@ -16,70 +16,80 @@ fn args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
     }
 }
 
-fn refused(args: &Args) -> String {
+fn recover_error(args: &Args) -> String {
     with_causes(&run(args).unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_is_made_of_the_best_survivor() {
+async fn recovery_uses_the_most_up_to_date_survivor() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 5);
-    let mut nodes = static_cluster(&machines).await;
+    let machines = create_machines(root.path(), 5);
+    let mut nodes = start_static_cluster(&machines).await;
     nodes[0].put("early", "1").await;
-    until_equal(&nodes).await;
-    let old_cluster = nodes[0].node.identity().cluster_id;
+    wait_for_equal_hashes(&nodes).await;
+    let old_cluster_id = nodes[0].node.identity().cluster_id;
+
     // The first member misses the last writes. Of the others, only the second survives.
     nodes.remove(0).stop().await;
     nodes[0].put_keys(100, "v").await;
-    until_equal(&nodes).await;
+    wait_for_equal_hashes(&nodes).await;
     let revision = nodes[0].node.store().revision();
-    let running = refused(&args(&[&machines[1]], &["n2"], None));
+
+    let in_use_error = recover_error(&recover_args(&[&machines[1]], &["n2"], None));
     assert!(
-        running.contains("is in use by another process"),
-        "{running}"
+        in_use_error.contains("is in use by another process"),
+        "{in_use_error}"
     );
     stop_all(nodes).await;
 
-    let new = Machine::new(root.path(), "new");
-    let both = [&machines[0], &machines[1]];
+    let new_machine = Machine::new(root.path(), "new");
+    let survivors = [&machines[0], &machines[1]];
     // The last task of a stopped node may hold its store a little longer.
-    let is_closed = || {
-        !refused(&args(&both, &["n2", "n3"], Some(&new))).contains("is in use by another process")
-    };
-    until("the stores are closed", is_closed).await;
-    let possible = refused(&args(&both, &["n2", "n3"], Some(&new)));
+    wait_until("the stores are closed", || {
+        !recover_error(&recover_args(&survivors, &["n2", "n3"], Some(&new_machine)))
+            .contains("is in use by another process")
+    })
+    .await;
+
+    let has_quorum_error =
+        recover_error(&recover_args(&survivors, &["n2", "n3"], Some(&new_machine)));
     assert!(
-        possible.contains("n0, n1, n4 are enough of the voters"),
-        "{possible}"
+        has_quorum_error.contains("n0, n1, n4 are enough of the voters"),
+        "{has_quorum_error}"
     );
     let lost = ["n2", "n3", "n4"];
-    let full = refused(&args(&both, &lost, Some(&machines[2])));
-    assert!(full.contains("is not empty"), "{full}");
-    run(&args(&both, &lost, None)).unwrap();
-    assert!(!new.dir.exists(), "created without --into");
-    run(&args(&both, &lost, Some(&new))).unwrap();
+    let not_empty_error = recover_error(&recover_args(&survivors, &lost, Some(&machines[2])));
+    assert!(
+        not_empty_error.contains("is not empty"),
+        "{not_empty_error}"
+    );
+
+    run(&recover_args(&survivors, &lost, None)).unwrap();
+    assert!(!new_machine.dir.exists(), "created without --into");
+    run(&recover_args(&survivors, &lost, Some(&new_machine))).unwrap();
 
     // The new member starts with the flags of the survivor, even on another machine.
-    let start_new = || start(new.config("n1", static_list(&machines)));
-    let up = start_new().await;
-    assert_ne!(up.node.identity().cluster_id, old_cluster);
-    assert_eq!(up.get("early").await.unwrap(), "1");
-    assert_eq!(up.get("k99").await.unwrap(), "v");
-    assert_eq!(up.node.store().revision(), revision);
-    up.put("after", "2").await;
-    up.stop().await;
+    let start_new = || start(new_machine.config("n1", static_bootstrap(&machines)));
+    let test_node = start_new().await;
+    assert_ne!(test_node.node.identity().cluster_id, old_cluster_id);
+    assert_eq!(test_node.get("early").await.unwrap(), "1");
+    assert_eq!(test_node.get("k99").await.unwrap(), "v");
+    assert_eq!(test_node.node.store().revision(), revision);
+    test_node.put("after", "2").await;
+    test_node.stop().await;
+
     // A member of the old cluster that is back meanwhile does not keep the new one from starting.
-    let old = start(machines[0].config("n0", static_list(&machines))).await;
-    let up = start_new().await;
-    old.stop().await;
-    assert_eq!(up.get("after").await.unwrap(), "2");
+    let old_node = start(machines[0].config("n0", static_bootstrap(&machines))).await;
+    let test_node = start_new().await;
+    old_node.stop().await;
+    assert_eq!(test_node.get("after").await.unwrap(), "2");
 
     // Others join it with empty directories. A node that returns with its old data is fenced.
     let others: Vec<Machine> = (0..2)
         .map(|i| Machine::new(root.path(), &format!("other{i}")))
         .collect();
     let join = Bootstrap::Dynamic {
-        join: vec![new.peer.clone()],
+        join: vec![new_machine.peer_address.clone()],
         expect: None,
     };
     let joining = others
@@ -87,66 +97,82 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
         .enumerate()
         .map(|(i, machine)| start(machine.config(&format!("o{i}"), join.clone())));
     let mut nodes = futures::future::join_all(joining).await;
-    nodes.push(up);
-    until("three voters", || {
-        nodes.iter().all(|up| up.node.voters() == 3)
+    nodes.push(test_node);
+    wait_until("three voters", || {
+        nodes.iter().all(|test_node| test_node.node.voters() == 3)
     })
     .await;
-    until_equal(&nodes).await;
-    let stranger = refusal(machines[3].config("n3", join.clone())).await;
-    assert!(stranger.contains("cluster was replaced"), "{stranger}");
+    wait_for_equal_hashes(&nodes).await;
+
+    let fenced_error = run_until_error(machines[3].config("n3", join.clone())).await;
+    assert!(
+        fenced_error.contains("cluster was replaced"),
+        "{fenced_error}"
+    );
     stop_all(nodes).await;
 
     // A return to the fenced data, at the address of a member of the successor, fences that in
     // turn.
-    std::fs::rename(&new.dir, root.path().join("aside")).unwrap();
-    run(&args(
+    std::fs::rename(&new_machine.dir, root.path().join("aside")).unwrap();
+    run(&recover_args(
         &[&machines[3]],
         &["n0", "n1", "n2", "n4"],
-        Some(&new),
+        Some(&new_machine),
     ))
     .unwrap();
-    let up = start(new.config("n3", static_list(&machines))).await;
-    assert_eq!(up.get("after").await, None);
-    let abandoned = refusal(others[0].config("o0", join)).await;
-    assert!(abandoned.contains("cluster was replaced"), "{abandoned}");
-    up.stop().await;
+    let test_node = start(new_machine.config("n3", static_bootstrap(&machines))).await;
+    assert_eq!(test_node.get("after").await, None);
+    let successor_error = run_until_error(others[0].config("o0", join)).await;
+    assert!(
+        successor_error.contains("cluster was replaced"),
+        "{successor_error}"
+    );
+    test_node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_never_acknowledged_is_kept_too() {
+async fn recovery_keeps_unacknowledged_log_entries() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let mut nodes = static_cluster(&machines).await;
+    let machines = create_machines(root.path(), 3);
+    let mut nodes = start_static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
-    let leader = until_leader(&nodes).await;
-    let leader_up = nodes.remove(leader);
+    let leader = wait_for_leader(&nodes).await;
+    let leader_node = nodes.remove(leader);
     stop_all(nodes).await;
+
     // This write is only in the leader's log, and no other node can acknowledge it.
     let put = Command::Put(Put {
         key: "b".into(),
         value: "2".into(),
         ..Put::default()
     });
-    let node = leader_up.node.clone();
-    let before = node.status().last_log_index;
-    let unknown = tokio::spawn(async move {
+    let node = leader_node.node.clone();
+    let last_index_before = node.status().last_log_index;
+    let proposal = tokio::spawn(async move {
         node.propose(put, Instant::now() + Duration::from_secs(1))
             .await
     });
-    let outcome = unknown.await.unwrap();
-    let kept = leader_up.node.status().last_log_index > before;
-    leader_up.stop().await;
-    let new = Machine::new(root.path(), "new");
+    let outcome = proposal.await.unwrap();
+    let was_appended = leader_node.node.status().last_log_index > last_index_before;
+    leader_node.stop().await;
+
+    let new_machine = Machine::new(root.path(), "new");
     let lost: Vec<String> = (0..3)
         .filter(|i| *i != leader)
         .map(|i| format!("n{i}"))
         .collect();
     let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
-    run(&args(&[&machines[leader]], &lost, Some(&new))).unwrap();
-    let up = start(new.config(&format!("n{leader}"), static_list(&machines))).await;
-    assert_eq!(up.get("a").await.unwrap(), "1");
+    run(&recover_args(
+        &[&machines[leader]],
+        &lost,
+        Some(&new_machine),
+    ))
+    .unwrap();
+
+    let test_node =
+        start(new_machine.config(&format!("n{leader}"), static_bootstrap(&machines))).await;
+    assert_eq!(test_node.get("a").await.unwrap(), "1");
     assert!(outcome.is_err());
-    assert_eq!(up.get("b").await.is_some(), kept);
-    up.stop().await;
+    assert_eq!(test_node.get("b").await.is_some(), was_appended);
+    test_node.stop().await;
 }

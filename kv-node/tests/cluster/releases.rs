@@ -4,27 +4,29 @@ use kv_node::internals::{self, Formats};
 use kv_process::words::with_causes;
 use kv_store::internals::format;
 
-use crate::common::{Launcher, Up, leader_of, start_in, stop_all, until, until_ready};
+use crate::common::{
+    Launcher, TestNode, find_leader, start_with_env, stop_all, wait_until, wait_until_ready,
+};
 
 /// Starts a node with the disk that its flags ask for.
-async fn start(launcher: &Launcher, at: usize) -> Up {
-    let settings = launcher.settings(at);
-    start_in(settings.env(), settings).await
+async fn start(launcher: &Launcher, index: usize) -> TestNode {
+    let settings = launcher.settings(index);
+    start_with_env(settings.env(), settings).await
 }
 
-async fn restart(launcher: &Launcher, nodes: &mut Vec<Up>, at: usize) {
-    nodes.remove(at).stop().await;
-    nodes.insert(at, start(launcher, at).await);
-    until_ready(&launcher.machines[at].client).await;
+async fn restart(launcher: &Launcher, nodes: &mut Vec<TestNode>, index: usize) {
+    nodes.remove(index).stop().await;
+    nodes.insert(index, start(launcher, index).await);
+    wait_until_ready(&launcher.machines[index].client_address).await;
 }
 
 /// Undoes the last revision through a node, and returns the status of the response.
-async fn undo(launcher: &Launcher, nodes: &[Up], at: usize) -> u16 {
-    let address = &launcher.machines[at].client;
-    until_ready(address).await;
+async fn undo(launcher: &Launcher, nodes: &[TestNode], index: usize) -> u16 {
+    let address = &launcher.machines[index].client_address;
+    wait_until_ready(address).await;
     let url = format!(
         "http://{address}/v1/undo?revision={}",
-        nodes[at].node.store().revision()
+        nodes[index].node.store().revision()
     );
     reqwest::Client::new()
         .post(url)
@@ -36,94 +38,119 @@ async fn undo(launcher: &Launcher, nodes: &[Up], at: usize) -> u16 {
 }
 
 /// Three nodes, of which the leader and one more are a version ahead of this build.
-async fn half_upgraded(flags: &[String]) -> (Launcher, Vec<Up>) {
-    let mut launcher = Launcher::new(3)
-        .with_settings(|at, settings| settings.formats.protocol += u32::from(at > 0));
+async fn start_partly_upgraded(flags: &[String]) -> (Launcher, Vec<TestNode>) {
+    let mut launcher = Launcher::new(3).with_settings(|index, settings| {
+        if index > 0 {
+            settings.formats.protocol += 1;
+        }
+    });
     launcher.flags.fill(flags.to_vec());
-    let mut nodes = launcher.found().await;
-    until_ready(&launcher.machines[0].client).await;
+    let mut nodes = launcher.start_cluster().await;
+    wait_until_ready(&launcher.machines[0].client_address).await;
+
     nodes.remove(0).stop().await;
-    until("an upgraded node leads", || {
-        leader_of(&nodes, None).is_some()
+    wait_until("an upgraded node leads", || {
+        find_leader(&nodes, None).is_some()
     })
     .await;
+
     nodes.insert(0, start(&launcher, 0).await);
-    until("all know each other's version", || {
-        nodes.iter().all(|up| up.node.members_are_upgraded())
+    wait_until("all know each other's version", || {
+        nodes
+            .iter()
+            .all(|test_node| test_node.node.members_are_upgraded())
     })
     .await;
     (launcher, nodes)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_are_a_version_ahead_keep_undo_and_the_standby() {
-    let (launcher, primary) = half_upgraded(&[]).await;
-    let source = format!("--standby-of=http://{}", launcher.machines[1].client);
-    let (_launcher, standby) = half_upgraded(&[source]).await;
-    for (at, up) in primary.iter().enumerate() {
-        up.put("key", "right").await;
-        let revision = up.node.store().revision();
-        up.put(&format!("wrong/{at}"), "").await;
-        assert_eq!(undo(&launcher, &primary, at).await, 200);
-        until("the standby has the undo", || {
-            standby[at].node.store().revision() >= revision + 2
+async fn undo_and_standby_work_with_mixed_protocol_versions() {
+    let (launcher, primary) = start_partly_upgraded(&[]).await;
+    let source = format!(
+        "--standby-of=http://{}",
+        launcher.machines[1].client_address
+    );
+    let (_launcher, standby) = start_partly_upgraded(&[source]).await;
+
+    for (index, test_node) in primary.iter().enumerate() {
+        test_node.put("key", "right").await;
+        let revision = test_node.node.store().revision();
+        test_node.put(&format!("wrong/{index}"), "").await;
+        assert_eq!(undo(&launcher, &primary, index).await, 200);
+        wait_until("the standby has the undo", || {
+            standby[index].node.store().revision() >= revision + 2
         })
         .await;
-        assert_eq!(standby[at].get("key").await.unwrap(), "right");
+        assert_eq!(standby[index].get("key").await.unwrap(), "right");
     }
     stop_all(standby).await;
     stop_all(primary).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_standby_is_not_ready_before_it_has_noted_its_source() {
-    let absent = Launcher::new(1);
+async fn new_standby_is_not_ready_until_it_has_recorded_its_source() {
+    let offline_source = Launcher::new(1);
     let mut launcher = Launcher::new(1);
-    launcher.flags[0] = vec![format!("--standby-of=http://{}", absent.machines[0].client)];
-    let up = launcher.start(0).await;
-    let checks = up.node.checks();
+    launcher.flags[0] = vec![format!(
+        "--standby-of=http://{}",
+        offline_source.machines[0].client_address
+    )];
+    let test_node = launcher.start(0).await;
+    let checks = test_node.node.checks();
     let standby = checks.iter().find(|check| check.name == "standby").unwrap();
     assert!(standby.failure.is_some());
-    up.stop().await;
+    test_node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_member_with_the_flag_holds_back_the_format_of_all() {
-    let hold = vec!["--compatible-with=0.1.1".to_owned()];
+async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
+    let compatibility_flags = vec!["--compatible-with=0.1.1".to_owned()];
     let mut launcher = Launcher::new(3);
-    launcher.flags.fill(hold.clone());
-    let mut nodes = futures::future::join_all((0..3).map(|at| start(&launcher, at))).await;
+    launcher.flags.fill(compatibility_flags.clone());
+    let mut nodes = futures::future::join_all((0..3).map(|index| start(&launcher, index))).await;
     nodes[0].put("key", "kept").await;
-    for at in 0..2 {
-        launcher.flags[at].clear();
-        restart(&launcher, &mut nodes, at).await;
+
+    for index in 0..2 {
+        launcher.flags[index].clear();
+        restart(&launcher, &mut nodes, index).await;
     }
-    let report = reqwest::get(format!("http://{}/v1/cluster", launcher.machines[2].client)).await;
+
+    let report = reqwest::get(format!(
+        "http://{}/v1/cluster",
+        launcher.machines[2].client_address
+    ))
+    .await;
     let report = report.unwrap().text().await.unwrap();
     assert!(
         report.contains("--compatible-with 0.1.1 on n2 holds back"),
         "{report}"
     );
     assert_eq!(undo(&launcher, &nodes, 2).await, 409);
+
     // The subject is that nothing happens, although nodes check every second.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    assert!(nodes.iter().all(|up| format(up.node.store()) == 3));
+    assert!(
+        nodes
+            .iter()
+            .all(|test_node| format(test_node.node.store()) == 3)
+    );
 
     launcher.flags[2].clear();
     restart(&launcher, &mut nodes, 2).await;
-    until("all stores have changed", || {
+    wait_until("all stores have changed", || {
         nodes
             .iter()
-            .all(|up| format(up.node.store()) == Formats::NEWEST.store)
+            .all(|test_node| format(test_node.node.store()) == Formats::NEWEST.store)
     })
     .await;
     assert_eq!(nodes[2].get("key").await.unwrap(), "kept");
 
     nodes.remove(2).stop().await;
-    launcher.flags[2] = hold;
+    launcher.flags[2] = compatibility_flags;
     let settings = launcher.settings(2);
-    let too_late = internals::run(settings.clone(), settings.env(), std::future::pending()).await;
-    let message = with_causes(&too_late.unwrap_err());
+    let result = internals::run(settings.clone(), settings.env(), std::future::pending()).await;
+    let message = with_causes(&result.unwrap_err());
     assert!(
         message.contains("which release 0.1.1 cannot open"),
         "{message}"

@@ -5,7 +5,7 @@
 
 use kv_node::RunError;
 
-use super::{membership::existing, *};
+use super::{membership::existing_cluster_bootstrap, *};
 
 fn copy_dir(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp")
@@ -17,24 +17,29 @@ fn copy_dir(from: &Path, to: &Path) {
 
 /// Takes the last node out of `nodes`, and leaves its directory as it was before its latest writes.
 /// Returns its ID.
-async fn roll_back(nodes: &mut Vec<Up>, config: &Config) -> u64 {
+async fn roll_back(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
     let dir = &config.data_dir;
     let copy = config.data_dir.with_extension("copy");
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;
     copy_dir(dir, &copy);
+
     // With the second node down, a write needs the confirmation of the third.
     let third = start(config.clone()).await;
     nodes.pop().unwrap().stop().await;
-    until("the first node leads", || nodes[0].leads() || third.leads()).await;
-    let first = nodes[0].node.identity().member_id;
-    while !nodes[0].leads() {
+    wait_until("the first node leads", || {
+        nodes[0].is_leader() || third.is_leader()
+    })
+    .await;
+    let first_id = nodes[0].node.identity().member_id;
+    while !nodes[0].is_leader() {
         third
             .node
-            .transfer_leader(first, Instant::now() + Duration::from_secs(1))
+            .transfer_leader(first_id, Instant::now() + Duration::from_secs(1))
             .await;
     }
     nodes[0].put("after", "the copy").await;
+
     let id = third.node.identity().member_id;
     third.stop().await;
     std::fs::remove_dir_all(dir).unwrap();
@@ -49,30 +54,31 @@ async fn assert_exits(config: Config, id: u64) {
         Env::real(),
         std::future::pending(),
     ));
-    let ended = tokio::time::timeout(DEADLINE, run)
+    let result = tokio::time::timeout(TEST_TIMEOUT, run)
         .await
         .expect("the node stops");
     assert!(
-        matches!(ended, Err(RunError::RolledBack(same)) if same == id),
-        "{ended:?}"
+        matches!(result, Err(RunError::RolledBack(reported_id)) if reported_id == id),
+        "{result:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_quorum() {
+async fn rolled_back_member_replaces_itself_once_the_others_have_a_quorum() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
+    let machines = create_machines(root.path(), 3);
+    let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     let id = roll_back(&mut nodes, &config(2)).await;
 
     // The node waits half an election timeout for its peers to report the rollback, so this timeout
     // only ends a hung test.
-    let listed = Config {
-        election_timeout_ms: 2 * DEADLINE.as_millis() as u64,
-        ..machines[2].config("n2", existing(&machines))
+    let static_config = Config {
+        election_timeout_ms: 2 * TEST_TIMEOUT.as_millis() as u64,
+        ..machines[2].config("n2", existing_cluster_bootstrap(&machines))
     };
-    assert_exits(listed.clone(), id).await;
+    assert_exits(static_config.clone(), id).await;
+
     // The node waits ten election timeouts for a quorum of the others, which cannot exist while the
     // second node is down.
     let without_quorum = Config {
@@ -89,9 +95,9 @@ async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_
     nodes.push(start(config(1)).await);
     nodes[0].put("with", "a quorum").await;
     // With a static list, only the operator may replace the member.
-    assert_exits(listed, id).await;
+    assert_exits(static_config, id).await;
 
-    let replaced = until("a new member has replaced the old one", || {
+    let replaced = wait_until("a new member has replaced the old one", || {
         let members = nodes[0].node.members();
         members.len() == 3
             && members

@@ -4,31 +4,33 @@
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/term_acks.rs`.
 
 use super::{
-    switches::{Passage, Switches, port},
+    network::{LinkState, TestNetwork, peer_port},
     *,
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_of_five_voters_serve_no_read() {
-    let switches = Switches::default();
-    let launcher = Launcher::new(5).behind(&switches);
-    let nodes = launcher.found().await;
+async fn minority_with_the_leader_cannot_serve_linearizable_reads() {
+    let network = TestNetwork::default();
+    let launcher = Launcher::new(5).with_network(&network);
+    let nodes = launcher.start_cluster().await;
     nodes[0].put("a", "1").await;
-    let leader = until_leader(&nodes).await;
+
+    let leader = wait_for_leader(&nodes).await;
     let follower = (leader + 1) % 5;
-    let minority = [leader, follower].map(|at| port(&launcher.machines[at]));
-    switches.set(move |from, to| {
+    let minority = [leader, follower].map(|index| peer_port(&launcher.machines[index]));
+    network.set_rule(move |from, to| {
         if minority.contains(&from) == minority.contains(&to) {
-            Passage::Open
+            LinkState::Open
         } else {
-            Passage::Still
+            LinkState::Stalled
         }
     });
+
     let read = nodes[follower]
         .node
-        .read_barrier(Instant::now() + DEADLINE)
+        .read_barrier(Instant::now() + TEST_TIMEOUT)
         .await;
     assert_eq!(read, Err(kv_node::ReadBarrierError::NoLeader));
-    switches.heal();
+    network.heal();
     stop_all(nodes).await;
 }

@@ -10,48 +10,50 @@ use kv_proto::etcdserverpb::{
 use tonic::{Code, Request};
 
 use super::{
-    auth::{Client, enable},
+    auth::{Client, enable_auth},
     *,
 };
-use crate::common::{HandClock, until_ready};
+use crate::common::{ManualClock, wait_until_ready};
 
 /// The pause between a client's calls. With a TTL of 300 s, none of them may be forgotten.
 const PAUSE: Duration = Duration::from_secs(200);
 
 /// A cluster in which root has logged in. One more node can join it.
-struct Cluster {
-    nodes: Vec<Up>,
+struct TestCluster {
+    nodes: Vec<TestNode>,
     /// Moves the wall clocks of all nodes ahead.
-    clock: HandClock,
+    clock: ManualClock,
     token: String,
     launcher: Launcher,
 }
 
-impl Cluster {
-    async fn start(founders: usize) -> Cluster {
-        let clock = HandClock::default();
-        let ahead = clock.monotonic();
-        let unix_time = Arc::new(move || SystemTime::UNIX_EPOCH.elapsed().unwrap() + ahead());
-        let launcher = Launcher::new(founders + 1)
-            .joining(founders)
+impl TestCluster {
+    async fn start(initial_members: usize) -> TestCluster {
+        let clock = ManualClock::default();
+        let clock_offset = clock.monotonic();
+        let unix_time =
+            Arc::new(move || SystemTime::UNIX_EPOCH.elapsed().unwrap() + clock_offset());
+        let launcher = Launcher::new(initial_members + 1)
+            .with_discovery(initial_members)
             .with_settings(|_, settings| settings.auth.bcrypt_cost = Some(4))
             .with_env(move |_, env| env.unix_time = unix_time.clone());
 
-        let nodes = launcher.found().await;
-        for machine in &launcher.machines[..founders] {
-            until_ready(&machine.client).await;
+        let nodes = launcher.start_cluster().await;
+        for machine in &launcher.machines[..initial_members] {
+            wait_until_ready(&machine.client_address).await;
         }
 
-        let client = Client::of(&launcher.machines[0]);
-        enable(&client).await;
+        let client = Client::new(&launcher.machines[0]);
+        enable_auth(&client).await;
         let token = client.login("root", "root's").await;
-        for up in &nodes {
-            up.node
-                .read_barrier(Instant::now() + DEADLINE)
+        for test_node in &nodes {
+            test_node
+                .node
+                .read_barrier(Instant::now() + TEST_TIMEOUT)
                 .await
                 .unwrap();
         }
-        Cluster {
+        TestCluster {
             nodes,
             clock,
             token,
@@ -59,18 +61,18 @@ impl Cluster {
         }
     }
 
-    async fn start_node(&mut self, at: usize) {
-        self.nodes.push(self.launcher.start(at).await);
-        until_ready(&self.launcher.machines[at].client).await;
+    async fn start_node(&mut self, index: usize) {
+        self.nodes.push(self.launcher.start(index).await);
+        wait_until_ready(&self.launcher.machines[index].client_address).await;
     }
 
-    fn client(&self, at: usize) -> Client {
-        Client::of(&self.launcher.machines[at]).with(&self.token)
+    fn client(&self, index: usize) -> Client {
+        Client::new(&self.launcher.machines[index]).with_token(&self.token)
     }
 
-    async fn read_after(&self, pause: Duration, at: usize) -> Result<(), Code> {
+    async fn read_after(&self, pause: Duration, index: usize) -> Result<(), Code> {
         self.clock.advance(pause);
-        let client = self.client(at);
+        let client = self.client(index);
         let response = KvClient::new(client.channel())
             .range(client.request(range()))
             .await;
@@ -95,9 +97,9 @@ fn requiring_leader<T>(mut request: Request<T>) -> Request<T> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_in_use_is_valid_on_other_members_and_on_new_ones() {
-    let mut cluster = Cluster::start(3).await;
-    for at in 0..3 {
-        assert_eq!(cluster.read_after(PAUSE, at).await, Ok(()));
+    let mut cluster = TestCluster::start(3).await;
+    for index in 0..3 {
+        assert_eq!(cluster.read_after(PAUSE, index).await, Ok(()));
     }
 
     cluster.start_node(3).await;
@@ -115,8 +117,8 @@ async fn a_token_in_use_is_valid_on_other_members_and_on_new_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_keeps_a_token_in_use_and_revives_no_other() {
-    let mut cluster = Cluster::start(1).await;
+async fn restart_keeps_used_tokens_valid_and_expired_tokens_invalid() {
+    let mut cluster = TestCluster::start(1).await;
     assert_eq!(cluster.read_after(PAUSE, 0).await, Ok(()));
 
     for (downtime, expected) in [(PAUSE, Ok(())), (2 * PAUSE, Err(Code::Unauthenticated))] {
@@ -130,7 +132,7 @@ async fn a_restart_keeps_a_token_in_use_and_revives_no_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_on_a_stream_keep_its_token_valid() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let client = cluster.client(0);
     let (requests, stream) = mpsc::unbounded();
     let opened = LeaseClient::new(client.channel())
@@ -151,12 +153,12 @@ async fn requests_on_a_stream_keep_its_token_valid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_failed_calls_count_as_uses_and_no_token_is_called_expired() {
-    let mut cluster = Cluster::start(2).await;
+async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable() {
+    let mut cluster = TestCluster::start(2).await;
     let busy = cluster.client(0);
-    let idle = busy.with(&busy.login("alice", "alice's").await);
+    let idle = busy.with_token(&busy.login("alice", "alice's").await);
     cluster.nodes.pop().unwrap().stop().await;
-    until("no leader", || cluster.nodes[0].node.leader().is_none()).await;
+    wait_until("no leader", || cluster.nodes[0].node.leader().is_none()).await;
 
     let mut kv = KvClient::new(busy.channel());
     for _ in 0..2 {
@@ -181,7 +183,10 @@ async fn without_a_quorum_failed_calls_count_as_uses_and_no_token_is_called_expi
     assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
 
     // The console must learn that it needs a login for diagnosis.
-    let url = format!("http://{}/v1/cluster", cluster.launcher.machines[0].client);
+    let url = format!(
+        "http://{}/v1/cluster",
+        cluster.launcher.machines[0].client_address
+    );
     let token = idle
         .request(())
         .metadata()

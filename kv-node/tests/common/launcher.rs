@@ -11,10 +11,12 @@ use kv_node::{
 use tempfile::TempDir;
 
 use super::{
-    Machine, Up,
-    machine::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, QUOTA_BYTES, SNAPSHOT_COUNT, TOKEN},
-    machines, start_in,
-    switches::{Switches, port},
+    Machine, TestNode, create_machines,
+    machine::{
+        CLUSTER_TOKEN, ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, QUOTA_BYTES, SNAPSHOT_COUNT,
+    },
+    network::{TestNetwork, peer_port},
+    start_with_env,
 };
 
 /// Changes something of the node with this index, before each of its starts.
@@ -25,41 +27,42 @@ type Adjustment<T> = Box<dyn Fn(usize, &mut T) + Send + Sync>;
 ///
 /// ```ignore
 /// let mut launcher = Launcher::new(3).with_settings(|_, settings| settings.quota_bytes = 100_000);
-/// let mut nodes = launcher.found().await;
+/// let mut nodes = launcher.start_cluster().await;
 /// nodes.pop().unwrap().stop().await;
 /// launcher.flags[2].push("--zone=b".to_owned());
 /// nodes.push(launcher.start(2).await);
 /// ```
 ///
 /// For a change to one start only, pass [`Launcher::env`] and [`Launcher::settings`] to
-/// [`start_in`].
+/// [`start_with_env`].
 pub(crate) struct Launcher {
     pub(crate) machines: Vec<Machine>,
     /// Further flags for each node. They win over those of the launcher.
     pub(crate) flags: Vec<Vec<String>>,
     bootstrap_expect: Option<usize>,
-    settings: Vec<Adjustment<Settings>>,
-    env: Vec<Adjustment<Env>>,
+    settings_adjustments: Vec<Adjustment<Settings>>,
+    env_adjustments: Vec<Adjustment<Env>>,
     _root: TempDir,
 }
 
 impl Launcher {
-    /// Machines that all found a cluster, from a static list.
+    /// Machines that all bootstrap a cluster, from a static list.
     pub(crate) fn new(count: usize) -> Launcher {
         let root = tempfile::tempdir().unwrap();
         Launcher {
-            machines: machines(root.path(), count),
+            machines: create_machines(root.path(), count),
             flags: vec![Vec::new(); count],
             bootstrap_expect: None,
-            settings: Vec::new(),
-            env: Vec::new(),
+            settings_adjustments: Vec::new(),
+            env_adjustments: Vec::new(),
             _root: root,
         }
     }
 
-    /// Lets the nodes find each other with `--join`. Only the first `founders` found the cluster.
-    pub(crate) fn joining(mut self, founders: usize) -> Launcher {
-        self.bootstrap_expect = Some(founders);
+    /// Lets the nodes find each other with `--join`. Only the first `initial_members` bootstrap the
+    /// cluster.
+    pub(crate) fn with_discovery(mut self, initial_members: usize) -> Launcher {
+        self.bootstrap_expect = Some(initial_members);
         self
     }
 
@@ -68,7 +71,7 @@ impl Launcher {
         mut self,
         adjust: impl Fn(usize, &mut Settings) + Send + Sync + 'static,
     ) -> Launcher {
-        self.settings.push(Box::new(adjust));
+        self.settings_adjustments.push(Box::new(adjust));
         self
     }
 
@@ -77,28 +80,28 @@ impl Launcher {
         mut self,
         adjust: impl Fn(usize, &mut Env) + Send + Sync + 'static,
     ) -> Launcher {
-        self.env.push(Box::new(adjust));
+        self.env_adjustments.push(Box::new(adjust));
         self
     }
 
-    /// Lets the nodes reach their peers through the switches.
-    pub(crate) fn behind(self, switches: &Switches) -> Launcher {
+    /// Lets the nodes reach their peers through a network whose links the test controls.
+    pub(crate) fn with_network(self, network: &TestNetwork) -> Launcher {
         let dials: Vec<_> = self
             .machines
             .iter()
-            .map(|machine| switches.dial(port(machine)))
+            .map(|machine| network.dial(peer_port(machine)))
             .collect();
-        self.with_env(move |at, env| env.dial = dials[at].clone())
+        self.with_env(move |index, env| env.dial = dials[index].clone())
     }
 
     /// The command line of a node.
-    pub(crate) fn args(&self, at: usize) -> Args {
-        let machine = &self.machines[at];
-        let own = [
-            format!("--name=n{at}"),
+    pub(crate) fn args(&self, index: usize) -> Args {
+        let machine = &self.machines[index];
+        let default_flags = [
+            format!("--name=n{index}"),
             format!("--data-dir={}", machine.dir.display()),
-            format!("--listen-client-urls=http://{}", machine.client),
-            format!("--listen-peer-urls=http://{}", machine.peer),
+            format!("--listen-client-urls=http://{}", machine.client_address),
+            format!("--listen-peer-urls=http://{}", machine.peer_address),
             format!("--heartbeat-interval={HEARTBEAT_INTERVAL_MS}"),
             format!("--election-timeout={ELECTION_TIMEOUT_MS}"),
             format!("--snapshot-count={SNAPSHOT_COUNT}"),
@@ -106,7 +109,13 @@ impl Launcher {
             "--initial-corrupt-check=false".to_owned(),
             "--corrupt-check-time=0".to_owned(),
         ];
-        let flags = [&own[..], &self.bootstrap_flags(), &self.flags[at]].concat();
+        let flags = [
+            &default_flags[..],
+            &self.bootstrap_flags(),
+            &self.flags[index],
+        ]
+        .concat();
+
         let command = Args::augment_args(clap::Command::new("node"));
         let matches = command
             .no_binary_name(true)
@@ -116,50 +125,56 @@ impl Launcher {
     }
 
     fn bootstrap_flags(&self) -> [String; 2] {
-        let peers = self.machines.iter().map(|machine| machine.peer.as_str());
-        if let Some(founders) = self.bootstrap_expect {
+        let peers = self
+            .machines
+            .iter()
+            .map(|machine| machine.peer_address.as_str());
+        if let Some(initial_members) = self.bootstrap_expect {
             return [
                 format!("--join={}", peers.collect::<Vec<_>>().join(",")),
-                format!("--bootstrap-expect={founders}"),
+                format!("--bootstrap-expect={initial_members}"),
             ];
         }
+
         let members = peers
             .enumerate()
-            .map(|(at, peer)| format!("n{at}=http://{peer}"));
+            .map(|(index, peer)| format!("n{index}=http://{peer}"));
         [
             format!(
                 "--initial-cluster={}",
                 members.collect::<Vec<_>>().join(",")
             ),
-            format!("--initial-cluster-token={TOKEN}"),
+            format!("--initial-cluster-token={CLUSTER_TOKEN}"),
         ]
     }
 
     /// The settings for the next start of a node. They also depend on what its data directory
     /// remembers.
-    pub(crate) fn settings(&self, at: usize) -> Settings {
-        let mut settings = internals::settings(self.args(at)).unwrap();
-        self.settings
+    pub(crate) fn settings(&self, index: usize) -> Settings {
+        let mut settings = internals::settings(self.args(index)).unwrap();
+        self.settings_adjustments
             .iter()
-            .for_each(|adjust| adjust(at, &mut settings));
+            .for_each(|adjust| adjust(index, &mut settings));
         settings
     }
 
     /// The environment for the next start of a node.
-    pub(crate) fn env(&self, at: usize) -> Env {
+    pub(crate) fn env(&self, index: usize) -> Env {
         let mut env = Env::real();
-        self.env.iter().for_each(|adjust| adjust(at, &mut env));
+        self.env_adjustments
+            .iter()
+            .for_each(|adjust| adjust(index, &mut env));
         env
     }
 
     /// Starts a node, or starts it again.
-    pub(crate) fn start(&self, at: usize) -> BoxFuture<'static, Up> {
-        start_in(self.env(at), self.settings(at))
+    pub(crate) fn start(&self, index: usize) -> BoxFuture<'static, TestNode> {
+        start_with_env(self.env(index), self.settings(index))
     }
 
-    /// Starts all founders. They wait for each other, but not for a leader.
-    pub(crate) async fn found(&self) -> Vec<Up> {
-        let founders = self.bootstrap_expect.unwrap_or(self.machines.len());
-        join_all((0..founders).map(|at| self.start(at))).await
+    /// Starts all initial members. They wait for each other, but not for a leader.
+    pub(crate) async fn start_cluster(&self) -> Vec<TestNode> {
+        let initial_members = self.bootstrap_expect.unwrap_or(self.machines.len());
+        join_all((0..initial_members).map(|index| self.start(index))).await
     }
 }

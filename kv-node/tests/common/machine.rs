@@ -21,20 +21,21 @@ pub(crate) const SHORT_ELECTION_TIMEOUT_MS: u64 = 300;
 /// Far below the default, so that a few hundred writes purge the log.
 pub(super) const SNAPSHOT_COUNT: u64 = 50;
 pub(super) const QUOTA_BYTES: u64 = 1 << 30;
-pub(super) const TOKEN: &str = "test";
+pub(super) const CLUSTER_TOKEN: &str = "test";
 
+/// The data directory and the `host:port` addresses of one node.
 pub(crate) struct Machine {
     pub(crate) dir: PathBuf,
-    pub(crate) peer: String,
-    pub(crate) client: String,
+    pub(crate) peer_address: String,
+    pub(crate) client_address: String,
 }
 
 impl Machine {
     pub(crate) fn new(root: &Path, name: &str) -> Machine {
         Machine {
             dir: root.join(name),
-            peer: free_address(),
-            client: free_address(),
+            peer_address: free_address(),
+            client_address: free_address(),
         }
     }
 
@@ -45,11 +46,11 @@ impl Machine {
         Config {
             name: name.to_owned(),
             data_dir: self.dir.clone(),
-            listen_client: vec![self.client.clone().into()],
+            listen_client: vec![self.client_address.clone().into()],
             listen_metrics: Vec::new(),
-            client_urls: vec![format!("http://{}", self.client)],
-            listen_peer: vec![self.peer.clone().into()],
-            peer_urls: vec![format!("http://{}", self.peer)],
+            client_urls: vec![format!("http://{}", self.client_address)],
+            listen_peer: vec![self.peer_address.clone().into()],
+            peer_urls: vec![format!("http://{}", self.peer_address)],
             tls: Tls::default(),
             bootstrap,
             zone: String::new(),
@@ -77,27 +78,34 @@ impl Machine {
     }
 }
 
-pub(crate) fn static_list(machines: &[Machine]) -> Bootstrap {
-    let members = machines
-        .iter()
-        .enumerate()
-        .map(|(i, m)| (format!("n{i}"), vec![format!("http://{}", m.peer)]));
+/// Bootstraps a new cluster of these machines, as `--initial-cluster` does.
+pub(crate) fn static_bootstrap(machines: &[Machine]) -> Bootstrap {
+    let members = machines.iter().enumerate().map(|(i, machine)| {
+        (
+            format!("n{i}"),
+            vec![format!("http://{}", machine.peer_address)],
+        )
+    });
     Bootstrap::Static {
         members: members.collect::<BTreeMap<_, _>>(),
-        token: TOKEN.to_owned(),
+        token: CLUSTER_TOKEN.to_owned(),
         existing: false,
     }
 }
 
-pub(crate) fn dynamic(machines: &[Machine], expect: usize) -> Bootstrap {
+/// Discovers peers among these machines, as `--join` with `--bootstrap-expect` does.
+pub(crate) fn dynamic_bootstrap(machines: &[Machine], expect: usize) -> Bootstrap {
     Bootstrap::Dynamic {
-        join: machines.iter().map(|m| m.peer.clone()).collect(),
+        join: machines
+            .iter()
+            .map(|machine| machine.peer_address.clone())
+            .collect(),
         expect: Some(expect),
     }
 }
 
 /// Machines with the directories `n0`, `n1`, …
-pub(crate) fn machines(root: &Path, count: usize) -> Vec<Machine> {
+pub(crate) fn create_machines(root: &Path, count: usize) -> Vec<Machine> {
     (0..count)
         .map(|i| Machine::new(root, &format!("n{i}")))
         .collect()

@@ -2,8 +2,8 @@
 
 mod launcher;
 mod machine;
-pub(crate) mod switches;
-mod up;
+pub(crate) mod network;
+mod test_node;
 
 use std::{
     env,
@@ -19,37 +19,41 @@ use tokio::time::Instant;
 
 pub(crate) use launcher::Launcher;
 pub(crate) use machine::{
-    ELECTION_TIMEOUT_MS, Machine, SHORT_ELECTION_TIMEOUT_MS, dynamic, machines, static_list,
+    ELECTION_TIMEOUT_MS, Machine, SHORT_ELECTION_TIMEOUT_MS, create_machines, dynamic_bootstrap,
+    static_bootstrap,
 };
-pub(crate) use up::{
-    Up, leader_of, refusal, start, start_in, static_cluster, stop_all, until_equal, until_leader,
+pub(crate) use test_node::{
+    TestNode, find_leader, run_until_error, start, start_static_cluster, start_with_env, stop_all,
+    wait_for_equal_hashes, wait_for_leader,
 };
 
 /// Timeout for every step of these tests. It only ends a test that hangs.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause between two checks of a condition.
-pub(crate) const POLL: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a test in a child process, for tests of process-wide state: `cargo test` runs all tests of
 /// a binary in one process. `name` is the full name of the calling test, with its module.
-pub(crate) async fn in_own_process(name: &str, test: impl AsyncFnOnce()) {
+pub(crate) async fn run_in_child_process(name: &str, test: impl AsyncFnOnce()) {
     const IS_CHILD: &str = "QUORATE_TEST_OWN_PROCESS";
     if env::var_os(IS_CHILD).is_some() {
         return test().await;
     }
+
     let mut child = Command::new(env::current_exe().unwrap());
     let output = child
         .args(["--exact", name])
         .env(IS_CHILD, "1")
         .output()
         .unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
+
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     // With a wrong name, the child would succeed without running a test.
     assert!(
-        output.status.success() && printed.contains(" 1 passed"),
-        "{printed}{errors}"
+        output.status.success() && stdout.contains(" 1 passed"),
+        "{stdout}{stderr}"
     );
 }
 
@@ -59,39 +63,43 @@ pub(crate) fn free_address() -> String {
 }
 
 /// Polls a condition on the state of nodes until it is true.
-pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
+pub(crate) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
-        tokio::time::sleep(POLL).await;
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for: {description}"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until a node that is starting reports on its port for clients or metrics that it waits for
-/// `what`.
-pub(crate) async fn until_waiting_for(what: &str, address: &str) {
+/// Waits until `/readyz` at this client or metrics address contains `expected`. A node that is
+/// starting reports there what it waits for.
+pub(crate) async fn wait_for_readyz_message(expected: &str, address: &str) {
     let url = format!("http://{address}/readyz");
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let said = match reqwest::get(&url).await {
-            Ok(answer) => answer.text().await.unwrap_or_default(),
+        let body = match reqwest::get(&url).await {
+            Ok(response) => response.text().await.unwrap_or_default(),
             Err(error) => error.to_string(),
         };
-        if said.contains(what) {
+        if body.contains(expected) {
             return;
         }
+
         assert!(
             Instant::now() < deadline,
-            "it does not wait for {what:?}: {said}"
+            "it does not wait for {expected:?}: {body}"
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until the node with this address for clients is ready, as a primary or as a standby.
-pub(crate) async fn until_ready(address: &str) {
+pub(crate) async fn wait_until_ready(address: &str) {
     let url = format!("http://{address}/readyz?exclude=standby");
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while let Err(error) = reqwest::get(&url)
         .await
         .and_then(reqwest::Response::error_for_status)
@@ -100,18 +108,19 @@ pub(crate) async fn until_ready(address: &str) {
             Instant::now() < deadline,
             "it does not become ready: {error}"
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A monotonic clock that only moves when a test advances it. Leases expire by the clock of a node.
 #[derive(Clone, Default)]
-pub(crate) struct HandClock(Arc<AtomicU64>);
+pub(crate) struct ManualClock(Arc<AtomicU64>);
 
-impl HandClock {
+impl ManualClock {
     /// Advances the clock.
-    pub(crate) fn advance(&self, by: Duration) {
-        self.0.fetch_add(by.as_millis() as u64, Ordering::SeqCst);
+    pub(crate) fn advance(&self, duration: Duration) {
+        self.0
+            .fetch_add(duration.as_millis() as u64, Ordering::SeqCst);
     }
 
     /// The clock for [`kv_node::Env::monotonic`].

@@ -9,19 +9,19 @@ use quorate_planted::{MISTAKES, plant};
 use super::property;
 
 /// The environment variable with the name of the mistake to enable.
-const MISTAKE: &str = "QUORATE_TEST_MISTAKE";
+const MISTAKE_ENV_VAR: &str = "QUORATE_TEST_MISTAKE";
 
 /// Runs the property test with a mistake enabled, and prints the result.
 #[test]
 #[ignore = "enables a mistake for the rest of the process"]
 fn make_a_mistake() {
-    let name = env::var(MISTAKE).unwrap();
-    plant(
-        *MISTAKES
-            .iter()
-            .find(|mistake| mistake.name == name)
-            .unwrap(),
-    );
+    let name = env::var(MISTAKE_ENV_VAR).unwrap();
+    let mistake = MISTAKES
+        .iter()
+        .find(|mistake| mistake.name == name)
+        .unwrap();
+    plant(*mistake);
+
     let config = ProptestConfig {
         cases: 96,
         failure_persistence: None,
@@ -31,11 +31,11 @@ fn make_a_mistake() {
     };
     match property::check(config) {
         Ok(()) => println!("kept"),
-        Err(broken) => println!("broken: {broken}"),
+        Err(failure) => println!("broken: {failure}"),
     }
 }
 
-fn is_found(mistake: &str) {
+fn assert_detected(mistake: &str) {
     let output = Command::new(env::current_exe().unwrap())
         .args([
             "--exact",
@@ -43,20 +43,21 @@ fn is_found(mistake: &str) {
             "--ignored",
             "--nocapture",
         ])
-        .env(MISTAKE, mistake)
+        .env(MISTAKE_ENV_VAR, mistake)
         .output()
         .unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
+
+    let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");
-    assert!(printed.contains("broken: "), "{printed}");
+    assert!(stdout.contains("broken: "), "{stdout}");
 }
 
 #[test]
 fn watch_skips_at_sync() {
-    is_found("watch-skips-at-sync");
+    assert_detected("watch-skips-at-sync");
 }
 
 #[test]
 fn watch_hides_compaction() {
-    is_found("watch-hides-compaction");
+    assert_detected("watch-hides-compaction");
 }

@@ -27,9 +27,9 @@ pub(crate) fn check(config: ProptestConfig) -> Result<(), TestError<Vec<Step>>> 
             .build()
             .unwrap();
         runtime.block_on(async {
-            let mut world = World::new();
-            steps.into_iter().for_each(|step| world.take(step));
-            world.end();
+            let mut model = Model::new();
+            steps.into_iter().for_each(|step| model.apply_step(step));
+            model.finish();
         });
         Ok(())
     })
@@ -43,6 +43,7 @@ pub(crate) enum Step {
     Follow(usize, usize),
     /// A snapshot of the latest state replaces a node's store.
     Replace(usize),
+    /// A node removes compacted records from its store.
     Sweep(usize),
     Watch {
         feed: usize,
@@ -55,6 +56,7 @@ pub(crate) enum Step {
     Cancel(prop::sample::Index),
     /// Reads the notifications of a feed this many times.
     Read(usize, usize),
+    /// A feed (the watches of one stream) is replaced by an empty one.
     Drop(usize),
 }
 
@@ -123,24 +125,24 @@ fn spec() -> impl Strategy<Value = WatchSpec> {
 fn step() -> impl Strategy<Value = Step> {
     let commands = prop::collection::vec(command(), 1..8);
     let start = prop_oneof![3 => Just(None), 3 => (-30..3_i64).prop_map(Some)];
-    let which = any::<prop::sample::Index>;
+    let any_index = any::<prop::sample::Index>;
     prop_oneof![
         8 => commands.prop_map(Step::Write),
         12 => (0..NODES, 1..12_usize).prop_map(|(node, entries)| Step::Follow(node, entries)),
         1 => (0..NODES).prop_map(Step::Replace),
         1 => (0..NODES).prop_map(Step::Sweep),
         4 => (0..FEEDS, spec(), start).prop_map(|(feed, spec, start)| Step::Watch { feed, spec, start }),
-        3 => (which(), 0..FEEDS).prop_map(|(which, feed)| Step::Move(which, feed)),
-        1 => which().prop_map(Step::Cancel),
+        3 => (any_index(), 0..FEEDS).prop_map(|(index, feed)| Step::Move(index, feed)),
+        1 => any_index().prop_map(Step::Cancel),
         8 => (0..FEEDS, 1..4_usize).prop_map(|(feed, times)| Step::Read(feed, times)),
         1 => (0..FEEDS).prop_map(Step::Drop),
     ]
 }
 
 /// A watch, and the revision up to which it has received events.
-struct Watched {
+struct WatchState {
     spec: WatchSpec,
-    through: i64,
+    received_revision: i64,
 }
 
 /// A node, and how many entries of the log it has applied.
@@ -151,23 +153,23 @@ struct Node {
 }
 
 /// A log, the state after applying all of it, nodes that follow it, and their watches.
-struct World {
-    all: Store,
+struct Model {
+    reference_store: Store,
     log: Vec<kv_store::Entry>,
-    written: Vec<(Revision, Record)>,
+    history: Vec<(Revision, Record)>,
     nodes: [Node; NODES],
     feeds: Vec<Feed>,
     /// By feed.
-    watched: BTreeMap<(usize, WatchKey), Watched>,
+    watches: BTreeMap<(usize, WatchKey), WatchState>,
 }
 
 /// The node of a feed.
-fn node_of(feed: usize) -> usize {
+fn node_index(feed: usize) -> usize {
     feed % NODES
 }
 
-impl World {
-    fn new() -> World {
+impl Model {
+    fn new() -> Model {
         let store = || Store::in_memory(Options::default()).unwrap();
         let nodes = std::array::from_fn(|_| {
             let store = store();
@@ -177,33 +179,36 @@ impl World {
                 applied: 0,
             }
         });
-        World {
-            all: store(),
+
+        Model {
+            reference_store: store(),
             log: Vec::new(),
-            written: Vec::new(),
+            history: Vec::new(),
             feeds: (0..FEEDS)
-                .map(|feed| nodes[node_of(feed)].hub.feed().unwrap())
+                .map(|feed| nodes[node_index(feed)].hub.feed().unwrap())
                 .collect(),
             nodes,
-            watched: BTreeMap::new(),
+            watches: BTreeMap::new(),
         }
     }
 
     fn node(&self, feed: usize) -> &Node {
-        &self.nodes[node_of(feed)]
+        &self.nodes[node_index(feed)]
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply_step(&mut self, step: Step) {
         match step {
             Step::Write(commands) => {
                 let first = self.log.len() as u64 + 1;
                 let entries: Vec<_> = (first..).zip(commands.into_iter().map(Some)).collect();
-                let applied = self.all.apply(&entries, Bytes::new()).unwrap();
-                self.written.extend(applied.records.iter().cloned());
+                let applied = self.reference_store.apply(&entries, Bytes::new()).unwrap();
+                self.history.extend(applied.records.iter().cloned());
                 self.log.extend(entries);
             }
-            Step::Follow(node, entries) => self.nodes[node].follow(&self.log, entries),
-            Step::Replace(node) => self.nodes[node].replace(&self.all, self.log.len()),
+            Step::Follow(node, entries) => self.nodes[node].apply_entries(&self.log, entries),
+            Step::Replace(node) => {
+                self.nodes[node].install_snapshot(&self.reference_store, self.log.len())
+            }
             Step::Sweep(node) => {
                 while self.nodes[node].store.sweep_step().unwrap() == SweepStep::Removed {}
             }
@@ -216,19 +221,25 @@ impl World {
                 // 0 would mean now.
                 spec.start_revision =
                     start.map_or(0, |start| (node.hub.published() + start).max(1));
-                let through = match spec.start_revision {
+                let received_revision = match spec.start_revision {
                     0 => node.store.revision(),
                     start => start - 1,
                 };
-                self.watch(feed, Watched { spec, through });
+                self.add_watch(
+                    feed,
+                    WatchState {
+                        spec,
+                        received_revision,
+                    },
+                );
             }
-            Step::Move(which, feed) => {
-                if let Some(mut watched) = self.cancel(which) {
-                    watched.spec.start_revision = watched.through + 1;
-                    self.watch(feed, watched);
+            Step::Move(index, feed) => {
+                if let Some(mut state) = self.cancel(index) {
+                    state.spec.start_revision = state.received_revision + 1;
+                    self.add_watch(feed, state);
                 }
             }
-            Step::Cancel(which) => drop(self.cancel(which)),
+            Step::Cancel(index) => drop(self.cancel(index)),
             Step::Read(feed, times) => {
                 for _ in 0..times {
                     self.read(feed);
@@ -236,22 +247,22 @@ impl World {
             }
             Step::Drop(feed) => {
                 self.feeds[feed] = self.node(feed).hub.feed().unwrap();
-                self.watched.retain(|(of, _), _| *of != feed);
+                self.watches.retain(|(owner, _), _| *owner != feed);
             }
         }
     }
 
-    fn watch(&mut self, feed: usize, watched: Watched) {
-        let (key, revision) = self.feeds[feed].add(watched.spec.clone()).unwrap();
+    fn add_watch(&mut self, feed: usize, state: WatchState) {
+        let (key, revision) = self.feeds[feed].add(state.spec.clone()).unwrap();
         assert_eq!(revision, self.node(feed).store.revision());
-        self.watched.insert((feed, key), watched);
+        self.watches.insert((feed, key), state);
     }
 
-    fn cancel(&mut self, which: prop::sample::Index) -> Option<Watched> {
-        let keys: Vec<_> = self.watched.keys().copied().collect();
-        let (feed, key) = *keys.get(which.index(keys.len().max(1)))?;
+    fn cancel(&mut self, index: prop::sample::Index) -> Option<WatchState> {
+        let keys: Vec<_> = self.watches.keys().copied().collect();
+        let (feed, key) = *keys.get(index.index(keys.len().max(1)))?;
         self.feeds[feed].remove(key);
-        self.watched.remove(&(feed, key))
+        self.watches.remove(&(feed, key))
     }
 
     /// Reads the notifications that a feed has now; returns false if there are none.
@@ -259,13 +270,14 @@ impl World {
         let notification = tokio::task::unconstrained(self.feeds[feed].next()).now_or_never();
         let is_notified = notification.is_some();
         for notification in notification.into_iter().flat_map(Result::unwrap) {
-            self.check(feed, notification);
+            self.check_notification(feed, notification);
         }
+
         if let Some(revision) = self.feeds[feed].progress(None) {
             assert_eq!(revision, self.node(feed).hub.published());
-            for (_, watched) in self.watched.iter().filter(|((of, _), _)| *of == feed) {
+            for (_, state) in self.watches.iter().filter(|((owner, _), _)| *owner == feed) {
                 assert_eq!(
-                    self.wanted(&watched.spec, watched.through + 1..=revision),
+                    self.expected_events(&state.spec, state.received_revision + 1..=revision),
                     [],
                     "progress is ahead"
                 );
@@ -274,18 +286,27 @@ impl World {
         is_notified
     }
 
-    fn wanted(&self, spec: &WatchSpec, revisions: RangeInclusive<i64>) -> Vec<(Revision, Record)> {
-        let wanted = |(at, record): &&(Revision, Record)| {
-            let passes = match record {
-                Record::Put(_) => !spec.filter.no_put,
-                Record::Delete { .. } => !spec.filter.no_delete,
-            };
-            passes && revisions.contains(&at.main) && spec.interest.range().contains(record.key())
-        };
-        self.written.iter().filter(wanted).cloned().collect()
+    fn expected_events(
+        &self,
+        spec: &WatchSpec,
+        revisions: RangeInclusive<i64>,
+    ) -> Vec<(Revision, Record)> {
+        self.history
+            .iter()
+            .filter(|(revision, record)| {
+                let passes_filter = match record {
+                    Record::Put(_) => !spec.filter.no_put,
+                    Record::Delete { .. } => !spec.filter.no_delete,
+                };
+                passes_filter
+                    && revisions.contains(&revision.main)
+                    && spec.interest.range().contains(record.key())
+            })
+            .cloned()
+            .collect()
     }
 
-    fn check(&mut self, feed: usize, notification: Notification) {
+    fn check_notification(&mut self, feed: usize, notification: Notification) {
         match notification {
             Notification::Events {
                 watch,
@@ -293,29 +314,33 @@ impl World {
                 through,
                 ..
             } => {
-                let watched = &self.watched[&(feed, watch)];
+                let state = &self.watches[&(feed, watch)];
                 let delivered: Vec<_> = events
                     .iter()
                     .map(|event| (event.at, event.record.clone()))
                     .collect();
                 assert_eq!(
                     delivered,
-                    self.wanted(&watched.spec, watched.through + 1..=through)
+                    self.expected_events(&state.spec, state.received_revision + 1..=through)
                 );
-                if watched.spec.previous {
+
+                if state.spec.previous {
                     events
                         .iter()
                         .for_each(|event| self.check_previous(feed, event));
                 }
-                self.watched.get_mut(&(feed, watch)).unwrap().through = through;
+                self.watches
+                    .get_mut(&(feed, watch))
+                    .unwrap()
+                    .received_revision = through;
             }
             Notification::Compacted {
                 watch, compacted, ..
             } => {
-                let watched = self.watched.remove(&(feed, watch)).unwrap();
+                let state = self.watches.remove(&(feed, watch)).unwrap();
                 assert_eq!(compacted, self.node(feed).store.compacted());
                 assert!(
-                    watched.through + 1 < compacted,
+                    state.received_revision + 1 < compacted,
                     "no event for this watch was compacted"
                 );
             }
@@ -323,38 +348,44 @@ impl World {
     }
 
     fn check_previous(&self, feed: usize, event: &Event) {
-        let of_key = |(at, record): &&(Revision, Record)| {
-            at.main < event.at.main && record.key() == event.record.key()
-        };
-        let before = self.written.iter().rev().find(of_key);
-        let expected: Option<&KeyValue> = match before {
+        let previous = self.history.iter().rev().find(|(revision, record)| {
+            revision.main < event.at.main && record.key() == event.record.key()
+        });
+        let expected: Option<&KeyValue> = match previous {
             Some((_, Record::Put(kv))) => Some(kv),
             _ => None,
         };
-        let created =
+
+        let is_creation =
             matches!(&event.record, Record::Put(kv) if kv.create_revision == event.at.main);
-        let may_be_none = created || self.node(feed).store.compacted() >= event.at.main;
+        let may_be_none = is_creation || self.node(feed).store.compacted() >= event.at.main;
         assert!(event.previous() == expected || (may_be_none && event.previous().is_none()));
     }
 
     /// Checks that every event has been delivered, once all nodes have applied the whole log and
     /// all feeds are read.
-    fn end(mut self) {
+    fn finish(mut self) {
         for node in &mut self.nodes {
-            node.follow(&self.log, self.log.len());
-            assert_eq!(node.hub.published(), self.all.revision());
+            node.apply_entries(&self.log, self.log.len());
+            assert_eq!(node.hub.published(), self.reference_store.revision());
         }
+
         for feed in 0..FEEDS {
             while self.read(feed) {}
-            assert_eq!(self.feeds[feed].progress(None), Some(self.all.revision()));
+            assert_eq!(
+                self.feeds[feed].progress(None),
+                Some(self.reference_store.revision())
+            );
         }
+
         let mut watches = 0;
         for node in &self.nodes {
             let stats = node.hub.stats();
             assert_eq!((stats.behind, stats.waiting_bytes), (0, 0));
             watches += stats.watches;
         }
-        assert_eq!(watches, self.watched.len());
+        assert_eq!(watches, self.watches.len());
+
         self.feeds.clear();
         for node in &self.nodes {
             let stats = node.hub.stats();
@@ -364,7 +395,7 @@ impl World {
 }
 
 impl Node {
-    fn follow(&mut self, log: &[kv_store::Entry], entries: usize) {
+    fn apply_entries(&mut self, log: &[kv_store::Entry], entries: usize) {
         let end = log.len().min(self.applied + entries);
         let entries = &log[self.applied..end];
         if !entries.is_empty() {
@@ -374,16 +405,18 @@ impl Node {
         }
     }
 
-    fn replace(&mut self, all: &Store, applied: usize) {
+    fn install_snapshot(&mut self, source: &Store, applied: usize) {
         if self.applied == applied {
             return;
         }
-        let view = all.snapshot().unwrap();
-        let mut install = self.store.begin_install(view.header().clone()).unwrap();
-        for chunk in view.chunks(1 << 20) {
+
+        let snapshot = source.snapshot().unwrap();
+        let mut install = self.store.begin_install(snapshot.header().clone()).unwrap();
+        for chunk in snapshot.chunks(1 << 20) {
             install.push(&chunk.unwrap()).unwrap();
         }
         self.store.install(install.finish().unwrap()).unwrap();
+
         self.hub.replaced(self.store.revision());
         self.applied = applied;
     }

@@ -5,128 +5,152 @@ use kv_core::{AuthCommand, Command, PasswordHash};
 use super::*;
 
 #[tokio::test]
-async fn users_and_roles_are_for_administrators_but_ones_own() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn non_admin_can_read_only_own_user_and_roles() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut auth = server.auth();
-    let get = |name: &str| AuthUserGetRequest { name: name.into() };
-    let role = |role: &str| AuthRoleGetRequest { role: role.into() };
+    let get_user = |name: &str| AuthUserGetRequest { name: name.into() };
+    let get_role = |name: &str| AuthRoleGetRequest { role: name.into() };
+
     assert_eq!(
-        refusal(auth.user_list(AuthUserListRequest {}).await),
-        user_empty()
-    );
-    assert_eq!(refusal(auth.user_get(get("alice")).await), user_empty());
-    assert_eq!(refusal(auth.user_add(user("eve", "e")).await), user_empty());
-    assert_eq!(
-        refusal(auth.user_list(with(&alice, AuthUserListRequest {})).await),
-        denied()
+        grpc_error(auth.user_list(AuthUserListRequest {}).await),
+        empty_user_name()
     );
     assert_eq!(
-        refusal(auth.user_get(with(&alice, get("root"))).await),
-        denied()
+        grpc_error(auth.user_get(get_user("alice")).await),
+        empty_user_name()
     );
     assert_eq!(
-        refusal(auth.role_get(with(&alice, role("root"))).await),
-        denied()
+        grpc_error(auth.user_add(add_user_request("eve", "e")).await),
+        empty_user_name()
     );
+
     assert_eq!(
-        refusal(auth.user_add(with(&alice, user("eve", "e"))).await),
-        denied()
-    );
-    assert_eq!(
-        refusal(
-            auth.user_grant_role(with(&alice, user_role("alice", "root")))
+        grpc_error(
+            auth.user_list(with_token(&alice, AuthUserListRequest {}))
                 .await
         ),
-        denied()
+        permission_denied()
     );
     assert_eq!(
-        refusal(auth.auth_disable(with(&alice, AuthDisableRequest {})).await),
-        denied()
+        grpc_error(auth.user_get(with_token(&alice, get_user("root"))).await),
+        permission_denied()
     );
+    assert_eq!(
+        grpc_error(auth.role_get(with_token(&alice, get_role("root"))).await),
+        permission_denied()
+    );
+    assert_eq!(
+        grpc_error(
+            auth.user_add(with_token(&alice, add_user_request("eve", "e")))
+                .await
+        ),
+        permission_denied()
+    );
+    assert_eq!(
+        grpc_error(
+            auth.user_grant_role(with_token(&alice, grant_role_request("alice", "root")))
+                .await
+        ),
+        permission_denied()
+    );
+    assert_eq!(
+        grpc_error(
+            auth.auth_disable(with_token(&alice, AuthDisableRequest {}))
+                .await
+        ),
+        permission_denied()
+    );
+
     let without_login = auth.auth_status(AuthStatusRequest {}).await.unwrap();
     assert!(without_login.into_inner().enabled);
-    let own = auth
-        .user_get(with(&alice, get("alice")))
+
+    let own_user = auth
+        .user_get(with_token(&alice, get_user("alice")))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(own.roles, ["app"]);
-    let own = auth
-        .role_get(with(&alice, role("app")))
+    assert_eq!(own_user.roles, ["app"]);
+    let own_role = auth
+        .role_get(with_token(&alice, get_role("app")))
         .await
         .unwrap()
         .into_inner();
-    let kinds: Vec<_> = own
+    let permissions: Vec<_> = own_role
         .perm
         .iter()
         .map(|perm| (perm.perm_type, &perm.key[..]))
         .collect();
-    assert_eq!(kinds, [(2, &b"a"[..]), (0, &b"r"[..])]);
+    assert_eq!(permissions, [(2, &b"a"[..]), (0, &b"r"[..])]);
+
     let users = auth
-        .user_list(with(&root, AuthUserListRequest {}))
+        .user_list(with_token(&root, AuthUserListRequest {}))
         .await
         .unwrap();
     assert_eq!(users.into_inner().users, ["alice", "root"]);
     let status = auth
-        .auth_status(with(&root, AuthStatusRequest {}))
+        .auth_status(with_token(&root, AuthStatusRequest {}))
         .await
         .unwrap();
     let status = status.into_inner();
     assert_eq!((status.enabled, status.auth_revision), (true, 8));
-    let unknown = is(Code::FailedPrecondition, "user name not found");
+
+    let not_found = etcd_error(Code::FailedPrecondition, "user name not found");
     assert_eq!(
-        refusal(auth.user_get(with(&root, get("eve"))).await),
-        unknown
+        grpc_error(auth.user_get(with_token(&root, get_user("eve"))).await),
+        not_found
     );
-    let unknown = is(Code::FailedPrecondition, "role name not found");
+    let not_found = etcd_error(Code::FailedPrecondition, "role name not found");
     assert_eq!(
-        refusal(auth.role_get(with(&root, role("none"))).await),
-        unknown
+        grpc_error(auth.role_get(with_token(&root, get_role("none"))).await),
+        not_found
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn changes_take_effect_for_the_next_request() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn auth_changes_apply_to_the_next_request() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut auth = server.auth();
     let mut kv = server.kv();
+
     let revoke = AuthRoleRevokePermissionRequest {
         role: "app".into(),
         key: "r".into(),
         range_end: "s".into(),
     };
-    auth.role_revoke_permission(with(&root, revoke.clone()))
+    auth.role_revoke_permission(with_token(&root, revoke.clone()))
         .await
         .unwrap();
     assert_eq!(
-        refusal(auth.role_revoke_permission(with(&root, revoke)).await),
-        is(
+        grpc_error(auth.role_revoke_permission(with_token(&root, revoke)).await),
+        etcd_error(
             Code::FailedPrecondition,
             "permission is not granted to the role"
         )
     );
     assert_eq!(
-        refusal(kv.range(with(&alice, range("r", ""))).await),
-        denied()
+        grpc_error(kv.range(with_token(&alice, range("r", ""))).await),
+        permission_denied()
     );
     // Her token remains valid, because her credentials have not changed.
-    kv.put(with(&alice, put("a"))).await.unwrap();
+    kv.put(with_token(&alice, put("a"))).await.unwrap();
+
     let password = AuthUserChangePasswordRequest {
         name: "alice".into(),
         password: "another".into(),
         ..Default::default()
     };
-    auth.user_change_password(with(&root, password))
+    auth.user_change_password(with_token(&root, password))
         .await
         .unwrap();
     assert_eq!(
-        refusal(kv.put(with(&alice, put("a"))).await),
+        grpc_error(kv.put(with_token(&alice, put("a"))).await),
         invalid_token()
     );
-    let failed = is(
+
+    let auth_failed = etcd_error(
         Code::InvalidArgument,
         "authentication failed, invalid user ID or password",
     );
@@ -137,35 +161,44 @@ async fn changes_take_effect_for_the_next_request() {
         ("", ""),
     ] {
         assert_eq!(
-            refusal(login(&server, name, password).await),
-            failed,
+            grpc_error(login(&server, name, password).await),
+            auth_failed,
             "{name}"
         );
     }
+
     let alice = login(&server, "alice", "another").await.unwrap();
-    kv.put(with(&alice, put("a"))).await.unwrap();
-    let take = AuthUserRevokeRoleRequest {
+    kv.put(with_token(&alice, put("a"))).await.unwrap();
+
+    let revoke_role = AuthUserRevokeRoleRequest {
         name: "alice".into(),
         role: "app".into(),
     };
-    auth.user_revoke_role(with(&root, take)).await.unwrap();
-    assert_eq!(refusal(kv.put(with(&alice, put("a"))).await), denied());
+    auth.user_revoke_role(with_token(&root, revoke_role))
+        .await
+        .unwrap();
+    assert_eq!(
+        grpc_error(kv.put(with_token(&alice, put("a"))).await),
+        permission_denied()
+    );
+
     let delete = AuthUserDeleteRequest {
         name: "alice".into(),
     };
-    auth.user_delete(with(&root, delete)).await.unwrap();
+    auth.user_delete(with_token(&root, delete)).await.unwrap();
     assert_eq!(
-        refusal(kv.put(with(&alice, put("a"))).await),
+        grpc_error(kv.put(with_token(&alice, put("a"))).await),
         invalid_token()
     );
-    auth.auth_disable(with(&root, AuthDisableRequest {}))
+
+    auth.auth_disable(with_token(&root, AuthDisableRequest {}))
         .await
         .unwrap();
     kv.put(put("anything")).await.unwrap();
-    kv.put(with(&root, put("anything"))).await.unwrap();
+    kv.put(with_token(&root, put("anything"))).await.unwrap();
     assert_eq!(
-        refusal(login(&server, "root", "root's").await),
-        is(Code::FailedPrecondition, "authentication is not enabled")
+        grpc_error(login(&server, "root", "root's").await),
+        etcd_error(Code::FailedPrecondition, "authentication is not enabled")
     );
     server.stop().await;
 }
@@ -173,15 +206,16 @@ async fn changes_take_effect_for_the_next_request() {
 /// Users who were imported from etcd have its hashes.
 #[tokio::test]
 async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
-    let server = Server::start().await;
-    let (root, _) = enable(&server).await;
-    let etcds = "$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e";
+    let server = TestServer::start().await;
+    let (root, _) = enable_auth(&server).await;
+
+    let bcrypt_hash = "$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e";
     let add = Command::Auth(AuthCommand::UserAdd {
         name: "ann".into(),
-        password: Some(PasswordHash(etcds.into())),
+        password: Some(PasswordHash(bcrypt_hash.into())),
         no_password: false,
     });
-    let deadline = tokio::time::Instant::now() + crate::common::DEADLINE;
+    let deadline = tokio::time::Instant::now() + crate::common::TEST_TIMEOUT;
     server
         .node
         .propose(add, deadline)
@@ -189,35 +223,43 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
         .unwrap()
         .result
         .unwrap();
-    let hash = || {
+
+    let stored_hash = || {
         let store = server.node.store();
         store.auth(|auth| auth.user("ann").unwrap().password.clone().unwrap().0)
     };
+
     assert!(login(&server, "ann", "wrong").await.is_err());
     let token = login(&server, "ann", "correct horse").await.unwrap();
-    while !hash().starts_with("$argon2id$") {
-        assert!(tokio::time::Instant::now() < deadline, "{}", hash());
+    while !stored_hash().starts_with("$argon2id$") {
+        assert!(tokio::time::Instant::now() < deadline, "{}", stored_hash());
         tokio::task::yield_now().await;
     }
+
     login(&server, "ann", "correct horse").await.unwrap();
     // Her first token is still valid.
     assert_eq!(
-        refusal(server.kv().put(with(&token, put("a"))).await),
-        denied()
+        grpc_error(server.kv().put(with_token(&token, put("a"))).await),
+        permission_denied()
     );
-    server.kv().put(with(&root, put("a"))).await.unwrap();
+    server.kv().put(with_token(&root, put("a"))).await.unwrap();
     server.stop().await;
 }
 
 #[tokio::test]
-async fn who_has_no_password_cannot_log_in_with_one() {
-    let server = Server::start().await;
-    let (root, _) = enable(&server).await;
+async fn user_without_password_cannot_log_in() {
+    let server = TestServer::start().await;
+    let (root, _) = enable_auth(&server).await;
+
     let add = AuthUserAddRequest {
         options: Some(UserAddOptions { no_password: true }),
-        ..user("machine", "ignored")
+        ..add_user_request("machine", "ignored")
     };
-    server.auth().user_add(with(&root, add)).await.unwrap();
+    server
+        .auth()
+        .user_add(with_token(&root, add))
+        .await
+        .unwrap();
     let change = AuthUserChangePasswordRequest {
         name: "machine".into(),
         password: "ignored".into(),
@@ -225,16 +267,18 @@ async fn who_has_no_password_cannot_log_in_with_one() {
     };
     server
         .auth()
-        .user_change_password(with(&root, change))
+        .user_change_password(with_token(&root, change))
         .await
         .unwrap();
+
     server
         .auth()
-        .user_add(with(&root, user("empty", "")))
+        .user_add(with_token(&root, add_user_request("empty", "")))
         .await
         .unwrap();
+
     for (name, password) in [("machine", "ignored"), ("machine", ""), ("empty", "")] {
-        let (code, _) = refusal(login(&server, name, password).await);
+        let (code, _) = grpc_error(login(&server, name, password).await);
         assert_eq!(code, Code::InvalidArgument, "{name}");
     }
     server.stop().await;
@@ -242,12 +286,15 @@ async fn who_has_no_password_cannot_log_in_with_one() {
 
 #[tokio::test]
 async fn a_password_can_be_changed_to_a_hash() {
-    let server = Server::start().await;
+    let server = TestServer::start().await;
     let mut auth = server.auth();
-    auth.user_add(user("root", "old")).await.unwrap();
-    auth.user_grant_role(user_role("root", "root"))
+    auth.user_add(add_user_request("root", "old"))
         .await
         .unwrap();
+    auth.user_grant_role(grant_role_request("root", "root"))
+        .await
+        .unwrap();
+
     let change = |hashed_password: &str| AuthUserChangePasswordRequest {
         name: "root".into(),
         password: String::new(),
@@ -259,10 +306,12 @@ async fn a_password_can_be_changed_to_a_hash() {
     ))
     .await
     .unwrap();
-    for no_hash in ["new", "bmV3"] {
-        let (code, _) = refusal(auth.user_change_password(change(no_hash)).await);
+
+    for invalid_hash in ["new", "bmV3"] {
+        let (code, _) = grpc_error(auth.user_change_password(change(invalid_hash)).await);
         assert_eq!(code, Code::InvalidArgument);
     }
+
     auth.auth_enable(kv_proto::etcdserverpb::AuthEnableRequest {})
         .await
         .unwrap();
@@ -272,12 +321,12 @@ async fn a_password_can_be_changed_to_a_hash() {
 
 /// Requests that etcd rejects, with its errors.
 #[tokio::test]
-async fn what_is_refused_about_users_and_roles() {
-    let server = Server::start().await;
+async fn invalid_user_and_role_requests_return_etcd_errors() {
+    let server = TestServer::start().await;
     let mut auth = server.auth();
-    macro_rules! refused {
+    macro_rules! assert_rejected {
         ($call:expr, $code:ident, $message:expr) => {
-            assert_eq!(refusal($call.await), is(Code::$code, $message));
+            assert_eq!(grpc_error($call.await), etcd_error(Code::$code, $message));
         };
     }
     let role = |name: &str| AuthRoleAddRequest { name: name.into() };
@@ -285,64 +334,68 @@ async fn what_is_refused_about_users_and_roles() {
         name: name.into(),
         role: role.into(),
     };
-    refused!(
+
+    assert_rejected!(
         auth.auth_enable(AuthEnableRequest {}),
         FailedPrecondition,
         "root user does not exist"
     );
-    refused!(
-        auth.user_add(user("", "x")),
+    assert_rejected!(
+        auth.user_add(add_user_request("", "x")),
         InvalidArgument,
         "user name is empty"
     );
-    auth.user_add(user("root", "r")).await.unwrap();
-    refused!(
-        auth.user_add(user("root", "r")),
+    auth.user_add(add_user_request("root", "r")).await.unwrap();
+    assert_rejected!(
+        auth.user_add(add_user_request("root", "r")),
         FailedPrecondition,
         "user name already exists"
     );
-    refused!(
+    assert_rejected!(
         auth.auth_enable(AuthEnableRequest {}),
         FailedPrecondition,
         "root user does not have root role"
     );
-    refused!(
+
+    assert_rejected!(
         auth.role_add(role("")),
         InvalidArgument,
         "role name is empty"
     );
     auth.role_add(role("app")).await.unwrap();
-    refused!(
+    assert_rejected!(
         auth.role_add(role("app")),
         FailedPrecondition,
         "role name already exists"
     );
-    refused!(
+    assert_rejected!(
         auth.user_revoke_role(revoke_role("root", "app")),
         FailedPrecondition,
         "role is not granted to the user"
     );
-    refused!(
-        auth.user_grant_role(user_role("root", "none")),
+    assert_rejected!(
+        auth.user_grant_role(grant_role_request("root", "none")),
         FailedPrecondition,
         "role name not found"
     );
-    let nothing = AuthRoleGrantPermissionRequest {
+
+    let without_permission = AuthRoleGrantPermissionRequest {
         name: "app".into(),
         perm: None,
     };
-    refused!(
-        auth.role_grant_permission(nothing),
+    assert_rejected!(
+        auth.role_grant_permission(without_permission),
         InvalidArgument,
         "permission not given"
     );
-    auth.user_grant_role(user_role("root", "root"))
+
+    auth.user_grant_role(grant_role_request("root", "root"))
         .await
         .unwrap();
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
     let root = login(&server, "root", "r").await.unwrap();
-    refused!(
-        auth.user_revoke_role(with(&root, revoke_role("root", "root"))),
+    assert_rejected!(
+        auth.user_revoke_role(with_token(&root, revoke_role("root", "root"))),
         InvalidArgument,
         "invalid auth management"
     );
@@ -353,29 +406,31 @@ async fn what_is_refused_about_users_and_roles() {
 /// The requests go through the gateway, because a header can name the client there, as the balancer
 /// does.
 #[tokio::test]
-async fn who_guesses_passwords_waits_behind_himself() {
-    let server = Server::start().await;
-    enable(&server).await;
-    let login = async |from: &str, password: &str| {
+async fn failed_logins_delay_only_the_same_host() {
+    let server = TestServer::start().await;
+    enable_auth(&server).await;
+    let login = async |client_address: &str, password: &str| {
         let body = serde_json::json!({"name": "root", "password": password}).to_string();
-        let headers = [("x-forwarded-for", from)];
-        let answer = server
-            .ask("POST", "/v3/auth/authenticate", &headers, body)
+        let headers = [("x-forwarded-for", client_address)];
+        let response = server
+            .request("POST", "/v3/auth/authenticate", &headers, body)
             .await;
-        answer.status
+        response.status
     };
+
     let guesses = futures::future::join_all(
         (0..40).map(|guess| login("10.0.0.9", if guess % 2 == 0 { "x" } else { "y" })),
     );
-    let others = async {
+    let valid_logins = async {
         for _ in 0..3 {
             assert_eq!(login("10.0.0.1", "root's").await, 200);
         }
     };
+
     tokio::select! {
         biased;
         _ = guesses => panic!("the guesses were not delayed"),
-        () = others => {}
+        () = valid_logins => {}
     }
     server.stop().await;
 }

@@ -3,105 +3,143 @@
 use super::*;
 
 #[tokio::test]
-async fn only_who_says_who_it_is_and_may() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn key_access_requires_valid_token_and_permission() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut kv = server.kv();
-    assert_eq!(refusal(kv.put(put("a")).await), user_empty());
-    assert_eq!(refusal(kv.range(range("a", "")).await), user_empty());
-    assert_eq!(refusal(kv.txn(TxnRequest::default()).await), user_empty());
+
+    assert_eq!(grpc_error(kv.put(put("a")).await), empty_user_name());
     assert_eq!(
-        refusal(kv.put(with("no token", put("a"))).await),
+        grpc_error(kv.range(range("a", "")).await),
+        empty_user_name()
+    );
+    assert_eq!(
+        grpc_error(kv.txn(TxnRequest::default()).await),
+        empty_user_name()
+    );
+    assert_eq!(
+        grpc_error(kv.put(with_token("no token", put("a"))).await),
         invalid_token()
     );
     assert_eq!(
-        refusal(kv.range(with("no token", range("a", ""))).await),
+        grpc_error(kv.range(with_token("no token", range("a", ""))).await),
         invalid_token()
     );
-    kv.put(with(&alice, put("a1"))).await.unwrap();
-    kv.range(with(&alice, range("a", "b"))).await.unwrap();
-    kv.range(with(&alice, range("r", "s"))).await.unwrap();
-    assert_eq!(refusal(kv.put(with(&alice, put("r"))).await), denied());
+
+    kv.put(with_token(&alice, put("a1"))).await.unwrap();
+    kv.range(with_token(&alice, range("a", "b"))).await.unwrap();
+    kv.range(with_token(&alice, range("r", "s"))).await.unwrap();
     assert_eq!(
-        refusal(kv.range(with(&alice, range("a", "c"))).await),
-        denied()
+        grpc_error(kv.put(with_token(&alice, put("r"))).await),
+        permission_denied()
     );
     assert_eq!(
-        refusal(kv.range(with(&alice, range("a", "\0"))).await),
-        denied()
+        grpc_error(kv.range(with_token(&alice, range("a", "c"))).await),
+        permission_denied()
     );
-    kv.put(with(&root, put("z"))).await.unwrap();
-    kv.range(with(&root, range("\0", "\0"))).await.unwrap();
+    assert_eq!(
+        grpc_error(kv.range(with_token(&alice, range("a", "\0"))).await),
+        permission_denied()
+    );
+
+    kv.put(with_token(&root, put("z"))).await.unwrap();
+    kv.range(with_token(&root, range("\0", "\0")))
+        .await
+        .unwrap();
+
     // etcd also accepts the other header.
     let mut request = Request::new(range("a", "b"));
     request
         .metadata_mut()
         .insert("authorization", alice.parse().unwrap());
     kv.range(request).await.unwrap();
+
     // Malformed requests are rejected before the user is checked.
     assert_eq!(
-        refusal(kv.put(put("")).await),
-        is(Code::InvalidArgument, "key is not provided")
+        grpc_error(kv.put(put("")).await),
+        etcd_error(Code::InvalidArgument, "key is not provided")
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn nothing_is_allowed_inside_a_transaction_that_is_not_outside() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn transaction_operations_need_the_same_permissions_as_single_requests() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut kv = server.kv();
+
     let role = AuthRoleAddRequest {
         name: "writer".into(),
     };
-    server.auth().role_add(with(&root, role)).await.unwrap();
     server
         .auth()
-        .role_grant_permission(with(&root, grant("writer", Type::Write, "w", "x")))
+        .role_add(with_token(&root, role))
         .await
         .unwrap();
     server
         .auth()
-        .user_grant_role(with(&root, user_role("alice", "writer")))
+        .role_grant_permission(with_token(
+            &root,
+            grant_permission_request("writer", Type::Write, "w", "x"),
+        ))
         .await
         .unwrap();
-    kv.put(with(&alice, put("w"))).await.unwrap();
-    let nosy_put = || PutRequest {
+    server
+        .auth()
+        .user_grant_role(with_token(&root, grant_role_request("alice", "writer")))
+        .await
+        .unwrap();
+    kv.put(with_token(&alice, put("w"))).await.unwrap();
+
+    // Returning the previous value also requires permission to read it.
+    let put_with_prev_kv = || PutRequest {
         prev_kv: true,
         ..put("w")
     };
-    let nosy_delete = || DeleteRangeRequest {
+    let delete_with_prev_kv = || DeleteRangeRequest {
         key: "w".into(),
         prev_kv: true,
         ..Default::default()
     };
-    assert_eq!(refusal(kv.put(with(&alice, nosy_put())).await), denied());
     assert_eq!(
-        refusal(kv.delete_range(with(&alice, nosy_delete())).await),
-        denied()
+        grpc_error(kv.put(with_token(&alice, put_with_prev_kv())).await),
+        permission_denied()
     );
+    assert_eq!(
+        grpc_error(
+            kv.delete_range(with_token(&alice, delete_with_prev_kv()))
+                .await
+        ),
+        permission_denied()
+    );
+
     for op in [
         Op::RequestPut(put("z")),
         Op::RequestRange(range("z", "")),
         Op::RequestRange(range("w", "")),
-        Op::RequestPut(nosy_put()),
-        Op::RequestDeleteRange(nosy_delete()),
+        Op::RequestPut(put_with_prev_kv()),
+        Op::RequestDeleteRange(delete_with_prev_kv()),
     ] {
-        let nested =
+        let nested_txn =
             |depth: u32| (0..depth).fold(txn(op.clone()), |inner, _| txn(Op::RequestTxn(inner)));
         for depth in 0..3 {
             assert_eq!(
-                refusal(kv.txn(with(&alice, nested(depth))).await),
-                denied(),
+                grpc_error(kv.txn(with_token(&alice, nested_txn(depth))).await),
+                permission_denied(),
                 "{op:?}, {depth} deep"
             );
-            let unless = TxnRequest {
-                failure: nested(depth).success,
+
+            let in_failure_branch = TxnRequest {
+                failure: nested_txn(depth).success,
                 ..Default::default()
             };
-            assert_eq!(refusal(kv.txn(with(&alice, unless)).await), denied());
+            assert_eq!(
+                grpc_error(kv.txn(with_token(&alice, in_failure_branch)).await),
+                permission_denied()
+            );
         }
     }
+
     let compare = TxnRequest {
         compare: vec![pb::Compare {
             key: "w".into(),
@@ -109,49 +147,67 @@ async fn nothing_is_allowed_inside_a_transaction_that_is_not_outside() {
         }],
         ..Default::default()
     };
-    assert_eq!(refusal(kv.txn(with(&alice, compare)).await), denied());
-    kv.txn(with(&alice, txn(Op::RequestPut(put("w")))))
+    assert_eq!(
+        grpc_error(kv.txn(with_token(&alice, compare)).await),
+        permission_denied()
+    );
+    kv.txn(with_token(&alice, txn(Op::RequestPut(put("w")))))
         .await
         .unwrap();
     server.stop().await;
 }
 
 #[tokio::test]
-async fn rest_and_the_gateway_ask_too() {
-    let server = Server::start().await;
-    let (_, alice) = enable(&server).await;
-    let refused = server.ask("PUT", "/v1/kv/a", &[], "1").await.problem();
-    assert_eq!(refused, (401, "user_empty".into()));
+async fn rest_and_gateway_check_permissions() {
+    let server = TestServer::start().await;
+    let (_, alice) = enable_auth(&server).await;
+
+    let error = server
+        .request("PUT", "/v1/kv/a", &[], "1")
+        .await
+        .status_and_error();
+    assert_eq!(error, (401, "user_empty".into()));
     let token = [("authorization", &*alice)];
-    let refused = server.ask("PUT", "/v1/kv/z", &token, "1").await.problem();
-    assert_eq!(refused, (403, "permission_denied".into()));
-    assert_eq!(server.ask("PUT", "/v1/kv/a", &token, "1").await.status, 200);
-    let refused = server
-        .ask("GET", "/v1/kv/?prefix=z", &token, "")
+    let error = server
+        .request("PUT", "/v1/kv/z", &token, "1")
         .await
-        .problem();
-    assert_eq!(refused, (403, "permission_denied".into()));
-    let refused = server
-        .ask("GET", "/v1/kv/a", &[("authorization", "x")], "")
+        .status_and_error();
+    assert_eq!(error, (403, "permission_denied".into()));
+    assert_eq!(
+        server.request("PUT", "/v1/kv/a", &token, "1").await.status,
+        200
+    );
+    let error = server
+        .request("GET", "/v1/kv/?prefix=z", &token, "")
         .await
-        .problem();
-    assert_eq!(refused, (401, "invalid_auth_token".into()));
-    assert_eq!(server.ask("GET", "/v1/kv/a", &token, "").await.text(), "1");
-    let answer = server
-        .ask("POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#)
+        .status_and_error();
+    assert_eq!(error, (403, "permission_denied".into()));
+    let error = server
+        .request("GET", "/v1/kv/a", &[("authorization", "x")], "")
+        .await
+        .status_and_error();
+    assert_eq!(error, (401, "invalid_auth_token".into()));
+    assert_eq!(
+        server.request("GET", "/v1/kv/a", &token, "").await.text(),
+        "1"
+    );
+
+    let response = server
+        .request("POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#)
         .await;
-    assert_eq!(answer.json()["message"], "etcdserver: user name is empty");
-    let answer = server
-        .ask("POST", "/v3/kv/range", &token, r#"{"key":"YQ=="}"#)
+    assert_eq!(response.json()["message"], "etcdserver: user name is empty");
+    let response = server
+        .request("POST", "/v3/kv/range", &token, r#"{"key":"YQ=="}"#)
         .await;
-    assert_eq!(answer.json()["count"], "1");
-    let answer = server
-        .ask("POST", "/v3/maintenance/snapshot", &token, "{}")
+    assert_eq!(response.json()["count"], "1");
+    let response = server
+        .request("POST", "/v3/maintenance/snapshot", &token, "{}")
         .await;
     assert!(
-        answer.text().contains("etcdserver: permission denied"),
-        "{answer:?}"
+        response.text().contains("etcdserver: permission denied"),
+        "{response:?}"
     );
+
     // Probes have no user.
     assert_eq!(server.get("/health").await.status, 200);
     assert_eq!(server.get("/readyz").await.status, 200);

@@ -28,10 +28,10 @@ use kv_proto::{
 };
 use tonic::{Code, Request, Status};
 
-use crate::api_server::harness::Server;
+use crate::api_server::harness::TestServer;
 
 /// The request with a token.
-fn with<T>(token: &str, message: T) -> Request<T> {
+fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
@@ -39,28 +39,29 @@ fn with<T>(token: &str, message: T) -> Request<T> {
     request
 }
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
+/// The code and message of a call that must have failed.
+fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
-fn is(code: Code, message: &str) -> (Code, String) {
+fn etcd_error(code: Code, message: &str) -> (Code, String) {
     (code, format!("etcdserver: {message}"))
 }
 
-fn denied() -> (Code, String) {
-    is(Code::PermissionDenied, "permission denied")
+fn permission_denied() -> (Code, String) {
+    etcd_error(Code::PermissionDenied, "permission denied")
 }
 
-fn user_empty() -> (Code, String) {
-    is(Code::InvalidArgument, "user name is empty")
+fn empty_user_name() -> (Code, String) {
+    etcd_error(Code::InvalidArgument, "user name is empty")
 }
 
 fn invalid_token() -> (Code, String) {
-    is(Code::Unauthenticated, "invalid auth token")
+    etcd_error(Code::Unauthenticated, "invalid auth token")
 }
 
-fn user(name: &str, password: &str) -> AuthUserAddRequest {
+fn add_user_request(name: &str, password: &str) -> AuthUserAddRequest {
     AuthUserAddRequest {
         name: name.into(),
         password: password.into(),
@@ -68,14 +69,14 @@ fn user(name: &str, password: &str) -> AuthUserAddRequest {
     }
 }
 
-fn user_role(user: &str, role: &str) -> AuthUserGrantRoleRequest {
+fn grant_role_request(user: &str, role: &str) -> AuthUserGrantRoleRequest {
     AuthUserGrantRoleRequest {
         user: user.into(),
         role: role.into(),
     }
 }
 
-fn grant(
+fn grant_permission_request(
     role: &str,
     kind: Type,
     key: &'static str,
@@ -91,7 +92,7 @@ fn grant(
     }
 }
 
-async fn login(server: &Server, name: &str, password: &str) -> Result<String, Status> {
+async fn login(server: &TestServer, name: &str, password: &str) -> Result<String, Status> {
     let request = AuthenticateRequest {
         name: name.into(),
         password: password.into(),
@@ -101,25 +102,31 @@ async fn login(server: &Server, name: &str, password: &str) -> Result<String, St
 }
 
 /// Enables authentication with the users `root` and `alice`, who may read and write `a` to `b`, and
-/// read `r` to `s`.
-async fn enable(server: &Server) -> (String, String) {
+/// read `r` to `s`. Returns the tokens of root and alice.
+async fn enable_auth(server: &TestServer) -> (String, String) {
     let mut auth = server.auth();
-    auth.user_add(user("root", "root's")).await.unwrap();
-    auth.user_grant_role(user_role("root", "root"))
+    auth.user_add(add_user_request("root", "root's"))
         .await
         .unwrap();
-    auth.user_add(user("alice", "alice's")).await.unwrap();
+    auth.user_grant_role(grant_role_request("root", "root"))
+        .await
+        .unwrap();
+
+    auth.user_add(add_user_request("alice", "alice's"))
+        .await
+        .unwrap();
     let role = AuthRoleAddRequest { name: "app".into() };
     auth.role_add(role).await.unwrap();
-    auth.user_grant_role(user_role("alice", "app"))
+    auth.user_grant_role(grant_role_request("alice", "app"))
         .await
         .unwrap();
-    auth.role_grant_permission(grant("app", Type::Readwrite, "a", "b"))
+    auth.role_grant_permission(grant_permission_request("app", Type::Readwrite, "a", "b"))
         .await
         .unwrap();
-    auth.role_grant_permission(grant("app", Type::Read, "r", "s"))
+    auth.role_grant_permission(grant_permission_request("app", Type::Read, "r", "s"))
         .await
         .unwrap();
+
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
     let root = login(server, "root", "root's").await.unwrap();
     let alice = login(server, "alice", "alice's").await.unwrap();

@@ -10,184 +10,260 @@ use kv_proto::{
 use super::*;
 
 #[tokio::test]
-async fn what_concerns_the_cluster_is_for_administrators() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn cluster_administration_requires_root() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut cluster = server.cluster();
     let mut maintenance = server.maintenance();
     let mut kv = server.kv();
-    let everyone = pb::MemberListRequest::default;
-    assert_eq!(refusal(cluster.member_list(everyone()).await), user_empty());
-    cluster.member_list(with(&alice, everyone())).await.unwrap();
-    maintenance
-        .alarm(with(&alice, pb::AlarmRequest::default()))
+
+    let list_request = pb::MemberListRequest::default;
+    assert_eq!(
+        grpc_error(cluster.member_list(list_request()).await),
+        empty_user_name()
+    );
+    cluster
+        .member_list(with_token(&alice, list_request()))
         .await
         .unwrap();
-    let report = async |headers: &[(&str, &str)]| {
-        let answer = server
-            .ask("GET", "/v1/cluster/autopilot", headers, "")
+    maintenance
+        .alarm(with_token(&alice, pb::AlarmRequest::default()))
+        .await
+        .unwrap();
+
+    let autopilot_status = async |headers: &[(&str, &str)]| {
+        let response = server
+            .request("GET", "/v1/cluster/autopilot", headers, "")
             .await;
-        answer.status
+        response.status
     };
-    assert_eq!(report(&[]).await, 401);
-    assert_eq!(report(&[("authorization", &alice)]).await, 200);
-    let by_alice = [("authorization", &*alice)];
+    assert_eq!(autopilot_status(&[]).await, 401);
+    assert_eq!(autopilot_status(&[("authorization", &alice)]).await, 200);
+
+    let as_alice = [("authorization", &*alice)];
     for (method, path, headers, status) in [
-        ("GET", "/v1/cluster", &by_alice[..], 200),
-        ("POST", "/v1/cluster/trace", &by_alice, 403),
-        ("POST", "/v1/cluster/leader/1", &by_alice, 403),
-        ("POST", "/v1/cluster/priority/1/1", &by_alice, 403),
+        ("GET", "/v1/cluster", &as_alice[..], 200),
+        ("POST", "/v1/cluster/trace", &as_alice, 403),
+        ("POST", "/v1/cluster/leader/1", &as_alice, 403),
+        ("POST", "/v1/cluster/priority/1/1", &as_alice, 403),
         ("GET", "/v1/cluster", &[], 401),
         ("GET", "/v1/cluster/events", &[], 401),
         ("GET", "/v1/cluster/revisions", &[], 401),
         ("GET", "/v1/cluster/evidence", &[], 401),
         ("GET", "/v1/cluster/load", &[], 401),
     ] {
-        let answer = server.ask(method, path, headers, "").await;
-        assert_eq!(answer.status, status, "{method} {path}");
+        let response = server.request(method, path, headers, "").await;
+        assert_eq!(response.status, status, "{method} {path}");
     }
-    let disarm = || pb::AlarmRequest {
+
+    let disarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Deactivate.into(),
         alarm: pb::AlarmType::Nospace.into(),
         ..Default::default()
     };
     assert_eq!(
-        refusal(maintenance.alarm(with(&alice, disarm())).await),
-        denied()
+        grpc_error(maintenance.alarm(with_token(&alice, disarm)).await),
+        permission_denied()
     );
+
     for (token, expected) in [
-        (None, user_empty()),
+        (None, empty_user_name()),
         (Some("x"), invalid_token()),
-        (Some(&*alice), denied()),
+        (Some(&*alice), permission_denied()),
     ] {
-        macro_rules! refused {
+        macro_rules! assert_rejected {
             ($client:ident.$method:ident($message:expr)) => {
                 let request = match token {
                     None => Request::new($message),
-                    Some(token) => with(token, $message),
+                    Some(token) => with_token(token, $message),
                 };
                 assert_eq!(
-                    refusal($client.$method(request).await),
+                    grpc_error($client.$method(request).await),
                     expected,
                     stringify!($method)
                 );
             };
         }
-        refused!(cluster.member_add(pb::MemberAddRequest::default()));
-        refused!(cluster.member_remove(pb::MemberRemoveRequest::default()));
-        refused!(cluster.member_update(pb::MemberUpdateRequest::default()));
-        refused!(cluster.member_promote(pb::MemberPromoteRequest::default()));
-        refused!(kv.compact(pb::CompactionRequest::default()));
-        refused!(maintenance.defragment(pb::DefragmentRequest {}));
-        refused!(maintenance.hash(pb::HashRequest {}));
-        refused!(maintenance.hash_kv(pb::HashKvRequest::default()));
-        refused!(maintenance.snapshot(pb::SnapshotRequest {}));
-        refused!(maintenance.move_leader(pb::MoveLeaderRequest::default()));
-        refused!(maintenance.downgrade(pb::DowngradeRequest::default()));
+        assert_rejected!(cluster.member_add(pb::MemberAddRequest::default()));
+        assert_rejected!(cluster.member_remove(pb::MemberRemoveRequest::default()));
+        assert_rejected!(cluster.member_update(pb::MemberUpdateRequest::default()));
+        assert_rejected!(cluster.member_promote(pb::MemberPromoteRequest::default()));
+        assert_rejected!(kv.compact(pb::CompactionRequest::default()));
+        assert_rejected!(maintenance.defragment(pb::DefragmentRequest {}));
+        assert_rejected!(maintenance.hash(pb::HashRequest {}));
+        assert_rejected!(maintenance.hash_kv(pb::HashKvRequest::default()));
+        assert_rejected!(maintenance.snapshot(pb::SnapshotRequest {}));
+        assert_rejected!(maintenance.move_leader(pb::MoveLeaderRequest::default()));
+        assert_rejected!(maintenance.downgrade(pb::DowngradeRequest::default()));
     }
-    let everything = pb::HashKvRequest::default();
-    maintenance.hash_kv(with(&root, everything)).await.unwrap();
-    assert_eq!(
-        refusal(maintenance.status(pb::StatusRequest {}).await),
-        user_empty()
-    );
+
+    let hash_request = pb::HashKvRequest::default();
     maintenance
-        .status(with(&alice, pb::StatusRequest {}))
+        .hash_kv(with_token(&root, hash_request))
         .await
         .unwrap();
-    let one = pb::CompactionRequest {
+    assert_eq!(
+        grpc_error(maintenance.status(pb::StatusRequest {}).await),
+        empty_user_name()
+    );
+    maintenance
+        .status(with_token(&alice, pb::StatusRequest {}))
+        .await
+        .unwrap();
+
+    let compaction = pb::CompactionRequest {
         revision: 1,
         physical: false,
     };
-    kv.compact(with(&root, one)).await.unwrap();
+    kv.compact(with_token(&root, compaction)).await.unwrap();
     server.stop().await;
 }
 
 #[tokio::test]
-async fn leases_ask_for_their_keys() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn lease_requests_require_permission_for_attached_keys() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut lease = LeaseClient::new(server.channel());
+
     let grant = |id| pb::LeaseGrantRequest { id, ttl: 600 };
-    assert_eq!(refusal(lease.lease_grant(grant(1)).await), user_empty());
-    lease.lease_grant(with(&alice, grant(1))).await.unwrap();
-    lease.lease_grant(with(&alice, grant(2))).await.unwrap();
-    let attach = |key, lease| PutRequest { lease, ..put(key) };
-    server.kv().put(with(&alice, attach("a", 1))).await.unwrap();
-    server.kv().put(with(&root, attach("r", 2))).await.unwrap();
-    server.kv().put(with(&root, attach("z", 2))).await.unwrap();
-    // Her key would be deleted together with keys of others.
     assert_eq!(
-        refusal(server.kv().put(with(&alice, attach("a", 2))).await),
-        denied()
-    );
-    let nested = txn(Op::RequestTxn(txn(Op::RequestPut(attach("a", 2)))));
-    assert_eq!(
-        refusal(server.kv().txn(with(&alice, nested)).await),
-        denied()
-    );
-    let revoke = |id| pb::LeaseRevokeRequest { id };
-    assert_eq!(refusal(lease.lease_revoke(revoke(1)).await), user_empty());
-    assert_eq!(
-        refusal(lease.lease_revoke(with(&alice, revoke(2))).await),
-        denied()
-    );
-    let ttl_request = |keys| pb::LeaseTimeToLiveRequest { id: 2, keys };
-    assert_eq!(
-        refusal(lease.lease_time_to_live(ttl_request(false)).await),
-        user_empty()
-    );
-    assert_eq!(
-        refusal(
-            lease
-                .lease_time_to_live(with(&alice, ttl_request(true)))
-                .await
-        ),
-        denied()
+        grpc_error(lease.lease_grant(grant(1)).await),
+        empty_user_name()
     );
     lease
-        .lease_time_to_live(with(&alice, ttl_request(false)))
+        .lease_grant(with_token(&alice, grant(1)))
         .await
         .unwrap();
-    let all = || pb::LeaseLeasesRequest {};
-    assert_eq!(refusal(lease.lease_leases(all()).await), user_empty());
+    lease
+        .lease_grant(with_token(&alice, grant(2)))
+        .await
+        .unwrap();
+
+    let put_with_lease = |key, lease| PutRequest { lease, ..put(key) };
+    server
+        .kv()
+        .put(with_token(&alice, put_with_lease("a", 1)))
+        .await
+        .unwrap();
+    server
+        .kv()
+        .put(with_token(&root, put_with_lease("r", 2)))
+        .await
+        .unwrap();
+    server
+        .kv()
+        .put(with_token(&root, put_with_lease("z", 2)))
+        .await
+        .unwrap();
+
+    // Her key would be deleted together with keys of others.
     assert_eq!(
-        refusal(lease.lease_leases(with(&alice, all())).await),
-        denied()
+        grpc_error(
+            server
+                .kv()
+                .put(with_token(&alice, put_with_lease("a", 2)))
+                .await
+        ),
+        permission_denied()
     );
-    let known = lease.lease_leases(with(&root, all())).await.unwrap();
-    assert_eq!(known.into_inner().leases.len(), 2);
+    let nested = txn(Op::RequestTxn(txn(Op::RequestPut(put_with_lease("a", 2)))));
+    assert_eq!(
+        grpc_error(server.kv().txn(with_token(&alice, nested)).await),
+        permission_denied()
+    );
+
+    let revoke = |id| pb::LeaseRevokeRequest { id };
+    assert_eq!(
+        grpc_error(lease.lease_revoke(revoke(1)).await),
+        empty_user_name()
+    );
+    assert_eq!(
+        grpc_error(lease.lease_revoke(with_token(&alice, revoke(2))).await),
+        permission_denied()
+    );
+
+    let ttl_request = |keys| pb::LeaseTimeToLiveRequest { id: 2, keys };
+    assert_eq!(
+        grpc_error(lease.lease_time_to_live(ttl_request(false)).await),
+        empty_user_name()
+    );
+    assert_eq!(
+        grpc_error(
+            lease
+                .lease_time_to_live(with_token(&alice, ttl_request(true)))
+                .await
+        ),
+        permission_denied()
+    );
+    lease
+        .lease_time_to_live(with_token(&alice, ttl_request(false)))
+        .await
+        .unwrap();
+
+    let list_request = || pb::LeaseLeasesRequest {};
+    assert_eq!(
+        grpc_error(lease.lease_leases(list_request()).await),
+        empty_user_name()
+    );
+    assert_eq!(
+        grpc_error(lease.lease_leases(with_token(&alice, list_request())).await),
+        permission_denied()
+    );
+    let listing = lease
+        .lease_leases(with_token(&root, list_request()))
+        .await
+        .unwrap();
+    assert_eq!(listing.into_inner().leases.len(), 2);
+
     let renew = |id| tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-    let mut answers = lease
-        .lease_keep_alive(with(&alice, renew(1)))
+    let mut responses = lease
+        .lease_keep_alive(with_token(&alice, renew(1)))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
-    let mut answers = lease
-        .lease_keep_alive(with(&alice, renew(2)))
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
+    let mut responses = lease
+        .lease_keep_alive(with_token(&alice, renew(2)))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(refusal(answers.message().await), denied());
+    assert_eq!(grpc_error(responses.message().await), permission_denied());
     assert_eq!(
-        refusal(lease.lease_keep_alive(renew(1)).await),
-        user_empty()
+        grpc_error(lease.lease_keep_alive(renew(1)).await),
+        empty_user_name()
     );
-    lease.lease_revoke(with(&alice, revoke(1))).await.unwrap();
+
+    lease
+        .lease_revoke(with_token(&alice, revoke(1)))
+        .await
+        .unwrap();
     // Once only her own keys have leases, she may list the leases.
-    lease.lease_revoke(with(&root, revoke(2))).await.unwrap();
-    lease.lease_grant(with(&alice, grant(3))).await.unwrap();
-    server.kv().put(with(&alice, attach("a", 3))).await.unwrap();
-    let known = lease.lease_leases(with(&alice, all())).await.unwrap();
-    assert_eq!(known.into_inner().leases, [pb::LeaseStatus { id: 3 }]);
+    lease
+        .lease_revoke(with_token(&root, revoke(2)))
+        .await
+        .unwrap();
+    lease
+        .lease_grant(with_token(&alice, grant(3)))
+        .await
+        .unwrap();
+    server
+        .kv()
+        .put(with_token(&alice, put_with_lease("a", 3)))
+        .await
+        .unwrap();
+    let listing = lease
+        .lease_leases(with_token(&alice, list_request()))
+        .await
+        .unwrap();
+    assert_eq!(listing.into_inner().leases, [pb::LeaseStatus { id: 3 }]);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn watches_ask_when_they_are_created() {
-    let server = Server::start().await;
-    let (_, alice) = enable(&server).await;
+async fn watch_creation_checks_permissions() {
+    let server = TestServer::start().await;
+    let (_, alice) = enable_auth(&server).await;
+
     let create = |key: &'static str, range_end: &'static str| pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: key.into(),
@@ -203,75 +279,87 @@ async fn watches_ask_when_they_are_created() {
             create("r", ""),
         ])
     };
+
     // The request stream ends, and with it the watches, but the earlier responses arrive.
-    let created = async |request: Request<_>| {
-        let mut answers = server.watch().watch(request).await.unwrap().into_inner();
-        let mut created = Vec::new();
-        while created.len() < 4 {
-            let answer = answers.message().await.unwrap().unwrap();
-            assert!(answer.created);
-            created.push((answer.canceled, answer.cancel_reason));
+    let create_watches = async |request: Request<_>| {
+        let mut responses = server.watch().watch(request).await.unwrap().into_inner();
+        let mut outcomes = Vec::new();
+        while outcomes.len() < 4 {
+            let response = responses.message().await.unwrap().unwrap();
+            assert!(response.created);
+            outcomes.push((response.canceled, response.cancel_reason));
         }
-        created
+        outcomes
     };
-    let refused = |code: &str, why: &str| {
-        let reason = format!("rpc error: code = {code} desc = etcdserver: {why}");
+
+    let rejection = |code: &str, message: &str| {
+        let reason = format!("rpc error: code = {code} desc = etcdserver: {message}");
         (true, reason)
     };
-    let denied = || refused("PermissionDenied", "permission denied");
+    let denied = || rejection("PermissionDenied", "permission denied");
     let allowed = || (false, String::new());
+
     assert_eq!(
-        created(with(&alice, requests())).await,
+        create_watches(with_token(&alice, requests())).await,
         [allowed(), denied(), denied(), allowed()]
     );
-    let nobody = vec![refused("InvalidArgument", "user name is empty"); 4];
-    assert_eq!(created(Request::new(requests())).await, nobody);
-    let stranger = vec![refused("Unauthenticated", "invalid auth token"); 4];
-    assert_eq!(created(with("no token", requests())).await, stranger);
+    let without_token = vec![rejection("InvalidArgument", "user name is empty"); 4];
+    assert_eq!(
+        create_watches(Request::new(requests())).await,
+        without_token
+    );
+    let with_invalid_token = vec![rejection("Unauthenticated", "invalid auth token"); 4];
+    assert_eq!(
+        create_watches(with_token("no token", requests())).await,
+        with_invalid_token
+    );
     server.stop().await;
 }
 
 /// An expired token only prevents new requests. A stream ends when the credentials change.
 #[tokio::test]
-async fn a_stream_outlives_the_time_of_its_token() {
+async fn open_stream_survives_token_expiry() {
     let now_s = Arc::new(AtomicU64::new(1_000_000));
     let clock = now_s.clone();
     let env = Env {
         unix_time: Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed))),
         ..Env::real()
     };
-    let server = Server::start_in(env).await;
-    let (root, alice) = enable(&server).await;
+    let server = TestServer::start_with_env(env).await;
+    let (root, alice) = enable_auth(&server).await;
+
     let mut lease = LeaseClient::new(server.channel());
     let grant = pb::LeaseGrantRequest { id: 1, ttl: 600 };
-    lease.lease_grant(with(&alice, grant)).await.unwrap();
+    lease.lease_grant(with_token(&alice, grant)).await.unwrap();
+
     let (renew, renewals) = tokio::sync::mpsc::channel(1);
     let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
-    let one = pb::LeaseKeepAliveRequest { id: 1 };
-    renew.send(one).await.unwrap();
-    let mut answers = lease
-        .lease_keep_alive(with(&alice, renewals))
+    let keepalive = pb::LeaseKeepAliveRequest { id: 1 };
+    renew.send(keepalive).await.unwrap();
+    let mut responses = lease
+        .lease_keep_alive(with_token(&alice, renewals))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
 
     // A token that is used does not expire.
     for _ in 0..2 {
         now_s.fetch_add(299, Ordering::Relaxed);
-        server.kv().put(with(&alice, put("a"))).await.unwrap();
+        server.kv().put(with_token(&alice, put("a"))).await.unwrap();
     }
+
     now_s.fetch_add(400, Ordering::Relaxed);
     assert_eq!(
-        refusal(server.kv().put(with(&alice, put("a"))).await),
+        grpc_error(server.kv().put(with_token(&alice, put("a"))).await),
         invalid_token()
     );
     assert_eq!(
-        refusal(server.kv().put(with(&root, put("a"))).await),
+        grpc_error(server.kv().put(with_token(&root, put("a"))).await),
         invalid_token()
     );
-    renew.send(one).await.unwrap();
-    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
+    renew.send(keepalive).await.unwrap();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
 
     let root = login(&server, "root", "root's").await.unwrap();
     let delete = AuthUserDeleteRequest {
@@ -279,22 +367,29 @@ async fn a_stream_outlives_the_time_of_its_token() {
     };
     server
         .auth()
-        .user_delete(with(&root, delete))
+        .user_delete(with_token(&root, delete))
         .await
         .unwrap();
-    renew.send(one).await.unwrap();
-    assert_eq!(refusal(answers.message().await), denied());
+    renew.send(keepalive).await.unwrap();
+    assert_eq!(grpc_error(responses.message().await), permission_denied());
     server.stop().await;
 }
 
 #[tokio::test]
-async fn locks_and_elections_ask_for_their_keys() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn locks_and_elections_require_permission_for_their_keys() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut lease = LeaseClient::new(server.channel());
     let grant = |id| pb::LeaseGrantRequest { id, ttl: 600 };
-    lease.lease_grant(with(&alice, grant(1))).await.unwrap();
-    lease.lease_grant(with(&root, grant(2))).await.unwrap();
+    lease
+        .lease_grant(with_token(&alice, grant(1)))
+        .await
+        .unwrap();
+    lease
+        .lease_grant(with_token(&root, grant(2)))
+        .await
+        .unwrap();
+
     let mut locks = LockClient::new(server.channel());
     let lock = |name: &'static str, lease| LockRequest {
         name: name.into(),
@@ -302,25 +397,33 @@ async fn locks_and_elections_ask_for_their_keys() {
     };
     // The keys of a lock are below its name.
     let locked = locks
-        .lock(with(&alice, lock("a", 1)))
+        .lock(with_token(&alice, lock("a", 1)))
         .await
         .unwrap()
         .into_inner();
     assert_eq!(locked.key, "a/1");
+
     // In etcd, these services are clients of the server and lose its status codes.
-    let hidden = |(_, message): (Code, String)| (Code::Unknown, message);
+    let with_unknown_code = |(_, message): (Code, String)| (Code::Unknown, message);
     assert_eq!(
-        refusal(locks.lock(with(&alice, lock("z", 1))).await),
-        hidden(denied())
+        grpc_error(locks.lock(with_token(&alice, lock("z", 1))).await),
+        with_unknown_code(permission_denied())
     );
-    assert_eq!(refusal(locks.lock(lock("a", 1)).await), user_empty());
-    locks.lock(with(&root, lock("z", 2))).await.unwrap();
+    assert_eq!(
+        grpc_error(locks.lock(lock("a", 1)).await),
+        empty_user_name()
+    );
+    locks.lock(with_token(&root, lock("z", 2))).await.unwrap();
+
     let unlock = |key: &'static str| UnlockRequest { key: key.into() };
     assert_eq!(
-        refusal(locks.unlock(with(&alice, unlock("z/2"))).await),
-        hidden(denied())
+        grpc_error(locks.unlock(with_token(&alice, unlock("z/2"))).await),
+        with_unknown_code(permission_denied())
     );
-    locks.unlock(with(&alice, unlock("a/1"))).await.unwrap();
+    locks
+        .unlock(with_token(&alice, unlock("a/1")))
+        .await
+        .unwrap();
 
     let mut elections = ElectionClient::new(server.channel());
     let campaign = |name: &'static str| CampaignRequest {
@@ -329,42 +432,52 @@ async fn locks_and_elections_ask_for_their_keys() {
         value: "me".into(),
     };
     assert_eq!(
-        refusal(elections.campaign(with(&alice, campaign("z"))).await),
-        hidden(denied())
+        grpc_error(elections.campaign(with_token(&alice, campaign("z"))).await),
+        with_unknown_code(permission_denied())
     );
     let elected = elections
-        .campaign(with(&alice, campaign("a")))
+        .campaign(with_token(&alice, campaign("a")))
         .await
         .unwrap()
         .into_inner();
+
     let proclaim = ProclaimRequest {
         leader: elected.leader,
         value: "still me".into(),
     };
     assert_eq!(
-        refusal(elections.proclaim(proclaim.clone()).await),
-        user_empty()
+        grpc_error(elections.proclaim(proclaim.clone()).await),
+        empty_user_name()
     );
-    elections.proclaim(with(&alice, proclaim)).await.unwrap();
-    let who = |name: &'static str| LeaderRequest { name: name.into() };
+    elections
+        .proclaim(with_token(&alice, proclaim))
+        .await
+        .unwrap();
+
+    let leader_request = |name: &'static str| LeaderRequest { name: name.into() };
     let leader = elections
-        .leader(with(&alice, who("a")))
+        .leader(with_token(&alice, leader_request("a")))
         .await
         .unwrap()
         .into_inner();
     assert_eq!(leader.kv.unwrap().value, "still me");
     assert_eq!(
-        refusal(elections.leader(with(&alice, who("z"))).await),
-        hidden(denied())
+        grpc_error(
+            elections
+                .leader(with_token(&alice, leader_request("z")))
+                .await
+        ),
+        with_unknown_code(permission_denied())
     );
     server.stop().await;
 }
 
 #[tokio::test]
-async fn the_gateway_asks_for_every_service() {
-    let server = Server::start().await;
-    let (_, alice) = enable(&server).await;
+async fn gateway_checks_permissions_for_every_service() {
+    let server = TestServer::start().await;
+    let (_, alice) = enable_auth(&server).await;
     let token = [("authorization", &*alice)];
+
     // "YQ==" is a, which she may access, and "eg==" is z, which she may not.
     for (path, allowed, denied) in [
         ("lease/grant", r#"{"ID": 1, "TTL": 600}"#, ""),
@@ -396,44 +509,46 @@ async fn the_gateway_asks_for_every_service() {
         ("cluster/member/list", "{}", ""),
         ("maintenance/alarm", "{}", r#"{"action": "DEACTIVATE"}"#),
     ] {
-        let ask = async |headers: &[(&str, &str)], body: &str| {
-            let answer = server
-                .ask("POST", &format!("/v3/{path}"), headers, body.to_owned())
+        let error_message = async |headers: &[(&str, &str)], body: &str| {
+            let response = server
+                .request("POST", &format!("/v3/{path}"), headers, body.to_owned())
                 .await;
-            let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-            let refused = if json["error"].is_object() {
+            let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+            let message = if json["error"].is_object() {
                 &json["error"]["message"]
             } else {
                 &json["message"]
             };
-            refused.as_str().unwrap_or("").to_owned()
+            message.as_str().unwrap_or("").to_owned()
         };
-        assert_eq!(ask(&token, allowed).await, "", "{path}");
+
+        assert_eq!(error_message(&token, allowed).await, "", "{path}");
         assert_eq!(
-            ask(&[], allowed).await,
+            error_message(&[], allowed).await,
             "etcdserver: user name is empty",
             "{path}"
         );
-        let stranger = [("authorization", "x")];
+        let invalid_credentials = [("authorization", "x")];
         assert_eq!(
-            ask(&stranger, allowed).await,
+            error_message(&invalid_credentials, allowed).await,
             "etcdserver: invalid auth token",
             "{path}"
         );
         if !denied.is_empty() {
             assert_eq!(
-                ask(&token, denied).await,
+                error_message(&token, denied).await,
                 "etcdserver: permission denied",
                 "{path}"
             );
         }
     }
+
     for path in ["kv/compaction", "maintenance/hash"] {
-        let answer = server
-            .ask("POST", &format!("/v3/{path}"), &token, "{}")
+        let response = server
+            .request("POST", &format!("/v3/{path}"), &token, "{}")
             .await;
         assert_eq!(
-            answer.json()["message"],
+            response.json()["message"],
             "etcdserver: permission denied",
             "{path}"
         );
@@ -444,29 +559,31 @@ async fn the_gateway_asks_for_every_service() {
 /// One user holds a lock and another waits for it, each in a different protocol. Users who may not
 /// write the lock's keys cannot touch the lease that holds it.
 #[tokio::test]
-async fn a_lock_goes_from_one_user_to_the_next_over_both_ways_in() {
-    let server = Server::start().await;
-    let (root, alice) = enable(&server).await;
+async fn lock_passes_from_grpc_user_to_gateway_user() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
     let mut auth = server.auth();
+
     for (name, role) in [("bob", "app"), ("carol", "none")] {
         let add = AuthRoleAddRequest { name: role.into() };
         // The first role exists already.
-        drop(auth.role_add(with(&root, add)).await);
-        auth.user_add(with(&root, user(name, "secret")))
+        drop(auth.role_add(with_token(&root, add)).await);
+        auth.user_add(with_token(&root, add_user_request(name, "secret")))
             .await
             .unwrap();
-        auth.user_grant_role(with(&root, user_role(name, role)))
+        auth.user_grant_role(with_token(&root, grant_role_request(name, role)))
             .await
             .unwrap();
     }
     let bob = login(&server, "bob", "secret").await.unwrap();
     let carol = login(&server, "carol", "secret").await.unwrap();
+
     let post = async |token: &str, path: &str, body: &str| {
         let headers = [("authorization", token)];
-        let answer = server
-            .ask("POST", &format!("/v3/{path}"), &headers, body.to_owned())
+        let response = server
+            .request("POST", &format!("/v3/{path}"), &headers, body.to_owned())
             .await;
-        serde_json::from_slice::<serde_json::Value>(&answer.body).unwrap()
+        serde_json::from_slice::<serde_json::Value>(&response.body).unwrap()
     };
     let denied = "etcdserver: permission denied";
 
@@ -476,25 +593,28 @@ async fn a_lock_goes_from_one_user_to_the_next_over_both_ways_in() {
         name: "a".into(),
         lease: 1,
     };
-    let held = locks.lock(with(&alice, lock)).await.unwrap().into_inner();
+    let held = locks
+        .lock(with_token(&alice, lock))
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!(held.key, "a/1");
+
     let mut lease = LeaseClient::new(server.channel());
     let grant = pb::LeaseGrantRequest { id: 2, ttl: 600 };
-    lease.lease_grant(with(&bob, grant)).await.unwrap();
+    lease.lease_grant(with_token(&bob, grant)).await.unwrap();
 
     let waiting = post(&bob, "lock/lock", r#"{"name": "YQ==", "lease": "2"}"#);
-    let handing_over = async {
+    let release_lock = async {
         // Wait until both are in the queue.
-        let line = || range("a/", "a0");
-        while server
-            .kv()
-            .range(with(&root, line()))
-            .await
-            .unwrap()
-            .into_inner()
-            .count
-            < 2
-        {}
+        loop {
+            let request = with_token(&root, range("a/", "a0"));
+            let queue = server.kv().range(request).await.unwrap().into_inner();
+            if queue.count >= 2 {
+                break;
+            }
+        }
+
         for path in ["lease/revoke", "kv/lease/revoke", "lock/unlock"] {
             let body = if path == "lock/unlock" {
                 r#"{"key": "YS8x"}"#
@@ -503,16 +623,18 @@ async fn a_lock_goes_from_one_user_to_the_next_over_both_ways_in() {
             };
             assert_eq!(post(&carol, path, body).await["message"], denied, "{path}");
         }
+
         let renewed = post(&carol, "lease/keepalive", r#"{"ID": 1}"#).await;
         assert_eq!(renewed["message"], denied);
         let renewed = post(&alice, "lease/keepalive", r#"{"ID": 1}"#).await;
         assert_eq!(renewed["result"]["TTL"], "600");
         post(&alice, "lease/revoke", r#"{"ID": 1}"#).await;
     };
-    let (next, ()) = tokio::join!(waiting, handing_over);
+
+    let (next_owner, ()) = tokio::join!(waiting, release_lock);
     // The new owner has the key a/2.
-    assert_eq!(next["key"], "YS8y");
+    assert_eq!(next_owner["key"], "YS8y");
     let unlock = UnlockRequest { key: "a/2".into() };
-    locks.unlock(with(&bob, unlock)).await.unwrap();
+    locks.unlock(with_token(&bob, unlock)).await.unwrap();
     server.stop().await;
 }

@@ -35,46 +35,47 @@ use quorate_oracle::Etcd;
 use tokio::{runtime::Runtime, time::timeout};
 
 use self::{
-    requests::{Step, data, steps},
-    side::Side,
-    watches::{Last, Watches, finish},
-    wire::{BROKEN, Wire},
+    requests::{Step, data_request, steps},
+    side::ComparedServer,
+    watches::{LastRevision, Watches, write_final_events},
+    wire::{CONNECTION_BROKEN, WireClient},
 };
-use crate::api_server::harness::Server;
+use crate::api_server::harness::TestServer;
 
 /// Default number of sequences.
 const SEQUENCES: u32 = 120;
 /// After this many sequences, new servers are started, because etcd gets slower with each removed
 /// member.
-const SEQUENCES_OF_A_PAIR: u32 = 100;
+const SEQUENCES_PER_PAIR: u32 = 100;
 /// etcd 3.5.1 sometimes stops responding after members were added and removed. After this timeout,
 /// the sequence is skipped, and another one runs on new servers.
-const ETCD_MAX: Duration = Duration::from_secs(15);
+const ETCD_TIMEOUT: Duration = Duration::from_secs(15);
 /// If Quorate exceeds this timeout, the test fails.
-const QUORATE_MAX: Duration = Duration::from_secs(60);
+const QUORATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts at watches of past events: etcd 3.5.1 sometimes sends past events before it has noticed
 /// that previous values are requested, and then omits them.
-const PAST_ASKED_MAX: usize = 3;
+const HISTORY_ATTEMPTS_MAX: usize = 3;
 
-fn number(name: &str, default: u32) -> u32 {
-    let given = std::env::var(name).ok();
-    given.map_or(default, |text| {
-        text.parse()
-            .unwrap_or_else(|_| panic!("{name}={text} is not a number"))
-    })
+fn env_number(name: &str, default: u32) -> u32 {
+    let Ok(text) = std::env::var(name) else {
+        return default;
+    };
+    text.parse()
+        .unwrap_or_else(|_| panic!("{name}={text} is not a number"))
 }
 
 fn runner() -> TestRunner {
     let config = Config {
-        cases: number("QUORATE_SEQUENCES", SEQUENCES),
+        cases: env_number("QUORATE_SEQUENCES", SEQUENCES),
         failure_persistence: None,
         max_shrink_iters: 300,
         // Sequences during which etcd stops responding.
-        max_global_rejects: 2 + number("QUORATE_SEQUENCES", SEQUENCES) / 100,
+        max_global_rejects: 2 + env_number("QUORATE_SEQUENCES", SEQUENCES) / 100,
         ..Config::default()
     };
+
     let mut seed = [0; 32];
-    seed[..4].copy_from_slice(&number("QUORATE_SEED", 0).to_le_bytes());
+    seed[..4].copy_from_slice(&env_number("QUORATE_SEED", 0).to_le_bytes());
     TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &seed))
 }
 
@@ -90,130 +91,172 @@ struct Sequence {
 }
 
 fn sequence() -> impl Strategy<Value = Sequence> {
-    let data = (steps(data(), &[None]), watches::live(), watches::past());
+    let data = (
+        steps(data_request(), &[None]),
+        watches::live(),
+        watches::past(),
+    );
     let data = data.prop_map(|(steps, live, past)| Sequence {
         before: Vec::new(),
         steps,
         watches: Some((live, past)),
     });
-    let members = steps(services::members(), &[None]).prop_map(|steps| Sequence {
+
+    let members = steps(services::member_request(), &[None]).prop_map(|steps| Sequence {
         before: Vec::new(),
         steps,
         watches: None,
     });
-    let users = steps(services::users(), &services::USERS).prop_map(|steps| Sequence {
-        before: services::users_before(),
+
+    let users = steps(services::auth_request(), &services::USERS).prop_map(|steps| Sequence {
+        before: services::auth_setup_steps(),
         steps,
         watches: None,
     });
+
     prop_oneof![8 => data, 1 => members, 2 => users]
 }
 
 /// An etcd and a Quorate node.
-struct Pair {
-    etcd: Side,
-    quorate: Side,
+struct ServerPair {
+    etcd: ComparedServer,
+    quorate: ComparedServer,
     /// How many sequences they have run.
     sequences: u32,
-    server: Server,
+    server: TestServer,
     _oracle: Etcd,
 }
 
 /// Why a sequence was aborted.
-enum Stop {
+enum AbortReason {
     /// The servers gave different responses. Contains the transcript up to there.
     Difference(String),
     /// etcd stopped responding, so the sequence cannot be compared.
-    Silence,
+    EtcdUnresponsive,
 }
 
-impl Pair {
+impl ServerPair {
     /// Starts both servers; `None` if etcd is not installed.
-    async fn start() -> Option<Pair> {
+    async fn start() -> Option<ServerPair> {
         let oracle = Etcd::start().await?;
-        let server = Server::start().await;
-        Some(Pair {
-            etcd: Side::new(Wire::to(&oracle.address)),
-            quorate: Side::new(Wire::to(&server.address)),
+        let server = TestServer::start().await;
+        Some(ServerPair {
+            etcd: ComparedServer::new(WireClient::new(&oracle.address)),
+            quorate: ComparedServer::new(WireClient::new(&server.address)),
             sequences: 0,
             server,
             _oracle: oracle,
         })
     }
 
-    /// Runs `ask` on both servers.
-    async fn both<'a, T>(&'a self, ask: impl AsyncFn(&'a Side) -> T) -> Result<(T, T), Stop> {
+    /// Runs `operation` on both servers.
+    async fn run_on_both<'a, T>(
+        &'a self,
+        operation: impl AsyncFn(&'a ComparedServer) -> T,
+    ) -> Result<(T, T), AbortReason> {
         match tokio::join!(
-            timeout(ETCD_MAX, ask(&self.etcd)),
-            timeout(QUORATE_MAX, ask(&self.quorate))
+            timeout(ETCD_TIMEOUT, operation(&self.etcd)),
+            timeout(QUORATE_TIMEOUT, operation(&self.quorate))
         ) {
             (Ok(etcd), Ok(quorate)) => Ok((etcd, quorate)),
             (_, Err(_)) => panic!("Quorate does not respond"),
-            (Err(_), Ok(_)) => Err(Stop::Silence),
+            (Err(_), Ok(_)) => Err(AbortReason::EtcdUnresponsive),
         }
     }
 
     /// Empties the stores of both servers.
-    async fn reset(&mut self) -> Result<(), Stop> {
-        let (etcd, quorate) =
-            tokio::join!(timeout(ETCD_MAX, self.etcd.reset()), self.quorate.reset());
-        quorate.unwrap_or_else(|refusal| panic!("{refusal}"));
+    async fn reset(&mut self) -> Result<(), AbortReason> {
+        let (etcd, quorate) = tokio::join!(
+            timeout(ETCD_TIMEOUT, self.etcd.reset()),
+            self.quorate.reset()
+        );
+        quorate.unwrap_or_else(|error| panic!("{error}"));
         match etcd {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(refusal)) if !is_silence(&refusal) => panic!("etcd: {refusal}"),
-            _ => Err(Stop::Silence),
+            Ok(Err(error)) if !indicates_unresponsive(&error) => panic!("etcd: {error}"),
+            _ => Err(AbortReason::EtcdUnresponsive),
         }
     }
 
     /// Runs a sequence, starting with empty stores.
-    async fn run(&mut self, sequence: &Sequence) -> Result<(), Stop> {
+    async fn run(&mut self, sequence: &Sequence) -> Result<(), AbortReason> {
         self.sequences += 1;
         self.reset().await?;
         let mut transcript = Transcript::default();
         let Some((live, past)) = &sequence.watches else {
-            return self.ask(sequence, &mut transcript).await;
+            return self.run_steps(sequence, &mut transcript).await;
         };
-        let (theirs, ours) = self.both(async |side| live.open(side).await).await?;
-        self.ask(sequence, &mut transcript).await?;
-        let (last, our_last) = self.both(async |side| finish(side).await).await?;
-        transcript.compare(&"last", (last, our_last))?;
-        let Ok(theirs) = timeout(ETCD_MAX, theirs.close(last)).await else {
-            return Err(Stop::Silence);
+
+        let (etcd_watches, quorate_watches) = self
+            .run_on_both(async |server| live.open(server).await)
+            .await?;
+        self.run_steps(sequence, &mut transcript).await?;
+
+        let (last_revision, quorate_last_revision) = self
+            .run_on_both(async |server| write_final_events(server).await)
+            .await?;
+        transcript.compare(&"last", last_revision, quorate_last_revision)?;
+        let Ok(etcd_events) =
+            timeout(ETCD_TIMEOUT, etcd_watches.collect_until(last_revision)).await
+        else {
+            return Err(AbortReason::EtcdUnresponsive);
         };
-        transcript.compare(live, (theirs, ours.close(last).await))?;
-        self.past(&past.before(last), last, &mut transcript).await
+        transcript.compare(
+            live,
+            etcd_events,
+            quorate_watches.collect_until(last_revision).await,
+        )?;
+
+        self.compare_history(
+            &past.clamp_start_revisions(last_revision),
+            last_revision,
+            &mut transcript,
+        )
+        .await
     }
 
     /// Compares watches of past events. They can be repeated, because the past does not change.
-    async fn past(
+    async fn compare_history(
         &self,
         watches: &Watches,
-        last: Last,
+        last_revision: LastRevision,
         transcript: &mut Transcript,
-    ) -> Result<(), Stop> {
-        let mut asked = 0;
+    ) -> Result<(), AbortReason> {
+        let mut attempts = 0;
         loop {
-            let both = self.both(async |side| watches.open(side).await.close(last).await);
-            let (etcd, quorate) = both.await?;
-            asked += 1;
-            if etcd == quorate || asked == PAST_ASKED_MAX {
-                return transcript.compare(watches, (etcd, quorate));
+            let responses = self.run_on_both(async |server| {
+                watches
+                    .open(server)
+                    .await
+                    .collect_until(last_revision)
+                    .await
+            });
+            let (etcd, quorate) = responses.await?;
+            attempts += 1;
+            if etcd == quorate || attempts == HISTORY_ATTEMPTS_MAX {
+                return transcript.compare(watches, etcd, quorate);
             }
         }
     }
 
-    async fn ask(&self, sequence: &Sequence, transcript: &mut Transcript) -> Result<(), Stop> {
+    async fn run_steps(
+        &self,
+        sequence: &Sequence,
+        transcript: &mut Transcript,
+    ) -> Result<(), AbortReason> {
         for step in sequence.before.iter().chain(&sequence.steps) {
-            let answers = self.both(async |side| side.ask(step).await).await?;
-            transcript.compare(step, answers)?;
+            let (etcd, quorate) = self
+                .run_on_both(async |server| server.send(step).await)
+                .await?;
+            transcript.compare(step, etcd, quorate)?;
         }
         Ok(())
     }
 }
 
 /// Whether a response from etcd only says that it is stuck.
-fn is_silence(answer: &str) -> bool {
-    answer.contains("etcdserver: request timed out") || answer.contains(BROKEN)
+fn indicates_unresponsive(response: &str) -> bool {
+    response.contains("etcdserver: request timed out") || response.contains(CONNECTION_BROKEN)
 }
 
 /// The requests and responses so far.
@@ -221,22 +264,25 @@ fn is_silence(answer: &str) -> bool {
 struct Transcript(String);
 
 impl Transcript {
+    /// Records the request and its response, or fails if the two responses differ.
     fn compare<T: Display + PartialEq>(
         &mut self,
-        asked: &impl Debug,
-        (etcd, quorate): (T, T),
-    ) -> Result<(), Stop> {
+        request: &impl Debug,
+        etcd: T,
+        quorate: T,
+    ) -> Result<(), AbortReason> {
         if etcd != quorate {
             let etcd = etcd.to_string();
-            if is_silence(&etcd) {
-                return Err(Stop::Silence);
+            if indicates_unresponsive(&etcd) {
+                return Err(AbortReason::EtcdUnresponsive);
             }
-            let asked = format!("{}{asked:?}", self.0);
-            return Err(Stop::Difference(format!(
-                "\n{asked}\netcd    {etcd}\nQuorate {quorate}"
+            let transcript = format!("{}{request:?}", self.0);
+            return Err(AbortReason::Difference(format!(
+                "\n{transcript}\netcd    {etcd}\nQuorate {quorate}"
             )));
         }
-        self.0 += &format!("{asked:?}\n        {etcd}\n");
+
+        self.0 += &format!("{request:?}\n        {etcd}\n");
         Ok(())
     }
 }
@@ -244,29 +290,31 @@ impl Transcript {
 /// Runs sequences one after another, and sometimes starts new servers.
 struct Comparison {
     runtime: Runtime,
-    pair: RefCell<Option<Pair>>,
+    pair: RefCell<Option<ServerPair>>,
     compared: Cell<u32>,
 }
 
 impl Comparison {
-    fn take(&self, sequence: &Sequence) -> Result<(), TestCaseError> {
-        let kept = self.pair.borrow_mut().take();
+    fn run_sequence(&self, sequence: &Sequence) -> Result<(), TestCaseError> {
+        let previous_pair = self.pair.borrow_mut().take();
         let (pair, outcome) = self.runtime.block_on(async {
-            let mut pair = match kept {
-                Some(pair) if pair.sequences < SEQUENCES_OF_A_PAIR => pair,
-                worn => {
-                    stop(worn).await;
-                    Pair::start().await.expect("there was an etcd before")
+            let mut pair = match previous_pair {
+                Some(pair) if pair.sequences < SEQUENCES_PER_PAIR => pair,
+                old_pair => {
+                    stop(old_pair).await;
+                    ServerPair::start().await.expect("there was an etcd before")
                 }
             };
+
             let outcome = pair.run(sequence).await;
-            if !matches!(outcome, Err(Stop::Silence)) {
+            if !matches!(outcome, Err(AbortReason::EtcdUnresponsive)) {
                 return (Some(pair), outcome);
             }
             stop(Some(pair)).await;
             (None, outcome)
         });
         *self.pair.borrow_mut() = pair;
+
         match outcome {
             Ok(()) => {
                 self.compared.set(self.compared.get() + 1);
@@ -275,8 +323,8 @@ impl Comparison {
                 }
                 Ok(())
             }
-            Err(Stop::Difference(transcript)) => Err(TestCaseError::fail(transcript)),
-            Err(Stop::Silence) => {
+            Err(AbortReason::Difference(transcript)) => Err(TestCaseError::fail(transcript)),
+            Err(AbortReason::EtcdUnresponsive) => {
                 eprintln!(
                     "etcd no longer responds; skipping this sequence and starting new servers: {sequence:?}"
                 );
@@ -286,7 +334,7 @@ impl Comparison {
     }
 }
 
-async fn stop(pair: Option<Pair>) {
+async fn stop(pair: Option<ServerPair>) {
     if let Some(pair) = pair {
         pair.server.stop().await;
     }
@@ -295,7 +343,7 @@ async fn stop(pair: Option<Pair>) {
 #[test]
 fn the_same_answers_as_etcd() {
     let runtime = Runtime::new().unwrap();
-    let Some(pair) = runtime.block_on(Pair::start()) else {
+    let Some(pair) = runtime.block_on(ServerPair::start()) else {
         return;
     };
     let comparison = Comparison {
@@ -303,8 +351,10 @@ fn the_same_answers_as_etcd() {
         pair: RefCell::new(Some(pair)),
         compared: Cell::new(0),
     };
-    let outcome = runner().run(&sequence(), |sequence| comparison.take(&sequence));
+
+    let outcome = runner().run(&sequence(), |sequence| comparison.run_sequence(&sequence));
     comparison.runtime.block_on(stop(comparison.pair.take()));
+
     match outcome {
         Ok(()) => {}
         Err(TestError::Fail(transcript, _)) => panic!("{transcript}"),

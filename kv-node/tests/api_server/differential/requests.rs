@@ -13,7 +13,7 @@ use super::services;
 
 /// How a request is sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Via {
+pub(super) enum Transport {
     Grpc,
     Json,
 }
@@ -24,7 +24,7 @@ const STEPS_MAX: usize = 14;
 /// One request.
 #[derive(Clone)]
 pub(super) struct Step {
-    pub(super) via: Via,
+    pub(super) transport: Transport,
     /// The user whose token is sent, if any.
     pub(super) user: Option<&'static str>,
     pub(super) method: Method,
@@ -35,7 +35,7 @@ impl Step {
     /// A request without a token, over JSON.
     pub(super) fn json(method: Method, request: Value) -> Step {
         Step {
-            via: Via::Json,
+            transport: Transport::Json,
             user: None,
             method,
             request,
@@ -45,22 +45,35 @@ impl Step {
 
 impl fmt::Debug for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {} {}", self.via, self.method.name(), self.request)?;
-        self.user.map_or(Ok(()), |user| write!(f, " by {user}"))
+        write!(
+            f,
+            "{:?} {} {}",
+            self.transport,
+            self.method.name(),
+            self.request
+        )?;
+        if let Some(user) = self.user {
+            write!(f, " by {user}")?;
+        }
+        Ok(())
     }
 }
 
 /// A method and its request.
-pub(super) type Asked = (Method, Value);
+pub(super) type MethodCall = (Method, Value);
 
 /// A sequence of these requests, each over gRPC or JSON.
 pub(super) fn steps(
-    requests: BoxedStrategy<Asked>,
+    requests: BoxedStrategy<MethodCall>,
     users: &'static [Option<&'static str>],
 ) -> impl Strategy<Value = Vec<Step>> + use<> {
-    let step = (select(vec![Via::Grpc, Via::Json]), select(users), requests);
-    let step = step.prop_map(|(via, user, (method, request))| Step {
-        via,
+    let step = (
+        select(vec![Transport::Grpc, Transport::Json]),
+        select(users),
+        requests,
+    );
+    let step = step.prop_map(|(transport, user, (method, request))| Step {
+        transport,
         user,
         method,
         request,
@@ -69,7 +82,7 @@ pub(super) fn steps(
 }
 
 /// Any request about data.
-pub(super) fn data() -> BoxedStrategy<Asked> {
+pub(super) fn data_request() -> BoxedStrategy<MethodCall> {
     prop_oneof![
         6 => range().prop_map(|request| (Method::Range, request)),
         6 => put().prop_map(|request| (Method::Put, request)),
@@ -77,9 +90,9 @@ pub(super) fn data() -> BoxedStrategy<Asked> {
         6 => txn(2).prop_map(|request| (Method::Txn, request)),
         1 => compaction().prop_map(|request| (Method::Compact, request)),
         3 => grant().prop_map(|request| (Method::LeaseGrant, request)),
-        1 => lease(vec![]).prop_map(|request| (Method::LeaseRevoke, request)),
-        1 => lease(vec![]).prop_map(|request| (Method::LeaseKeepAlive, request)),
-        1 => lease(vec![("keys", 0.6, yes())]).prop_map(|request| (Method::LeaseTimeToLive, request)),
+        1 => lease_request(vec![]).prop_map(|request| (Method::LeaseRevoke, request)),
+        1 => lease_request(vec![]).prop_map(|request| (Method::LeaseKeepAlive, request)),
+        1 => lease_request(vec![("keys", 0.6, just_true())]).prop_map(|request| (Method::LeaseTimeToLive, request)),
         1 => Just((Method::LeaseLeases, json!({}))),
         1 => services::lock_or_election(),
     ]
@@ -98,6 +111,7 @@ pub(super) fn object(
             _ => weighted(probability, value).boxed(),
         })
         .collect();
+
     values
         .prop_map(move |values| {
             let fields = names.iter().zip(values);
@@ -115,7 +129,7 @@ pub(super) fn number(range: std::ops::Range<i64>) -> BoxedStrategy<Value> {
     range.prop_map(Value::from).boxed()
 }
 
-pub(super) fn yes() -> BoxedStrategy<Value> {
+pub(super) fn just_true() -> BoxedStrategy<Value> {
     Just(Value::from(true)).boxed()
 }
 
@@ -129,8 +143,8 @@ pub(super) fn range_end() -> BoxedStrategy<Value> {
 }
 
 fn revision() -> BoxedStrategy<Value> {
-    let of_sequence = (0..14).prop_map(|revision| Value::from(format!("+{revision}")));
-    prop_oneof![12 => of_sequence, 1 => Just(json!("+1000")), 1 => Just(json!("-1"))].boxed()
+    let relative = (0..14).prop_map(|revision| Value::from(format!("+{revision}")));
+    prop_oneof![12 => relative, 1 => Just(json!("+1000")), 1 => Just(json!("-1"))].boxed()
 }
 
 pub(super) fn value() -> BoxedStrategy<Value> {
@@ -153,9 +167,9 @@ pub(super) fn range() -> BoxedStrategy<Value> {
             0.4,
             one_of(&["KEY", "VERSION", "CREATE", "MOD", "VALUE"]),
         ),
-        ("serializable", 0.2, yes()),
-        ("keys_only", 0.1, yes()),
-        ("count_only", 0.1, yes()),
+        ("serializable", 0.2, just_true()),
+        ("keys_only", 0.1, just_true()),
+        ("count_only", 0.1, just_true()),
         ("min_mod_revision", 0.1, revision()),
         ("max_mod_revision", 0.1, revision()),
         ("min_create_revision", 0.1, revision()),
@@ -168,9 +182,9 @@ pub(super) fn put() -> BoxedStrategy<Value> {
         ("key", 0.98, key()),
         ("value", 0.8, value()),
         ("lease", 0.3, number(0..4)),
-        ("prev_kv", 0.3, yes()),
-        ("ignore_value", 0.1, yes()),
-        ("ignore_lease", 0.1, yes()),
+        ("prev_kv", 0.3, just_true()),
+        ("ignore_value", 0.1, just_true()),
+        ("ignore_lease", 0.1, just_true()),
     ])
 }
 
@@ -178,25 +192,27 @@ pub(super) fn delete_range() -> BoxedStrategy<Value> {
     object(vec![
         ("key", 0.97, key()),
         ("range_end", 0.4, range_end()),
-        ("prev_kv", 0.4, yes()),
+        ("prev_kv", 0.4, just_true()),
     ])
 }
 
 fn compaction() -> BoxedStrategy<Value> {
     object(vec![
         ("revision", 0.95, revision()),
-        ("physical", 0.1, yes()),
+        ("physical", 0.1, just_true()),
     ])
 }
 
 /// Leases that outlive the test, or cannot be granted.
 fn grant() -> BoxedStrategy<Value> {
     let ttl = prop_oneof![9 => 100_000i64..100_003, 1 => Just(9_000_000_001)];
-    lease(vec![("TTL", 1.0, ttl.prop_map(Value::from).boxed())])
+    lease_request(vec![("TTL", 1.0, ttl.prop_map(Value::from).boxed())])
 }
 
 /// A request that names a lease.
-fn lease(mut fields: Vec<(&'static str, f64, BoxedStrategy<Value>)>) -> BoxedStrategy<Value> {
+fn lease_request(
+    mut fields: Vec<(&'static str, f64, BoxedStrategy<Value>)>,
+) -> BoxedStrategy<Value> {
     fields.push(("ID", 1.0, number(1..4)));
     object(fields)
 }
@@ -214,18 +230,19 @@ fn array(item: BoxedStrategy<Value>, max: usize) -> BoxedStrategy<Value> {
 }
 
 fn op(depth: u32) -> BoxedStrategy<Value> {
-    let named = |name: &'static str, request: BoxedStrategy<Value>| {
+    let wrap_in_field = |name: &'static str, request: BoxedStrategy<Value>| {
         request.prop_map(move |request| Value::Object(Map::from_iter([(name.to_owned(), request)])))
     };
     let flat = prop_oneof![
-        3 => named("request_range", range()),
-        4 => named("request_put", put()),
-        2 => named("request_delete_range", delete_range()),
+        3 => wrap_in_field("request_range", range()),
+        4 => wrap_in_field("request_put", put()),
+        2 => wrap_in_field("request_delete_range", delete_range()),
     ];
+
     if depth == 0 {
         flat.boxed()
     } else {
-        prop_oneof![6 => flat, 1 => named("request_txn", txn(depth - 1))].boxed()
+        prop_oneof![6 => flat, 1 => wrap_in_field("request_txn", txn(depth - 1))].boxed()
     }
 }
 
@@ -239,7 +256,7 @@ fn compare() -> BoxedStrategy<Value> {
         number(0..4).prop_map(|operand| json!({"lease": operand})),
         Just(json!({})),
     ];
-    let rest = object(vec![
+    let common_fields = object(vec![
         ("key", 0.98, key()),
         ("range_end", 0.3, range_end()),
         (
@@ -248,19 +265,23 @@ fn compare() -> BoxedStrategy<Value> {
             one_of(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]),
         ),
     ]);
-    let fitting =
-        |operand: &Value| match operand.as_object().and_then(|fields| fields.keys().next()) {
-            Some(name) if name == "create_revision" => json!("CREATE"),
-            Some(name) if name == "mod_revision" => json!("MOD"),
-            Some(name) => json!(name.to_uppercase()),
-            None => json!("VERSION"),
-        };
-    (rest, operand, weighted(0.05, target))
+
+    (common_fields, operand, weighted(0.05, target))
         .prop_map(move |(mut compare, mut operand, other_target)| {
-            compare["target"] = other_target.unwrap_or_else(|| fitting(&operand));
+            compare["target"] = other_target.unwrap_or_else(|| matching_target(&operand));
             let fields = compare.as_object_mut().unwrap();
             fields.append(operand.as_object_mut().unwrap());
             compare
         })
         .boxed()
+}
+
+/// The compare target that belongs to the operand's field.
+fn matching_target(operand: &Value) -> Value {
+    match operand.as_object().and_then(|fields| fields.keys().next()) {
+        Some(name) if name == "create_revision" => json!("CREATE"),
+        Some(name) if name == "mod_revision" => json!("MOD"),
+        Some(name) => json!(name.to_uppercase()),
+        None => json!("VERSION"),
+    }
 }

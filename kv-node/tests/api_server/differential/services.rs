@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::{
     requests::{
-        Asked, Step, data, delete_range, key, object, one_of, put, range, range_end, txn, value,
-        yes,
+        MethodCall, Step, data_request, delete_range, just_true, key, object, one_of, put, range,
+        range_end, txn, value,
     },
-    side::{LEADER, MEMBER},
+    side::{ADDED_MEMBER, ELECTED_LEADER},
 };
 
 /// The passwords of the users.
@@ -25,13 +25,13 @@ pub(super) const USERS: [Option<&str>; 7] = [
     Some("v"),
 ];
 
-fn asked(method: Method, request: BoxedStrategy<Value>) -> BoxedStrategy<Asked> {
+fn call(method: Method, request: BoxedStrategy<Value>) -> BoxedStrategy<MethodCall> {
     request.prop_map(move |request| (method, request)).boxed()
 }
 
 /// Every lease has its own lock and election, so that no request has to wait.
-pub(super) fn lock_or_election() -> BoxedStrategy<Asked> {
-    let of_lease = |lease: i64| {
+pub(super) fn lock_or_election() -> BoxedStrategy<MethodCall> {
+    let request_for_lease = |lease: i64| {
         let lock = format!("lock{lease}");
         let election = format!("election{lease}");
         let key = format!("{lock}/{lease}");
@@ -50,11 +50,12 @@ pub(super) fn lock_or_election() -> BoxedStrategy<Asked> {
             Just((Method::Leader, json!({"name": election}))),
         ]
     };
-    let leader = one_of(&[LEADER]);
+
+    let leader = one_of(&[ELECTED_LEADER]);
     prop_oneof![
-        3 => (1..4i64).prop_flat_map(of_lease),
-        1 => asked(Method::Proclaim, object(vec![("leader", 0.9, leader.clone()), ("value", 0.9, value())])),
-        1 => asked(Method::Resign, object(vec![("leader", 0.9, leader)])),
+        3 => (1..4i64).prop_flat_map(request_for_lease),
+        1 => call(Method::Proclaim, object(vec![("leader", 0.9, leader.clone()), ("value", 0.9, value())])),
+        1 => call(Method::Resign, object(vec![("leader", 0.9, leader)])),
     ]
     .boxed()
 }
@@ -62,32 +63,31 @@ pub(super) fn lock_or_election() -> BoxedStrategy<Asked> {
 /// Adds and removes members that never start. They are learners, because a voter that does not
 /// start would cost etcd its quorum. Learners are not updated, because etcd would turn them into
 /// voters.
-pub(super) fn members() -> BoxedStrategy<Asked> {
-    let urls = |urls: &'static [&'static [&'static str]]| {
-        select(urls).prop_map(|urls| json!(urls)).boxed()
-    };
-    let id = one_of(&[MEMBER, MEMBER, "7"]);
-    let some = urls(&[
+pub(super) fn member_request() -> BoxedStrategy<MethodCall> {
+    let id = one_of(&[ADDED_MEMBER, ADDED_MEMBER, "7"]);
+    let url_lists: &'static [&'static [&'static str]] = &[
         &["http://127.0.0.1:1"],
         &["http://127.0.0.1:1"],
         &["http://127.0.0.1:1", "http://127.0.0.1:2"],
         &["nonsense"],
         &[],
-    ]);
+    ];
+    let peer_urls = select(url_lists).prop_map(|urls| json!(urls)).boxed();
+
     prop_oneof![
-        4 => asked(Method::MemberAdd, object(vec![("peerURLs", 0.95, some.clone()), ("isLearner", 1.0, yes())])),
-        3 => asked(Method::MemberRemove, object(vec![("ID", 1.0, id.clone())])),
-        2 => asked(Method::MemberPromote, object(vec![("ID", 1.0, id)])),
-        1 => asked(Method::MemberUpdate, object(vec![("ID", 1.0, one_of(&["7"])), ("peerURLs", 0.9, some)])),
-        2 => asked(Method::MemberList, object(vec![("linearizable", 0.5, yes())])),
-        2 => data(),
+        4 => call(Method::MemberAdd, object(vec![("peerURLs", 0.95, peer_urls.clone()), ("isLearner", 1.0, just_true())])),
+        3 => call(Method::MemberRemove, object(vec![("ID", 1.0, id.clone())])),
+        2 => call(Method::MemberPromote, object(vec![("ID", 1.0, id)])),
+        1 => call(Method::MemberUpdate, object(vec![("ID", 1.0, one_of(&["7"])), ("peerURLs", 0.9, peer_urls)])),
+        2 => call(Method::MemberList, object(vec![("linearizable", 0.5, just_true())])),
+        2 => data_request(),
     ]
     .boxed()
 }
 
 /// The steps before a sequence with users. They create `root`, who may do everything, and a user
 /// with a role.
-pub(super) fn users_before() -> Vec<Step> {
+pub(super) fn auth_setup_steps() -> Vec<Step> {
     let add = |name: &str| {
         (
             Method::UserAdd,
@@ -103,6 +103,7 @@ pub(super) fn users_before() -> Vec<Step> {
         )
     };
     let permission = json!({"permType": "READWRITE", "key": "a", "range_end": "b"});
+
     [
         add("root"),
         grant("root", "root"),
@@ -123,22 +124,24 @@ pub(super) fn users_before() -> Vec<Step> {
 
 /// Changes users, roles and permissions, and accesses data. `root` always has a password, so that
 /// authentication can be disabled again.
-pub(super) fn users() -> BoxedStrategy<Asked> {
+pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
     let user = || one_of(&["root", "u", "u", "v", ""]);
     let role = || one_of(&["root", "r", "r", "s", ""]);
     let password = || one_of(&PASSWORDS);
-    let pair =
+    let user_and_role =
         |user_field: &'static str| object(vec![(user_field, 1.0, user()), ("role", 1.0, role())]);
-    let named = |field: &'static str, name: BoxedStrategy<Value>| object(vec![(field, 1.0, name)]);
+    let single_field =
+        |field: &'static str, name: BoxedStrategy<Value>| object(vec![(field, 1.0, name)]);
     let with_password = || object(vec![("name", 1.0, user()), ("password", 1.0, password())]);
-    let nothing = || Just(json!({})).boxed();
-    let range_of_role = || {
+    let empty_request = || Just(json!({})).boxed();
+    let nonempty_range = || {
         (key(), range_end()).prop_filter("no range", |(key, end)| {
-            end == "\0" || text(end) > text(key)
+            end == "\0" || str_or_empty(end) > str_or_empty(key)
         })
     };
+
     let permission = (
-        range_of_role(),
+        nonempty_range(),
         any::<bool>(),
         one_of(&["READ", "WRITE", "READWRITE"]),
     )
@@ -149,14 +152,15 @@ pub(super) fn users() -> BoxedStrategy<Asked> {
             }
             permission
         });
-    let revoked =
-        (role(), range_of_role(), any::<bool>()).prop_map(|(role, (key, end), is_range)| {
+    let revoke_request =
+        (role(), nonempty_range(), any::<bool>()).prop_map(|(role, (key, end), is_range)| {
             let mut request = json!({"role": role, "key": key});
             if is_range {
                 request["range_end"] = end;
             }
             request
         });
+
     // Earlier releases give the status only to root, as they do the list.
     let status = if quorate_oracle::is_at_least(7) {
         Method::AuthStatus
@@ -164,86 +168,89 @@ pub(super) fn users() -> BoxedStrategy<Asked> {
         Method::UserList
     };
     let accounts = prop_oneof![
-        1 => asked(Method::AuthEnable, nothing()),
-        1 => asked(Method::AuthDisable, nothing()),
-        1 => asked(status, nothing()),
-        4 => asked(Method::Authenticate, with_password()),
-        2 => asked(Method::UserAdd, with_password()),
+        1 => call(Method::AuthEnable, empty_request()),
+        1 => call(Method::AuthDisable, empty_request()),
+        1 => call(status, empty_request()),
+        4 => call(Method::Authenticate, with_password()),
+        2 => call(Method::UserAdd, with_password()),
         1 => Just((Method::UserAdd, json!({"name": "w", "options": {"no_password": true}}))),
         // Always with a name: etcd allows anonymous callers to get the user with the empty name.
-        1 => asked(Method::UserGet, named("name", one_of(&["root", "u", "u", "v"]))),
-        1 => asked(Method::UserList, nothing()),
-        1 => asked(Method::UserDelete, named("name", user())),
-        1 => asked(Method::UserChangePassword, with_password()),
-        2 => asked(Method::UserGrantRole, pair("user")),
-        1 => asked(Method::UserRevokeRole, pair("name")),
+        1 => call(Method::UserGet, single_field("name", one_of(&["root", "u", "u", "v"]))),
+        1 => call(Method::UserList, empty_request()),
+        1 => call(Method::UserDelete, single_field("name", user())),
+        1 => call(Method::UserChangePassword, with_password()),
+        2 => call(Method::UserGrantRole, user_and_role("user")),
+        1 => call(Method::UserRevokeRole, user_and_role("name")),
     ];
+
     let roles = prop_oneof![
-        2 => asked(Method::RoleAdd, named("name", role())),
-        1 => asked(Method::RoleGet, named("role", role())),
-        1 => asked(Method::RoleList, nothing()),
-        1 => asked(Method::RoleDelete, named("role", role())),
-        4 => asked(Method::RoleGrantPermission, object(vec![("name", 1.0, role()), ("perm", 1.0, permission.boxed())])),
-        2 => asked(Method::RoleRevokePermission, revoked.boxed()),
+        2 => call(Method::RoleAdd, single_field("name", role())),
+        1 => call(Method::RoleGet, single_field("role", role())),
+        1 => call(Method::RoleList, empty_request()),
+        1 => call(Method::RoleDelete, single_field("role", role())),
+        4 => call(Method::RoleGrantPermission, object(vec![("name", 1.0, role()), ("perm", 1.0, permission.boxed())])),
+        2 => call(Method::RoleRevokePermission, revoke_request.boxed()),
     ];
+
     let data = prop_oneof![
-        3 => asked(Method::Range, range()),
-        3 => asked(Method::Put, put()),
-        1 => asked(Method::DeleteRange, delete_range()),
-        3 => asked(Method::Txn, txn_of_users()),
+        3 => call(Method::Range, range()),
+        3 => call(Method::Put, put()),
+        1 => call(Method::DeleteRange, delete_range()),
+        3 => call(Method::Txn, permission_checked_txn()),
     ];
     let data = data.prop_map(|(method, mut request)| {
-        fill(&mut request);
+        remove_empty_ranges(&mut request);
         (method, request)
     });
+
     prop_oneof![3 => accounts, 2 => roles, 4 => data].boxed()
 }
 
 /// A transaction whose operations are all checked by etcd. It does not check nested transactions
 /// and `prev_kv`, and accepts every transaction without operations.
-fn txn_of_users() -> BoxedStrategy<Value> {
-    let op = |op: &mut Value| {
-        if let Some(Value::Object(put)) = op.get_mut("request_put") {
-            put.remove("prev_kv");
-        }
-    };
-    let txn = txn(0).prop_map(move |mut txn| {
+fn permission_checked_txn() -> BoxedStrategy<Value> {
+    let txn = txn(0).prop_map(|mut txn| {
         for branch in ["success", "failure"] {
-            txn.get_mut(branch)
-                .and_then(Value::as_array_mut)
-                .into_iter()
-                .flatten()
-                .for_each(op);
+            let Some(Value::Array(ops)) = txn.get_mut(branch) else {
+                continue;
+            };
+            for op in ops {
+                if let Some(Value::Object(put)) = op.get_mut("request_put") {
+                    put.remove("prev_kv");
+                }
+            }
         }
         txn
     });
-    let has_ops = |txn: &Value| {
-        ["compare", "success", "failure"]
-            .iter()
-            .any(|part| txn[part].as_array().is_some_and(|part| !part.is_empty()))
-    };
-    txn.prop_filter("no operations", has_ops).boxed()
+
+    txn.prop_filter("no operations", has_operations).boxed()
+}
+
+fn has_operations(txn: &Value) -> bool {
+    ["compare", "success", "failure"]
+        .iter()
+        .any(|part| txn[part].as_array().is_some_and(|part| !part.is_empty()))
 }
 
 /// Replaces ranges that cannot contain a key by single keys, because etcd allows some of them
 /// without permission.
-fn fill(request: &mut Value) {
+fn remove_empty_ranges(request: &mut Value) {
     match request {
-        Value::Array(items) => items.iter_mut().for_each(fill),
+        Value::Array(items) => items.iter_mut().for_each(remove_empty_ranges),
         Value::Object(fields) => {
-            let is_empty = |end: &Value| {
-                let key = fields.get("key").map_or("", text);
-                end != "\0" && text(end) <= key
-            };
-            if fields.get("range_end").is_some_and(is_empty) {
+            let key = fields.get("key").map_or("", str_or_empty);
+            let is_empty = fields
+                .get("range_end")
+                .is_some_and(|end| end != "\0" && str_or_empty(end) <= key);
+            if is_empty {
                 fields.remove("range_end");
             }
-            fields.values_mut().for_each(fill);
+            fields.values_mut().for_each(remove_empty_ranges);
         }
         _ => {}
     }
 }
 
-fn text(value: &Value) -> &str {
+fn str_or_empty(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }

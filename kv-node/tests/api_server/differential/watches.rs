@@ -8,27 +8,32 @@ use proptest::{prelude::*, sample::select};
 use serde_json::{Map, Value, json};
 
 use super::{
-    requests::{Step, Via, object, one_of, yes},
-    side::Side,
-    wire::Conversation,
+    requests::{Step, Transport, just_true, object, one_of},
+    side::ComparedServer,
+    wire::ResponseStream,
 };
 
 /// Watches of one stream.
 #[derive(Clone)]
 pub(super) struct Watches {
-    via: Via,
-    creates: Vec<Value>,
+    transport: Transport,
+    create_requests: Vec<Value>,
 }
 
 impl fmt::Debug for Watches {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} Watch {}", self.via, json!(self.creates))
+        write!(
+            f,
+            "{:?} Watch {}",
+            self.transport,
+            json!(self.create_requests)
+        )
     }
 }
 
 /// Watches that see events as they happen.
 pub(super) fn live() -> impl Strategy<Value = Watches> {
-    watches(create(None))
+    watches(create_request(None))
 }
 
 /// Watches that see past events.
@@ -36,16 +41,20 @@ pub(super) fn past() -> impl Strategy<Value = Watches> {
     let revision = (1..14)
         .prop_map(|revision| Value::from(format!("+{revision}")))
         .boxed();
-    watches(create(Some(revision)))
+    watches(create_request(Some(revision)))
 }
 
 fn watches(create: BoxedStrategy<Value>) -> impl Strategy<Value = Watches> {
-    let via = select(vec![Via::Grpc, Via::Json]);
-    (via, proptest::collection::vec(create, 0..3))
-        .prop_map(|(via, creates)| Watches { via, creates })
+    let transport = select(vec![Transport::Grpc, Transport::Json]);
+    (transport, proptest::collection::vec(create, 0..3)).prop_map(|(transport, create_requests)| {
+        Watches {
+            transport,
+            create_requests,
+        }
+    })
 }
 
-fn create(start_revision: Option<BoxedStrategy<Value>>) -> BoxedStrategy<Value> {
+fn create_request(start_revision: Option<BoxedStrategy<Value>>) -> BoxedStrategy<Value> {
     let keys = select(vec![
         ("a", None),
         ("a", Some("b")),
@@ -61,16 +70,18 @@ fn create(start_revision: Option<BoxedStrategy<Value>>) -> BoxedStrategy<Value> 
         }
         create
     });
+
     // With both filters, there would be no event to wait for.
     let filters = one_of(&["NOPUT", "NODELETE"])
         .prop_map(|filter| json!([filter]))
         .boxed();
     let mut options = vec![
-        ("prev_kv", 0.4, yes()),
+        ("prev_kv", 0.4, just_true()),
         ("filters", 0.2, filters),
-        ("fragment", 0.1, yes()),
+        ("fragment", 0.1, just_true()),
     ];
     options.extend(start_revision.map(|revision| ("start_revision", 1.0, revision)));
+
     (keys, object(options))
         .prop_map(|(mut create, mut options)| {
             create.append(options.as_object_mut().unwrap());
@@ -80,7 +91,7 @@ fn create(start_revision: Option<BoxedStrategy<Value>>) -> BoxedStrategy<Value> 
 }
 
 /// Writes at the end of a sequence. Every watch sees at least one of them.
-pub(super) async fn finish(side: &Side) -> Last {
+pub(super) async fn write_final_events(server: &ComparedServer) -> LastRevision {
     let mut revision = String::new();
     for (method, request) in [
         (Method::Put, json!({"key": "a", "value": "last"})),
@@ -88,48 +99,48 @@ pub(super) async fn finish(side: &Side) -> Last {
         (Method::DeleteRange, json!({"key": "a"})),
         (Method::DeleteRange, json!({"key": "b"})),
     ] {
-        let answer = side.ask(&Step::json(method, request)).await;
-        let header = &answer["json"][0]["header"]["revision"];
-        revision = header
+        let response = server.send(&Step::json(method, request)).await;
+        let header_revision = &response["json"][0]["header"]["revision"];
+        revision = header_revision
             .as_str()
-            .unwrap_or_else(|| panic!("{answer}"))
+            .unwrap_or_else(|| panic!("{response}"))
             .to_owned();
     }
-    Last(revision.parse().unwrap())
+    LastRevision(revision.parse().unwrap())
 }
 
 /// The revision of the last write. The last four writes are puts of both keys and then their
 /// deletions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Last(i64);
+pub(super) struct LastRevision(i64);
 
-impl fmt::Display for Last {
+impl fmt::Display for LastRevision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:+}", self.0)
     }
 }
 
-impl Last {
+impl LastRevision {
     /// The revision of the last event that a watch sees.
-    fn of(self, create: &Value) -> String {
+    fn last_event_revision(self, create: &Value) -> String {
         let create = &create["create_request"];
         let sees_b = create["key"] == "b" || matches!(create["range_end"].as_str(), Some("\0"));
         let no_delete = create["filters"] == json!(["NODELETE"]);
-        let back = match (sees_b, no_delete) {
+        let later_writes = match (sees_b, no_delete) {
             (true, false) => 0,
             (false, false) => 1,
             (true, true) => 2,
             (false, true) => 3,
         };
-        format!("{:+}", self.0 - back)
+        format!("{:+}", self.0 - later_writes)
     }
 }
 
 impl Watches {
     /// Makes all watches start at or before the last four writes.
-    pub(super) fn before(&self, last: Last) -> Watches {
+    pub(super) fn clamp_start_revisions(&self, last: LastRevision) -> Watches {
         let mut watches = self.clone();
-        for create in &mut watches.creates {
+        for create in &mut watches.create_requests {
             let start = &mut create["create_request"]["start_revision"];
             let revision: i64 = start.as_str().unwrap().parse().unwrap();
             *start = format!("{:+}", revision.min(last.0 - 3)).into();
@@ -138,21 +149,26 @@ impl Watches {
     }
 
     /// Creates the watches. They see all requests sent after this returns.
-    pub(super) async fn open(&self, side: &Side) -> Open {
+    pub(super) async fn open(&self, server: &ComparedServer) -> OpenWatches {
         // Without any request, the gateway would wait for one.
-        let conversation = match self.creates.as_slice() {
+        let responses = match self.create_requests.as_slice() {
             [] => None,
-            creates => Some(side.stream(self.via, Method::Watch, creates).await),
+            create_requests => Some(
+                server
+                    .stream(self.transport, Method::Watch, create_requests)
+                    .await,
+            ),
         };
-        let mut open = Open {
-            conversation,
-            creates: self.creates.clone(),
-            seen: vec![Vec::new(); self.creates.len()],
+        let mut open = OpenWatches {
+            responses,
+            create_requests: self.create_requests.clone(),
+            received: vec![Vec::new(); self.create_requests.len()],
         };
+
         // Each watch is created before it sees events, but it can see events before the next one is
         // created.
-        while open.seen.iter().any(Vec::is_empty) {
-            open.next().await;
+        while open.received.iter().any(Vec::is_empty) {
+            open.receive().await;
         }
         open
     }
@@ -160,41 +176,50 @@ impl Watches {
 
 /// Watches and the events that each has seen. They are collected, because the servers may split
 /// them into responses differently.
-pub(super) struct Open {
-    conversation: Option<Conversation>,
-    creates: Vec<Value>,
-    seen: Vec<Vec<Value>>,
+pub(super) struct OpenWatches {
+    responses: Option<ResponseStream>,
+    create_requests: Vec<Value>,
+    received: Vec<Vec<Value>>,
 }
 
-impl Open {
+impl OpenWatches {
     /// The events that they see up to the last write.
-    pub(super) async fn close(mut self, last: Last) -> Value {
-        while !self.have_ended(last) {
-            self.next().await;
+    pub(super) async fn collect_until(mut self, last: LastRevision) -> Value {
+        while !self.has_all_events(last) {
+            self.receive().await;
         }
-        self.seen.into()
+        self.received.into()
     }
 
-    fn have_ended(&self, last: Last) -> bool {
-        self.creates.iter().zip(&self.seen).all(|(create, seen)| {
-            let last = last.of(create);
-            seen.last()
-                .is_some_and(|seen| seen["canceled"] == true || seen["kv"]["mod_revision"] == last)
-        })
+    fn has_all_events(&self, last: LastRevision) -> bool {
+        self.create_requests
+            .iter()
+            .zip(&self.received)
+            .all(|(create, received)| {
+                let last = last.last_event_revision(create);
+                received.last().is_some_and(|received| {
+                    received["canceled"] == true || received["kv"]["mod_revision"] == last
+                })
+            })
     }
 
-    async fn next(&mut self) {
-        let conversation = self.conversation.as_mut().expect("there are watches");
-        let answer = conversation.next().await;
-        let mut answer =
-            answer.unwrap_or_else(|| panic!("{:?} see no more than {:?}", self.creates, self.seen));
-        let id = answer["watch_id"]
+    async fn receive(&mut self) {
+        let responses = self.responses.as_mut().expect("there are watches");
+        let response = responses.next().await;
+        let mut response = response.unwrap_or_else(|| {
+            panic!(
+                "{:?} see no more than {:?}",
+                self.create_requests, self.received
+            )
+        });
+
+        let id = response["watch_id"]
             .as_str()
             .map_or(0, |id| id.parse().unwrap());
-        let seen: &mut Vec<Value> = &mut self.seen[id];
-        match answer["events"].take() {
-            Value::Array(events) => seen.extend(events),
-            _ => seen.push(answer),
+        let received: &mut Vec<Value> = &mut self.received[id];
+        match response["events"].take() {
+            Value::Array(events) => received.extend(events),
+            _ => received.push(response),
         }
     }
 }

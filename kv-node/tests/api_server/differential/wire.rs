@@ -27,26 +27,26 @@ use tonic::{
 };
 use tonic_prost::ProstEncoder;
 
-use super::requests::Via;
-use crate::common::DEADLINE;
+use super::requests::Transport;
+use crate::common::TEST_TIMEOUT;
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap());
 
 /// Appears in the response if the connection to the server broke.
-pub(super) const BROKEN: &str = "broken";
+pub(super) const CONNECTION_BROKEN: &str = "broken";
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Returns a new client address each time, because repeated failed logins from one address are
 /// delayed.
 fn new_client_address() -> String {
-    static ASKED: AtomicU32 = AtomicU32::new(0);
-    Ipv4Addr::from_bits(ASKED.fetch_add(1, Ordering::Relaxed)).to_string()
+    static NEXT_ADDRESS: AtomicU32 = AtomicU32::new(0);
+    Ipv4Addr::from_bits(NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed)).to_string()
 }
 
-/// A server.
-pub(super) struct Wire {
+/// A client of one server, for both transports.
+pub(super) struct WireClient {
     address: String,
     http: reqwest::Client,
     endpoint: Endpoint,
@@ -54,32 +54,32 @@ pub(super) struct Wire {
 }
 
 /// A stream of requests and its responses. Dropping it ends both, so that the connection can close.
-pub(super) struct Conversation {
-    answers: BoxStream<'static, Value>,
+pub(super) struct ResponseStream {
+    responses: BoxStream<'static, Value>,
     /// Dropping this ends the requests. Only needed over gRPC, where the request stream stays open.
     _requests: Option<oneshot::Sender<()>>,
 }
 
-impl Conversation {
+impl ResponseStream {
     /// The next response; `None` after a timeout.
     pub(super) async fn next(&mut self) -> Option<Value> {
-        let answer = tokio::time::timeout(DEADLINE, self.answers.next()).await;
-        answer.ok().flatten()
+        let response = tokio::time::timeout(TEST_TIMEOUT, self.responses.next()).await;
+        response.ok().flatten()
     }
 
     /// Applies a function to all responses.
-    pub(super) fn map(self, change: impl Fn(Value) -> Value + Send + 'static) -> Conversation {
-        Conversation {
-            answers: self.answers.map(change).boxed(),
+    pub(super) fn map(self, transform: impl Fn(Value) -> Value + Send + 'static) -> ResponseStream {
+        ResponseStream {
+            responses: self.responses.map(transform).boxed(),
             ..self
         }
     }
 }
 
-impl Wire {
-    pub(super) fn to(address: &str) -> Wire {
+impl WireClient {
+    pub(super) fn new(address: &str) -> WireClient {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-        Wire {
+        WireClient {
             address: address.to_owned(),
             http: reqwest::Client::new(),
             channel: endpoint.connect_lazy(),
@@ -88,41 +88,47 @@ impl Wire {
     }
 
     /// The complete response to one request, which is sent with a user's token if there is one.
-    pub(super) async fn ask(
+    pub(super) async fn send(
         &self,
-        via: Via,
+        transport: Transport,
         method: Method,
         request: &Value,
         token: Option<&str>,
     ) -> Value {
-        match via {
-            Via::Grpc => {
-                let requests = stream::iter([read(method, request)]).boxed();
-                let answers = match self
-                    .call(self.channel.clone(), method, requests, token)
+        match transport {
+            Transport::Grpc => {
+                let requests = stream::iter([request_from_json(method, request)]).boxed();
+                let responses = match self
+                    .call_grpc(self.channel.clone(), method, requests, token)
                     .await
                 {
-                    Ok(answers) => answers.map_ok(|answer| show(&answer)).try_collect().await,
+                    Ok(responses) => {
+                        responses
+                            .map_ok(|response| message_to_json(&response))
+                            .try_collect()
+                            .await
+                    }
                     Err(status) => Err(status),
                 };
-                match answers {
-                    Ok(answers) => Value::Array(answers),
+                match responses {
+                    Ok(responses) => Value::Array(responses),
                     Err(status) => json!({"code": status.code() as i32, "error": status.message()}),
                 }
             }
-            Via::Json => {
-                let answer = match self.post(method, request.to_string(), token).await {
-                    Ok(answer) => answer,
-                    Err(error) => return json!({BROKEN: error.to_string()}),
+            Transport::Json => {
+                let response = match self.post(method, request.to_string(), token).await {
+                    Ok(response) => response,
+                    Err(error) => return json!({CONNECTION_BROKEN: error.to_string()}),
                 };
-                let status = answer.status().as_u16();
-                let kind = answer.headers()["content-type"].clone();
-                let text = answer.text().await.unwrap();
+
+                let status = response.status().as_u16();
+                let content_type = response.headers()["content-type"].clone();
+                let text = response.text().await.unwrap();
                 let json = text
                     .lines()
-                    .map(|line| said_once(serde_json::from_str(line).unwrap()));
+                    .map(|line| remove_duplicate_error(serde_json::from_str(line).unwrap()));
                 let json: Vec<Value> = json.collect();
-                json!({"http": status, "type": kind.to_str().unwrap(), "json": json})
+                json!({"http": status, "type": content_type.to_str().unwrap(), "json": json})
             }
         }
     }
@@ -131,35 +137,41 @@ impl Wire {
     /// over JSON.
     pub(super) async fn stream(
         &self,
-        via: Via,
+        transport: Transport,
         method: Method,
         requests: Vec<Value>,
-    ) -> Conversation {
-        match via {
-            Via::Grpc => {
+    ) -> ResponseStream {
+        match transport {
+            Transport::Grpc => {
                 let requests: Vec<_> = requests
                     .iter()
-                    .map(|request| read(method, request))
+                    .map(|request| request_from_json(method, request))
                     .collect();
-                let (open, end) = oneshot::channel();
-                let kept_open = end.into_stream().filter_map(async |_| None);
+                let (close_tx, close_rx) = oneshot::channel();
+                let kept_open = close_rx.into_stream().filter_map(async |_| None);
                 let requests = stream::iter(requests).chain(kept_open).boxed();
+
                 // Use a separate connection, because h2 0.4.20 closes connections on which many
                 // streams were dropped.
                 let channel = self.endpoint.connect_lazy();
-                let answers = self.call(channel, method, requests, None).await.unwrap();
-                Conversation {
-                    answers: answers.map(|answer| show(&answer.unwrap())).boxed(),
-                    _requests: Some(open),
+                let responses = self
+                    .call_grpc(channel, method, requests, None)
+                    .await
+                    .unwrap();
+                ResponseStream {
+                    responses: responses
+                        .map(|message| message_to_json(&message.unwrap()))
+                        .boxed(),
+                    _requests: Some(close_tx),
                 }
             }
-            Via::Json => {
+            Transport::Json => {
                 let requests: String = requests.iter().map(Value::to_string).collect();
                 let response = self.post(method, requests, None).await.unwrap();
-                let answer =
-                    |line: String| serde_json::from_str::<Value>(&line).unwrap()["result"].take();
-                Conversation {
-                    answers: lines(response).map(answer).boxed(),
+                let responses = lines(response)
+                    .map(|line| serde_json::from_str::<Value>(&line).unwrap()["result"].take());
+                ResponseStream {
+                    responses: responses.boxed(),
                     _requests: None,
                 }
             }
@@ -178,11 +190,12 @@ impl Wire {
         if let Some(token) = token {
             request = request.header("Authorization", token);
         }
-        let answer = tokio::time::timeout(DEADLINE, request.send()).await;
-        answer.unwrap_or_else(|_| panic!("no response from {url}"))
+
+        let response = tokio::time::timeout(TEST_TIMEOUT, request.send()).await;
+        response.unwrap_or_else(|_| panic!("no response from {url}"))
     }
 
-    async fn call(
+    async fn call_grpc(
         &self,
         channel: Channel,
         method: Method,
@@ -199,9 +212,10 @@ impl Wire {
                 .metadata_mut()
                 .insert("token", token.parse().unwrap());
         }
+
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         grpc.ready().await.unwrap();
-        let codec = Dynamic(described(method).output());
+        let codec = DynamicCodec(method_descriptor(method).output());
         Ok(grpc
             .streaming(request, path.parse().unwrap(), codec)
             .await?
@@ -209,14 +223,16 @@ impl Wire {
     }
 }
 
-fn described(method: Method) -> MethodDescriptor {
+fn method_descriptor(method: Method) -> MethodDescriptor {
     let service = POOL.get_service_by_name(method.service()).unwrap();
-    let named = |described: &MethodDescriptor| described.name() == method.name();
-    service.methods().find(named).unwrap()
+    service
+        .methods()
+        .find(|descriptor| descriptor.name() == method.name())
+        .unwrap()
 }
 
-fn read(method: Method, request: &Value) -> DynamicMessage {
-    DynamicMessage::deserialize(described(method).input(), request).unwrap()
+fn request_from_json(method: Method, request: &Value) -> DynamicMessage {
+    DynamicMessage::deserialize(method_descriptor(method).input(), request).unwrap()
 }
 
 /// The lines of a body that may never end.
@@ -238,31 +254,32 @@ fn lines(response: reqwest::Response) -> BoxStream<'static, String> {
     .boxed()
 }
 
-fn show(message: &DynamicMessage) -> Value {
+fn message_to_json(message: &DynamicMessage) -> Value {
     let options = SerializeOptions::new().use_proto_field_name(true);
     message
         .serialize_with_options(serde_json::value::Serializer, &options)
         .unwrap()
 }
 
-struct Dynamic(MessageDescriptor);
+/// A gRPC codec for messages whose type is only known at run time. Holds the type of responses.
+struct DynamicCodec(MessageDescriptor);
 
-impl Codec for Dynamic {
+impl Codec for DynamicCodec {
     type Encode = DynamicMessage;
     type Decode = DynamicMessage;
     type Encoder = ProstEncoder<DynamicMessage>;
-    type Decoder = Dynamic;
+    type Decoder = DynamicCodec;
 
     fn encoder(&mut self) -> Self::Encoder {
         ProstEncoder::default()
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Dynamic(self.0.clone())
+        DynamicCodec(self.0.clone())
     }
 }
 
-impl Decoder for Dynamic {
+impl Decoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 
@@ -276,11 +293,11 @@ impl Decoder for Dynamic {
 }
 
 /// etcd 3.5.1 has the text of an error twice in JSON, later releases only as `message`.
-fn said_once(mut answer: Value) -> Value {
-    if let Some(fields) = answer.as_object_mut()
+fn remove_duplicate_error(mut response: Value) -> Value {
+    if let Some(fields) = response.as_object_mut()
         && fields.get("error") == fields.get("message")
     {
         fields.remove("error");
     }
-    answer
+    response
 }

@@ -28,18 +28,18 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::api_server::harness::Server;
-use crate::common::{DEADLINE, until};
+use crate::api_server::harness::TestServer;
+use crate::common::{TEST_TIMEOUT, wait_until};
 
 /// A client with one watch stream, and its transcript. Revisions are relative to the start of the
 /// stream.
-struct Talk {
+struct WatchSession {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
     requests: mpsc::Sender<WatchRequest>,
-    answers: BoxStream<'static, Result<WatchResponse, Status>>,
-    began: i64,
-    said: String,
+    responses: BoxStream<'static, Result<WatchResponse, Status>>,
+    base_revision: i64,
+    transcript: String,
 }
 
 fn put(key: &str, value: impl Into<Bytes>) -> PutRequest {
@@ -57,31 +57,32 @@ fn delete(key: &str) -> DeleteRangeRequest {
     }
 }
 
-fn of(key: &str) -> WatchCreateRequest {
+fn watch_key(key: &str) -> WatchCreateRequest {
     WatchCreateRequest {
         key: Bytes::from(key.to_owned()),
         ..Default::default()
     }
 }
 
-fn range(key: &str, range_end: &str) -> WatchCreateRequest {
+fn watch_range(key: &str, range_end: &str) -> WatchCreateRequest {
     WatchCreateRequest {
         range_end: Bytes::from(range_end.to_owned()),
-        ..of(key)
+        ..watch_key(key)
     }
 }
 
-fn everything() -> WatchCreateRequest {
-    range("\0", "\0")
+fn watch_all() -> WatchCreateRequest {
+    watch_range("\0", "\0")
 }
 
-impl Talk {
-    async fn begin(url: String) -> Talk {
+impl WatchSession {
+    async fn connect(url: String) -> WatchSession {
         let channel = Endpoint::from_shared(url).unwrap().connect_lazy();
         let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         let lease = LeaseClient::new(channel.clone());
         let (requests, queue) = mpsc::channel(16);
         let mut watch = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+
         let everything = DeleteRangeRequest {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -89,6 +90,7 @@ impl Talk {
         };
         kv.delete_range(everything).await.unwrap();
         let first = kv.put(put("began", "")).await.unwrap().into_inner();
+
         // etcd sends nothing, not even headers, before the first response.
         let call = async move {
             watch
@@ -96,17 +98,17 @@ impl Talk {
                 .await
                 .map(Response::into_inner)
         };
-        Talk {
+        WatchSession {
             kv,
             lease,
             requests,
-            answers: stream::once(call).try_flatten().boxed(),
-            began: first.header.unwrap().revision,
-            said: String::new(),
+            responses: stream::once(call).try_flatten().boxed(),
+            base_revision: first.header.unwrap().revision,
+            transcript: String::new(),
         }
     }
 
-    async fn ask(&mut self, request: RequestUnion) {
+    async fn send(&mut self, request: RequestUnion) {
         let request = WatchRequest {
             request_union: Some(request),
         };
@@ -126,57 +128,59 @@ impl Talk {
         let request = WatchCreateRequest {
             start_revision: match request.start_revision {
                 0 => 0,
-                from => self.began + from,
+                from => self.base_revision + from,
             },
             ..request
         };
+
         let key = text(&request.key);
         let end = text(&request.range_end);
-        writeln!(self.said, "> watch {key:?} {end:?}{id}{from}").unwrap();
-        self.ask(RequestUnion::CreateRequest(request)).await;
-        self.hear().await;
+        writeln!(self.transcript, "> watch {key:?} {end:?}{id}{from}").unwrap();
+        self.send(RequestUnion::CreateRequest(request)).await;
+        self.record_response().await;
     }
 
     async fn cancel(&mut self, watch_id: i64) {
-        writeln!(self.said, "> cancel {watch_id}").unwrap();
-        self.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }))
+        writeln!(self.transcript, "> cancel {watch_id}").unwrap();
+        self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }))
             .await;
     }
 
-    async fn progress(&mut self) {
-        writeln!(self.said, "> progress").unwrap();
-        self.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}))
+    async fn request_progress(&mut self) {
+        writeln!(self.transcript, "> progress").unwrap();
+        self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))
             .await;
     }
 
     async fn put(&mut self, key: &str, value: &str) {
-        writeln!(self.said, "> put {key} {value}").unwrap();
+        writeln!(self.transcript, "> put {key} {value}").unwrap();
         self.kv.put(put(key, value.to_owned())).await.unwrap();
     }
 
     async fn delete(&mut self, key: &str) {
-        writeln!(self.said, "> delete {key}").unwrap();
+        writeln!(self.transcript, "> delete {key}").unwrap();
         self.kv.delete_range(delete(key)).await.unwrap();
     }
 
     async fn compact(&mut self, revision: i64) {
-        writeln!(self.said, "> compact {revision:+}").unwrap();
+        writeln!(self.transcript, "> compact {revision:+}").unwrap();
         let compact = CompactionRequest {
-            revision: self.began + revision,
+            revision: self.base_revision + revision,
             physical: true,
         };
         self.kv.compact(compact).await.unwrap();
     }
 
-    async fn answer(&mut self) -> WatchResponse {
-        let answer = tokio::time::timeout(DEADLINE, self.answers.next()).await;
-        answer.expect("in time").expect("not the end").unwrap()
+    async fn next_response(&mut self) -> WatchResponse {
+        let response = tokio::time::timeout(TEST_TIMEOUT, self.responses.next()).await;
+        response.expect("in time").expect("not the end").unwrap()
     }
 
     /// Records the next response.
-    async fn hear(&mut self) {
-        let answer = self.answer().await;
-        self.said.push_str(&describe(&answer, self.began));
+    async fn record_response(&mut self) {
+        let response = self.next_response().await;
+        self.transcript
+            .push_str(&format_response(&response, self.base_revision));
     }
 }
 
@@ -184,31 +188,38 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
-fn describe(answer: &WatchResponse, began: i64) -> String {
-    let header = answer.header.as_ref().unwrap();
+fn format_response(response: &WatchResponse, base_revision: i64) -> String {
+    let header = response.header.as_ref().unwrap();
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term > 0);
+
     let revision = match header.revision {
         0 => "NONE".to_owned(),
-        revision => format!("{:+}", revision - began),
+        revision => format!("{:+}", revision - base_revision),
     };
-    let mut line = format!("{} at {revision}", answer.watch_id);
+    let mut line = format!("{} at {revision}", response.watch_id);
     for (flag, name) in [
-        (answer.created, "created"),
-        (answer.canceled, "canceled"),
-        (answer.fragment, "fragment"),
+        (response.created, "created"),
+        (response.canceled, "canceled"),
+        (response.fragment, "fragment"),
     ] {
         if flag {
             write!(line, " {name}").unwrap();
         }
     }
-    if answer.compact_revision != 0 {
-        write!(line, " compacted {:+}", answer.compact_revision - began).unwrap();
+    if response.compact_revision != 0 {
+        write!(
+            line,
+            " compacted {:+}",
+            response.compact_revision - base_revision
+        )
+        .unwrap();
     }
-    if !answer.cancel_reason.is_empty() {
-        write!(line, " ({})", answer.cancel_reason).unwrap();
+    if !response.cancel_reason.is_empty() {
+        write!(line, " ({})", response.cancel_reason).unwrap();
     }
     line.push('\n');
-    for event in &answer.events {
+
+    for event in &response.events {
         let kv = event.kv.as_ref().unwrap();
         let kind = match event.r#type() {
             EventType::Put => "put",
@@ -218,15 +229,16 @@ fn describe(answer: &WatchResponse, began: i64) -> String {
             line,
             "    {kind} {} {:+}",
             text(&kv.key),
-            kv.mod_revision - began
+            kv.mod_revision - base_revision
         )
         .unwrap();
+
         if event.r#type() == EventType::Put
             || kv.version != 0
             || kv.create_revision != 0
             || !kv.value.is_empty()
         {
-            let created = kv.create_revision - began;
+            let created = kv.create_revision - base_revision;
             write!(
                 line,
                 " = {:?} created {created:+} version {}",
@@ -236,30 +248,42 @@ fn describe(answer: &WatchResponse, began: i64) -> String {
             .unwrap();
         }
         if let Some(previous) = &event.prev_kv {
-            let at = previous.mod_revision - began;
-            write!(line, " was {:?} of {at:+}", text(&previous.value)).unwrap();
+            let previous_revision = previous.mod_revision - base_revision;
+            write!(
+                line,
+                " was {:?} of {previous_revision:+}",
+                text(&previous.value)
+            )
+            .unwrap();
         }
         line.push('\n');
     }
     line
 }
 
-/// Runs `talk` on a Quorate node, and on etcd if there is one, and compares the transcripts with
-/// `expected`.
-async fn compare(talk: impl AsyncFn(Talk) -> String, expected: &str) {
+/// Runs `scenario` on a Quorate node, and on etcd if there is one, and compares the transcripts
+/// with `expected`.
+async fn assert_transcript(scenario: impl AsyncFn(WatchSession) -> String, expected: &str) {
     if let Ok(etcd) = std::env::var("ETCD_ENDPOINT") {
-        assert_eq!(talk(Talk::begin(etcd).await).await, expected, "etcd");
+        assert_eq!(
+            scenario(WatchSession::connect(etcd).await).await,
+            expected,
+            "etcd"
+        );
     }
-    let server = Server::start().await;
-    let said = talk(Talk::begin(server.url("")).await).await;
-    assert_eq!(said, expected);
+
+    let server = TestServer::start().await;
+    let transcript = scenario(WatchSession::connect(server.url("")).await).await;
+    assert_eq!(transcript, expected);
     server.stop().await;
 }
 
 fn txn(ops: impl IntoIterator<Item = Op>) -> TxnRequest {
-    let op = |op| RequestOp { request: Some(op) };
     TxnRequest {
-        success: ops.into_iter().map(op).collect(),
+        success: ops
+            .into_iter()
+            .map(|op| RequestOp { request: Some(op) })
+            .collect(),
         ..Default::default()
     }
 }

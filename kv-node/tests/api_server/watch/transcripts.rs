@@ -3,23 +3,24 @@
 use super::*;
 
 #[tokio::test]
-async fn a_key_is_followed_until_it_is_canceled() {
-    compare(
-        async |mut talk| {
-            talk.create(of("a")).await;
-            talk.put("a", "1").await;
-            talk.hear().await;
-            talk.put("b", "1").await;
-            talk.put("a", "2").await;
-            talk.hear().await;
-            talk.delete("a").await;
-            talk.hear().await;
-            talk.cancel(7).await;
-            talk.cancel(0).await;
-            talk.hear().await;
-            talk.put("a", "3").await;
-            talk.create(of("a")).await;
-            talk.said
+async fn watch_receives_events_until_canceled() {
+    assert_transcript(
+        async |mut session| {
+            session.create(watch_key("a")).await;
+            session.put("a", "1").await;
+            session.record_response().await;
+            session.put("b", "1").await;
+            session.put("a", "2").await;
+            session.record_response().await;
+            session.delete("a").await;
+            session.record_response().await;
+
+            session.cancel(7).await;
+            session.cancel(0).await;
+            session.record_response().await;
+            session.put("a", "3").await;
+            session.create(watch_key("a")).await;
+            session.transcript
         },
         r#"> watch "a" ""
 0 at +0 created
@@ -45,36 +46,43 @@ async fn a_key_is_followed_until_it_is_canceled() {
 }
 
 #[tokio::test]
-async fn ids_and_what_is_refused() {
-    compare(
-        async |mut talk| {
-            talk.create(range("b", "a")).await;
-            talk.create(range("b", "b")).await;
-            talk.create(range("", "")).await;
-            talk.create(range("", "\0")).await;
+async fn watch_ids_are_assigned_and_invalid_watches_rejected() {
+    assert_transcript(
+        async |mut session| {
+            session.create(watch_range("b", "a")).await;
+            session.create(watch_range("b", "b")).await;
+            session.create(watch_range("", "")).await;
+            session.create(watch_range("", "\0")).await;
+
             for watch_id in [9, 9, -4, 3] {
-                talk.create(WatchCreateRequest {
-                    watch_id,
-                    ..of("a")
+                session
+                    .create(WatchCreateRequest {
+                        watch_id,
+                        ..watch_key("a")
+                    })
+                    .await;
+            }
+            session.create(watch_key("a")).await;
+            session.create(watch_key("a")).await;
+
+            session.cancel(9).await;
+            session.record_response().await;
+            session
+                .create(WatchCreateRequest {
+                    watch_id: 9,
+                    ..watch_key("x")
                 })
                 .await;
+
+            session.put("x", "1").await;
+            let mut responses = [session.next_response().await, session.next_response().await];
+            responses.sort_by_key(|response| response.watch_id);
+            for response in responses {
+                session
+                    .transcript
+                    .push_str(&format_response(&response, session.base_revision));
             }
-            talk.create(of("a")).await;
-            talk.create(of("a")).await;
-            talk.cancel(9).await;
-            talk.hear().await;
-            talk.create(WatchCreateRequest {
-                watch_id: 9,
-                ..of("x")
-            })
-            .await;
-            talk.put("x", "1").await;
-            let mut heard = [talk.answer().await, talk.answer().await];
-            heard.sort_by_key(|answer| answer.watch_id);
-            for answer in heard {
-                talk.said.push_str(&describe(&answer, talk.began));
-            }
-            talk.said
+            session.transcript
         },
         r#"> watch "b" "a"
 -1 at +0 created canceled (mvcc: watcher range is empty)
@@ -111,33 +119,36 @@ async fn ids_and_what_is_refused() {
 }
 
 #[tokio::test]
-async fn the_past_the_future_and_what_is_compacted() {
-    compare(
-        async |mut talk| {
+async fn watch_starts_at_past_or_future_revision_unless_compacted() {
+    assert_transcript(
+        async |mut session| {
             for value in ["1", "2"] {
-                talk.put("a", value).await;
+                session.put("a", value).await;
             }
-            talk.delete("a").await;
-            talk.put("b", "1").await;
-            let from = |start_revision| WatchCreateRequest {
+            session.delete("a").await;
+            session.put("b", "1").await;
+
+            let watch_from = |start_revision| WatchCreateRequest {
                 start_revision,
-                ..of("a")
+                ..watch_key("a")
             };
-            talk.create(from(1)).await;
-            talk.hear().await;
-            talk.create(from(6)).await;
+            session.create(watch_from(1)).await;
+            session.record_response().await;
+
+            session.create(watch_from(6)).await;
             for value in ["3", "4"] {
-                talk.put("a", value).await;
-                talk.hear().await;
+                session.put("a", value).await;
+                session.record_response().await;
             }
-            talk.hear().await;
-            talk.compact(2).await;
-            talk.create(from(1)).await;
-            talk.hear().await;
-            talk.create(from(2)).await;
-            talk.hear().await;
-            talk.create(from(-1_000_000)).await;
-            talk.said
+            session.record_response().await;
+
+            session.compact(2).await;
+            session.create(watch_from(1)).await;
+            session.record_response().await;
+            session.create(watch_from(2)).await;
+            session.record_response().await;
+            session.create(watch_from(-1_000_000)).await;
+            session.transcript
         },
         r#"> put a 1
 > put a 2
@@ -178,50 +189,57 @@ async fn the_past_the_future_and_what_is_compacted() {
 }
 
 #[tokio::test]
-async fn previous_values_and_filters() {
-    compare(
-        async |mut talk| {
-            talk.put("a", "1").await;
-            talk.put("a", "2").await;
-            talk.compact(2).await;
-            talk.create(WatchCreateRequest {
-                prev_kv: true,
-                start_revision: 2,
-                ..everything()
-            })
-            .await;
-            talk.hear().await;
-            talk.create(WatchCreateRequest {
-                filters: vec![FilterType::Noput.into()],
-                ..everything()
-            })
-            .await;
-            talk.cancel(0).await;
-            talk.hear().await;
-            talk.put("a", "3").await;
-            talk.delete("a").await;
-            talk.hear().await;
-            talk.create(WatchCreateRequest {
-                prev_kv: true,
-                start_revision: 3,
-                filters: vec![FilterType::Nodelete.into()],
-                ..everything()
-            })
-            .await;
-            talk.hear().await;
-            talk.put("a", "4").await;
-            talk.hear().await;
+async fn watch_honors_prev_kv_and_filters() {
+    assert_transcript(
+        async |mut session| {
+            session.put("a", "1").await;
+            session.put("a", "2").await;
+            session.compact(2).await;
+            session
+                .create(WatchCreateRequest {
+                    prev_kv: true,
+                    start_revision: 2,
+                    ..watch_all()
+                })
+                .await;
+            session.record_response().await;
+
+            session
+                .create(WatchCreateRequest {
+                    filters: vec![FilterType::Noput.into()],
+                    ..watch_all()
+                })
+                .await;
+            session.cancel(0).await;
+            session.record_response().await;
+            session.put("a", "3").await;
+            session.delete("a").await;
+            session.record_response().await;
+
+            session
+                .create(WatchCreateRequest {
+                    prev_kv: true,
+                    start_revision: 3,
+                    filters: vec![FilterType::Nodelete.into()],
+                    ..watch_all()
+                })
+                .await;
+            session.record_response().await;
+            session.put("a", "4").await;
+            session.record_response().await;
+
             let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
-            talk.create(WatchCreateRequest {
-                filters,
-                ..everything()
-            })
-            .await;
-            talk.put("a", "5").await;
-            talk.hear().await;
-            talk.progress().await;
-            talk.hear().await;
-            talk.said
+            session
+                .create(WatchCreateRequest {
+                    filters,
+                    ..watch_all()
+                })
+                .await;
+            session.put("a", "5").await;
+            session.record_response().await;
+            session.request_progress().await;
+            session.record_response().await;
+            session.transcript
         },
         r#"> put a 1
 > put a 2
@@ -259,28 +277,38 @@ async fn previous_values_and_filters() {
 
 #[tokio::test]
 async fn the_end_of_a_lease_causes_ordinary_delete_events() {
-    compare(
-        async |mut talk| {
+    assert_transcript(
+        async |mut session| {
             let lease = pb::LeaseGrantRequest { id: 0, ttl: 60 };
-            let lease = talk.lease.lease_grant(lease).await.unwrap().into_inner().id;
+            let lease = session
+                .lease
+                .lease_grant(lease)
+                .await
+                .unwrap()
+                .into_inner()
+                .id;
             for key in ["b", "a"] {
                 let put = PutRequest {
                     lease,
                     ..put(key, "1")
                 };
-                talk.kv.put(put).await.unwrap();
+                session.kv.put(put).await.unwrap();
             }
-            talk.create(WatchCreateRequest {
-                prev_kv: true,
-                ..everything()
-            })
-            .await;
-            talk.lease
+
+            session
+                .create(WatchCreateRequest {
+                    prev_kv: true,
+                    ..watch_all()
+                })
+                .await;
+
+            session
+                .lease
                 .lease_revoke(pb::LeaseRevokeRequest { id: lease })
                 .await
                 .unwrap();
-            talk.hear().await;
-            talk.said
+            session.record_response().await;
+            session.transcript
         },
         r#"> watch "\0" "\0"
 0 at +2 created
@@ -293,8 +321,8 @@ async fn the_end_of_a_lease_causes_ordinary_delete_events() {
 }
 
 #[tokio::test]
-async fn keys_that_may_not_be_read_may_not_be_watched() {
-    let server = Server::start().await;
+async fn watch_requires_read_permission() {
+    let server = TestServer::start().await;
     let mut auth = server.auth();
     for name in ["root", "somebody"] {
         let user = pb::AuthUserAddRequest {
@@ -304,6 +332,7 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
         };
         auth.user_add(user).await.unwrap();
     }
+
     let root = || "root".to_owned();
     auth.role_add(pb::AuthRoleAddRequest { name: root() })
         .await
@@ -314,15 +343,22 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
     };
     auth.user_grant_role(grant).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    let mut answers = Vec::new();
+
+    let mut responses = Vec::new();
     for (name, prefix) in [("root", ""), ("root", "Bearer "), ("somebody", "")] {
-        let who = pb::AuthenticateRequest {
+        let credentials = pb::AuthenticateRequest {
             name: name.into(),
             password: "secret".into(),
         };
-        let token = auth.authenticate(who).await.unwrap().into_inner().token;
+        let token = auth
+            .authenticate(credentials)
+            .await
+            .unwrap()
+            .into_inner()
+            .token;
+
         let create = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(of("a"))),
+            request_union: Some(RequestUnion::CreateRequest(watch_key("a"))),
         };
         let mut request = Request::new(stream::iter([create]));
         let token = format!("{prefix}{token}");
@@ -330,16 +366,17 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
             .metadata_mut()
             .insert("token", token.parse().unwrap());
         let mut stream = server.watch().watch(request).await.unwrap().into_inner();
-        answers.push(stream.message().await.unwrap().unwrap());
+        responses.push(stream.message().await.unwrap().unwrap());
     }
-    let revision = answers[0].header.as_ref().unwrap().revision;
-    let answers: Vec<_> = answers
+
+    let revision = responses[0].header.as_ref().unwrap().revision;
+    let responses: Vec<_> = responses
         .iter()
-        .map(|answer| describe(answer, revision))
+        .map(|response| format_response(response, revision))
         .collect();
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(
-        answers,
+        responses,
         [
             "0 at +0 created\n".to_owned(),
             "0 at +0 created\n".to_owned(),
@@ -351,25 +388,28 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
 
 #[tokio::test]
 async fn a_transaction_is_delivered_atomically() {
-    compare(
-        async |mut talk| {
-            talk.put("c", "1").await;
-            talk.create(everything()).await;
+    assert_transcript(
+        async |mut session| {
+            session.put("c", "1").await;
+            session.create(watch_all()).await;
+
             let ops = [
                 Op::RequestPut(put("b", "1")),
                 Op::RequestDeleteRange(delete("c")),
                 Op::RequestPut(put("a", "1")),
             ];
-            talk.kv.txn(txn(ops)).await.unwrap();
-            talk.hear().await;
-            talk.create(WatchCreateRequest {
-                start_revision: 1,
-                prev_kv: true,
-                ..range("b", "d")
-            })
-            .await;
-            talk.hear().await;
-            talk.said
+            session.kv.txn(txn(ops)).await.unwrap();
+            session.record_response().await;
+
+            session
+                .create(WatchCreateRequest {
+                    start_revision: 1,
+                    prev_kv: true,
+                    ..watch_range("b", "d")
+                })
+                .await;
+            session.record_response().await;
+            session.transcript
         },
         r#"> put c 1
 > watch "\0" "\0"

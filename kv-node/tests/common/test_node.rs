@@ -12,38 +12,41 @@ use kv_node::{
 use kv_process::words::with_causes;
 use tokio::time::Instant;
 
-use super::{DEADLINE, Machine, POLL, static_list, until};
+use super::{Machine, POLL_INTERVAL, TEST_TIMEOUT, static_bootstrap, wait_until};
 
-/// How many writes [`Up::put_keys`] has in progress. It is below the snapshot count, so that
+/// How many writes [`TestNode::put_keys`] has in progress. It is below the snapshot count, so that
 /// snapshots are taken meanwhile.
 const CONCURRENT_PUTS: usize = 25;
 
 /// A running node.
-pub(crate) struct Up {
+pub(crate) struct TestNode {
     pub(crate) running: Box<Running>,
     pub(crate) node: Node,
 }
 
-pub(crate) fn start(settings: impl Into<Settings>) -> BoxFuture<'static, Up> {
-    start_in(Env::real(), settings)
+pub(crate) fn start(settings: impl Into<Settings>) -> BoxFuture<'static, TestNode> {
+    start_with_env(Env::real(), settings)
 }
 
-pub(crate) fn start_in(env: Env, settings: impl Into<Settings>) -> BoxFuture<'static, Up> {
+pub(crate) fn start_with_env(
+    env: Env,
+    settings: impl Into<Settings>,
+) -> BoxFuture<'static, TestNode> {
     let settings = settings.into();
     Box::pin(async move {
         let mut running = Box::new(internals::open(settings).await.unwrap());
         let node = running.start(env).await.unwrap();
-        Up { running, node }
+        TestNode { running, node }
     })
 }
 
 /// Runs a node that must end with an error, and returns that.
-pub(crate) async fn refusal(settings: impl Into<Settings>) -> String {
+pub(crate) async fn run_until_error(settings: impl Into<Settings>) -> String {
     let run = internals::run(settings.into(), Env::real(), std::future::pending());
     with_causes(&Box::pin(run).await.unwrap_err())
 }
 
-impl Up {
+impl TestNode {
     pub(crate) async fn stop(self) {
         self.running.stop(&self.node).await;
     }
@@ -54,12 +57,13 @@ impl Up {
     /// attempt therefore requires that the key is unchanged, so at most one of them takes effect.
     /// Nobody else may write the key at the same time.
     pub(crate) async fn put(&self, key: &str, value: &(impl AsRef<[u8]> + ?Sized)) {
-        let give_up = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let value = value.as_ref();
         let mod_revision = self.read(key).await.map_or(0, |kv| kv.mod_revision);
         let put = put_if_unchanged(key, value, mod_revision);
+
         loop {
-            match self.node.propose(put.clone(), give_up).await {
+            match self.node.propose(put.clone(), deadline).await {
                 Ok(outcome) => {
                     if let Response::Txn {
                         succeeded: true, ..
@@ -73,6 +77,7 @@ impl Up {
                     "{key}: {error}"
                 ),
             }
+
             if let Some(written) = self
                 .read(key)
                 .await
@@ -81,8 +86,9 @@ impl Up {
                 assert!(written.value == value, "{key} has another writer");
                 return;
             }
-            assert!(Instant::now() < give_up, "timed out writing {key}");
-            tokio::time::sleep(POLL).await;
+
+            assert!(Instant::now() < deadline, "timed out writing {key}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -94,15 +100,15 @@ impl Up {
         }
     }
 
-    /// Executes a command once there is a leader. Unlike [`Up::put`], it panics if the outcome is
-    /// unknown.
-    pub(crate) async fn ask(&self, command: Command) -> Response {
-        let give_up = Instant::now() + DEADLINE;
+    /// Executes a command once there is a leader. Unlike [`TestNode::put`], it panics if the
+    /// outcome is unknown.
+    pub(crate) async fn execute(&self, command: Command) -> Response {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            match self.node.propose(command.clone(), give_up).await {
+            match self.node.propose(command.clone(), deadline).await {
                 // The command was not executed, so it can be proposed again.
-                Err(ProposeError::NoLeader) if Instant::now() < give_up => {
-                    tokio::time::sleep(POLL).await
+                Err(ProposeError::NoLeader) if Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await
                 }
                 outcome => return outcome.unwrap().result.unwrap(),
             }
@@ -115,14 +121,15 @@ impl Up {
 
     /// A linearizable read, which waits for a leader.
     async fn read(&self, key: &str) -> Option<KeyValue> {
-        let give_up = Instant::now() + DEADLINE;
-        while let Err(error) = self.node.read_barrier(give_up).await {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        while let Err(error) = self.node.read_barrier(deadline).await {
             assert!(
-                error == ReadBarrierError::NoLeader && Instant::now() < give_up,
+                error == ReadBarrierError::NoLeader && Instant::now() < deadline,
                 "{error}"
             );
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         let range = Range {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Range::default()
@@ -131,7 +138,7 @@ impl Up {
         read.result.kvs.into_iter().next()
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.node.status().leader == Some(self.node.identity().member_id)
     }
 }
@@ -158,28 +165,28 @@ fn put_if_unchanged(key: &str, value: &[u8], mod_revision: i64) -> Command {
     })
 }
 
-pub(crate) async fn static_cluster(machines: &[Machine]) -> Vec<Up> {
-    let list = static_list(machines);
+pub(crate) async fn start_static_cluster(machines: &[Machine]) -> Vec<TestNode> {
+    let bootstrap = static_bootstrap(machines);
     let started = machines
         .iter()
         .enumerate()
-        .map(|(i, m)| start(m.config(&format!("n{i}"), list.clone())));
+        .map(|(i, machine)| start(machine.config(&format!("n{i}"), bootstrap.clone())));
     join_all(started).await
 }
 
-fn hashes(nodes: &[Up]) -> Vec<(i64, u32)> {
+fn revisions_and_hashes(nodes: &[TestNode]) -> Vec<(i64, u32)> {
     nodes
         .iter()
-        .map(|up| {
-            let store = up.node.store();
+        .map(|test_node| {
+            let store = test_node.node.store();
             (store.revision(), store.hash_kv(0).unwrap().hash)
         })
         .collect()
 }
 
-pub(crate) async fn until_equal(nodes: &[Up]) {
-    until("equal hashes on all nodes", || {
-        let hashes = hashes(nodes);
+pub(crate) async fn wait_for_equal_hashes(nodes: &[TestNode]) {
+    wait_until("equal hashes on all nodes", || {
+        let hashes = revisions_and_hashes(nodes);
         hashes.iter().all(|hash| *hash == hashes[0])
     })
     .await;
@@ -191,24 +198,26 @@ pub(crate) async fn until_equal(nodes: &[Up]) {
 /// stopped one after another, the last one would always wait that long. So the followers begin to
 /// stop, which they do without a leader transfer, and are not polled again until the leader has
 /// transferred its leadership to one of them.
-pub(crate) async fn stop_all(nodes: Vec<Up>) {
-    let (leaders, followers): (Vec<Up>, Vec<Up>) = nodes.into_iter().partition(Up::leads);
+pub(crate) async fn stop_all(nodes: Vec<TestNode>) {
+    let (leaders, followers): (Vec<TestNode>, Vec<TestNode>) =
+        nodes.into_iter().partition(TestNode::is_leader);
     let mut stopping: Vec<_> = followers
         .into_iter()
-        .map(|up| Box::pin(maybe_done(up.stop())))
+        .map(|test_node| Box::pin(maybe_done(test_node.stop())))
         .collect();
     for follower in &mut stopping {
         let _ = futures::poll!(follower);
     }
-    join_all(leaders.into_iter().map(Up::stop)).await;
+
+    join_all(leaders.into_iter().map(TestNode::stop)).await;
     join_all(stopping).await;
 }
 
 /// Waits until one of the nodes leads, and returns its index.
-pub(crate) async fn until_leader(nodes: &[Up]) -> usize {
+pub(crate) async fn wait_for_leader(nodes: &[TestNode]) -> usize {
     let mut leader = None;
-    until("a leader", || {
-        leader = leader_of(nodes, None);
+    wait_until("a leader", || {
+        leader = find_leader(nodes, None);
         leader.is_some()
     })
     .await;
@@ -216,9 +225,9 @@ pub(crate) async fn until_leader(nodes: &[Up]) -> usize {
 }
 
 /// The node that leads, ignoring one of them.
-pub(crate) fn leader_of(nodes: &[Up], except: Option<usize>) -> Option<usize> {
+pub(crate) fn find_leader(nodes: &[TestNode], except: Option<usize>) -> Option<usize> {
     nodes
         .iter()
         .enumerate()
-        .position(|(i, up)| Some(i) != except && up.leads())
+        .position(|(i, test_node)| Some(i) != except && test_node.is_leader())
 }

@@ -4,32 +4,33 @@ use kv_node::Change;
 
 use super::*;
 
-fn url(address: &str) -> Vec<String> {
+fn peer_urls_for(address: &str) -> Vec<String> {
     vec![format!("http://{address}")]
 }
 
 /// The flags of the first start, except for the address to listen on.
-fn stale_flags(machines: &[Machine], i: usize, listen: &str) -> Config {
+fn stale_config(machines: &[Machine], i: usize, listen: &str) -> Config {
     Config {
         listen_peer: vec![listen.to_owned().into()],
-        ..machines[i].config(&format!("n{i}"), static_list(machines))
+        ..machines[i].config(&format!("n{i}"), static_bootstrap(machines))
     }
 }
 
 /// Gives every member an address at which nothing listens, the leader first. Each request goes to
 /// another member.
-async fn update_all(nodes: &[Up]) -> Vec<String> {
+async fn update_all_peer_urls(nodes: &[TestNode]) -> Vec<String> {
     nodes[0].put("a", "1").await;
     let addresses: Vec<String> = nodes.iter().map(|_| free_address()).collect();
-    let leader = until_leader(nodes).await;
+    let leader = wait_for_leader(nodes).await;
+
     for i in (leader..leader + 3).map(|i| i % 3) {
         let update = Change::Update {
             id: nodes[i].node.identity().member_id,
-            peer_urls: url(&addresses[i]),
+            peer_urls: peer_urls_for(&addresses[i]),
         };
-        let asked = &nodes[(i + 1) % 3].node;
-        asked
-            .change_members(update, Instant::now() + DEADLINE)
+        let receiver = &nodes[(i + 1) % 3].node;
+        receiver
+            .change_members(update, Instant::now() + TEST_TIMEOUT)
             .await
             .unwrap();
     }
@@ -37,7 +38,7 @@ async fn update_all(nodes: &[Up]) -> Vec<String> {
 }
 
 /// Every node takes writes, sees those of the others, and lists the members at these addresses.
-async fn all_serve(nodes: &[Up], addresses: &[String], value: &str) {
+async fn assert_all_serve(nodes: &[TestNode], addresses: &[String], value: &str) {
     for (i, writer) in nodes.iter().enumerate() {
         let key = format!("from {i}");
         writer.put(&key, value).await;
@@ -45,22 +46,23 @@ async fn all_serve(nodes: &[Up], addresses: &[String], value: &str) {
             assert_eq!(reader.get(&key).await.unwrap(), value);
         }
     }
-    for up in nodes {
-        let mut members = up.node.members();
-        members.sort_by(|one, other| one.name.cmp(&other.name));
+
+    for test_node in nodes {
+        let mut members = test_node.node.members();
+        members.sort_by(|a, b| a.name.cmp(&b.name));
         let listed: Vec<_> = members.into_iter().map(|member| member.peer_urls).collect();
         assert_eq!(
             listed,
             addresses
                 .iter()
-                .map(|address| url(address))
+                .map(|address| peer_urls_for(address))
                 .collect::<Vec<_>>()
         );
     }
 }
 
 /// Restarts a node, and waits until it has announced itself, which the zone shows.
-async fn restart(nodes: &mut Vec<Up>, i: usize, config: Config, zone: &str) {
+async fn restart(nodes: &mut Vec<TestNode>, i: usize, config: Config, zone: &str) {
     nodes.remove(i).stop().await;
     let dir = config.data_dir.clone();
     let zone = format!("{zone}-{i}");
@@ -69,53 +71,57 @@ async fn restart(nodes: &mut Vec<Up>, i: usize, config: Config, zone: &str) {
         ..config
     };
     nodes.insert(i, start(config).await);
-    until("it has announced itself", || identity(&dir).contains(&zone)).await;
+    wait_until("it has announced itself", || {
+        read_identity(&dir).contains(&zone)
+    })
+    .await;
 }
 
-fn identity(dir: &Path) -> String {
+fn read_identity(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("identity.json")).unwrap()
 }
 
-async fn until_all_have_arrived(machines: &[Machine]) {
-    let has_arrived = |machine: &Machine| !identity(&machine.dir).contains("former_peer_urls");
-    until("no former address is left", || {
-        machines.iter().all(has_arrived)
+async fn wait_until_all_moved(machines: &[Machine]) {
+    wait_until("no former address is left", || {
+        machines
+            .iter()
+            .all(|machine| !read_identity(&machine.dir).contains("former_peer_urls"))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_stops_nobody_and_outlives_stale_flags() {
+async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let mut nodes = static_cluster(&machines).await;
-    let addresses = update_all(&nodes).await;
-    all_serve(&nodes, &addresses, "updated").await;
+    let machines = create_machines(root.path(), 3);
+    let mut nodes = start_static_cluster(&machines).await;
+    let addresses = update_all_peer_urls(&nodes).await;
+    assert_all_serve(&nodes, &addresses, "updated").await;
 
     restart(
         &mut nodes,
         0,
-        stale_flags(&machines, 0, &machines[0].peer),
+        stale_config(&machines, 0, &machines[0].peer_address),
         "in-place",
     )
     .await;
-    all_serve(&nodes, &addresses, "restarted in place").await;
+    assert_all_serve(&nodes, &addresses, "restarted in place").await;
 
     for (i, address) in addresses.iter().enumerate() {
-        restart(&mut nodes, i, stale_flags(&machines, i, address), "moved").await;
+        restart(&mut nodes, i, stale_config(&machines, i, address), "moved").await;
     }
-    until_all_have_arrived(&machines).await;
-    all_serve(&nodes, &addresses, "moved").await;
+    wait_until_all_moved(&machines).await;
+    assert_all_serve(&nodes, &addresses, "moved").await;
 
     // A flag that the operator has changed since is not stale.
     let mut addresses = addresses;
     addresses[1] = free_address();
     let config = Config {
-        peer_urls: url(&addresses[1]),
-        ..stale_flags(&machines, 1, &addresses[1])
+        peer_urls: peer_urls_for(&addresses[1]),
+        ..stale_config(&machines, 1, &addresses[1])
     };
     restart(&mut nodes, 1, config, "by-flag").await;
-    all_serve(&nodes, &addresses, "moved by its flag").await;
+    assert_all_serve(&nodes, &addresses, "moved by its flag").await;
     stop_all(nodes).await;
 }
 
@@ -123,15 +129,15 @@ async fn an_update_stops_nobody_and_outlives_stale_flags() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_members_move_at_once_after_their_updates() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let nodes = static_cluster(&machines).await;
-    let addresses = update_all(&nodes).await;
-    all_serve(&nodes, &addresses, "updated").await;
+    let machines = create_machines(root.path(), 3);
+    let nodes = start_static_cluster(&machines).await;
+    let addresses = update_all_peer_urls(&nodes).await;
+    assert_all_serve(&nodes, &addresses, "updated").await;
     stop_all(nodes).await;
 
-    let started = (0..3).map(|i| start(stale_flags(&machines, i, &addresses[i])));
+    let started = (0..3).map(|i| start(stale_config(&machines, i, &addresses[i])));
     let nodes = futures::future::join_all(started).await;
-    until_all_have_arrived(&machines).await;
-    all_serve(&nodes, &addresses, "moved").await;
+    wait_until_all_moved(&machines).await;
+    assert_all_serve(&nodes, &addresses, "moved").await;
     stop_all(nodes).await;
 }

@@ -19,77 +19,77 @@ use tokio::{
 };
 use tonic::transport::Endpoint;
 
-use super::{Machine, until};
+use super::{Machine, wait_until};
 
 /// What happens to data that two nodes exchange over the connections of the first one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Passage {
+pub(crate) enum LinkState {
     Open,
     /// Data is held back, as in a network partition.
-    Still,
+    Stalled,
     /// The connection breaks.
     Broken,
 }
 
 /// Decides by two peer ports: that of the node that connected, and that of the other node.
-type Rule = Box<dyn Fn(u16, u16) -> Passage + Send>;
+type LinkRule = Box<dyn Fn(u16, u16) -> LinkState + Send>;
 
 /// The connections of all nodes to their peers.
 #[derive(Clone)]
-pub(crate) struct Switches(Arc<Mutex<Board>>);
+pub(crate) struct TestNetwork(Arc<Mutex<NetworkState>>);
 
-struct Board {
-    rule: Rule,
-    waiting: Vec<Waker>,
+struct NetworkState {
+    rule: LinkRule,
+    wakers: Vec<Waker>,
     /// By the peer port of the receiver.
     sent_bytes: BTreeMap<u16, usize>,
     /// Until the rule is replaced, nothing more reaches this peer port once it has been sent so
     /// many bytes.
-    allowance: Option<(u16, usize)>,
+    send_limit: Option<(u16, usize)>,
     /// The bytes sent over each open connection, by the peer port that it leads to.
-    lines: BTreeMap<u16, Vec<Weak<AtomicUsize>>>,
+    connections: BTreeMap<u16, Vec<Weak<AtomicUsize>>>,
 }
 
-impl Default for Switches {
-    fn default() -> Switches {
-        let board = Board {
-            rule: Box::new(|_, _| Passage::Open),
-            waiting: Vec::new(),
+impl Default for TestNetwork {
+    fn default() -> TestNetwork {
+        let state = NetworkState {
+            rule: Box::new(|_, _| LinkState::Open),
+            wakers: Vec::new(),
             sent_bytes: BTreeMap::new(),
-            allowance: None,
-            lines: BTreeMap::new(),
+            send_limit: None,
+            connections: BTreeMap::new(),
         };
-        Switches(Arc::new(Mutex::new(board)))
+        TestNetwork(Arc::new(Mutex::new(state)))
     }
 }
 
-impl Switches {
+impl TestNetwork {
     /// Replaces the rule for all connections.
-    pub(crate) fn set(&self, rule: impl Fn(u16, u16) -> Passage + Send + 'static) {
-        let mut board = self.0.lock().unwrap();
-        board.rule = Box::new(rule);
-        board.allowance = None;
-        board.waiting.drain(..).for_each(Waker::wake);
+    pub(crate) fn set_rule(&self, rule: impl Fn(u16, u16) -> LinkState + Send + 'static) {
+        let mut state = self.0.lock().unwrap();
+        state.rule = Box::new(rule);
+        state.send_limit = None;
+        state.wakers.drain(..).for_each(Waker::wake);
     }
 
     /// Cuts off a node from all others, and heals all other connections.
-    pub(crate) fn cut_off(&self, node: u16) {
-        self.set(move |from, to| {
+    pub(crate) fn isolate(&self, node: u16) {
+        self.set_rule(move |from, to| {
             if node == from || node == to {
-                Passage::Still
+                LinkState::Stalled
             } else {
-                Passage::Open
+                LinkState::Open
             }
         });
     }
 
     /// Holds back what is sent to a node after this many bytes, until the rule is replaced.
-    pub(crate) fn hold_after(&self, to: u16, bytes: usize) {
-        self.0.lock().unwrap().allowance = Some((to, bytes));
+    pub(crate) fn stall_after(&self, to: u16, bytes: usize) {
+        self.0.lock().unwrap().send_limit = Some((to, bytes));
     }
 
     pub(crate) fn heal(&self) {
-        self.set(|_, _| Passage::Open);
+        self.set_rule(|_, _| LinkState::Open);
     }
 
     /// Number of bytes sent to a node. Some may not have arrived.
@@ -107,54 +107,69 @@ impl Switches {
     ///
     /// A connection that opens while data is held back may never close: unlike a socket, it cannot
     /// even buffer its first bytes.
-    pub(crate) async fn until_closed(&self, to: u16, bytes: usize) {
-        let lines = self.0.lock().unwrap().lines.remove(&to).unwrap_or_default();
-        until("the connections are closed", || {
-            let mut open = lines.iter().filter_map(Weak::upgrade);
+    pub(crate) async fn wait_until_closed(&self, to: u16, bytes: usize) {
+        let connections = self
+            .0
+            .lock()
+            .unwrap()
+            .connections
+            .remove(&to)
+            .unwrap_or_default();
+        wait_until("the connections are closed", || {
+            let mut open = connections.iter().filter_map(Weak::upgrade);
             open.all(|sent| sent.load(Ordering::Relaxed) <= bytes)
         })
         .await;
     }
 
-    fn passage(&self, from: u16, to: u16, context: &mut Context<'_>) -> Passage {
-        let mut board = self.0.lock().unwrap();
-        let is_spent = |(port, bytes)| port == to && board.sent_bytes.get(&to) > Some(&bytes);
-        let passage = if board.allowance.is_some_and(is_spent) {
-            Passage::Still
+    fn link_state(&self, from: u16, to: u16, context: &mut Context<'_>) -> LinkState {
+        let mut state = self.0.lock().unwrap();
+        let is_over_limit = state.send_limit.is_some_and(|(limited_port, bytes)| {
+            limited_port == to && state.sent_bytes.get(&to) > Some(&bytes)
+        });
+        let link_state = if is_over_limit {
+            LinkState::Stalled
         } else {
-            (board.rule)(from, to)
+            (state.rule)(from, to)
         };
+
         // Also register tasks that only wait for the other side, which may never respond.
         let waker = context.waker();
-        if !board.waiting.iter().any(|known| known.will_wake(waker)) {
-            board.waiting.push(waker.clone());
+        if !state
+            .wakers
+            .iter()
+            .any(|registered| registered.will_wake(waker))
+        {
+            state.wakers.push(waker.clone());
         }
-        passage
+        link_state
     }
 
-    /// Connects a node to its peers through the switches.
+    /// Connects a node to its peers through this network.
     pub(super) fn dial(&self, from: u16) -> Dial {
-        let switches = self.clone();
+        let network = self.clone();
         Arc::new(move |endpoint: Endpoint, _| {
             let to = endpoint.uri().port_u16().unwrap();
-            let switches = switches.clone();
+            let network = network.clone();
             http2_transport(
                 endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-                    let switches = switches.clone();
+                    let network = network.clone();
                     async move {
                         let stream = TcpStream::connect(("127.0.0.1", to)).await?;
                         stream.set_nodelay(true)?;
+
                         let sent_bytes = Arc::default();
-                        let mut board = switches.0.lock().unwrap();
-                        board
-                            .lines
+                        let mut state = network.0.lock().unwrap();
+                        state
+                            .connections
                             .entry(to)
                             .or_default()
                             .push(Arc::downgrade(&sent_bytes));
-                        drop(board);
-                        Ok::<_, io::Error>(TokioIo::new(Line {
+                        drop(state);
+
+                        Ok::<_, io::Error>(TokioIo::new(Connection {
                             stream,
-                            switches,
+                            network,
                             from,
                             to,
                             sent_bytes,
@@ -166,55 +181,59 @@ impl Switches {
     }
 }
 
-/// A connection through the switches.
-struct Line {
+/// A connection through the test network.
+struct Connection {
     stream: TcpStream,
-    switches: Switches,
+    network: TestNetwork,
     from: u16,
     to: u16,
     /// The only lasting reference, so it also shows that the connection is open.
     sent_bytes: Arc<AtomicUsize>,
 }
 
-impl Line {
-    fn open(
+impl Connection {
+    /// Returns the socket once the link is open, or an error if the link is broken.
+    fn poll_stream(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<Pin<&mut TcpStream>>> {
-        let line = self.get_mut();
-        match line.switches.passage(line.from, line.to, context) {
-            Passage::Open => Poll::Ready(Ok(Pin::new(&mut line.stream))),
-            Passage::Still => Poll::Pending,
-            Passage::Broken => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+        let connection = self.get_mut();
+        match connection
+            .network
+            .link_state(connection.from, connection.to, context)
+        {
+            LinkState::Open => Poll::Ready(Ok(Pin::new(&mut connection.stream))),
+            LinkState::Stalled => Poll::Pending,
+            LinkState::Broken => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
         }
     }
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for Connection {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.open(context))?.poll_read(context, buffer)
+        ready!(self.poll_stream(context))?.poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for Connection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let sent = ready!(ready!(self.as_mut().open(context))?.poll_write(context, bytes))?;
+        let sent = ready!(ready!(self.as_mut().poll_stream(context))?.poll_write(context, bytes))?;
         self.sent_bytes.fetch_add(sent, Ordering::Relaxed);
-        let mut board = self.switches.0.lock().unwrap();
-        *board.sent_bytes.entry(self.to).or_default() += sent;
+        let mut state = self.network.0.lock().unwrap();
+        *state.sent_bytes.entry(self.to).or_default() += sent;
         Poll::Ready(Ok(sent))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.open(context))?.poll_flush(context)
+        ready!(self.poll_stream(context))?.poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -222,6 +241,12 @@ impl AsyncWrite for Line {
     }
 }
 
-pub(crate) fn port(machine: &Machine) -> u16 {
-    machine.peer.rsplit_once(':').unwrap().1.parse().unwrap()
+pub(crate) fn peer_port(machine: &Machine) -> u16 {
+    machine
+        .peer_address
+        .rsplit_once(':')
+        .unwrap()
+        .1
+        .parse()
+        .unwrap()
 }
