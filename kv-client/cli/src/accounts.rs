@@ -453,7 +453,7 @@ fn name_list_formats<'a>(
         || names.iter().map(|name| plain(name) + "\n").collect(),
     )
     .table(move || {
-        let mut table = table([heading]);
+        let mut table = new_table([heading]);
         for name in names {
             table.add_row([plain(name)]);
         }

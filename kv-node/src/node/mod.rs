@@ -338,7 +338,7 @@ impl Node {
     /// Whether there is a leader; waits for one that is being elected.
     pub(crate) async fn wait_for_leader(&self) -> bool {
         let mut leadership = self.inner.leadership.clone();
-        let leader = leadership.ask(
+        let leader = leadership.retry_on_leader(
             leadership.retry_deadline(),
             LEADER_POLL_INTERVAL,
             |_| async { self.leader() },

@@ -51,7 +51,7 @@ impl LeaseExpirer {
                 None => CHECK_INTERVAL,
             };
             if !pause.is_zero() {
-                leadership.changed(Instant::now() + pause).await;
+                leadership.wait_for_change(Instant::now() + pause).await;
             }
         }
     }

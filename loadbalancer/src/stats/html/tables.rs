@@ -104,7 +104,7 @@ pub(super) fn write_services<'a>(
     ];
 
     write_table(out, "services", &headings, |out| {
-        for (name, write_service_row) in write_services {
+        for (name, write_service_row) in services {
             write_service_row(out, name, write_service_row);
         }
     });
