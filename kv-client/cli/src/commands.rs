@@ -57,7 +57,7 @@ impl Session {
     }
 
     /// Builds commands that reach the same cluster as this one.
-    pub(super) fn command_formatter(&self) -> HintCommandBuilder {
+    pub(super) fn hint_builder(&self) -> HintCommandBuilder {
         HintCommandBuilder::new(&self.global, self.caller)
     }
 
@@ -67,13 +67,7 @@ impl Session {
         key: &[u8],
         range_end: &[u8],
     ) {
-        offer_undo(
-            &self.client,
-            &self.command_formatter(),
-            header,
-            (key, range_end),
-        )
-        .await;
+        offer_undo(&self.client, &self.hint_builder(), header, (key, range_end)).await;
     }
 
     /// A client that only reads the state of the cluster. It can log in without a leader.

@@ -139,7 +139,7 @@ impl Session {
             let get_command = format!("get --raw --rev {}", other.mod_revision);
             errln!(
                 "to read the other version: {}",
-                self.command_formatter().key_command(&get_command, key)
+                self.hint_builder().key_command(&get_command, key)
             );
             (
                 "changed",
@@ -174,8 +174,7 @@ impl Session {
         errln!("your version is saved in {file}");
         errln!(
             "to store it: {}",
-            self.command_formatter()
-                .key_command(&put_command, &replaced.key)
+            self.hint_builder().key_command(&put_command, &replaced.key)
         );
     }
 }

@@ -130,7 +130,7 @@ impl Session {
             WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(unusable);
-                let pasteable = self.command_formatter();
+                let pasteable = self.hint_builder();
                 for command in findings
                     .iter_mut()
                     .filter_map(|finding| finding.problem.command.as_mut())

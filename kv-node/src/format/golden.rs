@@ -345,7 +345,9 @@ fn identity_and_control_json_matches_golden_file() {
     };
     golden.check_json("MemberRequest", &request);
 
-    let responses = every!(MemberResponse { Done, Leader, OtherCluster, Refused, Removed } [
+    // The golden files name samples after their type, so they need its released name.
+    type MemberAnswer = MemberResponse;
+    let responses = every!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [
         MemberResponse::Done,
         MemberResponse::Leader(Some(member)),
         MemberResponse::OtherCluster(8),
@@ -412,7 +414,9 @@ fn membership_change_json_matches_golden_file() {
     let refused = refusals
         .into_iter()
         .map(|(_, refusal)| ChangeResponse::Refused(refusal));
-    for (name, response) in every!(ChangeResponse { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
+    // The name of this type in the golden files.
+    type ChangeAnswer = ChangeResponse;
+    for (name, response) in every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
     {
         golden.check_json(&name, &response);
     }

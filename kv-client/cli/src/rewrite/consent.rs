@@ -76,7 +76,7 @@ impl Session {
         };
 
         let total = self.confirm_and_apply(&job, preview, consent).await?;
-        check_job_result(&job, &total, consent, &self.command_formatter())
+        check_job_result(&job, &total, consent, &self.hint_builder())
     }
 
     /// Unless `needs_preview` is set, a job that fits into one revision is written at once.

@@ -291,7 +291,7 @@ fn partial_failure(
     let undo_hint = total.revisions.as_ref().map(|written| {
         format!(
             ". To undo the parts already written: {}",
-            undo_all_parts_command(&session.command_formatter(), written.first)
+            undo_all_parts_command(&session.hint_builder(), written.first)
         )
     });
 

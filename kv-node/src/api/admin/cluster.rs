@@ -100,7 +100,7 @@ async fn report_selector(session: &Session) -> fn(ReportJson) -> Bytes {
     if session.node().has_passed_startup_barrier()
         && session.check_permission(AccessRequest::Admin).await.is_ok()
     {
-        |report| report.whole
+        |report| report.full
     } else {
         |report| report.public
     }

@@ -104,8 +104,8 @@ pub(super) fn write_services<'a>(
     ];
 
     write_table(out, "services", &headings, |out| {
-        for (name, write_service_row) in services {
-            write_service_row(out, name, write_service_row);
+        for (name, service) in services {
+            write_service_row(out, name, service);
         }
     });
 }

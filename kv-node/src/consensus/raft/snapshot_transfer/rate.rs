@@ -2,9 +2,9 @@
 //! and no clock.
 //!
 //! One write in a hundred may be slow, which keeps the 99th percentile below the latency that
-//! counts as slow ([`super::writes`]). After a period with more, the rate falls. It rises again
-//! only once enough time has passed to make up for them, because probing for the limit is what
-//! makes writes slow.
+//! counts as slow ([`super::write_stats`]). After a period with more, the rate falls. It rises
+//! again only once enough time has passed to make up for them, because probing for the limit is
+//! what makes writes slow.
 
 use std::time::Duration;
 
