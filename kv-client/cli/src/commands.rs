@@ -67,7 +67,7 @@ impl Session {
         key: &[u8],
         range_end: &[u8],
     ) {
-        offer_undo(&self.client, &self.hint_builder(), header, (key, range_end)).await;
+        offer_undo(&self.client, &self.hint_builder(), header, key, range_end).await;
     }
 
     /// A client that only reads the state of the cluster. It can log in without a leader.

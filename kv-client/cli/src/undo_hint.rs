@@ -17,7 +17,8 @@ pub(crate) async fn offer_undo(
     client: &Client,
     hint_builder: &HintCommandBuilder,
     header: Option<&ResponseHeader>,
-    (key, range_end): (&[u8], &[u8]),
+    key: &[u8],
+    range_end: &[u8],
 ) {
     let Some(&ResponseHeader { revision, .. }) = header else {
         return;

@@ -284,7 +284,8 @@ pub(crate) async fn run(
     raft: Raft,
     leader_contact: LeaderContact,
     peer_logs: PeerLogs,
-    (heartbeat_interval, election_timeout): (Duration, Duration),
+    heartbeat_interval: Duration,
+    election_timeout: Duration,
     campaign_delay: impl Fn() -> Duration,
 ) {
     let started = Instant::now();

@@ -38,7 +38,7 @@ mod tests {
             raft::{
                 Raft,
                 log_store::LogStore,
-                state_machine::{Snapshot, SnapshotData, StateMachine},
+                state_machine::{RaftStorage, Snapshot, SnapshotData, StateMachine},
             },
         },
         format::types::{Entry, LogId, SnapshotMeta, Vote},
@@ -73,14 +73,15 @@ mod tests {
 
             let network = Network::new(1, 2, Arc::new(dial), None);
             let machine = StateMachine::new(
-                (wal.clone(), store.clone()),
+                RaftStorage {
+                    wal: wal.clone(),
+                    store: store.clone(),
+                    history: network.history().clone(),
+                },
                 Hub::new(store.clone()),
                 Arc::new(watch::Sender::new(None)),
                 ClusterClock::new(Arc::new(Duration::default)),
-                (
-                    network.snapshot_transfers().clone(),
-                    network.history().clone(),
-                ),
+                network.snapshot_transfers().clone(),
                 Default::default(),
                 Default::default(),
             );

@@ -79,6 +79,14 @@ struct DecodedBatch<'a> {
     has_amendment: bool,
 }
 
+/// The persistent state on which a [`StateMachine`] works.
+pub(crate) struct RaftStorage {
+    pub(crate) wal: Wal,
+    pub(crate) store: Store,
+    /// The terms of the log.
+    pub(crate) history: TermHistory,
+}
+
 /// Applies entries to the store.
 pub(crate) struct StateMachine {
     wal: Wal,
@@ -103,20 +111,24 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Creates a state machine that applies a log to a store. `hub` receives the written records,
     /// `applied` the index of the last applied entry as soon as its data can be read, and `clock`
-    /// the timestamps in commands. `transfers` tracks the snapshots that are being sent, and
-    /// `history` the terms of the log.
+    /// the timestamps in commands. `transfers` tracks the snapshots that are being sent.
     ///
     /// # Errors
     /// See [`RaftPoint::from_store`].
     pub(crate) fn new(
-        (wal, store): (Wal, Store),
+        storage: RaftStorage,
         hub: Hub,
         applied: Arc<watch::Sender<Option<u64>>>,
         clock: ClusterClock,
-        (transfers, history): (SnapshotTransfers, TermHistory),
+        transfers: SnapshotTransfers,
         instruments: Instruments,
         stop: CancellationToken,
     ) -> Result<StateMachine, format::FormatError> {
+        let RaftStorage {
+            wal,
+            store,
+            history,
+        } = storage;
         let point = RaftPoint::from_store(&store)?;
         applied.send_replace(point.last_applied.map(|id| id.index));
 

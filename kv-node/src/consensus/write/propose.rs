@@ -68,6 +68,12 @@ pub(crate) struct Proposer {
     request_timeout: Duration,
 }
 
+/// The clocks from which proposals get their timestamps.
+pub(crate) struct ProposalClocks {
+    pub(crate) cluster: ClusterClock,
+    pub(crate) unix: UnixClock,
+}
+
 impl Proposer {
     /// Creates a proposer for a running node. Must be called inside a tokio runtime.
     pub(crate) fn new(
@@ -76,7 +82,7 @@ impl Proposer {
         network: Network,
         read_index: ReadIndex,
         space: SpaceMonitor,
-        (clock, unix_time): (ClusterClock, UnixClock),
+        clocks: ProposalClocks,
         request_timeout: Duration,
     ) -> Proposer {
         Proposer {
@@ -88,8 +94,8 @@ impl Proposer {
             forwarded_calls: TaskTracker::new(),
             submitter: Submitter::start(raft),
             space,
-            clock,
-            unix_time,
+            clock: clocks.cluster,
+            unix_time: clocks.unix,
             request_timeout,
         }
     }

@@ -30,10 +30,10 @@ use crate::{
             forks::PeerLogs,
             leader::{self, LeaderContact, Leadership},
             log_store::{APPEND_ENTRIES_MAX, LogStore},
-            state_machine::StateMachine,
+            state_machine::{RaftStorage, StateMachine},
         },
         read_index::ReadIndex,
-        write::propose::Proposer,
+        write::propose::{ProposalClocks, Proposer},
     },
     data_dir::{quota::SpaceMonitor, storage::StorageError},
     node::{Ids, LEADER_WAITS_MAX, Node, NodeInner},
@@ -77,11 +77,15 @@ impl Running {
         let (applied_tx, applied_rx) = watch::channel(None);
         let hub = Hub::new(store.clone());
         let state_machine = StateMachine::new(
-            (wal.clone(), store.clone()),
+            RaftStorage {
+                wal: wal.clone(),
+                store: store.clone(),
+                history: self.history.clone(),
+            },
             hub.clone(),
             Arc::new(applied_tx),
             clock.clone(),
-            (network.snapshot_transfers().clone(), self.history.clone()),
+            network.snapshot_transfers().clone(),
             instruments.clone(),
             self.stop.clone(),
         )
@@ -130,7 +134,10 @@ impl Running {
             network.clone(),
             read_index.clone(),
             space.clone(),
-            (clock.clone(), unix_time.clone()),
+            ProposalClocks {
+                cluster: clock.clone(),
+                unix: unix_time.clone(),
+            },
             request_timeout,
         );
 

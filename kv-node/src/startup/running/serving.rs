@@ -224,6 +224,7 @@ impl Running {
     fn start_elections_and_autopilot(&self, node: &Node) {
         let inner = &node.inner;
         let leader_transfer = inner.leader_transfer.clone();
+        let (heartbeat_interval, election_timeout) = self.settings.raft_timing();
         tasks::spawn(
             node,
             "elections",
@@ -231,7 +232,8 @@ impl Running {
                 inner.raft.clone(),
                 inner.leader_contact.clone(),
                 inner.peer_logs.clone(),
-                self.settings.raft_timing(),
+                heartbeat_interval,
+                election_timeout,
                 move || leader_transfer.campaign_delay(),
             ),
         );
