@@ -330,6 +330,11 @@ impl CommandCompleter {
     }
 }
 
+/// The byte offset of the word that is being typed at the end of `line`.
+fn last_word_start(line: &str) -> usize {
+    line.trim_end_matches(|c: char| !c.is_whitespace()).len()
+}
+
 impl Completer for CommandCompleter {
     type Candidate = Pair;
 
@@ -340,7 +345,7 @@ impl Completer for CommandCompleter {
         _: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let line = &line[..end];
-        let start = line.rfind(char::is_whitespace).map_or(0, |index| index + 1);
+        let start = last_word_start(line);
         let pairs = self.candidates(line).into_iter().map(|name| Pair {
             display: name.clone(),
             replacement: name + " ",
@@ -365,7 +370,7 @@ impl Helper for CommandCompleter {}
 
 #[cfg(test)]
 mod tests {
-    use super::{CommandCompleter, inherited_flags};
+    use super::{CommandCompleter, inherited_flags, last_word_start};
     use crate::args::Cli;
 
     #[test]
@@ -377,6 +382,13 @@ mod tests {
         assert_eq!(completer.candidates("lease list --endp"), ["--endpoints"]);
         assert!(completer.candidates("").contains(&"watch".to_owned()));
         assert!(completer.candidates("get k ").is_empty());
+    }
+
+    #[test]
+    fn the_last_word_starts_after_a_space_of_any_length() {
+        assert_eq!(last_word_start("ge"), 0);
+        assert_eq!(last_word_start("lease gr"), 6);
+        assert_eq!(last_word_start("lease\u{3000}gr"), 8);
     }
 
     #[test]

@@ -12,8 +12,14 @@ pub(super) const LINES_MAX: usize = 1_000;
 const LINE_BYTES_MAX: usize = 16 << 10;
 /// More than the longest history takes, in which each byte can be escaped.
 const FILE_BYTES_MAX: u64 = 32 << 20;
-/// Lines with one of these may contain a password and are not saved in the history.
-const SECRET_MARKERS: [&str; 4] = ["passw", "--user", "--from-user", "user add"];
+/// Lines with one of these may contain a password or a token, and are not saved in the history.
+const SECRET_MARKERS: [&str; 5] = [
+    "passw",
+    "--auth-jwt-token",
+    "--user",
+    "--from-user",
+    "user add",
+];
 
 /// Whether a line belongs in the history.
 pub(super) fn should_record(line: &str) -> bool {
@@ -93,6 +99,7 @@ mod tests {
     #[test]
     fn passwords_and_long_lines_are_not_recorded() {
         assert!(should_record("put a 1"));
+        assert!(!should_record("get a --auth-jwt-token=secret"));
         assert!(!should_record("user add a:b") && !should_record(&"a".repeat(LINE_BYTES_MAX + 1)));
     }
 }
