@@ -425,7 +425,7 @@ mod tests {
     fn commands_flags_and_their_variables_remain() {
         use quorate_surface::{CommandLine, Kind, check};
 
-        let surface = CommandLine::of(PROGRAM, full_parser());
+        let surface = CommandLine::new(PROGRAM, full_parser());
 
         // etcd's variables are not in clap's tree, but a node asks for each of them.
         let variables = std::cell::RefCell::new(surface.variables);

@@ -450,7 +450,7 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     }
     let console = Console::open(false).await;
     let browser = &console.browser;
-    browser.prepare(SEVEN_NODES).await;
+    browser.add_init_script(SEVEN_NODES).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
@@ -829,7 +829,7 @@ async fn only_administrators_see_who_loads_the_store() {
     write_folders(&console.client(), 300).await;
     enable_users(&console.client(), &["root", "ada"], &["bob"]).await;
     let ada = console.client_with(Some(Credentials::new("ada", Some("secret"))));
-    browser.prepare(COUNT_USAGE).await;
+    browser.add_init_script(COUNT_USAGE).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;

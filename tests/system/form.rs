@@ -174,7 +174,7 @@ async fn a_wrong_clock_does_not_age_a_name_and_its_accents_stay_in_its_row() {
     }
     let (system, browser) = open().await;
     browser
-        .prepare("{ const now = Date.now; Date.now = () => now() + 4e10; }")
+        .add_init_script("{ const now = Date.now; Date.now = () => now() + 4e10; }")
         .await;
     browser.go(&system.site()).await;
     let name = format!("Z{}", "\u{301}\u{302}\u{303}\u{304}".repeat(15));

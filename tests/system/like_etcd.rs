@@ -45,7 +45,7 @@ const LATER: [&str; 6] = [
 /// A configuration file of etcd replaces its flags, but none of ours.
 #[test]
 fn all_flags_of_etcd_are_known() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let help = Command::new(oracle::dir().join("etcd"))

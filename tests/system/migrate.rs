@@ -68,7 +68,7 @@ fn migrate(etcd: &Target, new: &Target) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_etcd_is_replaced_without_losing_a_write() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(3));
@@ -167,7 +167,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
 /// the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(1));

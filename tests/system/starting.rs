@@ -61,7 +61,7 @@ async fn no_call_of_a_client_that_never_repeats_one_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_use_the_other_members_while_one_is_starting() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let cluster = with_a_starting_member().await;

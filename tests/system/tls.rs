@@ -45,7 +45,7 @@ enum Server {
 /// Quorate, and etcd if it is installed.
 fn servers() -> Vec<Server> {
     std::iter::once(Server::Node)
-        .chain(oracle::is_here().then_some(Server::Etcd))
+        .chain(oracle::is_installed().then_some(Server::Etcd))
         .collect()
 }
 
@@ -170,7 +170,7 @@ async fn a_self_signed_certificate_will_do_for_everybody() {
         let client = "--cacert cert.pem --cert cert.pem --key key.pem";
         let put = format!("quorate put k v --endpoints https://localhost:{first} {client}");
         succeeds(dir, &put, &mut cluster.nodes).await;
-        if oracle::is_here() {
+        if oracle::is_installed() {
             let get = format!(
                 "etcdctl get k --print-value-only --endpoints https://localhost:{first} {client}"
             );

@@ -193,7 +193,7 @@ async fn what_the_quota_cannot_hold_twice_is_exported_and_imported() {
 async fn keys_return_from_a_backup_of_either_store() {
     let cluster = Launcher::new(1).start().await;
     let mut sources = vec![Launcher::new(1)];
-    sources.extend(quorate_oracle::is_here().then(|| Launcher::new(1).etcd()));
+    sources.extend(quorate_oracle::is_installed().then(|| Launcher::new(1).etcd()));
     for source in sources {
         let source = source.start().await;
         for line in [

@@ -64,7 +64,7 @@ async fn data_directories_of_earlier_builds_are_taken_over() {
 /// like `log` and `store`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_of_earlier_builds_are_taken_into_service() {
-    let has_etcd = oracle::is_here();
+    let has_etcd = oracle::is_installed();
     let (peer_urls, _turn) = peers(STANDBY_NETWORK).await;
     for dir in unpacked("standby-log").chain(unpacked("standby-store")) {
         let mut nodes = three_nodes(dir.path(), &peer_urls);

@@ -64,17 +64,17 @@ async fn nodes_join_and_leave() {
     for node in &mut cluster.nodes[3..] {
         node.start_again();
     }
-    until_all_vote(&client, 5).await;
+    wait_for_voters(&client, 5).await;
     cluster.ready().await;
     assert_eq!(cluster.keys_on(4, "greeting").await.len(), 1);
 
     for node in &mut cluster.nodes[3..] {
         assert!(node.terminate(DEADLINE).await.success());
     }
-    until_all_vote(&client, 3).await;
+    wait_for_voters(&client, 3).await;
 }
 
-async fn until_all_vote(client: &kv_client::Client, size: usize) {
+async fn wait_for_voters(client: &kv_client::Client, size: usize) {
     eventually(
         &format!("the cluster consists of {size} voters"),
         || async {
@@ -84,7 +84,11 @@ async fn until_all_vote(client: &kv_client::Client, size: usize) {
                 .map_err(|error| error.to_string())?;
             let is_complete =
                 list.members.len() == size && list.members.iter().all(|member| !member.is_learner);
-            is_complete.then_some(()).ok_or(format!("{list:?}"))
+            if is_complete {
+                Ok(())
+            } else {
+                Err(format!("{list:?}"))
+            }
         },
     )
     .await;

@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn twin() {
         assert_eq!(check_object(seeds().pop().unwrap().into()), 2);
-        quorate_fuzzing::twin("segment", seeds(), segment);
+        quorate_fuzzing::run_as_property_test("segment", seeds(), segment);
     }
 
     #[test]

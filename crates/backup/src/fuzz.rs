@@ -115,6 +115,6 @@ mod tests {
     /// Runs the fuzz target as a property test. `scripts/fuzz` selects it by this name.
     #[test]
     fn twin() {
-        quorate_fuzzing::twin("backup", super::seeds(), super::file);
+        quorate_fuzzing::run_as_property_test("backup", super::seeds(), super::file);
     }
 }

@@ -520,21 +520,21 @@ fn exercise_writes(store: &Store) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_fuzzing::twin;
+    use quorate_fuzzing::run_as_property_test;
 
     #[test]
     fn engine_target_passes_on_seeds_and_mutations() {
-        twin("store", super::engine_seeds(), super::engine);
+        run_as_property_test("store", super::engine_seeds(), super::engine);
     }
 
     #[test]
     fn block_target_passes_on_seeds_and_mutations() {
-        twin("block", super::block_seeds(), super::block);
+        run_as_property_test("block", super::block_seeds(), super::block);
     }
 
     #[test]
     fn saved_index_target_passes_on_seeds_and_mutations() {
-        twin(
+        run_as_property_test(
             "saved-index",
             super::saved_index_seeds(),
             super::saved_index,
@@ -543,11 +543,11 @@ mod tests {
 
     #[test]
     fn snapshot_target_passes_on_seeds_and_mutations() {
-        twin("snapshot", super::snapshot_seeds(), super::snapshot);
+        run_as_property_test("snapshot", super::snapshot_seeds(), super::snapshot);
     }
 
     #[test]
     fn current_file_target_passes_on_seeds_and_mutations() {
-        twin("current", super::current_seeds(), super::current);
+        run_as_property_test("current", super::current_seeds(), super::current);
     }
 }

@@ -309,7 +309,7 @@ mod tests {
     /// Runs the fuzz target as a property test.
     #[test]
     fn twin() {
-        quorate_fuzzing::twin("wal", seeds(), segments);
+        quorate_fuzzing::run_as_property_test("wal", seeds(), segments);
     }
 
     #[test]

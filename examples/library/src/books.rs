@@ -27,18 +27,18 @@ use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
 use kv_client::{Client, Document, DocumentError, Documents};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::password::authorization;
+use crate::password::authorization_header;
 use crate::rules::Stage;
 use crate::search::Search;
 
 /// How long a copy is reserved.
-const RESERVED_S: i64 = 10 * 60;
+const RESERVATION_TTL_S: i64 = 10 * 60;
 /// The most copies of a book.
 const COPIES_MAX: u32 = 100;
 /// The most books that a list contains.
 const LIST_MAX: usize = 1000;
 /// The number of documents that are read at a time.
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 
 /// Title, author and copies of the sample books.
 const SAMPLES: [(&str, &str, u32); 6] = [
@@ -61,19 +61,20 @@ pub(crate) struct Book {
 
 /// The loan that holds a copy, stored under `BOOK/COPY`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Holder {
+struct CopyHolder {
     loan_id: String,
     /// False while the copy is only reserved.
     is_lent: bool,
 }
 
 impl Book {
-    fn check(&self) -> Result<(), Problem> {
+    fn validate(&self) -> Result<(), Problem> {
         for (field, text) in [("title", &self.title), ("author", &self.author)] {
             if text.trim().is_empty() || text.chars().count() > 200 {
                 return Err(Problem::invalid(field, "expected 1 to 200 characters"));
             }
         }
+
         if !(1..=COPIES_MAX).contains(&self.copies) {
             return Err(Problem::invalid(
                 "copies",
@@ -84,7 +85,7 @@ impl Book {
     }
 
     /// The number of a copy that nobody holds.
-    fn free_copy(&self, holders: &[Document<Holder>]) -> Result<String, Problem> {
+    fn find_free_copy(&self, holders: &[Document<CopyHolder>]) -> Result<String, Problem> {
         let mut copies = (1..=self.copies).map(|copy| copy.to_string());
         let free = copies.find(|copy| holders.iter().all(|holder| holder.name != *copy));
         let message = "all copies are taken: try again when one has been returned";
@@ -97,20 +98,20 @@ impl Book {
 pub(crate) struct Books {
     store: Client,
     books: Documents<Book>,
-    copies: Documents<Holder>,
+    copies: Documents<CopyHolder>,
 }
 
 #[derive(Serialize)]
-struct View {
+struct BookView {
     book_id: String,
     #[serde(flatten)]
     book: Book,
     available: usize,
 }
 
-impl View {
-    fn new(book: Document<Book>, taken: usize) -> View {
-        View {
+impl BookView {
+    fn new(book: Document<Book>, taken: usize) -> BookView {
+        BookView {
             available: (book.value.copies as usize).saturating_sub(taken),
             book_id: book.name,
             book: book.value,
@@ -119,7 +120,7 @@ impl View {
 }
 
 #[derive(Deserialize)]
-struct Filter {
+struct SearchQuery {
     #[serde(default)]
     q: String,
 }
@@ -135,14 +136,14 @@ impl Books {
 
     pub(crate) fn router(self) -> Router {
         Router::new()
-            .route("/books", get(list).post(add))
-            .route("/books/{id}", get(show))
-            .route("/books/{id}/loans/{loan}/{stage}", put(move_copy))
+            .route("/books", get(list_books).post(add_book))
+            .route("/books/{id}", get(get_book))
+            .route("/books/{id}/loans/{loan}/{stage}", put(set_copy_stage))
             .with_state(self)
     }
 
     /// Adds some books, if there are none.
-    pub(crate) async fn fill(&self) -> anyhow::Result<()> {
+    pub(crate) async fn add_samples(&self) -> anyhow::Result<()> {
         if self.books.list(None, 1).await?.is_empty() {
             for (title, author, copies) in SAMPLES {
                 let book = Book {
@@ -157,7 +158,7 @@ impl Books {
     }
 
     /// Moves the copy of a loan to a stage. It is safe to repeat.
-    pub(crate) async fn move_copy(
+    pub(crate) async fn set_copy_stage(
         &self,
         id: &str,
         loan_id: &str,
@@ -166,7 +167,7 @@ impl Books {
         match stage {
             Stage::Reserved => self.reserve(id, loan_id).await,
             Stage::Lent => self.lend(id, loan_id).await,
-            Stage::Returned => self.take_back(id, loan_id).await,
+            Stage::Returned => self.release_copy(id, loan_id).await,
         }
     }
 
@@ -178,12 +179,14 @@ impl Books {
             if holders.iter().any(|holder| holder.value.loan_id == loan_id) {
                 return Ok(());
             }
-            let copy = book.free_copy(&holders)?;
-            let holder = Holder {
+
+            let copy = book.find_free_copy(&holders)?;
+            let holder = CopyHolder {
                 loan_id: loan_id.to_owned(),
                 is_lent: false,
             };
-            let lease = self.store.lease_grant(RESERVED_S, 0).await?.id;
+
+            let lease = self.store.lease_grant(RESERVATION_TTL_S, 0).await?.id;
             match self
                 .copies
                 .below(id)
@@ -200,10 +203,11 @@ impl Books {
 
     /// Lends the reserved copy. Without a lease, it is taken until it is returned.
     async fn lend(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
-        while let Some(mut copy) = self.held(id, loan_id).await? {
+        while let Some(mut copy) = self.find_copy_for_loan(id, loan_id).await? {
             if copy.value.is_lent {
                 return Ok(());
             }
+
             copy.value.is_lent = true;
             match self.copies.below(id).update(copy).await {
                 // Another request was faster, or the reservation has ended.
@@ -215,8 +219,8 @@ impl Books {
     }
 
     /// Frees the copy of a loan, if it has one.
-    async fn take_back(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
-        while let Some(copy) = self.held(id, loan_id).await? {
+    async fn release_copy(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
+        while let Some(copy) = self.find_copy_for_loan(id, loan_id).await? {
             match self.copies.below(id).delete(copy).await {
                 Err(DocumentError::Changed(_)) => {}
                 deleted => return Ok(deleted?),
@@ -233,26 +237,35 @@ impl Books {
     }
 
     /// Who has the copies of a book, by number.
-    async fn holders(&self, id: &str) -> Result<Vec<Document<Holder>>, Problem> {
+    async fn holders(&self, id: &str) -> Result<Vec<Document<CopyHolder>>, Problem> {
         Ok(self.copies.below(id).list(None, COPIES_MAX).await?)
     }
 
-    async fn held(&self, id: &str, loan_id: &str) -> Result<Option<Document<Holder>>, Problem> {
+    async fn find_copy_for_loan(
+        &self,
+        id: &str,
+        loan_id: &str,
+    ) -> Result<Option<Document<CopyHolder>>, Problem> {
         let mut holders = self.holders(id).await?.into_iter();
         Ok(holders.find(|holder| holder.value.loan_id == loan_id))
     }
 
-    async fn view(&self, book: Document<Book>) -> Result<View, Problem> {
+    async fn view(&self, book: Document<Book>) -> Result<BookView, Problem> {
         let taken = self.holders(&book.name).await?.len();
-        Ok(View::new(book, taken))
+        Ok(BookView::new(book, taken))
     }
 
     /// The first books that a search finds, the oldest first.
-    async fn find(&self, search: &Search) -> Result<Vec<View>, Problem> {
-        let is_found = |book: &Book| search.matches(&[&book.title, &book.author]);
-        let found = select(&self.books, is_found, LIST_MAX).await?;
+    async fn search(&self, search: &Search) -> Result<Vec<BookView>, Problem> {
+        let found = list_matching(
+            &self.books,
+            |book: &Book| search.matches(&[&book.title, &book.author]),
+            LIST_MAX,
+        )
+        .await?;
+
         // All at once: a request for each book would take seconds.
-        let holders = select(&self.copies, |_| true, usize::MAX).await?;
+        let holders = list_matching(&self.copies, |_| true, usize::MAX).await?;
         let mut taken = HashMap::new();
         for (book, _copy) in holders
             .iter()
@@ -260,16 +273,17 @@ impl Books {
         {
             *taken.entry(book).or_default() += 1;
         }
-        let view = |book: Document<Book>| {
+
+        let views = found.into_iter().map(|book| {
             let taken = taken.get(book.name.as_str()).copied().unwrap_or(0);
-            View::new(book, taken)
-        };
-        Ok(found.into_iter().map(view).collect())
+            BookView::new(book, taken)
+        });
+        Ok(views.collect())
     }
 }
 
 /// Reads documents page by page, until it has `limit` of those that are wanted.
-async fn select<T: Serialize + DeserializeOwned>(
+async fn list_matching<T: Serialize + DeserializeOwned>(
     documents: &Documents<T>,
     is_wanted: impl Fn(&T) -> bool,
     limit: usize,
@@ -277,9 +291,10 @@ async fn select<T: Serialize + DeserializeOwned>(
     let mut selected = Vec::new();
     let mut after = None;
     loop {
-        let page = documents.list(after.as_deref(), PAGE).await?;
-        let is_last = page.len() < PAGE as usize;
+        let page = documents.list(after.as_deref(), PAGE_SIZE).await?;
+        let is_last = page.len() < PAGE_SIZE as usize;
         after = page.last().map(|last| last.name.clone());
+
         let wanted = page
             .into_iter()
             .filter(|document| is_wanted(&document.value));
@@ -290,34 +305,38 @@ async fn select<T: Serialize + DeserializeOwned>(
     }
 }
 
-async fn add(
+async fn add_book(
     State(books): State<Books>,
     Input(book): Input<Book>,
-) -> Result<(StatusCode, Json<View>), Problem> {
-    book.check()?;
+) -> Result<(StatusCode, Json<BookView>), Problem> {
+    book.validate()?;
     let added = books.books.create(&new_id(), book).await?;
     Ok((StatusCode::CREATED, Json(books.view(added).await?)))
 }
 
-async fn list(
+async fn list_books(
     State(books): State<Books>,
-    filter: Result<Query<Filter>, QueryRejection>,
-) -> Result<Json<Vec<View>>, Problem> {
-    let Query(Filter { q }) = filter.map_err(|_| Problem::invalid("q", "expected one search"))?;
-    books.find(&Search::new(&q)?).await.map(Json)
+    filter: Result<Query<SearchQuery>, QueryRejection>,
+) -> Result<Json<Vec<BookView>>, Problem> {
+    let Query(SearchQuery { q }) =
+        filter.map_err(|_| Problem::invalid("q", "expected one search"))?;
+    books.search(&Search::new(&q)?).await.map(Json)
 }
 
-async fn show(State(books): State<Books>, Path(id): Path<String>) -> Result<Json<View>, Problem> {
+async fn get_book(
+    State(books): State<Books>,
+    Path(id): Path<String>,
+) -> Result<Json<BookView>, Problem> {
     let book = books.get(&id).await?;
     books.view(book).await.map(Json)
 }
 
-async fn move_copy(
+async fn set_copy_stage(
     State(books): State<Books>,
     Path((id, loan_id, stage)): Path<(String, String, Stage)>,
     headers: HeaderMap,
 ) -> Result<StatusCode, Problem> {
-    let expected = authorization(&books.store).await?;
+    let expected = authorization_header(&books.store).await?;
     if headers
         .get(AUTHORIZATION)
         .is_none_or(|sent| *sent != expected)
@@ -325,6 +344,7 @@ async fn move_copy(
         let message = "only the service for loans may do this: use /loans";
         return Err(Problem::new(StatusCode::FORBIDDEN, message));
     }
-    books.move_copy(&id, &loan_id, stage).await?;
+
+    books.set_copy_stage(&id, &loan_id, stage).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -8,12 +8,12 @@
 //! | [`loans`] | `/loans` | `library/loans/` |
 //!
 //! No module reads the documents of another one. What loans need of users and books is in
-//! [`neighbours`]: function calls as long as everything is one program, and HTTP requests
+//! [`dependencies`]: function calls as long as everything is one program, and HTTP requests
 //! afterwards. The rules of lending are in [`rules`].
 
 mod books;
+mod dependencies;
 mod loans;
-mod neighbours;
 mod password;
 mod rules;
 mod search;
@@ -26,8 +26,8 @@ use example_service::{Args, LogArgs, Service, retry};
 use kv_client::Client;
 
 use books::Books;
+use dependencies::Dependencies;
 use loans::Loans;
-use neighbours::Neighbours;
 use users::Users;
 
 /// A lending library.
@@ -85,11 +85,12 @@ async fn run(command: Command, args: Args) -> anyhow::Result<()> {
             let service = Service::open(&args, "library")?;
             let users = Users::new(&service.store);
             let books = Books::new(&service.store);
-            let neighbours = Neighbours::Here {
+            let dependencies = Dependencies::Local {
                 users: users.clone(),
                 books: books.clone(),
             };
-            let loans = Loans::start(&service.store, neighbours, days);
+            let loans = Loans::start(&service.store, dependencies, days);
+
             let router = users.router().merge(books.router()).merge(loans.router());
             service
                 .serve_api(&["/users", "/books", "/loans"], router)
@@ -98,8 +99,8 @@ async fn run(command: Command, args: Args) -> anyhow::Result<()> {
         Command::Samples => {
             let service = Service::open(&args, "samples")?;
             // The store may still be starting.
-            let filled = retry("add samples", || fill(&service.store));
-            service.stop.run_until_cancelled(filled).await;
+            let adding_samples = retry("add samples", || add_samples(&service.store));
+            service.stop.run_until_cancelled(adding_samples).await;
             Ok(())
         }
         Command::Users => {
@@ -114,16 +115,16 @@ async fn run(command: Command, args: Args) -> anyhow::Result<()> {
         }
         Command::Loans { days, balancer } => {
             let service = Service::open(&args, "loans")?;
-            let neighbours = Neighbours::behind(&balancer, &service.store);
-            let router = Loans::start(&service.store, neighbours, days).router();
+            let dependencies = Dependencies::remote(&balancer, &service.store);
+            let router = Loans::start(&service.store, dependencies, days).router();
             service.serve_api(&["/loans"], router).await
         }
     }
 }
 
-async fn fill(store: &Client) -> anyhow::Result<()> {
-    Users::new(store).fill().await?;
-    Books::new(store).fill().await
+async fn add_samples(store: &Client) -> anyhow::Result<()> {
+    Users::new(store).add_samples().await?;
+    Books::new(store).add_samples().await
 }
 
 #[cfg(test)]
@@ -133,8 +134,8 @@ mod tests {
 
     /// See tests/surface/README.md.
     #[test]
-    fn commands_flags_and_their_variables_remain() {
-        let line = CommandLine::of("library", super::Cli::command());
+    fn released_command_line_is_still_accepted() {
+        let line = CommandLine::new("library", super::Cli::command());
         check(Kind::Library, &line.entries()).unwrap();
     }
 }

@@ -32,22 +32,23 @@ pub(crate) enum Stage {
 }
 
 /// Adds a loan, and returns it. If the user already has this book, returns that loan instead.
-pub(crate) fn admit(loans: &mut Vec<Loan>, new: &Loan) -> Result<Loan, Problem> {
-    let open = || loans.iter().filter(|loan| loan.stage != Stage::Returned);
-    if let Some(known) = open().find(|loan| loan.book_id == new.book_id) {
-        return Ok(known.clone());
+pub(crate) fn add_loan(loans: &mut Vec<Loan>, new_loan: &Loan) -> Result<Loan, Problem> {
+    let open_loans = || loans.iter().filter(|loan| loan.stage != Stage::Returned);
+    if let Some(existing) = open_loans().find(|loan| loan.book_id == new_loan.book_id) {
+        return Ok(existing.clone());
     }
-    if open().count() >= LOANS_MAX {
+    if open_loans().count() >= LOANS_MAX {
         let message =
             format!("a user can borrow {LOANS_MAX} books at the same time: return one first");
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
-    loans.push(new.clone());
-    Ok(new.clone())
+
+    loans.push(new_loan.clone());
+    Ok(new_loan.clone())
 }
 
 /// Marks the loan of a book as returned.
-pub(crate) fn hand_in(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem> {
+pub(crate) fn mark_returned(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem> {
     let mut lent = loans.iter_mut().filter(|loan| loan.stage == Stage::Lent);
     let loan = lent.find(|loan| loan.book_id == book_id);
     let loan = loan.ok_or_else(|| Problem::not_found("such loan"))?;
@@ -57,10 +58,10 @@ pub(crate) fn hand_in(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem
 
 /// Marks a loan as lent if it has a copy, and removes it if not. Does nothing if the loan has moved
 /// on in the meantime.
-pub(crate) fn conclude(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
-    match loans.iter().position(|known| known == loan) {
-        Some(at) if has_copy => loans[at].stage = Stage::Lent,
-        Some(at) => drop(loans.remove(at)),
+pub(crate) fn confirm_or_remove(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
+    match loans.iter().position(|existing| existing == loan) {
+        Some(index) if has_copy => loans[index].stage = Stage::Lent,
+        Some(index) => drop(loans.remove(index)),
         None => {}
     }
 }
@@ -83,26 +84,30 @@ mod tests {
     fn a_user_has_at_most_five_books() {
         let mut loans = Vec::new();
         for book in 0..LOANS_MAX {
-            admit(&mut loans, &loan(book)).unwrap();
+            add_loan(&mut loans, &loan(book)).unwrap();
         }
+
         let first = loans[0].clone();
-        assert_eq!(admit(&mut loans, &loan(0)), Ok(first.clone()));
-        assert!(admit(&mut loans, &loan(LOANS_MAX)).is_err());
-        conclude(&mut loans, &first, true);
-        hand_in(&mut loans, "0").unwrap();
-        assert!(admit(&mut loans, &loan(LOANS_MAX)).is_ok());
+        assert_eq!(add_loan(&mut loans, &loan(0)), Ok(first.clone()));
+        assert!(add_loan(&mut loans, &loan(LOANS_MAX)).is_err());
+
+        confirm_or_remove(&mut loans, &first, true);
+        mark_returned(&mut loans, "0").unwrap();
+        assert!(add_loan(&mut loans, &loan(LOANS_MAX)).is_ok());
     }
 
     #[test]
-    fn a_late_answer_does_not_undo_a_return() {
+    fn late_confirmation_does_not_undo_a_return() {
         let reserved = loan(0);
         let mut loans = vec![reserved.clone()];
-        assert!(hand_in(&mut loans, "0").is_err(), "not collected yet");
-        conclude(&mut loans, &reserved, true);
-        let returned = hand_in(&mut loans, "0").unwrap();
-        conclude(&mut loans, &reserved, true);
+        assert!(mark_returned(&mut loans, "0").is_err(), "not collected yet");
+
+        confirm_or_remove(&mut loans, &reserved, true);
+        let returned = mark_returned(&mut loans, "0").unwrap();
+        confirm_or_remove(&mut loans, &reserved, true);
         assert_eq!(loans[0], returned);
-        conclude(&mut loans, &returned, false);
+
+        confirm_or_remove(&mut loans, &returned, false);
         assert_eq!(loans, []);
     }
 }

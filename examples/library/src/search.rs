@@ -18,7 +18,8 @@ impl Search {
             let message = format!("a search can have up to {CHARS_MAX} characters");
             return Err(Problem::invalid("q", message));
         }
-        let words = folded(text);
+
+        let words = normalize(text);
         Ok(Search(
             words.split_whitespace().map(str::to_owned).collect(),
         ))
@@ -26,14 +27,14 @@ impl Search {
 
     /// Whether each word is part of one of these texts.
     pub(crate) fn matches(&self, texts: &[&str]) -> bool {
-        let text = folded(&texts.join(" "));
+        let text = normalize(&texts.join(" "));
         self.0.iter().all(|word| text.contains(word))
     }
 }
 
 /// A text without case and accents, and with spaces for punctuation: phones type `’` where
 /// keyboards type `'`.
-fn folded(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let letters = text.nfkd().filter(|c| !is_combining_mark(*c));
     // By way of capitals, `ß` becomes `ss`, and both forms of sigma become one.
     let letters = letters
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_found_as_people_type_them() {
+    fn search_ignores_case_accents_and_punctuation() {
         for (typed, title, author, is_found) in [
             ("", "Emma", "Jane Austen", true),
             (" AUSTEN,  emm ", "Emma", "Jane Austen", true),
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_has_a_limit() {
+    fn overlong_search_is_rejected() {
         assert!(Search::new(&"ä".repeat(CHARS_MAX)).is_ok());
         let problem = Search::new(&"a".repeat(CHARS_MAX + 1)).unwrap_err();
         assert_eq!(problem.field.as_deref(), Some("q"));

@@ -29,7 +29,7 @@ pub(crate) struct User {
 pub(crate) struct Users(Documents<User>);
 
 #[derive(Serialize)]
-struct View {
+struct UserView {
     user_id: String,
     #[serde(flatten)]
     user: User,
@@ -42,13 +42,13 @@ impl Users {
 
     pub(crate) fn router(self) -> Router {
         Router::new()
-            .route("/users", get(list).post(add))
-            .route("/users/{id}", get(show))
+            .route("/users", get(list_users).post(add_user))
+            .route("/users/{id}", get(get_user))
             .with_state(self)
     }
 
     /// Adds some users, if there are none.
-    pub(crate) async fn fill(&self) -> anyhow::Result<()> {
+    pub(crate) async fn add_samples(&self) -> anyhow::Result<()> {
         if self.0.list(None, 1).await?.is_empty() {
             for name in ["Ada", "Grace"] {
                 let name = name.to_owned();
@@ -67,32 +67,36 @@ impl Users {
     }
 }
 
-async fn add(
+async fn add_user(
     State(Users(users)): State<Users>,
     Input(user): Input<User>,
-) -> Result<(StatusCode, Json<View>), Problem> {
+) -> Result<(StatusCode, Json<UserView>), Problem> {
     if user.name.trim().is_empty() || user.name.chars().count() > 200 {
         return Err(Problem::invalid(
             "name",
             "expected a name of up to 200 characters",
         ));
     }
+
     let added = users.create(&new_id(), user).await?;
     Ok((StatusCode::CREATED, Json(added.into())))
 }
 
-async fn list(State(Users(users)): State<Users>) -> Result<Json<Vec<View>>, Problem> {
+async fn list_users(State(Users(users)): State<Users>) -> Result<Json<Vec<UserView>>, Problem> {
     let all = users.list(None, LIST_MAX).await?;
-    Ok(Json(all.into_iter().map(View::from).collect()))
+    Ok(Json(all.into_iter().map(UserView::from).collect()))
 }
 
-async fn show(State(users): State<Users>, Path(id): Path<String>) -> Result<Json<View>, Problem> {
+async fn get_user(
+    State(users): State<Users>,
+    Path(id): Path<String>,
+) -> Result<Json<UserView>, Problem> {
     Ok(Json(users.get(&id).await?.into()))
 }
 
-impl From<Document<User>> for View {
-    fn from(user: Document<User>) -> View {
-        View {
+impl From<Document<User>> for UserView {
+    fn from(user: Document<User>) -> UserView {
+        UserView {
             user_id: user.name,
             user: user.value,
         }

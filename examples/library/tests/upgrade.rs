@@ -43,6 +43,7 @@ impl Library {
             environment: vec![("EXAMPLE_BINARIES".to_owned(), binaries)],
             ..Program::default()
         };
+
         let log = dir.path().join("script.log");
         let http = reqwest::Client::builder().no_proxy().timeout(DEADLINE);
         let mut library = Library {
@@ -51,6 +52,7 @@ impl Library {
             script: program.start(File::create(&log).unwrap()).unwrap(),
             dir,
         };
+
         let wait = Wait::new("the library answers", DEADLINE);
         for path in ["/users", "/books", "/loans/overdue"] {
             while !matches!(library.send("GET", path, Value::Null).await, Ok((200, _))) {
@@ -68,8 +70,8 @@ impl Library {
     /// Stops the library, and waits until all its processes have ended.
     async fn close(mut self) {
         self.script.signal(Signal::TERM).unwrap();
-        let ended = tokio::time::timeout(DEADLINE, self.script.wait()).await;
-        assert!(ended.unwrap().unwrap().success());
+        let exit_status = tokio::time::timeout(DEADLINE, self.script.wait()).await;
+        assert!(exit_status.unwrap().unwrap().success());
     }
 
     /// The status of a response and its JSON.
@@ -82,24 +84,24 @@ impl Library {
     }
 
     /// The JSON of a response, which must have this status.
-    async fn expect(&self, status: u16, method: &str, path: &str, body: Value) -> Value {
-        let (found, answer) = self.send(method, path, body).await.unwrap();
-        assert_eq!(found, status, "{method} {path}: {answer}");
-        answer
+    async fn send_expecting(&self, status: u16, method: &str, path: &str, body: Value) -> Value {
+        let (actual_status, response) = self.send(method, path, body).await.unwrap();
+        assert_eq!(actual_status, status, "{method} {path}: {response}");
+        response
     }
 
     async fn get(&self, path: &str) -> Value {
-        self.expect(200, "GET", path, Value::Null).await
+        self.send_expecting(200, "GET", path, Value::Null).await
     }
 
     /// The ID of the user or book that has this text in a field.
-    async fn id(&self, kind: &str, field: &str, text: &str) -> String {
+    async fn find_id(&self, kind: &str, field: &str, text: &str) -> String {
         let all = self.get(&format!("/{kind}s")).await;
         let found = all
             .as_array()
             .unwrap()
             .iter()
-            .find(|one| one[field] == text);
+            .find(|entry| entry[field] == text);
         found.unwrap()[format!("{kind}_id")]
             .as_str()
             .unwrap()
@@ -107,8 +109,8 @@ impl Library {
     }
 
     async fn borrow(&self, status: u16, user: &str, book: &str) -> Value {
-        let wish = json!({"user_id": user, "book_id": book});
-        self.expect(status, "POST", "/loans", wish).await
+        let request = json!({"user_id": user, "book_id": book});
+        self.send_expecting(status, "POST", "/loans", request).await
     }
 }
 
@@ -130,13 +132,16 @@ impl Drop for Library {
 }
 
 /// Which loans are overdue depends on the day of the test.
-async fn knows_what_is_overdue(library: &Library, answers: &[Value]) {
-    let of_loans = |line: &&Value| line["get"].as_str().unwrap().starts_with("/loans/");
-    let lists = answers.iter().filter(of_loans);
+async fn check_overdue_loans(library: &Library, recordings: &[Value]) {
+    let lists = recordings
+        .iter()
+        .filter(|line| line["get"].as_str().unwrap().starts_with("/loans/"));
     let loans = lists.flat_map(|line| line["answer"].as_array().unwrap());
+
     let before = Utc::now();
     let overdue = library.get("/loans/overdue").await;
     let after = Utc::now();
+
     for loan in loans {
         let due_at: DateTime<Utc> = loan["due_at"].as_str().unwrap().parse().unwrap();
         let mut listed = overdue.as_array().unwrap().iter();
@@ -149,43 +154,55 @@ async fn knows_what_is_overdue(library: &Library, answers: &[Value]) {
 }
 
 /// Old loans count for the rules, and can be returned.
-async fn continues_to_lend(library: &Library) {
-    let reader = library.id("user", "name", "Reader 1").await;
-    let only = library.id("book", "title", "Beowulf").await;
+async fn check_lending_continues(library: &Library) {
+    let reader = library.find_id("user", "name", "Reader 1").await;
+    let lent_book = library.find_id("book", "title", "Beowulf").await;
     let newcomer = json!({"name": "Reader 4"});
-    let newcomer = library.expect(201, "POST", "/users", newcomer).await;
+    let newcomer = library
+        .send_expecting(201, "POST", "/users", newcomer)
+        .await;
     let newcomer = newcomer["user_id"].as_str().unwrap();
-    let new = json!({"title": "Edda", "author": "Anonymous", "copies": 1});
-    let new = library.expect(201, "POST", "/books", new).await;
-    let new = new["book_id"].as_str().unwrap();
+    let new_book = json!({"title": "Edda", "author": "Anonymous", "copies": 1});
+    let new_book = library
+        .send_expecting(201, "POST", "/books", new_book)
+        .await;
+    let new_book = new_book["book_id"].as_str().unwrap();
 
-    let refused = library.borrow(409, newcomer, &only).await.to_string();
-    assert!(refused.contains("all copies are taken"), "{refused}");
-    let refused = library.borrow(409, &reader, new).await.to_string();
-    assert!(refused.contains("return one first"), "{refused}");
+    let error = library.borrow(409, newcomer, &lent_book).await.to_string();
+    assert!(error.contains("all copies are taken"), "{error}");
+    let error = library.borrow(409, &reader, new_book).await.to_string();
+    assert!(error.contains("return one first"), "{error}");
 
-    let loan = format!("/loans/{reader}/{only}");
-    library.expect(204, "DELETE", &loan, Value::Null).await;
-    assert_eq!(library.get(&format!("/books/{only}")).await["available"], 1);
-    library.borrow(201, newcomer, &only).await;
-    library.borrow(201, &reader, new).await;
+    let loan = format!("/loans/{reader}/{lent_book}");
+    library
+        .send_expecting(204, "DELETE", &loan, Value::Null)
+        .await;
+    assert_eq!(
+        library.get(&format!("/books/{lent_book}")).await["available"],
+        1
+    );
+
+    library.borrow(201, newcomer, &lent_book).await;
+    library.borrow(201, &reader, new_book).await;
     let loans = library.get(&format!("/loans/{reader}")).await;
     assert_eq!(loans.as_array().unwrap().len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_earlier_builds_are_taken_over() {
+async fn library_opens_data_of_earlier_releases() {
     for dir in unpacked("library") {
-        let answers = recorded(&dir.path().join("answers.jsonl"));
-        let (port, _turn) = demo::base_port(dir.path()).await;
+        let recordings = recorded(&dir.path().join("answers.jsonl"));
+        let (port, _port_lock) = demo::base_port(dir.path()).await;
         let library = Library::open(dir, port).await;
-        for line in &answers {
+
+        for line in &recordings {
             let path = line["get"].as_str().unwrap();
-            let answer = library.get(path).await;
-            assert_eq!(difference(&line["answer"], &answer), None, "{path}");
+            let response = library.get(path).await;
+            assert_eq!(difference(&line["answer"], &response), None, "{path}");
         }
-        knows_what_is_overdue(&library, &answers).await;
-        continues_to_lend(&library).await;
+
+        check_overdue_loans(&library, &recordings).await;
+        check_lending_continues(&library).await;
         library.close().await;
     }
 }

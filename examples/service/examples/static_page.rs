@@ -9,6 +9,7 @@ async fn main() -> anyhow::Result<()> {
     let [address, file] = &arguments[..] else {
         anyhow::bail!("expected ADDR:PORT and FILE");
     };
+
     let page = Bytes::from(std::fs::read(file)?);
     let router = Router::new().route("/", get(async move || Html(page.clone())));
     let listener = tokio::net::TcpListener::bind(address).await?;

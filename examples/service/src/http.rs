@@ -60,17 +60,20 @@ impl Http {
             trace.write(request.headers_mut());
         }
         if let Some(id) = RequestId::current() {
-            id.write(request.headers_mut());
+            id.write_header(request.headers_mut());
         }
-        let answer = async {
+
+        let response = async {
             let (head, body) = self.client.request(request).await?.into_parts();
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
             let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
             anyhow::Ok(Response::from_parts(head, body))
         };
-        let late = || format!("no response within {} s", self.timeout.as_secs());
-        let answer = tokio::time::timeout(self.timeout, answer).await;
-        let answer = answer.with_context(late).flatten();
-        answer.map_err(|error| anyhow::anyhow!("{}: {error:#}", self.url))
+
+        let response = tokio::time::timeout(self.timeout, response).await;
+        let response = response
+            .with_context(|| format!("no response within {} s", self.timeout.as_secs()))
+            .flatten();
+        response.map_err(|error| anyhow::anyhow!("{}: {error:#}", self.url))
     }
 }

@@ -32,36 +32,39 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Input<T>, Problem> {
-    let not_json = |error: serde_json::Error| {
+    let syntax_error = |error: serde_json::Error| {
         Problem::new(StatusCode::BAD_REQUEST, format!("not JSON: {error}"))
     };
+
     // Windows PowerShell saves files with a byte order mark.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let mut json = serde_json::Deserializer::from_slice(body);
     match serde_path_to_error::deserialize(&mut json) {
-        Ok(value) => json.end().map(|()| Input(value)).map_err(not_json),
+        Ok(value) => json.end().map(|()| Input(value)).map_err(syntax_error),
         Err(error) if error.inner().is_data() => {
-            Err(invalid(&error.path().to_string(), error.inner()))
+            Err(invalid_field(&error.path().to_string(), error.inner()))
         }
-        Err(error) => Err(not_json(error.into_inner())),
+        Err(error) => Err(syntax_error(error.into_inner())),
     }
 }
 
 /// What is wrong with the value at a path. People see it beside the field, where serde's "u32 at
 /// line 1 column 137" would confuse them.
-fn invalid(path: &str, error: &serde_json::Error) -> Problem {
+fn invalid_field(path: &str, error: &serde_json::Error) -> Problem {
     let position = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string().replace(&position, "");
     let message = message.replace(
         "expected u32",
         "expected a whole number that is not negative",
     );
+
     // The path of a missing field is that of its object, and that of the whole document is a dot.
     let missing = message
         .strip_prefix("missing field `")
         .unwrap_or_default()
         .trim_end_matches('`');
     let field = format!("{path}.{missing}").trim_matches('.').to_owned();
+
     let problem = Problem::invalid(field, message);
     let field = problem.field.filter(|field| !field.is_empty());
     Problem { field, ..problem }
@@ -83,6 +86,7 @@ mod tests {
         let parse = |text: &str| parse::<Order>(text.as_bytes()).map(drop);
         assert_eq!(parse(r#"{"lines":[1]}"#), Ok(()));
         assert_eq!(parse("\u{feff}{\"lines\":[1]}\r\n"), Ok(()));
+
         for (text, status, field) in [
             (r#"{"lines":[1,-2]}"#, 422, Some("lines[1]")),
             (r#"{"lines":[],"extra":1}"#, 422, Some("extra")),

@@ -22,14 +22,16 @@ pub async fn observe(request: Request, next: Next) -> Response {
     let uri = request.uri().clone();
     let started = Instant::now();
     let mut span = Span::http(&request, false);
-    let id = RequestId::of(request.headers());
-    let answer = async {
+    let id = RequestId::from_headers(request.headers());
+
+    let handle_request = async {
         let response = match span.passed_on() {
             Some(context) => quorate_trace::within(context, next.run(request)).await,
             None => next.run(request).await,
         };
         span.answered(response.status());
-        if logging::has_requests() {
+
+        if logging::should_log_requests() {
             let duration_ms = started.elapsed().as_micros() as f64 / 1000.0;
             // Without the query, which may be private.
             let path = uri.path();
@@ -38,19 +40,21 @@ pub async fn observe(request: Request, next: Next) -> Response {
         }
         response
     };
-    RequestId::scope(Some(id), answer).await
+    RequestId::scope(Some(id), handle_request).await
 }
 
 /// Replaces axum's own errors, which are empty or plain text, by a [`Problem`].
-pub(crate) async fn json_errors(request: Request, next: Next) -> Response {
+pub(crate) async fn convert_errors_to_json(request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let response = next.run(request).await;
+
     let content_type = response.headers().get(CONTENT_TYPE);
-    let is_plain = content_type.is_none_or(|it| it.as_bytes().starts_with(b"text/plain"));
+    let is_plain = content_type.is_none_or(|value| value.as_bytes().starts_with(b"text/plain"));
     let status = response.status();
     if !is_plain || !status.is_client_error() {
         return response;
     }
+
     let (head, body) = response.into_parts();
     let message = match status {
         StatusCode::NOT_FOUND => "there is no such path".to_owned(),
@@ -67,6 +71,7 @@ pub(crate) async fn json_errors(request: Request, next: Next) -> Response {
             _ => "the request is not valid".to_owned(),
         },
     };
+
     let mut response = Problem::new(status, message).into_response();
     if let Some(allowed) = head.headers.get(ALLOW) {
         response.headers_mut().insert(ALLOW, allowed.clone());

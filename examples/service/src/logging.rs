@@ -50,15 +50,17 @@ impl LogArgs {
         if self.log_format == Format::Text {
             return log();
         }
+
         IS_JSON.store(true, Relaxed);
         let host = host.to_owned();
-        let lines = tracing_subscriber::fmt::layer()
+        let json_layer = tracing_subscriber::fmt::layer()
             .with_writer(io::stderr)
             .log_internal_errors(false)
             .event_format(JsonLines { host });
+
         let filter = kv_process::log_filter_of_env(LevelFilter::INFO);
         tracing_subscriber::registry()
-            .with(lines)
+            .with(json_layer)
             .with(filter)
             .init();
     }
@@ -67,6 +69,7 @@ impl LogArgs {
     /// format, and returns the exit code.
     pub fn finish(&self, outcome: anyhow::Result<()>) -> ExitCode {
         quorate_trace::shutdown();
+
         let Err(error) = outcome else {
             return ExitCode::SUCCESS;
         };
@@ -84,7 +87,7 @@ pub fn log() {
 }
 
 /// Whether each request gets a line. People who read a text log would find nothing else in it.
-pub(crate) fn has_requests() -> bool {
+pub(crate) fn should_log_requests() -> bool {
     IS_JSON.load(Relaxed)
 }
 
@@ -94,7 +97,7 @@ struct JsonLines {
 
 /// The names are those in the JSON logs of the nodes and the balancer.
 #[derive(Serialize)]
-struct Line<'a> {
+struct LogLine<'a> {
     ts: String,
     level: String,
     host: &'a str,
@@ -120,13 +123,15 @@ where
         for (name, value) in event_fields::<Value>(event) {
             fields.insert(name.to_owned(), value);
         }
+
         // No name may appear twice.
         for name in ["ts", "level", "host", "request_id", "msg"] {
             if let Some(value) = fields.remove(name) {
                 fields.insert(format!("event_{name}"), value);
             }
         }
-        let line = Line {
+
+        let line = LogLine {
             ts: Utc::now().to_rfc3339_opts(SecondsFormat::Micros, true),
             level: event.metadata().level().as_str().to_lowercase(),
             host: &self.host,

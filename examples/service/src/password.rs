@@ -12,6 +12,6 @@ const FILE_BYTES_MAX: usize = 2 << 20;
 /// If the file cannot be read, is too large, or has another encoding.
 pub fn read_password(file: &Path) -> io::Result<String> {
     let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
-    let text = text.or_else(|other| kv_input::decode(other.as_bytes()))?;
+    let text = text.or_else(|error| kv_input::decode(error.as_bytes()))?;
     Ok(text.trim_end().to_owned())
 }

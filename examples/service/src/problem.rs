@@ -129,17 +129,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_service_itself_reports_problems() {
+    fn reported_ignores_responses_from_other_senders() {
         let reported = |body: &'static str| {
             let mut response = http::Response::new(Bytes::from(body));
             *response.status_mut() = StatusCode::NOT_FOUND;
             Problem::reported(&response)
         };
-        let of_service = r#"{"error": "there is no such order"}"#;
-        assert_eq!(reported(of_service), Some(Problem::not_found("such order")));
-        let of_balancer = r#"{"error": "no service has announced this path", "code": 12, "outcome": "not_executed"}"#;
-        assert_eq!(reported(of_balancer), None);
-        let of_another_service = "";
-        assert_eq!(reported(of_another_service), None);
+
+        let from_service = r#"{"error": "there is no such order"}"#;
+        assert_eq!(
+            reported(from_service),
+            Some(Problem::not_found("such order"))
+        );
+
+        let from_balancer = r#"{"error": "no service has announced this path", "code": 12, "outcome": "not_executed"}"#;
+        assert_eq!(reported(from_balancer), None);
+
+        let from_another_service = "";
+        assert_eq!(reported(from_another_service), None);
     }
 }

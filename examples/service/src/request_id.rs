@@ -34,12 +34,12 @@ impl RequestId {
     }
 
     /// The ID in the headers, or a new one for a request that has not passed the balancer.
-    pub(crate) fn of(headers: &HeaderMap) -> RequestId {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> RequestId {
         let given = quorate_trace::request_id(headers);
         RequestId(given.map_or_else(crate::new_secret, str::to_owned))
     }
 
-    pub(crate) fn write(&self, headers: &mut HeaderMap) {
+    pub(crate) fn write_header(&self, headers: &mut HeaderMap) {
         if let Ok(id) = HeaderValue::from_str(&self.0) {
             headers.insert(REQUEST_ID, id);
         }

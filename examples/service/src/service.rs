@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::BODY_BYTES_MAX;
-use crate::layers::{json_errors, observe};
+use crate::layers::{convert_errors_to_json, observe};
 
 /// How long requests in progress may take when the service stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,11 +25,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Balancers learn within this time that the service has left, and may still send requests until
 /// then.
-const LEAVE_PAUSE: Duration = Duration::from_millis(500);
+const DEREGISTRATION_DELAY: Duration = Duration::from_millis(500);
 /// Pause before something that has failed is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause before a service asks again whether it can log in.
-const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(3);
+const LOGIN_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 /// Flags of every service.
 #[derive(Clone, Debug, clap::Args)]
@@ -73,16 +73,16 @@ pub struct Args {
 }
 
 /// Repeats something until it succeeds, and logs why it has not yet.
-pub async fn retry<T, E: Display, A>(what: &str, mut attempt: impl FnMut() -> A) -> T
+pub async fn retry<T, E: Display, A>(action: &str, mut attempt: impl FnMut() -> A) -> T
 where
     A: Future<Output = Result<T, E>>,
 {
     loop {
         match attempt().await {
-            Ok(done) => return done,
-            Err(error) => tracing::warn!(%error, "cannot {what} yet"),
+            Ok(value) => return value,
+            Err(error) => tracing::warn!(%error, "cannot {action} yet"),
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -102,7 +102,7 @@ pub struct Service {
     pub response_timeout: Duration,
     listen: SocketAddr,
     /// The first reads of its mirrors.
-    loading: TaskTracker,
+    initial_loads: TaskTracker,
 }
 
 impl Service {
@@ -111,12 +111,16 @@ impl Service {
     /// # Errors
     /// If an address is malformed, or the password cannot be read.
     pub fn open(args: &Args, name: &'static str) -> anyhow::Result<Service> {
-        let credentials = args.secrets.as_deref().map(|secrets| login(secrets, name));
+        let credentials = args
+            .secrets
+            .as_deref()
+            .map(|secrets| read_credentials(secrets, name));
         let config = Config {
             credentials: credentials.transpose()?,
             ..Config::new(&args.store)
         };
         let store = Client::new(config).context("--store")?;
+
         let password_file = args.secrets.as_ref().map(|secrets| PasswordFile {
             path: secrets.join(name),
             read: crate::read_password,
@@ -130,15 +134,17 @@ impl Service {
             stop: CancellationToken::new(),
             response_timeout: RESPONSE_TIMEOUT,
             listen: args.listen,
-            loading: TaskTracker::new(),
+            initial_loads: TaskTracker::new(),
         };
+
         if let Err(error) = quorate_trace::export_from_env(name) {
             tracing::warn!(%error, "traces are not exported");
         }
-        let stopping = kv_process::lifeline::shutdown()?;
+
+        let shutdown_signal = kv_process::lifeline::shutdown()?;
         let stop = service.stop.clone();
         tokio::spawn(async move {
-            stopping.await;
+            shutdown_signal.await;
             stop.cancel();
         });
         Ok(service)
@@ -158,7 +164,7 @@ impl Service {
                 self.store.give_up_token();
                 // Back off in proportion to the wait so far, so that polling adds little load to a
                 // slow machine.
-                let pause = (started.elapsed() / 5).clamp(RETRY_PAUSE, LOGIN_PAUSE_MAX);
+                let pause = (started.elapsed() / 5).clamp(RETRY_INTERVAL, LOGIN_INTERVAL_MAX);
                 tokio::time::sleep(pause).await;
             }
         };
@@ -182,8 +188,9 @@ impl Service {
         T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
     {
         let mirror = documents.mirror();
-        let mut first = mirror.clone();
-        self.loading.spawn(async move { first.changed().await });
+        let mut initial_reader = mirror.clone();
+        self.initial_loads
+            .spawn(async move { initial_reader.changed().await });
         mirror
     }
 
@@ -193,7 +200,7 @@ impl Service {
     /// # Errors
     /// If the address is in use.
     pub async fn serve_api(self, paths: &[&str], router: Router) -> anyhow::Result<()> {
-        let router = router.layer(middleware::from_fn(json_errors));
+        let router = router.layer(middleware::from_fn(convert_errors_to_json));
         self.serve(paths, router).await
     }
 
@@ -210,14 +217,15 @@ impl Service {
                 self.listen
             )
         })?;
+
         let address = listener.local_addr()?;
-        let reached_at = if address.ip().is_unspecified() {
+        let advertised_address = if address.ip().is_unspecified() {
             format!("{}:{}", self.host, address.port())
         } else {
             address.to_string()
         };
         let instance = Instance {
-            address: format!("http://{reached_at}"),
+            address: format!("http://{advertised_address}"),
             host: self.host.clone(),
             paths: paths.iter().map(|path| (*path).to_owned()).collect(),
             timeout: Some(format!("{}s", self.response_timeout.as_secs())),
@@ -226,35 +234,40 @@ impl Service {
         let announcement = Announcement::new(self.name, instance)
             .name(self.instance_name())
             .health("/readyz");
+
         let router = router
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
             .layer(middleware::from_fn(observe))
             // After the layers, so that health checks are neither traced nor logged.
-            .route("/readyz", get(readiness).with_state(self.loading.clone()));
+            .route(
+                "/readyz",
+                get(readiness).with_state(self.initial_loads.clone()),
+            );
 
         // First the announcement is withdrawn, so that the balancer sends nothing more. Then the
         // port is closed.
         let stop = self.stop.clone();
-        let leaving = async move {
-            self.loading.close();
+        let announce_until_stopped = async move {
+            self.initial_loads.close();
             if stop
-                .run_until_cancelled(self.loading.wait())
+                .run_until_cancelled(self.initial_loads.wait())
                 .await
                 .is_some()
             {
                 announcement.keep(self.store, stop.cancelled()).await;
             }
-            tokio::time::sleep(LEAVE_PAUSE).await;
+            tokio::time::sleep(DEREGISTRATION_DELAY).await;
         };
+
         // As the service of a user would. The ports of `quorate` itself use `kv_serve`.
-        let served = axum::serve(listener, router).with_graceful_shutdown(leaving);
-        let too_long = async {
+        let server = axum::serve(listener, router).with_graceful_shutdown(announce_until_stopped);
+        let drain_timeout = async {
             self.stop.cancelled().await;
             tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
-            served = served => served.context("cannot serve"),
-            () = too_long => Ok(()),
+            result = server => result.context("cannot serve"),
+            () = drain_timeout => Ok(()),
         }
     }
 }
@@ -277,7 +290,7 @@ async fn readiness(State(loading): State<TaskTracker>) -> impl IntoResponse {
     }
 }
 
-fn login(secrets: &Path, name: &str) -> anyhow::Result<Credentials> {
+fn read_credentials(secrets: &Path, name: &str) -> anyhow::Result<Credentials> {
     let file = secrets.join(name);
     let password =
         crate::read_password(&file).with_context(|| format!("--secrets: {}", file.display()))?;

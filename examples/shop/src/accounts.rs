@@ -29,8 +29,8 @@ const SESSION_TTL_S: i64 = 30 * 24 * 3600;
 const RETIRED_TTL_S: i64 = 5;
 /// Passwords that are hashed at the same time. Each takes 19 MB, and a processor for some 20 ms.
 const HASHES_MAX: usize = 2;
-/// How long a client waits for its turn.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client waits for a permit to hash its password.
+const HASH_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 8..=200;
 
 /// An account, stored under its name in lower case.
@@ -82,7 +82,7 @@ struct Refresh {
 
 /// What a client gets when it logs in.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LoggedIn {
+pub(crate) struct LoginResponse {
     /// The ID of the account.
     pub(crate) user_id: String,
     /// For the header `Authorization`, valid for some minutes.
@@ -102,9 +102,9 @@ struct Accounts {
     accounts: Documents<Account>,
     sessions: Documents<Session>,
     issuer: Issuer,
-    turns: Arc<Semaphore>,
+    hash_permits: Arc<Semaphore>,
     /// For users that do not exist, so that their logins take as long as others.
-    no_account: Arc<str>,
+    dummy_hash: Arc<str>,
 }
 
 /// Runs the service.
@@ -114,14 +114,16 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         // Asked to stop before the store has answered.
         return Ok(());
     };
+
     let accounts = Accounts {
         accounts: accounts(&service.store),
         sessions: Documents::new(&service.store, "shop/sessions/"),
         issuer,
-        turns: Arc::new(Semaphore::new(HASHES_MAX)),
-        no_account: hash(&new_id())?.into(),
+        hash_permits: Arc::new(Semaphore::new(HASHES_MAX)),
+        dummy_hash: hash_password(&new_id())?.into(),
         store: service.store.clone(),
     };
+
     let page = get(async || Redirect::to("/account"));
     let router = Router::new()
         .route("/register", page.clone().post(register))
@@ -135,104 +137,136 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
 
 async fn register(
     State(service): State<Accounts>,
-    Input(new): Input<Registration>,
+    Input(registration): Input<Registration>,
 ) -> Result<(StatusCode, Json<serde_json::Value>), Problem> {
-    check(&new)?;
-    let name = new.username.to_lowercase();
-    let taken = || Problem::conflict("username", "this name is taken: choose another one");
+    validate_registration(&registration)?;
+    let name = registration.username.to_lowercase();
+    let name_taken = || Problem::conflict("username", "this name is taken: choose another one");
     // The setup may not have created this account yet.
     if name == "staff" {
-        return Err(taken());
+        return Err(name_taken());
     }
-    let password_hash = service.with_turn(move || hash(&new.password)).await??;
+
+    let password_hash = service
+        .run_with_hash_permit(move || hash_password(&registration.password))
+        .await??;
     let user_id = new_id();
     let account = Account {
         user_id: user_id.clone(),
-        email: new.email,
+        email: registration.email,
         password_hash,
         is_staff: false,
     };
+
     let created = service.accounts.create(&name, account).await;
     created.map_err(|error| match error {
-        DocumentError::Exists(_) => taken(),
+        DocumentError::Exists(_) => name_taken(),
         error => error.into(),
     })?;
+
     let registered =
         serde_json::json!({ "user_id": user_id, "message": "your account has been created" });
     Ok((StatusCode::CREATED, Json(registered)))
 }
 
-fn check(new: &Registration) -> Result<(), Problem> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if !(3..=32).contains(&new.username.len()) || !new.username.chars().all(is_plain) {
+fn validate_registration(registration: &Registration) -> Result<(), Problem> {
+    let has_valid_chars = registration
+        .username
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if !(3..=32).contains(&registration.username.len()) || !has_valid_chars {
         let message = "expected 3 to 32 letters, digits, '-', '_' and '.'";
         return Err(Problem::invalid("username", message));
     }
-    if !PASSWORD_CHARS.contains(&new.password.chars().count()) {
+
+    if !PASSWORD_CHARS.contains(&registration.password.chars().count()) {
         return Err(Problem::invalid("password", "expected 8 to 200 characters"));
     }
-    let is_email =
-        |(name, host): (&str, &str)| !name.is_empty() && host.contains('.') && !host.contains('@');
-    let is_text = new.email.len() <= 254
-        && !new
-            .email
-            .contains(|c: char| c.is_whitespace() || c.is_control() || "<>".contains(c));
-    if !is_text || !new.email.split_once('@').is_some_and(is_email) {
+
+    if !is_email_address(&registration.email) {
         let message = "expected an address such as ada@example.com";
         return Err(Problem::invalid("email", message));
     }
     Ok(())
 }
 
+fn is_email_address(text: &str) -> bool {
+    let Some((name, host)) = text.split_once('@') else {
+        return false;
+    };
+    let has_forbidden_char =
+        text.contains(|c: char| c.is_whitespace() || c.is_control() || "<>".contains(c));
+
+    text.len() <= 254
+        && !has_forbidden_char
+        && !name.is_empty()
+        && host.contains('.')
+        && !host.contains('@')
+}
+
 async fn login(
     State(service): State<Accounts>,
     Input(login): Input<Login>,
-) -> Result<Json<LoggedIn>, Problem> {
+) -> Result<Json<LoginResponse>, Problem> {
     let username = login.username.to_lowercase();
-    let known = service
+    let stored = service
         .accounts
         .get(&username)
         .await?
-        .map(|known| known.value);
-    let expected = known
+        .map(|stored| stored.value);
+
+    let expected_hash = stored
         .as_ref()
-        .map_or(&*service.no_account, |known| &known.password_hash)
+        .map_or(&*service.dummy_hash, |stored| &stored.password_hash)
         .to_owned();
-    let is_right = service
-        .with_turn(move || is_password(&login.password, &expected))
+    let is_correct = service
+        .run_with_hash_permit(move || verify_password(&login.password, &expected_hash))
         .await?;
-    let wrong = || Problem::new(StatusCode::UNAUTHORIZED, "wrong user name or password");
-    let account = known.filter(|_| is_right).ok_or_else(wrong)?;
+    let account = match stored {
+        Some(account) if is_correct => account,
+        _ => {
+            return Err(Problem::new(
+                StatusCode::UNAUTHORIZED,
+                "wrong user name or password",
+            ));
+        }
+    };
+
     let refresh_token = service.start_session(username.clone()).await?;
     service
-        .logged_in(username, account, refresh_token)
+        .login_response(username, account, refresh_token)
         .map(Json)
 }
 
 async fn refresh(
     State(service): State<Accounts>,
-    Input(old): Input<Refresh>,
-) -> Result<Json<LoggedIn>, Problem> {
-    let old = service.session(&old.refresh_token).await?;
-    let username = old.value.username.clone();
-    let account = service.accounts.get(&username).await?.ok_or_else(ended)?;
-    let refresh_token = service.successor(old).await?;
+    Input(request): Input<Refresh>,
+) -> Result<Json<LoginResponse>, Problem> {
+    let session = service.session(&request.refresh_token).await?;
+    let username = session.value.username.clone();
+    let account = service
+        .accounts
+        .get(&username)
+        .await?
+        .ok_or_else(invalid_refresh_token)?;
+
+    let refresh_token = service.rotate_refresh_token(session).await?;
     service
-        .logged_in(username, account.value, refresh_token)
+        .login_response(username, account.value, refresh_token)
         .map(Json)
 }
 
-fn ended() -> Problem {
+fn invalid_refresh_token() -> Problem {
     let message = "this refresh token is not valid: log in again";
     Problem::new(StatusCode::UNAUTHORIZED, message)
 }
 
 async fn logout(
     State(service): State<Accounts>,
-    Input(old): Input<Refresh>,
+    Input(request): Input<Refresh>,
 ) -> Result<StatusCode, Problem> {
-    if let Some(old) = service.sessions.get(&old.refresh_token).await? {
-        match service.store.lease_revoke(old.value.lease).await {
+    if let Some(session) = service.sessions.get(&request.refresh_token).await? {
+        match service.store.lease_revoke(session.value.lease).await {
             // A replaced token outlives its session by some seconds.
             Ok(_)
             | Err(Error::Rejected {
@@ -259,21 +293,24 @@ impl Accounts {
     }
 
     async fn session(&self, refresh_token: &str) -> Result<Document<Session>, Problem> {
-        self.sessions.get(refresh_token).await?.ok_or_else(ended)
+        self.sessions
+            .get(refresh_token)
+            .await?
+            .ok_or_else(invalid_refresh_token)
     }
 
-    fn logged_in(
+    fn login_response(
         &self,
         username: String,
         account: Account,
         refresh_token: String,
-    ) -> Result<LoggedIn, Problem> {
+    ) -> Result<LoginResponse, Problem> {
         let user = User {
             id: account.user_id.clone(),
             username,
             is_staff: account.is_staff,
         };
-        Ok(LoggedIn {
+        Ok(LoginResponse {
             user_id: account.user_id,
             access_token: self.issuer.issue(user)?,
             refresh_token,
@@ -282,55 +319,64 @@ impl Accounts {
 
     /// The refresh token that replaces this one. A browser may have sent several requests with the
     /// old token, so it works for a few more seconds, and they all get the same successor.
-    async fn successor(&self, mut old: Document<Session>) -> Result<String, Problem> {
+    async fn rotate_refresh_token(&self, mut old: Document<Session>) -> Result<String, Problem> {
         if old.value.successor.is_none() {
             let token = new_secret();
             let new = old.value.clone();
             old.value.successor = Some(token.clone());
-            let short = self.store.lease_grant(RETIRED_TTL_S, 0).await?.id;
+
+            let grace_lease = self.store.lease_grant(RETIRED_TTL_S, 0).await?.id;
             let conditions = vec![self.sessions.unchanged(&old)];
             let changes = vec![
                 self.sessions.with_lease(new.lease).put(&token, &new)?,
-                self.sessions.with_lease(short).put(&old.name, &old.value)?,
+                self.sessions
+                    .with_lease(grace_lease)
+                    .put(&old.name, &old.value)?,
             ];
             if self.store.change_if(conditions, changes).await?.is_some() {
                 return Ok(token);
             }
+
             // Another request was faster.
             old = self.session(&old.name).await?;
         }
+
         // The successor is gone if the user has logged out.
-        let successor = old.value.successor.ok_or_else(ended)?;
+        let successor = old.value.successor.ok_or_else(invalid_refresh_token)?;
         Ok(self.session(&successor).await?.name)
     }
 
-    /// Hashes when it is the caller's turn, on a thread where that does not block other requests.
-    async fn with_turn<T: Send + 'static>(
+    /// Hashes once a permit is available, on a thread where that does not block other requests.
+    async fn run_with_hash_permit<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
         let message = "too many logins: try again in a moment";
         let busy = || Problem::new(StatusCode::SERVICE_UNAVAILABLE, message);
-        let turn =
-            tokio::time::timeout(TURN_TIMEOUT, Arc::clone(&self.turns).acquire_owned()).await;
-        let turn = turn.ok().and_then(Result::ok).ok_or_else(busy)?;
-        let done = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+        let permit = tokio::time::timeout(
+            HASH_PERMIT_TIMEOUT,
+            Arc::clone(&self.hash_permits).acquire_owned(),
+        )
+        .await;
+        let permit = permit.ok().and_then(Result::ok).ok_or_else(busy)?;
+
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
             work()
         });
-        done.await.map_err(|_| busy())
+        task.await.map_err(|_| busy())
     }
 }
 
 /// Hashes a password with a random salt.
-pub(crate) fn hash(password: &str) -> Result<String, Problem> {
+pub(crate) fn hash_password(password: &str) -> Result<String, Problem> {
     let salt: [u8; 16] = rand::random();
     let hashed = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt);
     let hashed = hashed.map_err(|error| Problem::internal(&error, "cannot hash the password"))?;
     Ok(hashed.to_string())
 }
 
-fn is_password(password: &str, hash: &str) -> bool {
+fn verify_password(password: &str, hash: &str) -> bool {
     Argon2::default()
         .verify_password(password.as_bytes(), hash)
         .is_ok()
@@ -342,24 +388,28 @@ mod tests {
 
     #[test]
     fn registrations_are_checked_field_by_field() {
-        let field = |username: &str, password: &str, email: &str| {
+        let rejected_field = |username: &str, password: &str, email: &str| {
             let [username, password, email] = [username, password, email].map(str::to_owned);
-            let checked = check(&Registration {
+            let result = validate_registration(&Registration {
                 username,
                 password,
                 email,
             });
-            checked.err().and_then(|problem| problem.field)
+            result.err().and_then(|problem| problem.field)
         };
-        assert_eq!(field("ada", "correct horse", "ada@example.com"), None);
+
+        assert_eq!(
+            rejected_field("ada", "correct horse", "ada@example.com"),
+            None
+        );
         for name in ["al", "a b c", "<b>ada</b>", &"a".repeat(33)] {
             assert_eq!(
-                field(name, "correct horse", "ada@example.com").as_deref(),
+                rejected_field(name, "correct horse", "ada@example.com").as_deref(),
                 Some("username")
             );
         }
         assert_eq!(
-            field("ada", "short", "ada@example.com").as_deref(),
+            rejected_field("ada", "short", "ada@example.com").as_deref(),
             Some("password")
         );
         for email in [
@@ -371,7 +421,7 @@ mod tests {
             "a@b@c.d",
         ] {
             assert_eq!(
-                field("ada", "correct horse", email).as_deref(),
+                rejected_field("ada", "correct horse", email).as_deref(),
                 Some("email"),
                 "{email}"
             );

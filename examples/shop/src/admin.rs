@@ -21,13 +21,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::accounts::Login;
-use crate::backend::{self, Call};
-use crate::cache::{Goods, Version};
-use crate::catalogue_admin::Saved;
-use crate::rules::delivery::NEUTRAL_PICTURE;
+use crate::backend::{self, CallOptions};
+use crate::cache::{GoodsCache, GoodsVersion};
+use crate::catalogue_admin::SavedProduct;
 use crate::rules::goods::{Item, Product, categories};
 use crate::rules::money::Cents;
-use crate::web::{Frame, Visitor, Web, call, explained, page_with, visit, with_cookies};
+use crate::rules::product_update::DEFAULT_PICTURE;
+use crate::web::{
+    PageFrame, Visitor, WebContext, anonymous_call, describe_problem, page_middleware,
+    render_with_problem, with_cookies,
+};
 
 const PICTURES: [&str; 9] = [
     "/pictures/shirt.svg",
@@ -38,19 +41,19 @@ const PICTURES: [&str; 9] = [
     "/pictures/scarf.svg",
     "/pictures/socks.svg",
     "/pictures/shoes.svg",
-    NEUTRAL_PICTURE,
+    DEFAULT_PICTURE,
 ];
 
 #[derive(Clone)]
 struct Admin {
-    web: Web,
-    goods: Goods,
+    web: WebContext,
+    goods: GoodsCache,
 }
 
 /// What staff have typed, as text: if something is wrong with it, it is shown again.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Typed {
+struct ProductForm {
     name: String,
     category: String,
     price: String,
@@ -66,7 +69,7 @@ struct Typed {
 }
 
 #[derive(Debug, Deserialize)]
-struct Chosen {
+struct PageQuery {
     /// The ID of the product that the form shows.
     edit: Option<String>,
     /// The ID of the product that has just been saved.
@@ -77,12 +80,12 @@ struct Chosen {
 #[derive(Template)]
 #[template(path = "admin.html")]
 struct AdminPage {
-    frame: Frame,
+    frame: PageFrame,
     is_staff: bool,
     problem: Option<String>,
     /// The ID of the product that has just been saved, or empty.
     saved: String,
-    typed: Typed,
+    form: ProductForm,
     categories: BTreeSet<String>,
     items: Vec<Item>,
 }
@@ -90,38 +93,40 @@ struct AdminPage {
 /// Runs the service.
 pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Result<()> {
     service.response_timeout = backend::PAGE_TIMEOUT;
-    let web = Web::open(&service, &args);
+    let web = WebContext::new(&service, &args);
     let admin = Admin {
         web: web.clone(),
-        goods: Goods::follow(&service),
+        goods: GoodsCache::watch(&service),
     };
+
     let router = Router::new()
-        .route("/admin", get(show).post(save))
-        .route("/admin/login", get(show).post(log_in))
+        .route("/admin", get(show_page).post(save_product))
+        .route("/admin/login", get(show_page).post(log_in))
         .fallback(async || Problem::not_found("such page"))
-        .layer(middleware::from_fn_with_state(web, visit))
+        .layer(middleware::from_fn_with_state(web, page_middleware))
         .with_state(admin);
     service.serve(&["/admin"], router).await
 }
 
-async fn show(
+async fn show_page(
     State(mut admin): State<Admin>,
     Extension(visitor): Extension<Visitor>,
-    Query(version): Query<Version>,
-    Query(Chosen { edit, saved }): Query<Chosen>,
+    Query(version): Query<GoodsVersion>,
+    Query(PageQuery { edit, saved }): Query<PageQuery>,
 ) -> Result<Response, Problem> {
-    let mut typed = Typed::default();
+    let mut form = ProductForm::default();
     if visitor.is_staff() {
-        admin.goods.reach(version).await;
+        admin.goods.wait_for_version(version).await;
         if let Some(id) = edit {
             let item = admin.goods.item(&id)?;
-            typed = Typed::edit(
+            form = ProductForm::from_product(
                 item.ok_or_else(|| Problem::not_found("such product"))?
                     .product,
             );
         }
     }
-    admin.page(&visitor, typed, saved, None)
+
+    admin.render_page(&visitor, form, saved, None)
 }
 
 async fn log_in(
@@ -131,56 +136,62 @@ async fn log_in(
 ) -> Result<Response, Problem> {
     match admin.web.log_in(&login).await {
         Ok(cookies) => Ok(with_cookies(Redirect::to("/admin"), cookies)),
-        Err(problem) => admin.page(&visitor, Typed::default(), String::new(), Some(problem)),
+        Err(problem) => admin.render_page(
+            &visitor,
+            ProductForm::default(),
+            String::new(),
+            Some(problem),
+        ),
     }
 }
 
-async fn save(
+async fn save_product(
     State(admin): State<Admin>,
     Extension(visitor): Extension<Visitor>,
-    Form(typed): Form<Typed>,
+    Form(form): Form<ProductForm>,
 ) -> Result<Response, Problem> {
     if visitor.user.is_none() {
         let problem = Problem::new(
             StatusCode::UNAUTHORIZED,
             "nothing was saved: log in again first",
         );
-        return admin.page(&visitor, typed, String::new(), Some(problem));
+        return admin.render_page(&visitor, form, String::new(), Some(problem));
     }
-    let is_from_list = !typed.expected_quantity.is_empty();
-    match admin.store(&visitor, &typed).await {
-        Ok(Saved {
+
+    let is_from_list = !form.expected_quantity.is_empty();
+    match admin.submit_product(&visitor, &form).await {
+        Ok(SavedProduct {
             product_id,
             revision,
         }) => {
-            let version = Version {
+            let version = GoodsVersion {
                 products: revision,
                 stock: revision,
             };
             let saved = serde_urlencoded::to_string([("saved", product_id)]).unwrap_or_default();
             let fragment = if is_from_list { "#saved" } else { "" };
-            let back = format!("/admin?{}&{saved}{fragment}", version.query());
-            Ok(Redirect::to(&back).into_response())
+            let location = format!("/admin?{}&{saved}{fragment}", version.to_query());
+            Ok(Redirect::to(&location).into_response())
         }
         Err(problem) => {
             // The form for new products sets the stock whatever was sold in the meantime. So a
             // change to the list is not copied there.
-            let typed = if is_from_list {
-                Typed::default()
+            let form = if is_from_list {
+                ProductForm::default()
             } else {
-                typed
+                form
             };
-            admin.page(&visitor, typed, String::new(), Some(problem))
+            admin.render_page(&visitor, form, String::new(), Some(problem))
         }
     }
 }
 
-impl Typed {
+impl ProductForm {
     /// The form for a product. Price and quantity are changed in the list, which notices what has
     /// happened in the meantime.
-    fn edit(product: Product) -> Typed {
+    fn from_product(product: Product) -> ProductForm {
         let has_image = product.image_url != product.picture;
-        Typed {
+        ProductForm {
             name: product.name,
             category: product.category,
             picture: product.picture,
@@ -191,35 +202,44 @@ impl Typed {
                 String::new()
             },
             is_edit: true,
-            ..Typed::default()
+            ..ProductForm::default()
         }
     }
 
     /// The paths to choose from, with their labels. Programs may have given the product another
     /// one.
     fn pictures(&self) -> Vec<(&str, &str)> {
-        let own = Some(&*self.picture).filter(|own| !own.is_empty() && !PICTURES.contains(own));
-        let label = |path| {
-            (
-                path,
-                str::trim_start_matches(path, "/pictures/").trim_end_matches(".svg"),
-            )
-        };
-        PICTURES.into_iter().chain(own).map(label).collect()
+        let mut paths: Vec<&str> = PICTURES.to_vec();
+        if !self.picture.is_empty() && !paths.contains(&self.picture.as_str()) {
+            paths.push(&self.picture);
+        }
+
+        paths
+            .into_iter()
+            .map(|path| {
+                let label = path
+                    .trim_start_matches("/pictures/")
+                    .trim_end_matches(".svg");
+                (path, label)
+            })
+            .collect()
     }
 
-    fn delivery(&self) -> Result<Value, Problem> {
+    /// The JSON body for `POST /admin/products`.
+    fn to_request_body(&self) -> Result<Value, Problem> {
         let text = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
-        let removable = |typed: &str| text(typed).or_else(|| self.is_edit.then(String::new));
+        let removable = |input: &str| text(input).or_else(|| self.is_edit.then(String::new));
         // What is not a number stays text, so that the service rejects it and says what it expects.
-        let number = |typed: &str| {
-            text(typed).map(|text| text.parse().map_or(Value::String(text), Value::Number))
+        let number = |input: &str| {
+            text(input).map(|text| text.parse().map_or(Value::String(text), Value::Number))
         };
+
         let price = text(&self.price)
             .as_deref()
-            .map(Cents::from_typed)
+            .map(Cents::from_user_input)
             .transpose();
         let price = price.map_err(|cause| Problem::invalid("price", cause))?;
+
         Ok(json!({
             "name": self.name.trim(),
             "category": text(&self.category),
@@ -235,22 +255,23 @@ impl Typed {
 }
 
 impl Admin {
-    async fn store(&self, visitor: &Visitor, typed: &Typed) -> Result<Saved, Problem> {
-        let call = Call {
-            token: visitor.token.as_deref(),
-            ..call("Changing products")
-        };
-        let delivery = typed.delivery()?;
-        self.web
-            .backend
-            .post("/admin/products", &delivery, call)
-            .await
-    }
-
-    fn page(
+    async fn submit_product(
         &self,
         visitor: &Visitor,
-        typed: Typed,
+        form: &ProductForm,
+    ) -> Result<SavedProduct, Problem> {
+        let call = CallOptions {
+            token: visitor.token.as_deref(),
+            ..anonymous_call("Changing products")
+        };
+        let body = form.to_request_body()?;
+        self.web.backend.post("/admin/products", &body, call).await
+    }
+
+    fn render_page(
+        &self,
+        visitor: &Visitor,
+        form: ProductForm,
         saved: String,
         problem: Option<Problem>,
     ) -> Result<Response, Problem> {
@@ -260,15 +281,16 @@ impl Admin {
         } else {
             Vec::new()
         };
+
         let admin = AdminPage {
             frame: self.web.frame(visitor, 0),
             is_staff,
-            problem: problem.as_ref().map(explained),
+            problem: problem.as_ref().map(describe_problem),
             saved,
-            typed,
+            form,
             categories: categories(&items),
             items,
         };
-        Ok(page_with(problem.as_ref(), &admin))
+        Ok(render_with_problem(problem.as_ref(), &admin))
     }
 }

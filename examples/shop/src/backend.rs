@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// first.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Pause before a request is repeated.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the balancer waits for a page: longer, so that the page can say which service does not
 /// respond.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,7 +37,7 @@ pub(crate) struct Backend(Http);
 
 /// A call to a service.
 #[derive(Debug)]
-pub(crate) struct Call<'a> {
+pub(crate) struct CallOptions<'a> {
     /// What customers miss if the service does not answer, such as "Ordering".
     pub(crate) purpose: &'a str,
     /// The access token.
@@ -57,7 +57,7 @@ impl Backend {
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
-        call: Call<'_>,
+        call: CallOptions<'_>,
     ) -> Result<T, Problem> {
         self.send(Method::GET, path, &[], &call).await
     }
@@ -67,26 +67,30 @@ impl Backend {
         &self,
         path: &str,
         body: &(impl Serialize + Sync),
-        call: Call<'_>,
+        call: CallOptions<'_>,
     ) -> Result<T, Problem> {
-        let body = serde_json::to_vec(body).map_err(|error| no_answer(&call, &error))?;
-        let can_repeat = call.idempotency_key.is_some();
+        let body = serde_json::to_vec(body).map_err(|error| outcome_unknown(&call, &error))?;
+        let can_retry = call.idempotency_key.is_some();
         let deadline = Instant::now() + TIMEOUT;
-        let unknown = match self.send(Method::POST, path, &body, &call).await {
-            Err(problem) if can_repeat && problem.status == StatusCode::GATEWAY_TIMEOUT => problem,
-            answer => return answer,
+
+        let first_error = match self.send(Method::POST, path, &body, &call).await {
+            Err(problem) if can_retry && problem.status == StatusCode::GATEWAY_TIMEOUT => problem,
+            result => return result,
         };
-        let repeated = async {
+
+        let retries = async {
             loop {
-                sleep(PAUSE).await;
+                sleep(RETRY_INTERVAL).await;
                 match self.send(Method::POST, path, &body, &call).await {
                     // The first attempt may still have worked, so keep asking.
                     Err(problem) if problem.status.is_server_error() => {}
-                    answer => return answer,
+                    result => return result,
                 }
             }
         };
-        timeout_at(deadline, repeated).await.unwrap_or(Err(unknown))
+        timeout_at(deadline, retries)
+            .await
+            .unwrap_or(Err(first_error))
     }
 
     async fn send<T: DeserializeOwned>(
@@ -94,7 +98,7 @@ impl Backend {
         method: Method,
         path: &str,
         body: &[u8],
-        call: &Call<'_>,
+        call: &CallOptions<'_>,
     ) -> Result<T, Problem> {
         let mut request = self.0.request(method, path);
         if let Some(token) = call.token {
@@ -106,14 +110,15 @@ impl Backend {
                 key.map_err(|_| Problem::invalid("order_id", "this is not the ID of an order"))?;
             request = request.header("idempotency-key", key);
         }
+
         let response = self.0.send(request, body.to_vec()).await;
-        let response = response.map_err(|error| no_answer(call, &error))?;
+        let response = response.map_err(|error| outcome_unknown(call, &error))?;
         match response.status() {
             StatusCode::NO_CONTENT => parse(b"null", call),
             status if status.is_success() => parse(response.body(), call),
             StatusCode::SERVICE_UNAVAILABLE => Err(not_available(call)),
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
-                Err(no_answer(call, &response.status()))
+                Err(outcome_unknown(call, &response.status()))
             }
             status => Err(match Problem::reported(&response) {
                 Some(problem) => problem,
@@ -122,18 +127,18 @@ impl Backend {
                 {
                     not_available(call)
                 }
-                None => no_answer(call, &status),
+                None => outcome_unknown(call, &status),
             }),
         }
     }
 }
 
-fn parse<T: DeserializeOwned>(json: &[u8], call: &Call<'_>) -> Result<T, Problem> {
-    serde_json::from_slice(json).map_err(|error| no_answer(call, &error))
+fn parse<T: DeserializeOwned>(json: &[u8], call: &CallOptions<'_>) -> Result<T, Problem> {
+    serde_json::from_slice(json).map_err(|error| outcome_unknown(call, &error))
 }
 
 /// The service did not get the request.
-fn not_available(call: &Call<'_>) -> Problem {
+fn not_available(call: &CallOptions<'_>) -> Problem {
     let message = format!(
         "{} is not available at the moment. Nothing has changed: try again soon.",
         call.purpose
@@ -142,7 +147,7 @@ fn not_available(call: &Call<'_>) -> Problem {
 }
 
 /// The service may have done its work or not.
-fn no_answer(call: &Call<'_>, error: &dyn std::fmt::Display) -> Problem {
+fn outcome_unknown(call: &CallOptions<'_>, error: &dyn std::fmt::Display) -> Problem {
     tracing::warn!(purpose = call.purpose, %error, "no answer");
     let advice = match call.idempotency_key {
         Some(_) => "You can safely try again: you will not be charged twice.",

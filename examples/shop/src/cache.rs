@@ -12,27 +12,27 @@ use crate::documents::{products, stock};
 use crate::rules::goods::{Item, Product, Stock};
 
 /// The longest that the staff page waits for changes that are known elsewhere.
-const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The revisions of the newest product and the newest stock. In the query of a page, they say what
 /// it must show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct Version {
+pub(crate) struct GoodsVersion {
     /// Of the products.
     pub(crate) products: i64,
     /// Of the stock.
     pub(crate) stock: i64,
 }
 
-impl Version {
+impl GoodsVersion {
     /// The query that asks for this version.
-    pub(crate) fn query(self) -> String {
+    pub(crate) fn to_query(self) -> String {
         format!("products={}&stock={}", self.products, self.stock)
     }
 }
 
-fn newest<T>(mirror: &Mirror<T>) -> i64 {
+fn latest_revision<T>(mirror: &Mirror<T>) -> i64 {
     let documents = mirror.documents().unwrap_or_default();
     let revisions = documents.values().map(|document| document.revision);
     revisions.max().unwrap_or_default()
@@ -41,24 +41,24 @@ fn newest<T>(mirror: &Mirror<T>) -> i64 {
 /// All goods in memory, kept up to date by watches. Asking for them fails until they have been read
 /// for the first time.
 #[derive(Clone, Debug)]
-pub(crate) struct Goods {
+pub(crate) struct GoodsCache {
     products: Mirror<Product>,
     stock: Mirror<Stock>,
 }
 
-impl Goods {
+impl GoodsCache {
     /// Starts to follow the goods.
-    pub(crate) fn follow(service: &Service) -> Goods {
-        Goods {
+    pub(crate) fn watch(service: &Service) -> GoodsCache {
+        GoodsCache {
             products: service.mirror(&products(&service.store)),
             stock: service.mirror(&stock(&service.store)),
         }
     }
 
-    /// Like [`Goods::follow`], for a service that answers from the store meanwhile, and therefore
-    /// need not wait for them.
-    pub(crate) fn follow_in_background(store: &Client) -> Goods {
-        Goods {
+    /// Like [`GoodsCache::watch`], for a service that answers from the store meanwhile, and
+    /// therefore need not wait for them.
+    pub(crate) fn watch_in_background(store: &Client) -> GoodsCache {
+        GoodsCache {
             products: products(store).mirror(),
             stock: stock(store).mirror(),
         }
@@ -72,7 +72,10 @@ impl Goods {
     }
 
     /// A product and its stock, with their revisions; none if one of them is not known.
-    pub(crate) fn shelf(&self, id: &str) -> Option<(Document<Product>, Document<Stock>)> {
+    pub(crate) fn product_with_stock(
+        &self,
+        id: &str,
+    ) -> Option<(Document<Product>, Document<Stock>)> {
         let (products, stock) = self.documents().ok()?;
         Some((products.get(id)?.clone(), stock.get(id)?.clone()))
     }
@@ -92,29 +95,29 @@ impl Goods {
         both.ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))
     }
 
-    /// How new the goods are here, for [`Goods::have`].
-    pub(crate) fn version(&self) -> Version {
-        Version {
-            products: newest(&self.products),
-            stock: newest(&self.stock),
+    /// How new the goods are here, for [`GoodsCache::has_version`].
+    pub(crate) fn version(&self) -> GoodsVersion {
+        GoodsVersion {
+            products: latest_revision(&self.products),
+            stock: latest_revision(&self.stock),
         }
     }
 
     /// Whether the goods are as new here as they were at another instance.
-    pub(crate) fn have(&self, version: Version) -> bool {
-        let here = self.version();
-        here.products >= version.products && here.stock >= version.stock
+    pub(crate) fn has_version(&self, version: GoodsVersion) -> bool {
+        let local = self.version();
+        local.products >= version.products && local.stock >= version.stock
     }
 
     /// Waits for a version, but not for long, so that staff see what they have just saved.
-    pub(crate) async fn reach(&mut self, version: Version) {
+    pub(crate) async fn wait_for_version(&mut self, version: GoodsVersion) {
         let reached = async {
-            while !self.have(version) {
+            while !self.has_version(version) {
                 self.changed().await;
             }
         };
         // A page that is a little old is better than none.
-        let _ = tokio::time::timeout(REACH_TIMEOUT, reached).await;
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await;
     }
 
     /// Waits until something has changed.

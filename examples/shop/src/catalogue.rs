@@ -16,24 +16,24 @@ use http::HeaderName;
 use kv_client::Documents;
 use serde::{Deserialize, Serialize};
 
-use crate::cache::Goods;
+use crate::cache::GoodsCache;
 use crate::documents::{products, stock};
 use crate::rules::goods::{Filter, Item, Product, Stock};
 
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 
-type Cached<T> = ([(HeaderName, &'static str); 1], Json<T>);
+type ResponseWithCacheStatus<T> = ([(HeaderName, &'static str); 1], Json<T>);
 
 /// The goods that match.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub(crate) struct ProductList {
     /// In the order of their IDs.
     pub(crate) products: Vec<Item>,
 }
 
 #[derive(Clone)]
 struct Catalogue {
-    goods: Goods,
+    goods: GoodsCache,
     products: Documents<Product>,
     stock: Documents<Stock>,
 }
@@ -41,32 +41,34 @@ struct Catalogue {
 /// Runs the service.
 pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let catalogue = Catalogue {
-        goods: Goods::follow_in_background(&service.store),
+        goods: GoodsCache::watch_in_background(&service.store),
         products: products(&service.store),
         stock: stock(&service.store),
     };
+
     let router = Router::new()
-        .route("/products", get(list))
-        .route("/products/{id}", get(show))
+        .route("/products", get(list_products))
+        .route("/products/{id}", get(get_product))
         .with_state(catalogue);
     service.serve_api(&["/products"], router).await
 }
 
-async fn list(
+async fn list_products(
     State(catalogue): State<Catalogue>,
     Query(filter): Query<Filter>,
-) -> Result<Cached<Listing>, Problem> {
+) -> Result<ResponseWithCacheStatus<ProductList>, Problem> {
     let products = filter.select(catalogue.goods.items()?)?;
-    Ok(([(X_CACHE, "hit")], Json(Listing { products })))
+    Ok(([(X_CACHE, "hit")], Json(ProductList { products })))
 }
 
-async fn show(
+async fn get_product(
     State(catalogue): State<Catalogue>,
     Path(id): Path<String>,
-) -> Result<Cached<Item>, Problem> {
+) -> Result<ResponseWithCacheStatus<Item>, Problem> {
     if let Some(item) = catalogue.goods.item(&id).unwrap_or_default() {
         return Ok(([(X_CACHE, "hit")], Json(item)));
     }
+
     let (product, stock) = tokio::try_join!(catalogue.products.get(&id), catalogue.stock.get(&id))?;
     let product = product.ok_or_else(|| Problem::not_found("such product"))?;
     Ok((

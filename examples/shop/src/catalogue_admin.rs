@@ -19,13 +19,13 @@ use kv_client::{Client, Documents};
 use serde::{Deserialize, Serialize};
 
 use crate::documents::{products, stock};
-use crate::rules::delivery::Delivery;
 use crate::rules::goods::{Product, Stock};
+use crate::rules::product_update::Delivery;
 use crate::token::{User, Verifier};
 
 /// The response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Saved {
+pub(crate) struct SavedProduct {
     /// The ID of the product.
     pub(crate) product_id: String,
     /// The revision of the store with this change.
@@ -51,45 +51,50 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let admin = CatalogueAdmin {
         products: products(&service.store),
         stock: stock(&service.store),
-        verifier: Verifier::follow(&service),
+        verifier: Verifier::watch(&service),
         store: service.store.clone(),
     };
+
     let router = Router::new()
-        .route("/admin/products", post(put))
+        .route("/admin/products", post(save_product))
         .with_state(admin);
     service.serve_api(&["/admin/products"], router).await
 }
 
-async fn put(
+async fn save_product(
     State(service): State<CatalogueAdmin>,
     user: User,
-    Input(delivery): Input<Delivery>,
-) -> Result<(StatusCode, Json<Saved>), Problem> {
+    Input(update): Input<Delivery>,
+) -> Result<(StatusCode, Json<SavedProduct>), Problem> {
     if !user.is_staff {
         let message = "only staff can change products";
         return Err(Problem::new(StatusCode::FORBIDDEN, message));
     }
-    let id = delivery.product_id()?;
+
+    let id = update.product_id()?;
     loop {
-        let (known, stock) = tokio::try_join!(service.products.get(&id), service.stock.get(&id))?;
-        let product = delivery.product(known.as_ref().map(|known| &known.value))?;
-        let new = delivery.stock(stock.as_ref().map(|stock| stock.value))?;
+        let (existing, stock) =
+            tokio::try_join!(service.products.get(&id), service.stock.get(&id))?;
+        let product = update.apply_to_product(existing.as_ref().map(|existing| &existing.value))?;
+        let new_stock = update.apply_to_stock(stock.as_ref().map(|stock| stock.value))?;
+
         let conditions = vec![
-            service.products.as_read(&id, known.as_ref()),
+            service.products.as_read(&id, existing.as_ref()),
             service.stock.as_read(&id, stock.as_ref()),
         ];
         let changes = vec![
             service.products.put(&id, &product)?,
-            service.stock.put(&id, &new)?,
+            service.stock.put(&id, &new_stock)?,
         ];
+
         if let Some(revision) = service.store.change_if(conditions, changes).await? {
-            let quantity = new.quantity;
+            let quantity = new_stock.quantity;
             tracing::info!(product = id, quantity, staff = user.username, "stored");
             let status = match stock {
                 Some(_) => StatusCode::OK,
                 None => StatusCode::CREATED,
             };
-            let saved = Saved {
+            let saved = SavedProduct {
                 product_id: id,
                 revision,
             };

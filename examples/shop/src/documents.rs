@@ -3,7 +3,7 @@
 use kv_client::{Client, Documents};
 
 use crate::rules::goods::{Product, Stock};
-use crate::rules::order::{Order, Queued, Status};
+use crate::rules::order::{Order, QueuedTask, Status};
 
 /// All products by ID.
 pub(crate) fn products(store: &Client) -> Documents<Product> {
@@ -26,6 +26,6 @@ pub(crate) fn statuses(store: &Client) -> Documents<Status> {
 }
 
 /// The queue: what is due, by order.
-pub(crate) fn tasks(store: &Client) -> Documents<Queued> {
+pub(crate) fn tasks(store: &Client) -> Documents<QueuedTask> {
     Documents::new(store, "shop/tasks/")
 }

@@ -104,6 +104,7 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
     if matches!(command, Command::All { .. }) {
         args.listen.set_port(0);
     }
+
     let open = async |name| {
         let service = Service::open(&args, name)?;
         if after_setup {
@@ -114,6 +115,7 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
         }
         Ok(service)
     };
+
     match command {
         Command::Setup => setup::run(&args).await,
         Command::Passwords => {
@@ -147,8 +149,8 @@ mod tests {
 
     /// See tests/surface/README.md.
     #[test]
-    fn commands_flags_and_their_variables_remain() {
-        let line = CommandLine::of("shop", super::Cli::command());
+    fn released_command_line_is_still_accepted() {
+        let line = CommandLine::new("shop", super::Cli::command());
         check(Kind::Shop, &line.entries()).unwrap();
     }
 }

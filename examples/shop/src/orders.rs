@@ -22,17 +22,17 @@ use kv_client::{Client, Document, Documents};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::cache::Goods;
+use crate::cache::GoodsCache;
 use crate::documents::{orders, products, statuses, stock, tasks};
 use crate::rules::goods::{Product, Stock};
 use crate::rules::money::Cents;
-use crate::rules::order::{Line, Order, Queued, Status, Task, Wish, check};
+use crate::rules::order::{Order, QueuedTask, Status, Task, Wish, validate_items};
 use crate::token::{User, Verifier};
 
 /// The longest that placing an order takes.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause after the store has failed.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Orders in a history. The page with them says so.
 const HISTORY_MAX: u32 = 50;
 /// The field of a problem if the key belongs to another order.
@@ -50,7 +50,7 @@ struct NewOrder {
 
 /// What the customer learns about a new order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Placed {
+pub(crate) struct OrderReceipt {
     /// For `GET /orders/{id}`.
     pub(crate) order_id: String,
     /// Who has placed it. During an upgrade, the storefront may get a response without it.
@@ -65,7 +65,7 @@ pub(crate) struct Placed {
 pub(crate) struct OrderView {
     /// The ID.
     pub(crate) order_id: String,
-    /// As in [`Placed`].
+    /// As in [`OrderReceipt`].
     #[serde(default)]
     pub(crate) user_id: String,
     /// The order.
@@ -81,14 +81,14 @@ struct Orders {
     products: Documents<Product>,
     stock: Documents<Stock>,
     /// Both in memory.
-    goods: Goods,
+    goods: GoodsCache,
     orders: Documents<Order>,
     statuses: Documents<Status>,
-    tasks: Documents<Queued>,
+    tasks: Documents<QueuedTask>,
     verifier: Verifier,
     /// Held by the one order that tries again after a conflict. Otherwise many buyers of one
     /// product would make each other fail over and over.
-    contended: Arc<Mutex<()>>,
+    retry_lock: Arc<Mutex<()>>,
 }
 
 impl FromRef<Orders> for Verifier {
@@ -104,53 +104,56 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         store: store.clone(),
         products: products(store),
         stock: stock(store),
-        goods: Goods::follow(&service),
+        goods: GoodsCache::watch(&service),
         orders: orders(store),
         statuses: statuses(store),
         tasks: tasks(store),
-        verifier: Verifier::follow(&service),
-        contended: Arc::default(),
+        verifier: Verifier::watch(&service),
+        retry_lock: Arc::default(),
     };
+
     let router = Router::new()
-        .route("/orders", get(history).post(place))
-        .route("/orders/{id}", get(show))
+        .route("/orders", get(list_orders).post(place_order))
+        .route("/orders/{id}", get(get_order))
         .with_state(orders.clone());
     tokio::select! {
         served = service.serve_api(&["/orders"], router) => served,
-        () = orders.return_goods() => Ok(()),
+        () = orders.restock_declined_orders() => Ok(()),
     }
 }
 
-async fn place(
+async fn place_order(
     State(service): State<Orders>,
     user: User,
     headers: HeaderMap,
-    Input(new): Input<NewOrder>,
-) -> Result<(StatusCode, Json<Placed>), Problem> {
-    if new.user_id != user.id {
+    Input(request): Input<NewOrder>,
+) -> Result<(StatusCode, Json<OrderReceipt>), Problem> {
+    if request.user_id != user.id {
         let message = "the access token belongs to another user";
         return Err(Problem {
             status: StatusCode::FORBIDDEN,
             ..Problem::invalid("user_id", message)
         });
     }
-    check(&new.products)?;
+    validate_items(&request.products)?;
+
     let order_id = order_id(&headers)?;
     let name = format!("{}/{order_id}", user.id);
-    let placing = service.place(&name, &new);
+    let placing = service.place(&name, &request);
     let order = tokio::time::timeout(PLACE_TIMEOUT, placing)
         .await
         .map_err(|_| {
             let message = format!("the store did not answer in time: check GET /orders/{order_id}");
             Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
         })??;
+
     tracing::info!(order = name, total_price = %order.total_price, "placed");
-    let placed = Placed {
+    let receipt = OrderReceipt {
         order_id,
         user_id: user.id,
         total_price: order.total_price,
     };
-    Ok((StatusCode::CREATED, Json(placed)))
+    Ok((StatusCode::CREATED, Json(receipt)))
 }
 
 /// The ID of a new order: chosen by the client, so that it can repeat the request, or by us.
@@ -158,9 +161,11 @@ fn order_id(headers: &HeaderMap) -> Result<String, Problem> {
     let Some(key) = headers.get("idempotency-key") else {
         return Ok(new_id());
     };
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let key = key.to_str().unwrap_or_default();
-    if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.chars().all(is_plain) {
+    if key.is_empty()
+        || key.len() > KEY_BYTES_MAX
+        || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    {
         let message =
             format!("Idempotency-Key: expected up to {KEY_BYTES_MAX} letters, digits and hyphens");
         return Err(Problem::new(StatusCode::BAD_REQUEST, message));
@@ -168,7 +173,7 @@ fn order_id(headers: &HeaderMap) -> Result<String, Problem> {
     Ok(key.to_owned())
 }
 
-async fn show(
+async fn get_order(
     State(service): State<Orders>,
     user: User,
     Path(id): Path<String>,
@@ -178,7 +183,7 @@ async fn show(
     service.view(&user, order).await.map(Json)
 }
 
-async fn history(
+async fn list_orders(
     State(service): State<Orders>,
     user: User,
 ) -> Result<Json<Vec<OrderView>>, Problem> {
@@ -187,49 +192,51 @@ async fn history(
     futures::future::try_join_all(views).await.map(Json)
 }
 
-/// A product and its stock, as they were read.
-struct Shelf {
+/// The sale of one product, with the product and its stock as they were read.
+struct PendingSale {
     product: Document<Product>,
     stock: Document<Stock>,
     /// The stock after the sale.
-    left: Stock,
+    remaining: Stock,
 }
 
-impl Shelf {
-    /// Checks that there is enough for the wish at this position of an order.
+impl PendingSale {
+    /// Checks that there is enough for the item at this position of an order.
     fn new(
-        at: usize,
-        wish: &Wish,
+        index: usize,
+        item: &Wish,
         found: Option<(Document<Product>, Document<Stock>)>,
-    ) -> Result<Shelf, Problem> {
+    ) -> Result<PendingSale, Problem> {
         let Some((product, stock)) = found else {
-            let message = format!("there is no product {:?}", wish.product_id);
+            let message = format!("there is no product {:?}", item.product_id);
             return Err(Problem::invalid(
-                format!("products[{at}].product_id"),
+                format!("products[{index}].product_id"),
                 message,
             ));
         };
-        let field = format!("products[{at}].quantity");
-        let left = stock
+
+        let field = format!("products[{index}].quantity");
+        let remaining = stock
             .value
-            .sell(wish.quantity, &product.value.name, &field)?;
-        Ok(Shelf {
+            .sell(item.quantity, &product.value.name, &field)?;
+        Ok(PendingSale {
             product,
             stock,
-            left,
+            remaining,
         })
     }
 }
 
 impl NewOrder {
-    /// The order at the prices on the shelves, unless the customer has seen others.
-    fn priced(&self, shelves: &[Shelf]) -> Result<Order, Problem> {
-        let products = shelves.iter().map(|shelf| &shelf.product);
-        let pieces = self.products.iter().map(|wish| wish.quantity);
-        let order = Order::new(products.zip(pieces), chrono::Utc::now())?;
+    /// The order at the prices that were read, unless the customer has seen others.
+    fn to_order(&self, sales: &[PendingSale]) -> Result<Order, Problem> {
+        let products = sales.iter().map(|sale| &sale.product);
+        let quantities = self.products.iter().map(|item| item.quantity);
+        let order = Order::new(products.zip(quantities), chrono::Utc::now())?;
+
         if self
             .total_price
-            .is_some_and(|seen| seen != order.total_price)
+            .is_some_and(|expected_price| expected_price != order.total_price)
         {
             let message = format!("the price has changed: it is €{} now", order.total_price);
             return Err(Problem::conflict("total_price", message));
@@ -241,17 +248,20 @@ impl NewOrder {
 impl Orders {
     /// Places an order, at most once for each name. It tries again when somebody else has bought
     /// the same product, and when the outcome is unknown.
-    async fn place(&self, name: &str, new: &NewOrder) -> Result<Order, Problem> {
-        let mut turn = None;
+    async fn place(&self, name: &str, request: &NewOrder) -> Result<Order, Problem> {
+        let mut retry_guard = None;
         let mut may_be_placed = false;
-        let mut attempt = self.place_from_memory(name, new).await;
+        let mut attempt = self.place_from_memory(name, request).await;
         if matches!(attempt, Ok(None)) {
-            attempt = self.try_place(name, new).await;
+            attempt = self.try_place(name, request).await;
         }
+
         loop {
             match attempt {
                 Ok(Some(order)) => return Ok(order),
-                Ok(None) if turn.is_none() => turn = Some(self.contended.lock().await),
+                Ok(None) if retry_guard.is_none() => {
+                    retry_guard = Some(self.retry_lock.lock().await)
+                }
                 Ok(None) => {}
                 // The answer of the store was lost. Keep trying until the outcome is known, or the
                 // caller gives up.
@@ -261,72 +271,81 @@ impl Orders {
                 Err(problem)
                     if may_be_placed && problem.status == StatusCode::SERVICE_UNAVAILABLE =>
                 {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Err(problem) => return Err(problem),
             }
-            attempt = self.try_place(name, new).await;
+            attempt = self.try_place(name, request).await;
         }
     }
 
     /// Most orders need no reads, because the goods in memory are current. The transaction checks
-    /// that. None if they are not, or if they speak against the order: only the store can tell for
+    /// that. None if they are not, or if they do not allow the order: only the store can tell for
     /// sure.
     async fn place_from_memory(
         &self,
         name: &str,
-        new: &NewOrder,
+        request: &NewOrder,
     ) -> Result<Option<Order>, Problem> {
-        let wishes = new.products.iter().enumerate();
-        let shelves =
-            wishes.map(|(at, wish)| Shelf::new(at, wish, self.goods.shelf(&wish.product_id)));
-        let Ok(shelves) = shelves.collect::<Result<Vec<_>, _>>() else {
+        let items = request.products.iter().enumerate();
+        let sales = items.map(|(index, item)| {
+            PendingSale::new(index, item, self.goods.product_with_stock(&item.product_id))
+        });
+        let Ok(sales) = sales.collect::<Result<Vec<_>, _>>() else {
             return Ok(None);
         };
-        match new.priced(&shelves) {
-            Ok(order) => self.enter(name, order, &shelves).await,
+
+        match request.to_order(&sales) {
+            Ok(order) => self.commit_order(name, order, &sales).await,
             Err(_) => Ok(None),
         }
     }
 
     /// Takes the goods and stores the order in one transaction, unless it is there already. None if
     /// something has changed meanwhile.
-    async fn try_place(&self, name: &str, new: &NewOrder) -> Result<Option<Order>, Problem> {
-        let wishes = &new.products;
-        let (placed, shelves) = tokio::join!(self.orders.get(name), self.shelves(wishes));
-        if let Some(placed) = placed? {
-            return same_order(placed.value, wishes).map(Some);
+    async fn try_place(&self, name: &str, request: &NewOrder) -> Result<Option<Order>, Problem> {
+        let items = &request.products;
+        let (existing, sales) = tokio::join!(self.orders.get(name), self.prepare_sales(items));
+        if let Some(existing) = existing? {
+            return ensure_same_products(existing.value, items).map(Some);
         }
-        let shelves = match shelves {
-            Ok(shelves) => shelves,
+
+        let sales = match sales {
+            Ok(sales) => sales,
             // Perhaps this very order has taken the last piece since it was looked for.
             Err(problem) => {
-                let placed = self.orders.get(name).await?.ok_or(problem)?;
-                return same_order(placed.value, wishes).map(Some);
+                let existing = self.orders.get(name).await?.ok_or(problem)?;
+                return ensure_same_products(existing.value, items).map(Some);
             }
         };
-        self.enter(name, new.priced(&shelves)?, &shelves).await
+        self.commit_order(name, request.to_order(&sales)?, &sales)
+            .await
     }
 
     /// Reads what is wanted, and checks that there is enough of it.
-    async fn shelves(&self, wishes: &[Wish]) -> Result<Vec<Shelf>, Problem> {
-        let shelf = async |(at, wish): (usize, &Wish)| {
-            let (product, stock) = tokio::try_join!(
-                self.products.get(&wish.product_id),
-                self.stock.get(&wish.product_id)
-            )?;
-            Shelf::new(at, wish, product.zip(stock))
-        };
-        futures::future::try_join_all(wishes.iter().enumerate().map(shelf)).await
+    async fn prepare_sales(&self, items: &[Wish]) -> Result<Vec<PendingSale>, Problem> {
+        let reads = items
+            .iter()
+            .enumerate()
+            .map(|(index, item)| self.prepare_sale(index, item));
+        futures::future::try_join_all(reads).await
     }
 
-    /// Stores an order, and takes its products from the shelves. None if something has changed in
+    async fn prepare_sale(&self, index: usize, item: &Wish) -> Result<PendingSale, Problem> {
+        let (product, stock) = tokio::try_join!(
+            self.products.get(&item.product_id),
+            self.stock.get(&item.product_id)
+        )?;
+        PendingSale::new(index, item, product.zip(stock))
+    }
+
+    /// Stores an order, and takes its products from the stock. None if something has changed in
     /// the meantime.
-    async fn enter(
+    async fn commit_order(
         &self,
         name: &str,
         order: Order,
-        shelves: &[Shelf],
+        sales: &[PendingSale],
     ) -> Result<Option<Order>, Problem> {
         let amount = order.total_price;
         let mut conditions = vec![self.orders.absent(name)];
@@ -334,25 +353,24 @@ impl Orders {
             self.orders.put(name, &order)?,
             self.statuses.put(name, &Status::New)?,
             self.tasks
-                .put(name, &Queued::new(Task::Charge { amount }))?,
+                .put(name, &QueuedTask::new(Task::Charge { amount }))?,
         ];
-        for Shelf {
+
+        for PendingSale {
             product,
             stock,
-            left,
-        } in shelves
+            remaining,
+        } in sales
         {
             conditions.extend([
                 self.products.unchanged(product),
                 self.stock.unchanged(stock),
             ]);
-            changes.push(self.stock.put(&stock.name, left)?);
+            changes.push(self.stock.put(&stock.name, remaining)?);
         }
-        Ok(self
-            .store
-            .change_if(conditions, changes)
-            .await?
-            .map(|_| order))
+
+        let revision = self.store.change_if(conditions, changes).await?;
+        Ok(revision.map(|_| order))
     }
 
     /// An order of this user, named by its ID alone, with its status.
@@ -368,26 +386,31 @@ impl Orders {
 
     /// Returns the goods of declined orders to the stock. All instances do this, and the
     /// transaction makes sure that it happens once.
-    async fn return_goods(&self) {
+    async fn restock_declined_orders(&self) {
         let mut tasks = self.tasks.mirror();
         loop {
             let due = tasks.changed().await;
             for task in due.values().filter(|task| task.value.task == Task::Return) {
-                let what = format!("return the goods of {}", task.name);
-                let returned = retry(&what, || self.return_order(task));
-                RequestId::scope(task.value.request_id.clone(), returned).await;
+                let action = format!("return the goods of {}", task.name);
+                let restocking = retry(&action, || self.restock_order(task));
+                RequestId::scope(task.value.request_id.clone(), restocking).await;
             }
         }
     }
 
-    async fn return_order(&self, task: &Document<Queued>) -> Result<(), Problem> {
+    async fn restock_order(&self, task: &Document<QueuedTask>) -> Result<(), Problem> {
         loop {
-            let (now, order) =
+            let (current_task, order) =
                 tokio::try_join!(self.tasks.get(&task.name), self.orders.get(&task.name))?;
-            let is_due = now.is_some_and(|now| now.revision == task.revision);
-            let Some(order) = order.filter(|_| is_due) else {
+            let is_due =
+                current_task.is_some_and(|current_task| current_task.revision == task.revision);
+            if !is_due {
+                return Ok(());
+            }
+            let Some(order) = order else {
                 return Ok(());
             };
+
             let mut conditions = vec![self.tasks.unchanged(task)];
             let mut changes = vec![
                 self.tasks.remove(&task.name),
@@ -398,10 +421,11 @@ impl Orders {
                 let Some(stock) = self.stock.get(&line.product_id).await? else {
                     continue;
                 };
-                let full = stock.value.take_back(line.quantity);
+                let restocked = stock.value.restock(line.quantity);
                 conditions.push(self.stock.unchanged(&stock));
-                changes.push(self.stock.put(&stock.name, &full)?);
+                changes.push(self.stock.put(&stock.name, &restocked)?);
             }
+
             if self.store.change_if(conditions, changes).await?.is_some() {
                 tracing::info!(order = task.name, "cancelled, and the goods returned");
                 return Ok(());
@@ -411,13 +435,15 @@ impl Orders {
 }
 
 /// An order that was placed before, if it is for the same products.
-fn same_order(placed: Order, wishes: &[Wish]) -> Result<Order, Problem> {
-    let is_same = |(line, wish): (&Line, &Wish)| {
-        line.product_id == wish.product_id && line.quantity == wish.quantity
-    };
-    if placed.products.len() == wishes.len() && placed.products.iter().zip(wishes).all(is_same) {
-        return Ok(placed);
+fn ensure_same_products(existing: Order, items: &[Wish]) -> Result<Order, Problem> {
+    let is_same = existing.products.len() == items.len()
+        && existing.products.iter().zip(items).all(|(line, item)| {
+            line.product_id == item.product_id && line.quantity == item.quantity
+        });
+    if is_same {
+        return Ok(existing);
     }
+
     let message =
         "there is another order with this Idempotency-Key: check your orders, and use a new key";
     Err(Problem::conflict(KEY_FIELD, message))

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::documents::{statuses, tasks};
 use crate::provider::{Charge, Verdict};
 use crate::rules::money::Cents;
-use crate::rules::order::{Queued, Status, Task};
+use crate::rules::order::{QueuedTask, Status, Task};
 
 /// A leader that has not renewed its lease for so long is replaced.
 const LEASE_TTL_S: i64 = 3;
@@ -29,9 +29,9 @@ const CHARGES_MAX: usize = 32;
 /// How long the provider may take.
 const CHARGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the provider is asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long packing takes in this example.
-const PACKING: Duration = Duration::from_secs(2);
+const PACKING_TIME: Duration = Duration::from_secs(2);
 
 /// Flags of the service.
 #[derive(Clone, Debug, clap::Args)]
@@ -56,11 +56,12 @@ pub(crate) async fn run(service: Service, args: Args) -> anyhow::Result<()> {
         host: service.host.clone(),
         provider: Http::new(&args.provider, CHARGE_TIMEOUT),
         breaker: Mutex::new(Breaker::new(BreakerRules::default())),
-        turns: Semaphore::new(CHARGES_MAX),
+        charge_permits: Semaphore::new(CHARGES_MAX),
     });
+
     let lead = async {
         loop {
-            retry("lead", || payments.lead()).await;
+            retry("lead", || payments.run_as_leader()).await;
         }
     };
     tokio::select! {
@@ -72,59 +73,63 @@ pub(crate) async fn run(service: Service, args: Args) -> anyhow::Result<()> {
 struct Payments {
     store: Client,
     statuses: Documents<Status>,
-    tasks: Documents<Queued>,
+    tasks: Documents<QueuedTask>,
     host: String,
     provider: Http,
     breaker: Mutex<Breaker>,
     /// Limits how many charges run at the same time.
-    turns: Semaphore,
+    charge_permits: Semaphore,
 }
 
 impl Payments {
     /// Waits until it leads, and then works until it no longer does.
-    async fn lead(self: &Arc<Self>) -> Result<(), kv_client::Error> {
+    async fn run_as_leader(self: &Arc<Self>) -> Result<(), kv_client::Error> {
         let lease = self.store.lease(LEASE_TTL_S).await?;
         let leadership = self
             .store
             .campaign(&lease, b"shop/payments-leader", self.host.clone().into())
             .await?;
         tracing::info!(leader = self.host, "leads");
+
         tokio::select! {
-            () = self.work(Arc::new(leadership)) => {}
+            () = self.process_tasks(Arc::new(leadership)) => {}
             loss = lease.lost() => tracing::warn!(%loss, "no longer leads"),
         }
         Ok(())
     }
 
     /// Works on everything that is due. Dropping it ends all work in progress.
-    async fn work(self: &Arc<Self>, leadership: Arc<Leadership>) {
+    async fn process_tasks(self: &Arc<Self>, leadership: Arc<Leadership>) {
         let mut tasks = self.tasks.mirror();
         let mut due = tasks.changed().await;
         // Tasks are tracked by revision, because one order has several tasks in sequence.
         let mut started = HashSet::new();
-        let mut working = JoinSet::new();
+        let mut workers = JoinSet::new();
+
         loop {
             let listed: HashSet<i64> = due.values().map(|task| task.revision).collect();
             started.retain(|revision| listed.contains(revision));
+
             for task in due.values().filter(|task| task.value.task != Task::Return) {
                 if started.insert(task.revision) {
                     let payments = Arc::clone(self);
                     let leadership = Arc::clone(&leadership);
                     let id = task.value.request_id.clone();
                     let task = task.clone();
-                    let finished = async move { payments.finish(&task, &leadership).await };
-                    working.spawn(RequestId::scope(id, finished));
+                    let processing = async move { payments.process_task(&task, &leadership).await };
+                    workers.spawn(RequestId::scope(id, processing));
                 }
             }
+
             tokio::select! {
                 changed = tasks.changed() => due = changed,
-                Some(_) = working.join_next() => {}
+                Some(_) = workers.join_next() => {}
             }
         }
     }
 
     /// Does one task, however often it must be tried.
-    async fn finish(&self, task: &Document<Queued>, leadership: &Leadership) {
+    async fn process_task(&self, task: &Document<QueuedTask>, leadership: &Leadership) {
         let (status, next) = match task.value.task {
             Task::Charge { amount } => match self.charge(&task.name, amount).await {
                 Verdict::Approved => (Some(Status::Paid), Some(Task::Ship)),
@@ -132,31 +137,36 @@ impl Payments {
                 Verdict::Declined => (None, Some(Task::Return)),
             },
             Task::Ship => {
-                tokio::time::sleep(PACKING).await;
+                tokio::time::sleep(PACKING_TIME).await;
                 (Some(Status::Shipped), None)
             }
             Task::Return => return,
         };
-        let what = format!("store the status of {}", task.name);
-        retry(&what, || self.store_outcome(task, leadership, status, next)).await;
+
+        let action = format!("store the status of {}", task.name);
+        retry(&action, || {
+            self.store_outcome(task, leadership, status, next)
+        })
+        .await;
     }
 
     /// Stores the outcome of a task, unless another leader has already done so.
     async fn store_outcome(
         &self,
-        task: &Document<Queued>,
+        task: &Document<QueuedTask>,
         leadership: &Leadership,
         status: Option<Status>,
         next: Option<Task>,
     ) -> Result<(), kv_client::DocumentError> {
         let conditions = vec![leadership.is_current(), self.tasks.unchanged(task)];
         let mut changes = vec![match next {
-            Some(next) => self.tasks.put(&task.name, &Queued::new(next))?,
+            Some(next) => self.tasks.put(&task.name, &QueuedTask::new(next))?,
             None => self.tasks.remove(&task.name),
         }];
         if let Some(status) = status {
             changes.push(self.statuses.put(&task.name, &status)?);
         }
+
         let order = &task.name;
         match (self.store.change_if(conditions, changes).await?, status) {
             (Some(_), Some(status)) => tracing::info!(order, "{status}"),
@@ -173,7 +183,7 @@ impl Payments {
     /// asked.
     async fn charge(&self, order: &str, amount: Cents) -> Verdict {
         // The semaphore is never closed.
-        let _turn = self.turns.acquire().await;
+        let _permit = self.charge_permits.acquire().await;
         loop {
             if self.breaker.lock().admits(Instant::now()) {
                 match self.try_charge(order, amount).await {
@@ -187,7 +197,7 @@ impl Payments {
                     }
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -201,6 +211,7 @@ impl Payments {
             .provider
             .send(request, serde_json::to_vec(&charge)?)
             .await?;
+
         anyhow::ensure!(response.status().is_success(), "{}", response.status());
         Ok(serde_json::from_slice(response.body())?)
     }

@@ -59,7 +59,7 @@ pub(crate) enum Verdict {
 
 /// A charge as the provider has it in its books.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct LedgerEntry {
     /// The amount.
     pub(crate) amount: Cents,
     /// The decision.
@@ -70,7 +70,7 @@ pub(crate) struct Entry {
 
 struct Provider {
     args: Args,
-    books: Mutex<BTreeMap<String, Entry>>,
+    ledger: Mutex<BTreeMap<String, LedgerEntry>>,
 }
 
 /// Runs the provider.
@@ -81,14 +81,16 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         format!("cannot listen on {address}: choose another port with --listen-provider")
     })?;
     tracing::info!(%address, "the payment provider is open");
+
     let provider = Provider {
         args,
-        books: Mutex::default(),
+        ledger: Mutex::default(),
     };
     let router = Router::new()
-        .route("/charges", get(list).post(charge))
+        .route("/charges", get(list_charges).post(charge))
         .layer(middleware::from_fn(observe))
         .with_state(Arc::new(provider));
+
     let stop = kv_process::lifeline::shutdown()?;
     Ok(axum::serve(listener, router)
         .with_graceful_shutdown(stop)
@@ -99,39 +101,47 @@ async fn charge(
     State(provider): State<Arc<Provider>>,
     Input(charge): Input<Charge>,
 ) -> Result<Json<Verdict>, Problem> {
-    let out_of_order = || Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "something went wrong");
-    let luck = rand::random_range(0..100);
+    let simulated_failure =
+        || Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "something went wrong");
+    let roll_percent = rand::random_range(0..100);
     tokio::time::sleep(Duration::from_millis(rand::random_range(
         0..=provider.args.slow,
     )))
     .await;
-    if luck < provider.args.fail / 2 {
-        return Err(out_of_order());
+
+    // Half of the failures happen before the charge, and half after it.
+    if roll_percent < provider.args.fail / 2 {
+        return Err(simulated_failure());
     }
-    let verdict = provider.enter(charge);
-    if luck < provider.args.fail {
-        return Err(out_of_order());
+    let verdict = provider.record_charge(charge);
+    if roll_percent < provider.args.fail {
+        return Err(simulated_failure());
     }
     Ok(Json(verdict))
 }
 
-async fn list(State(provider): State<Arc<Provider>>) -> Json<BTreeMap<String, Entry>> {
-    Json(provider.books.lock().clone())
+async fn list_charges(
+    State(provider): State<Arc<Provider>>,
+) -> Json<BTreeMap<String, LedgerEntry>> {
+    Json(provider.ledger.lock().clone())
 }
 
 impl Provider {
-    fn enter(&self, charge: Charge) -> Verdict {
-        let mut books = self.books.lock();
+    fn record_charge(&self, charge: Charge) -> Verdict {
+        let mut ledger = self.ledger.lock();
         let order = charge.order_id.clone();
-        let entry = books.entry(charge.order_id).or_insert_with(|| Entry {
-            amount: charge.amount,
-            verdict: if charge.amount <= self.args.limit {
-                Verdict::Approved
-            } else {
-                Verdict::Declined
-            },
-            requests: 0,
-        });
+        let entry = ledger
+            .entry(charge.order_id)
+            .or_insert_with(|| LedgerEntry {
+                amount: charge.amount,
+                verdict: if charge.amount <= self.args.limit {
+                    Verdict::Approved
+                } else {
+                    Verdict::Declined
+                },
+                requests: 0,
+            });
+
         entry.requests += 1;
         match entry.requests {
             1 => {

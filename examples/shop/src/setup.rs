@@ -25,9 +25,9 @@ use kv_client::proto::etcdserverpb::{
 use kv_client::{Client, Config, Credentials, DocumentError, Documents, Error, prefix_end};
 use kv_process::private;
 
-use crate::accounts::{Account, accounts, hash};
+use crate::accounts::{Account, accounts, hash_password};
 use crate::documents::{products, stock};
-use crate::rules::goods::{Product, Stock, id_of};
+use crate::rules::goods::{Product, Stock, product_id_from_name};
 use crate::rules::money::Cents;
 
 /// The longest that the store may take to start.
@@ -95,9 +95,10 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let secrets = secrets
         .context("--secrets is missing: specify a folder for the passwords of the services")?;
     write_passwords(secrets)?;
+
     let root = Credentials {
         name: "root".to_owned(),
-        password: password(secrets, "root")?,
+        password: read_or_create_password(secrets, "root")?,
     };
     let store = Client::new(Config {
         credentials: Some(root),
@@ -105,16 +106,19 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
         ..Config::new(&args.store)
     })
     .context("--store")?;
-    let answered = retry("reach the store", || store.auth_status());
-    let answered = tokio::time::timeout(STORE_TIMEOUT, answered).await;
-    let has_users = answered.context("the store did not answer")?.enabled;
+
+    let auth_status = retry("reach the store", || store.auth_status());
+    let auth_status = tokio::time::timeout(STORE_TIMEOUT, auth_status).await;
+    let is_auth_enabled = auth_status.context("the store did not answer")?.enabled;
+
     reserve_paths(&store).await?;
-    add_staff(&store, &password(secrets, "staff")?).await?;
+    add_staff(&store, &read_or_create_password(secrets, "staff")?).await?;
     add_goods(&store).await?;
-    if !has_users {
+    if !is_auth_enabled {
         add_users(&store, secrets).await?;
         store.auth_enable().await?;
     }
+
     tracing::info!(
         "the shop is ready; staff log in as \"staff\" with the password in {}/staff",
         secrets.display()
@@ -126,21 +130,23 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
 pub(crate) fn write_passwords(secrets: &Path) -> anyhow::Result<()> {
     let services = SERVICES.map(|(name, ..)| name);
     let mut names = services.into_iter().chain(["balancer", "root", "staff"]);
-    names.try_for_each(|name| password(secrets, name).map(drop))
+    names.try_for_each(|name| read_or_create_password(secrets, name).map(drop))
 }
 
 /// The password of a user, from its file. The first call creates it.
-fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
+fn read_or_create_password(secrets: &Path, name: &str) -> anyhow::Result<String> {
     let mut file = secrets.join(name);
     if file.is_dir() {
         // In containers, this is a volume that only this service can read.
         file.push(name);
     }
+
     match read_password(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         // A file that cannot be read is not replaced: it may have the only copy of a password.
-        known => return known.with_context(|| format!("cannot read {}", file.display())),
+        result => return result.with_context(|| format!("cannot read {}", file.display())),
     }
+
     let password = new_secret();
     // Services wait for the file, so it must appear complete. It must also survive a power failure,
     // because the store remembers the user: without the password, the service would be locked out.
@@ -163,9 +169,10 @@ async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
     });
     try_join_all(roles).await?;
     add_role(store, "balancer", [("services/".to_owned(), Type::Read)]).await?;
+
     let services = SERVICES.map(|(name, ..)| name);
     for name in services.into_iter().chain(["balancer", "root"]) {
-        add_user(store, name, password(secrets, name)?).await?;
+        add_user(store, name, read_or_create_password(secrets, name)?).await?;
     }
     Ok(())
 }
@@ -179,7 +186,8 @@ async fn add_role(
     let role = AuthRoleAddRequest {
         name: name.to_owned(),
     };
-    unless_known(store.role_add(role).await)?;
+    ignore_already_exists(store.role_add(role).await)?;
+
     for (prefix, kind) in permissions {
         let permission = Permission {
             perm_type: kind.into(),
@@ -198,7 +206,8 @@ async fn add_user(store: &Client, name: &str, password: String) -> Result<(), Er
         password,
         ..AuthUserAddRequest::default()
     };
-    unless_known(store.user_add(user).await)?;
+    ignore_already_exists(store.user_add(user).await)?;
+
     let grant = AuthUserGrantRoleRequest {
         user: name.to_owned(),
         role: name.to_owned(),
@@ -207,21 +216,22 @@ async fn add_user(store: &Client, name: &str, password: String) -> Result<(), Er
 }
 
 /// What is already there was added by an earlier run that did not finish.
-fn unless_known<T>(added: Result<T, Error>) -> Result<(), Error> {
-    match added {
+fn ignore_already_exists<T>(result: Result<T, Error>) -> Result<(), Error> {
+    match result {
         Err(Error::Rejected { message, .. }) if message.contains("already exists") => Ok(()),
-        added => added.map(drop),
+        result => result.map(drop),
     }
 }
 
 /// Only `root` can write these keys: the services' own permissions begin at `services/NAME/`.
 async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
     let reservations = Documents::new(store, "services/");
-    let reserve =
-        |(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths }));
+    let puts = PATHS
+        .into_iter()
+        .map(|(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths })));
     // All at once, or else `/` would take the paths of the others for a moment.
-    let all = PATHS.into_iter().map(reserve).collect::<Result<_, _>>()?;
-    store.change_if(Vec::new(), all).await?;
+    let changes = puts.collect::<Result<_, _>>()?;
+    store.change_if(Vec::new(), changes).await?;
     Ok(())
 }
 
@@ -229,9 +239,10 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
     let staff = Account {
         user_id: new_id(),
         email: "staff@example.com".to_owned(),
-        password_hash: hash(password.trim_start_matches('\u{feff}'))?,
+        password_hash: hash_password(password.trim_start_matches('\u{feff}'))?,
         is_staff: true,
     };
+
     match accounts(store).create("staff", staff).await {
         Err(DocumentError::Exists(_)) => Ok(()),
         created => Ok(created.map(drop)?),
@@ -241,7 +252,7 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
 async fn add_goods(store: &Client) -> anyhow::Result<()> {
     let products = products(store);
     let stocks = stock(store);
-    let mut added = Vec::new();
+    let mut writes = Vec::new();
     for (name, category, price, picture, quantity, description) in GOODS {
         let product = Product {
             name: name.to_owned(),
@@ -251,14 +262,16 @@ async fn add_goods(store: &Client) -> anyhow::Result<()> {
             description: description.to_owned(),
             image_url: String::new(),
         };
-        let id = id_of(name);
+
+        let id = product_id_from_name(name);
         let changes = vec![
             products.put(&id, &product)?,
             stocks.put(&id, &Stock { quantity })?,
         ];
-        added.push(store.change_if(vec![products.absent(&id)], changes));
+        writes.push(store.change_if(vec![products.absent(&id)], changes));
     }
-    try_join_all(added).await?;
+
+    try_join_all(writes).await?;
     Ok(())
 }
 
@@ -271,12 +284,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("root");
         std::fs::write(&file, b"\xff\xfes\x003\0\r\0\n\0").unwrap();
-        assert_eq!(password(dir.path(), "root").unwrap(), "s3");
+        assert_eq!(read_or_create_password(dir.path(), "root").unwrap(), "s3");
+
         std::fs::write(&file, b"canary\xe9").unwrap();
-        let said = format!("{:#}", password(dir.path(), "root").unwrap_err());
+        let message = format!(
+            "{:#}",
+            read_or_create_password(dir.path(), "root").unwrap_err()
+        );
         assert!(
-            said.ends_with("/root: line 1 is not UTF-8: save the text as UTF-8"),
-            "{said}"
+            message.ends_with("/root: line 1 is not UTF-8: save the text as UTF-8"),
+            "{message}"
         );
         assert_eq!(std::fs::read(&file).unwrap(), b"canary\xe9");
     }

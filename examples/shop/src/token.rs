@@ -16,9 +16,9 @@ use example_service::{Problem, Service};
 /// How long an access token is valid. Afterwards, clients get a new one with their refresh token.
 const TTL_S: u64 = 15 * 60;
 /// Valid tokens that are remembered.
-const KNOWN_MAX: usize = 10_000;
+const CACHED_TOKENS_MAX: usize = 10_000;
 /// The name of the documents with the keys.
-const KEY: &str = "accounts";
+const KEY_NAME: &str = "accounts";
 
 /// Somebody who is logged in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,21 +61,22 @@ impl Issuer {
     pub(crate) async fn open(store: &Client) -> anyhow::Result<Issuer> {
         let private_keys: Documents<Pem> = Documents::new(store, "shop/private-keys/");
         loop {
-            if let Some(known) = private_keys.get(KEY).await? {
+            if let Some(stored) = private_keys.get(KEY_NAME).await? {
                 return Ok(Issuer {
-                    private_key: known.value,
+                    private_key: stored.value,
                 });
             }
+
             let pair = rcgen::KeyPair::generate()?;
             let private = pair.serialize_pem();
             let public = pair.public_key_pem();
-            let both = vec![
-                private_keys.put(KEY, &Pem { pem: private })?,
-                public_keys(store).put(KEY, &Pem { pem: public })?,
+            let changes = vec![
+                private_keys.put(KEY_NAME, &Pem { pem: private })?,
+                public_keys(store).put(KEY_NAME, &Pem { pem: public })?,
             ];
             // Changes nothing if another instance was faster.
             store
-                .change_if(vec![private_keys.absent(KEY)], both)
+                .change_if(vec![private_keys.absent(KEY_NAME)], changes)
                 .await?;
         }
     }
@@ -94,40 +95,42 @@ impl Issuer {
 pub(crate) struct Verifier {
     keys: Mirror<Pem>,
     /// Tokens that were valid: to check a signature takes longer than most requests.
-    known: Arc<Mutex<HashMap<String, Claims>>>,
+    verified_tokens: Arc<Mutex<HashMap<String, Claims>>>,
 }
 
 impl Verifier {
     /// Starts to follow the public key.
-    pub(crate) fn follow(service: &Service) -> Verifier {
+    pub(crate) fn watch(service: &Service) -> Verifier {
         Verifier {
             keys: service.mirror(&public_keys(&service.store)),
-            known: Arc::default(),
+            verified_tokens: Arc::default(),
         }
     }
 
     /// The user whose token this is, or 401 if it is not valid or has expired.
-    pub(crate) fn user(&self, token: &str) -> Result<User, Problem> {
+    pub(crate) fn authenticate(&self, token: &str) -> Result<User, Problem> {
         let now = jsonwebtoken::get_current_timestamp();
-        let known = self.known.lock().get(token).cloned();
-        if let Some(claims) = known.filter(|claims| claims.exp > now) {
+        let cached = self.verified_tokens.lock().get(token).cloned();
+        if let Some(claims) = cached.filter(|claims| claims.exp > now) {
             return Ok(claims.user);
         }
-        let claims = self.check(token)?;
-        let mut known = self.known.lock();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
+
+        let claims = self.verify(token)?;
+        let mut cached = self.verified_tokens.lock();
+        if cached.len() >= CACHED_TOKENS_MAX {
+            cached.clear();
         }
-        known.insert(token.to_owned(), claims.clone());
+        cached.insert(token.to_owned(), claims.clone());
         Ok(claims.user)
     }
 
-    fn check(&self, token: &str) -> Result<Claims, Problem> {
+    fn verify(&self, token: &str) -> Result<Claims, Problem> {
         let keys = self.keys.documents().unwrap_or_default();
-        let key = keys.get(KEY).ok_or_else(|| {
+        let key = keys.get(KEY_NAME).ok_or_else(|| {
             let message = "tokens cannot be checked yet: try again in a moment";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
         })?;
+
         let mut validation = Validation::new(Algorithm::ES256);
         // By default, tokens are accepted for a minute after they have expired.
         validation.leeway = 0;
@@ -152,7 +155,7 @@ where
             .and_then(|value| value.to_str().ok()?.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
             .ok_or_else(unauthorized)?;
-        Verifier::from_ref(state).user(token)
+        Verifier::from_ref(state).authenticate(token)
     }
 }
 

@@ -16,8 +16,8 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use kv_client::proto::origin;
 
-use crate::accounts::{LoggedIn, Login};
-use crate::backend::{self, Backend, Call};
+use crate::accounts::{Login, LoginResponse};
+use crate::backend::{self, Backend, CallOptions};
 use crate::token::{User, Verifier};
 
 /// How long a browser keeps cookies, in seconds: as long as a refresh token.
@@ -27,7 +27,7 @@ const COOKIE_MAX_AGE_S: u32 = 30 * 24 * 3600;
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src 'self' http: https:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 /// The message for a request that none of the pages would send.
-pub(crate) const UNREADABLE: &str =
+pub(crate) const MALFORMED_REQUEST: &str =
     "the form or the address is not valid, and nothing has changed: go back and try again";
 
 const SVG: &str = "image/svg+xml";
@@ -57,7 +57,7 @@ const FILES: [(&str, &str, &str); 13] = [
 
 /// What every page needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Web {
+pub(crate) struct WebContext {
     /// The host that answers, shown at the top left.
     pub(crate) host: Arc<str>,
     /// The other services.
@@ -74,7 +74,7 @@ pub(crate) struct Visitor {
     pub(crate) token: Option<String>,
     refresh_token: Option<String>,
     /// True if the login could not be checked, because the service `accounts` is not available.
-    is_unknown: bool,
+    is_login_unknown: bool,
 }
 
 impl Visitor {
@@ -88,104 +88,109 @@ pub(crate) type Cookies = Vec<HeaderValue>;
 
 /// What the header of every page shows.
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub(crate) struct PageFrame {
     /// The host that answered.
     pub(crate) host: Arc<str>,
     /// The name of the user.
     pub(crate) username: Option<String>,
     /// True if the login could not be checked.
-    pub(crate) is_unknown: bool,
+    pub(crate) is_login_unknown: bool,
     /// Pieces in the cart.
-    pub(crate) pieces: u32,
+    pub(crate) cart_quantity: u32,
 }
 
 #[derive(Template)]
 #[template(path = "problem.html")]
 struct ProblemPage {
-    frame: Frame,
+    frame: PageFrame,
     message: String,
 }
 
-impl Web {
+impl WebContext {
     /// For a service with pages.
-    pub(crate) fn open(service: &Service, args: &backend::Args) -> Web {
-        Web {
+    pub(crate) fn new(service: &Service, args: &backend::Args) -> WebContext {
+        WebContext {
             host: service.host.as_str().into(),
             backend: Backend::new(args),
-            verifier: Verifier::follow(service),
+            verifier: Verifier::watch(service),
         }
     }
 
     /// Logs a visitor in; the response must set the cookies.
     pub(crate) async fn log_in(&self, login: &Login) -> Result<Cookies, Problem> {
-        let logged_in: LoggedIn = self
+        let logged_in: LoginResponse = self
             .backend
-            .post("/login", login, call("Logging in"))
+            .post("/login", login, anonymous_call("Logging in"))
             .await?;
-        Ok(cookies(&logged_in.access_token, &logged_in.refresh_token))
+        Ok(token_cookies(
+            &logged_in.access_token,
+            &logged_in.refresh_token,
+        ))
     }
 
     /// Logs a visitor out; the response must set the cookies.
     pub(crate) async fn log_out(&self, visitor: &Visitor) -> Cookies {
         if let Some(refresh_token) = &visitor.refresh_token {
-            let old = serde_json::json!({ "refresh_token": refresh_token });
+            let body = serde_json::json!({ "refresh_token": refresh_token });
             // The browser forgets its tokens in any case.
             let _: Result<(), Problem> = self
                 .backend
-                .post("/logout", &old, call("Logging out"))
+                .post("/logout", &body, anonymous_call("Logging out"))
                 .await;
         }
-        cookies("", "")
+        token_cookies("", "")
     }
 
     /// A problem as a page.
-    fn problem(&self, visitor: &Visitor, problem: Problem) -> Response {
+    fn problem_page(&self, visitor: &Visitor, problem: Problem) -> Response {
         let frame = self.frame(visitor, 0);
-        let message = sentence(&problem.message);
-        (problem.status, page(&ProblemPage { frame, message })).into_response()
+        let message = to_sentence(&problem.message);
+        (problem.status, render(&ProblemPage { frame, message })).into_response()
     }
 
     /// The frame of a page.
-    pub(crate) fn frame(&self, visitor: &Visitor, pieces: u32) -> Frame {
-        Frame {
+    pub(crate) fn frame(&self, visitor: &Visitor, cart_quantity: u32) -> PageFrame {
+        PageFrame {
             host: Arc::clone(&self.host),
             username: visitor.user.as_ref().map(|user| user.username.clone()),
-            is_unknown: visitor.is_unknown,
-            pieces,
+            is_login_unknown: visitor.is_login_unknown,
+            cart_quantity,
         }
     }
 
-    async fn visitor(&self, headers: &HeaderMap) -> (Visitor, Cookies) {
+    /// Identifies the visitor by their cookies. Returns new cookies if the tokens were refreshed.
+    async fn identify_visitor(&self, headers: &HeaderMap) -> (Visitor, Cookies) {
         let mut visitor = Visitor {
             token: cookie(headers, "access"),
             refresh_token: cookie(headers, "refresh"),
             ..Visitor::default()
         };
-        let user = |token: &String| self.verifier.user(token).ok();
-        visitor.user = visitor.token.as_ref().and_then(user);
-        let (None, Some(old)) = (&visitor.user, &visitor.refresh_token) else {
+        let authenticate = |token: &String| self.verifier.authenticate(token).ok();
+        visitor.user = visitor.token.as_ref().and_then(authenticate);
+        let (None, Some(old_token)) = (&visitor.user, &visitor.refresh_token) else {
             return (visitor, Cookies::new());
         };
+
         // The access token has expired.
-        let old = serde_json::json!({ "refresh_token": old });
+        let body = serde_json::json!({ "refresh_token": old_token });
         let refreshed = self
             .backend
-            .post("/refresh", &old, call("Logging in"))
+            .post("/refresh", &body, anonymous_call("Logging in"))
             .await;
         match refreshed {
-            Ok(LoggedIn {
+            Ok(LoginResponse {
                 access_token,
                 refresh_token,
                 ..
             }) => {
-                let cookies = cookies(&access_token, &refresh_token);
-                visitor.user = user(&access_token);
+                let cookies = token_cookies(&access_token, &refresh_token);
+                visitor.user = authenticate(&access_token);
                 visitor.token = Some(access_token);
                 visitor.refresh_token = Some(refresh_token);
                 (visitor, cookies)
             }
             Err(problem) => {
-                visitor.is_unknown = problem.status.is_server_error();
+                visitor.is_login_unknown = problem.status.is_server_error();
                 (visitor, Cookies::new())
             }
         }
@@ -193,8 +198,8 @@ impl Web {
 }
 
 /// A call for somebody who is not logged in.
-pub(crate) fn call(purpose: &str) -> Call<'_> {
-    Call {
+pub(crate) fn anonymous_call(purpose: &str) -> CallOptions<'_> {
+    CallOptions {
         purpose,
         token: None,
         idempotency_key: None,
@@ -203,30 +208,36 @@ pub(crate) fn call(purpose: &str) -> Call<'_> {
 
 /// Finds out who the visitor is, shows problems as pages, and rejects forms that other sites send
 /// on a visitor's behalf.
-pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn page_middleware(
+    State(web): State<WebContext>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let mut response =
         if !request.method().is_safe() && origin::is_another(request.uri(), request.headers()) {
             let message = "this form was sent by another site";
-            web.problem(
+            web.problem_page(
                 &Visitor::default(),
                 Problem::new(StatusCode::FORBIDDEN, message),
             )
         } else {
-            let (visitor, cookies) = web.visitor(request.headers()).await;
+            let (visitor, cookies) = web.identify_visitor(request.headers()).await;
             request.extensions_mut().insert(visitor.clone());
             let mut response = next.run(request).await;
-            if let Some(problem) = problem_of(&mut response) {
-                response = web.problem(&visitor, problem);
+            if let Some(problem) = take_problem(&mut response) {
+                response = web.problem_page(&visitor, problem);
             }
-            let mut set = response.headers().get_all(SET_COOKIE).iter();
+
+            let mut set_cookies = response.headers().get_all(SET_COOKIE).iter();
             // Unless the visitor has just logged in or out.
-            let is_login = set.any(|cookie| cookie.as_bytes().starts_with(b"access="));
+            let is_login = set_cookies.any(|cookie| cookie.as_bytes().starts_with(b"access="));
             if is_login {
                 response
             } else {
                 with_cookies(response, cookies)
             }
         };
+
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     // The servers of images need not know which page shows them.
@@ -243,24 +254,24 @@ pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Ne
 
 /// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and
 /// queries in plain text, and wrong methods without any.
-fn problem_of(response: &mut Response) -> Option<Problem> {
+fn take_problem(response: &mut Response) -> Option<Problem> {
     let content_type = response.headers().get(CONTENT_TYPE);
-    let is_plain = content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
+    let is_plain = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/plain"));
     if is_plain || response.status() == StatusCode::METHOD_NOT_ALLOWED {
-        return Some(Problem::new(response.status(), UNREADABLE));
+        return Some(Problem::new(response.status(), MALFORMED_REQUEST));
     }
     response.extensions_mut().remove()
 }
 
 /// Serves the style sheet, the script and the pictures.
-pub(crate) fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new().route("/{name}", get(file))
+pub(crate) fn static_files<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    Router::new().route("/{name}", get(serve_file))
 }
 
-async fn file(
+async fn serve_file(
     Path(name): Path<String>,
 ) -> Result<([(HeaderName, &'static str); 2], &'static str), StatusCode> {
-    let file = FILES.iter().find(|(known, ..)| *known == name);
+    let file = FILES.iter().find(|(candidate, ..)| *candidate == name);
     let (_, content_type, text) = file.ok_or(StatusCode::NOT_FOUND)?;
     Ok((
         [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "max-age=300")],
@@ -269,7 +280,7 @@ async fn file(
 }
 
 /// Renders a template.
-pub(crate) fn page(template: &impl Template) -> Response {
+pub(crate) fn render(template: &impl Template) -> Response {
     match template.render() {
         Ok(html) => Html(html).into_response(),
         Err(error) => {
@@ -280,13 +291,13 @@ pub(crate) fn page(template: &impl Template) -> Response {
 }
 
 /// Renders a page that also shows a problem, if there is one, and has its status.
-pub(crate) fn page_with(problem: Option<&Problem>, template: &impl Template) -> Response {
+pub(crate) fn render_with_problem(problem: Option<&Problem>, template: &impl Template) -> Response {
     let status = problem.map_or(StatusCode::OK, |problem| problem.status);
-    (status, page(template)).into_response()
+    (status, render(template)).into_response()
 }
 
 /// A message as a sentence.
-pub(crate) fn sentence(message: &str) -> String {
+pub(crate) fn to_sentence(message: &str) -> String {
     let mut chars = message.chars();
     let first = chars
         .next()
@@ -297,14 +308,14 @@ pub(crate) fn sentence(message: &str) -> String {
 }
 
 /// A problem with what somebody has typed, with the name of the field.
-pub(crate) fn explained(problem: &Problem) -> String {
+pub(crate) fn describe_problem(problem: &Problem) -> String {
     match &problem.field {
-        Some(field) => sentence(&format!(
+        Some(field) => to_sentence(&format!(
             "{}: {}",
             field.replace('_', " ").replace("url", "URL"),
             problem.message
         )),
-        None => sentence(&problem.message),
+        None => to_sentence(&problem.message),
     }
 }
 
@@ -317,7 +328,7 @@ pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     let mut pairs = all
         .flat_map(|value| value.split("; "))
         .filter_map(|pair| pair.split_once('='));
-    let (_, value) = pairs.find(|(known, value)| *known == name && !value.is_empty())?;
+    let (_, value) = pairs.find(|(candidate, value)| *candidate == name && !value.is_empty())?;
     Some(value.to_owned())
 }
 
@@ -334,7 +345,7 @@ pub(crate) fn set_cookie(name: &str, value: &str) -> Option<HeaderValue> {
         .ok()
 }
 
-fn cookies(access: &str, refresh: &str) -> Cookies {
+fn token_cookies(access: &str, refresh: &str) -> Cookies {
     let both = [set_cookie("access", access), set_cookie("refresh", refresh)];
     both.into_iter().flatten().collect()
 }

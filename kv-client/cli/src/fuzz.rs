@@ -77,6 +77,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
 mod tests {
     #[test]
     fn twin() {
-        quorate_fuzzing::twin("command-line", super::seeds(), super::line);
+        quorate_fuzzing::run_as_property_test("command-line", super::seeds(), super::line);
     }
 }

@@ -293,12 +293,12 @@ fn check_grant(request: pb::AuthRoleGrantPermissionRequest) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_fuzzing::twin;
+    use quorate_fuzzing::run_as_property_test;
 
     /// Frames that a release has written must be readable, not just harmless.
     #[test]
     fn stored_and_seed_frames_are_valid() {
-        let stored_frames = quorate_fuzzing::valid("frame");
+        let stored_frames = quorate_fuzzing::valid_encodings("frame");
         assert!(!stored_frames.is_empty());
         for input in stored_frames.into_iter().chain(super::frame_seeds()) {
             assert!(
@@ -311,21 +311,21 @@ mod tests {
     // `scripts/fuzz` finds the following tests by the names of their fuzz targets.
     #[test]
     fn frame() {
-        twin("frame", super::frame_seeds(), super::frame);
+        run_as_property_test("frame", super::frame_seeds(), super::frame);
     }
 
     #[test]
     fn request() {
-        twin("request", super::request_seeds(), super::request);
+        run_as_property_test("request", super::request_seeds(), super::request);
     }
 
     #[test]
     fn json() {
-        twin("json", super::json_seeds(), super::json);
+        run_as_property_test("json", super::json_seeds(), super::json);
     }
 
     #[test]
     fn rest() {
-        twin("rest", super::rest_seeds(), super::rest);
+        run_as_property_test("rest", super::rest_seeds(), super::rest);
     }
 }

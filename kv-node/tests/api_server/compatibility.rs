@@ -58,7 +58,7 @@ fn every_field_and_method_is_in_the_document() {
 
 #[test]
 fn every_flag_of_etcd_is_known() {
-    if !quorate_oracle::is_here() {
+    if !quorate_oracle::is_installed() {
         return;
     }
 

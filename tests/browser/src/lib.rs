@@ -22,11 +22,11 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// Timeout for any event on a busy machine.
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name under which the protocol returns elements.
-const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
-const PAUSE: Duration = Duration::from_millis(50);
+const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The key Enter, as the protocol writes it.
 pub const ENTER: &str = "\u{e007}";
 /// The key Tab.
@@ -34,11 +34,11 @@ pub const TAB: &str = "\u{e004}";
 /// More elements than any page has.
 const TABS_MAX: usize = 200;
 /// Timeout for the browser to exit.
-const END_WITHIN: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A browser with one window. It ends with the test.
 pub struct Browser {
-    session: String,
+    session_url: String,
     http: reqwest::Client,
     _driver: Running,
     _dir: TempDir,
@@ -53,10 +53,11 @@ fn find_driver() -> Option<PathBuf> {
 }
 
 /// The variables that load `no_netlink.c` into the browser, once it is compiled in this directory.
-fn ignoring_address_changes(dir: &Path) -> Vec<(String, String)> {
+fn build_netlink_shim(dir: &Path) -> Vec<(String, String)> {
     if !cfg!(target_os = "linux") {
         return Vec::new();
     }
+
     let library = dir.join("no_netlink.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/no_netlink.c");
     let mut compiler = std::process::Command::new("cc");
@@ -83,18 +84,20 @@ impl Browser {
         let driver = Program {
             binary: find_driver().expect("chromedriver is installed"),
             arguments: vec![format!("--port={port}")],
-            environment: ignoring_address_changes(dir.path()),
+            environment: build_netlink_shim(dir.path()),
             ..Program::default()
         };
         let driver = driver
             .start(File::create(dir.path().join("driver.log")).unwrap())
             .unwrap();
+
         let http = reqwest::Client::builder()
             .no_proxy()
-            .timeout(WITHIN)
+            .timeout(TIMEOUT)
             .build()
             .unwrap();
         let server = format!("http://127.0.0.1:{port}");
+
         let profile = format!("--user-data-dir={}", dir.path().display());
         // Test machines run as root, where the sandbox of the browser does not work, and have
         // little shared memory.
@@ -105,11 +108,13 @@ impl Browser {
             "--disable-gpu",
             &profile,
         ];
-        let scripts = if has_scripts { 1 } else { 2 };
+        // In Chromium's content settings, 1 allows and 2 blocks.
+        let javascript_setting = if has_scripts { 1 } else { 2 };
         let options = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {
             "args": arguments,
-            "prefs": {"profile.managed_default_content_settings.javascript": scripts, "download.default_directory": dir.path()},
+            "prefs": {"profile.managed_default_content_settings.javascript": javascript_setting, "download.default_directory": dir.path()},
         }}}});
+
         let started = Instant::now();
         let session = loop {
             match http
@@ -118,19 +123,20 @@ impl Browser {
                 .send()
                 .await
             {
-                Ok(answer) => break answer.json::<Value>().await.unwrap(),
+                Ok(response) => break response.json::<Value>().await.unwrap(),
                 Err(error) => assert!(
-                    started.elapsed() < WITHIN,
+                    started.elapsed() < TIMEOUT,
                     "the driver does not start: {error}"
                 ),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
+
         let id = session["value"]["sessionId"]
             .as_str()
             .unwrap_or_else(|| panic!("no browser: {session}"));
         let browser = Browser {
-            session: format!("{server}/session/{id}"),
+            session_url: format!("{server}/session/{id}"),
             http,
             _driver: driver,
             _dir: dir,
@@ -143,7 +149,7 @@ impl Browser {
     pub async fn resize(&self, width: u32, height: u32) {
         let size =
             json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
-        self.devtools("Emulation.setDeviceMetricsOverride", size)
+        self.send_devtools_command("Emulation.setDeviceMetricsOverride", size)
             .await;
     }
 
@@ -151,25 +157,26 @@ impl Browser {
     pub async fn set_dark_mode(&self, is_dark: bool) {
         let scheme = if is_dark { "dark" } else { "light" };
         let media = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        self.devtools("Emulation.setEmulatedMedia", media).await;
+        self.send_devtools_command("Emulation.setEmulatedMedia", media)
+            .await;
     }
 
     /// Saves what the window shows as a PNG file.
     pub async fn save_screenshot(&self, file: &Path) {
-        let answer = self
+        let response = self
             .http
-            .get(format!("{}/screenshot", self.session))
+            .get(format!("{}/screenshot", self.session_url))
             .send()
             .await
             .unwrap();
-        let picture = answer.json::<Value>().await.unwrap();
+        let picture = response.json::<Value>().await.unwrap();
         let picture = STANDARD.decode(picture["value"].as_str().unwrap()).unwrap();
         std::fs::write(file, picture).unwrap();
     }
 
     /// Runs a script in every page that is opened from now on, before the page's own scripts.
-    pub async fn prepare(&self, script: &str) {
-        self.devtools(
+    pub async fn add_init_script(&self, script: &str) {
+        self.send_devtools_command(
             "Page.addScriptToEvaluateOnNewDocument",
             json!({ "source": script }),
         )
@@ -180,10 +187,13 @@ impl Browser {
     /// event handlers, but neither [`Browser::run`] nor what continues after an `await`.
     pub async fn script_ms(&self) -> f64 {
         // Otherwise, it would also count the time in which other programs used the processor.
-        self.devtools("Performance.enable", json!({"timeDomain": "threadTicks"}))
+        self.send_devtools_command("Performance.enable", json!({"timeDomain": "threadTicks"}))
             .await;
-        let answer = self.devtools("Performance.getMetrics", json!({})).await;
-        let metrics = answer["metrics"].as_array().unwrap();
+
+        let response = self
+            .send_devtools_command("Performance.getMetrics", json!({}))
+            .await;
+        let metrics = response["metrics"].as_array().unwrap();
         let script = metrics
             .iter()
             .find(|metric| metric["name"] == "ScriptDuration")
@@ -192,27 +202,29 @@ impl Browser {
     }
 
     /// Runs a command of the DevTools protocol.
-    async fn devtools(&self, command: &str, parameters: Value) -> Value {
+    async fn send_devtools_command(&self, command: &str, parameters: Value) -> Value {
         let body = json!({"cmd": command, "params": parameters});
-        self.command("goog/cdp/execute", body).await.unwrap()
+        self.send_command("goog/cdp/execute", body).await.unwrap()
     }
 
-    async fn command(&self, path: &str, body: Value) -> Result<Value, Value> {
-        let answer = self
+    async fn send_command(&self, path: &str, body: Value) -> Result<Value, Value> {
+        let response = self
             .http
-            .post(format!("{}/{path}", self.session))
+            .post(format!("{}/{path}", self.session_url))
             .json(&body)
             .send()
             .await
             .unwrap();
-        let is_done = answer.status().is_success();
-        let value = answer.json::<Value>().await.unwrap()["value"].take();
-        if is_done { Ok(value) } else { Err(value) }
+        let is_success = response.status().is_success();
+        let value = response.json::<Value>().await.unwrap()["value"].take();
+        if is_success { Ok(value) } else { Err(value) }
     }
 
     /// Goes to an address.
     pub async fn go(&self, url: &str) {
-        self.command("url", json!({ "url": url })).await.unwrap();
+        self.send_command("url", json!({ "url": url }))
+            .await
+            .unwrap();
     }
 
     /// Waits for an element by XPath, and does something with it: `click`, `clear`, or `value` to
@@ -220,25 +232,29 @@ impl Browser {
     pub async fn act(&self, path: &str, action: &str, body: Value) {
         let started = Instant::now();
         loop {
-            let done = async {
+            let attempt = async {
                 let found = self
-                    .command("element", json!({"using": "xpath", "value": path}))
+                    .send_command("element", json!({"using": "xpath", "value": path}))
                     .await?;
-                let id = found[ELEMENT].as_str().unwrap_or_default();
+                let id = found[ELEMENT_KEY].as_str().unwrap_or_default();
                 // The browser only scrolls to elements outside the window, and not to those below a
                 // fixed header.
-                let show = "arguments[0].scrollIntoView({block: 'center'})";
-                self.command("execute/sync", json!({"script": show, "args": [found]}))
-                    .await?;
-                self.command(&format!("element/{id}/{action}"), body.clone())
+                let scroll_into_view = "arguments[0].scrollIntoView({block: 'center'})";
+                self.send_command(
+                    "execute/sync",
+                    json!({"script": scroll_into_view, "args": [found]}),
+                )
+                .await?;
+                self.send_command(&format!("element/{id}/{action}"), body.clone())
                     .await
             };
+
             // An element may be replaced while it is looked for.
-            match done.await {
+            match attempt.await {
                 Ok(_) => return,
-                Err(error) => assert!(started.elapsed() < WITHIN, "{action} {path}: {error}"),
+                Err(error) => assert!(started.elapsed() < TIMEOUT, "{action} {path}: {error}"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -268,7 +284,7 @@ impl Browser {
         });
         let keyboard =
             json!({"type": "key", "id": "keyboard", "actions": strokes.collect::<Vec<_>>()});
-        self.command("actions", json!({"actions": [keyboard]}))
+        self.send_command("actions", json!({"actions": [keyboard]}))
             .await
             .unwrap();
     }
@@ -296,23 +312,24 @@ impl Browser {
     pub async fn finds(&self, path: &str) {
         let started = Instant::now();
         while self
-            .command("element", json!({"using": "xpath", "value": path}))
+            .send_command("element", json!({"using": "xpath", "value": path}))
             .await
             .is_err()
         {
             assert!(
-                started.elapsed() < WITHIN,
+                started.elapsed() < TIMEOUT,
                 "the page never contains {path}. It shows: {}. The browser's log: {:?}",
                 self.run("return document.body.innerText").await,
-                self.command("se/log", json!({"type": "browser"})).await
+                self.send_command("se/log", json!({"type": "browser"}))
+                    .await
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Runs a script in the page.
     pub async fn run(&self, script: &str) -> Value {
-        self.command("execute/sync", json!({"script": script, "args": []}))
+        self.send_command("execute/sync", json!({"script": script, "args": []}))
             .await
             .unwrap()
     }
@@ -321,18 +338,20 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         // The browser is a child of the driver, which ends it when the session ends.
-        let session = self.session.clone();
-        let end = move || {
-            let address = session.split('/').nth(2)?.to_owned();
-            let path = session.split_once(&address)?.1.to_owned();
-            let mut stream = std::net::TcpStream::connect(&address).ok()?;
-            stream.set_read_timeout(Some(END_WITHIN)).ok()?;
-            let request =
-                format!("DELETE {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-            std::io::Write::write_all(&mut stream, request.as_bytes()).ok()?;
-            std::io::Read::read_to_end(&mut stream, &mut Vec::new()).ok()
-        };
         // If that fails, the browser stays until the machine stops; the test has its result.
-        let _ = end();
+        let _ = delete_session(&self.session_url);
     }
+}
+
+/// Ends a WebDriver session with blocking I/O, because `drop` cannot await.
+fn delete_session(url: &str) -> Option<()> {
+    let address = url.split('/').nth(2)?;
+    let (_, path) = url.split_once(address)?;
+    let mut stream = std::net::TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(EXIT_TIMEOUT)).ok()?;
+
+    let request = format!("DELETE {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    std::io::Write::write_all(&mut stream, request.as_bytes()).ok()?;
+    std::io::Read::read_to_end(&mut stream, &mut Vec::new()).ok()?;
+    Some(())
 }

@@ -3,8 +3,8 @@
 //! The check of a target is a function that takes bytes, and panics if the decoder misbehaves. It
 //! is in the module `fuzz` of the decoder's crate, which is only built for the tests of that crate
 //! and with the feature `fuzzing`. Only `fuzz/` enables the feature, and there libFuzzer calls the
-//! check. In the tests of the crate, [`twin`] calls it with the corpus, arbitrary bytes, and
-//! modified valid encodings.
+//! check. In the tests of the crate, [`run_as_property_test`] calls it with the corpus, arbitrary
+//! bytes, and modified valid encodings.
 
 mod mutate;
 mod pieces;
@@ -20,10 +20,11 @@ pub use pieces::{join, pieces};
 
 /// Maximum length of arbitrary inputs. Longer ones would not find more.
 const ARBITRARY_BYTES_MAX: usize = 512;
-/// If this environment variable is set, [`twin`] adds the valid encodings to the corpus.
-const KEEP: &str = "QUORATE_FUZZ_KEEP";
+/// If this environment variable is set, [`run_as_property_test`] adds the valid encodings to the
+/// corpus.
+const SAVE_SEEDS_VARIABLE: &str = "QUORATE_FUZZ_KEEP";
 /// File name prefix of valid encodings in the corpus.
-const VALID: &str = "valid-";
+const VALID_PREFIX: &str = "valid-";
 
 /// Checks one decoder with the corpus of `target`, the valid encodings `seeds`, arbitrary bytes,
 /// and modified inputs from corpus and seeds. `PROPTEST_CASES` is the number of random inputs of
@@ -32,22 +33,28 @@ const VALID: &str = "valid-";
 ///
 /// # Panics
 /// If `check` panics. A failing random input is minimized and written to `fuzz/artifacts`.
-pub fn twin(target: &str, seeds: Vec<Vec<u8>>, check: impl Fn(&[u8])) {
-    if std::env::var_os(KEEP).is_some() {
-        keep(target, &seeds);
+pub fn run_as_property_test(target: &str, seeds: Vec<Vec<u8>>, check: impl Fn(&[u8])) {
+    if std::env::var_os(SAVE_SEEDS_VARIABLE).is_some() {
+        save_seeds(target, &seeds);
     }
-    let mut known = corpus(target);
-    assert!(!known.is_empty(), "there is no corpus for {target}");
-    known.extend(seeds);
-    for input in &known {
+
+    let mut inputs = corpus(target);
+    assert!(!inputs.is_empty(), "there is no corpus for {target}");
+    inputs.extend(seeds);
+    for input in &inputs {
         check(input);
     }
+
     let arbitrary = prop::collection::vec(any::<u8>(), 0..ARBITRARY_BYTES_MAX);
-    run(target, &arbitrary, &check);
-    run(target, &mutate::changed(known), &check);
+    check_random_inputs(target, &arbitrary, &check);
+    check_random_inputs(target, &mutate::mutated_inputs(inputs), &check);
 }
 
-fn run(target: &str, inputs: &impl Strategy<Value = Vec<u8>>, check: &impl Fn(&[u8])) {
+fn check_random_inputs(
+    target: &str,
+    inputs: &impl Strategy<Value = Vec<u8>>,
+    check: &impl Fn(&[u8]),
+) {
     let mut config = Config {
         failure_persistence: None,
         ..Config::default()
@@ -55,6 +62,7 @@ fn run(target: &str, inputs: &impl Strategy<Value = Vec<u8>>, check: &impl Fn(&[
     if matches!(config.rng_seed, RngSeed::Random) {
         config.rng_seed = RngSeed::Fixed(1);
     }
+
     let outcome = TestRunner::new(config).run(inputs, |input| {
         check(&input);
         Ok::<(), TestCaseError>(())
@@ -63,32 +71,32 @@ fn run(target: &str, inputs: &impl Strategy<Value = Vec<u8>>, check: &impl Fn(&[
         Ok(()) => {}
         Err(TestError::Abort(reason)) => panic!("{target}: {reason}"),
         Err(TestError::Fail(reason, input)) => {
-            let file = write(&root().join("artifacts").join(target), "twin", &input);
+            let file = write_input(&fuzz_dir().join("artifacts").join(target), "twin", &input);
             panic!("{target}: {reason}\nthe input is in {}", file.display());
         }
     }
 }
 
-fn root() -> PathBuf {
+fn fuzz_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fuzz")
 }
 
 /// The corpus of a target, sorted by file name.
 fn corpus(target: &str) -> Vec<Vec<u8>> {
-    kept(target, "")
+    read_corpus_files(target, "")
 }
 
 /// The valid encodings in the corpus of a target.
 ///
 /// # Panics
 /// If a file cannot be read.
-pub fn valid(target: &str) -> Vec<Vec<u8>> {
-    kept(target, VALID)
+pub fn valid_encodings(target: &str) -> Vec<Vec<u8>> {
+    read_corpus_files(target, VALID_PREFIX)
 }
 
-fn kept(target: &str, prefix: &str) -> Vec<Vec<u8>> {
-    let folder = root().join("corpus").join(target);
-    let mut files: Vec<PathBuf> = fs::read_dir(&folder)
+fn read_corpus_files(target: &str, prefix: &str) -> Vec<Vec<u8>> {
+    let dir = fuzz_dir().join("corpus").join(target);
+    let mut files: Vec<PathBuf> = fs::read_dir(&dir)
         .map(|files| files.filter_map(|file| Some(file.ok()?.path())).collect())
         .unwrap_or_default();
     files.retain(|file| {
@@ -96,25 +104,26 @@ fn kept(target: &str, prefix: &str) -> Vec<Vec<u8>> {
             .is_some_and(|name| name.to_string_lossy().starts_with(prefix))
     });
     files.sort();
-    let read = |file: &PathBuf| {
-        fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
-    };
-    files.iter().map(read).collect()
+
+    files
+        .iter()
+        .map(|file| fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display())))
+        .collect()
 }
 
-fn keep(target: &str, seeds: &[Vec<u8>]) {
+fn save_seeds(target: &str, seeds: &[Vec<u8>]) {
     for (number, seed) in seeds.iter().enumerate() {
-        write(
-            &root().join("corpus").join(target),
-            &format!("{VALID}{number:02}"),
+        write_input(
+            &fuzz_dir().join("corpus").join(target),
+            &format!("{VALID_PREFIX}{number:02}"),
             seed,
         );
     }
 }
 
-fn write(folder: &std::path::Path, name: &str, input: &[u8]) -> PathBuf {
-    let file = folder.join(name);
-    let written = fs::create_dir_all(folder).and_then(|()| fs::write(&file, input));
+fn write_input(dir: &std::path::Path, name: &str, input: &[u8]) -> PathBuf {
+    let file = dir.join(name);
+    let written = fs::create_dir_all(dir).and_then(|()| fs::write(&file, input));
     written.unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     file
 }

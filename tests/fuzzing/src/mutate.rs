@@ -40,23 +40,23 @@ enum Edit {
 }
 
 /// Generates inputs with a few changes.
-pub(crate) fn changed(inputs: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
-    let edits = prop::collection::vec(edit(), 1..=EDITS_MAX);
-    (any::<Index>(), edits).prop_map(move |(which, edits)| {
-        let mut input = which.get(&inputs).clone();
+pub(crate) fn mutated_inputs(inputs: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
+    let edits = prop::collection::vec(any_edit(), 1..=EDITS_MAX);
+    (any::<Index>(), edits).prop_map(move |(input_index, edits)| {
+        let mut input = input_index.get(&inputs).clone();
         for edit in &edits {
-            edit.make(&mut input, &inputs);
+            edit.apply(&mut input, &inputs);
         }
         input
     })
 }
 
-fn edit() -> impl Strategy<Value = Edit> {
+fn any_edit() -> impl Strategy<Value = Edit> {
     let place = any::<Index>;
     let count = || 1..=MOVED_BYTES_MAX;
     prop_oneof![
         4 => (place(), 0..8_u8).prop_map(|(at, bit)| Edit::Flip { at, bit }),
-        4 => (place(), prop::sample::select(&[1_usize, 2, 4, 8]), number())
+        4 => (place(), prop::sample::select(&[1_usize, 2, 4, 8]), any_number())
             .prop_map(|(at, width, number)| Edit::Number { at, width, number }),
         2 => (place(), count()).prop_map(|(at, count)| Edit::Cut { at, count }),
         1 => place().prop_map(|at| Edit::End { at }),
@@ -69,7 +69,7 @@ fn edit() -> impl Strategy<Value = Edit> {
 }
 
 /// Generates numbers, often ones that cause overflows.
-fn number() -> impl Strategy<Value = u64> {
+fn any_number() -> impl Strategy<Value = u64> {
     prop_oneof![
         prop::sample::select(&[
             0,
@@ -88,7 +88,7 @@ fn number() -> impl Strategy<Value = u64> {
 }
 
 impl Edit {
-    fn make(&self, input: &mut Vec<u8>, others: &[Vec<u8>]) {
+    fn apply(&self, input: &mut Vec<u8>, others: &[Vec<u8>]) {
         // Includes the position after the last byte, so that it is never 0.
         let size = input.len() + 1;
         match self {
@@ -109,7 +109,7 @@ impl Edit {
             }
             Edit::End { at } => input.truncate(at.index(size)),
             Edit::Repeat { from, count, to } => {
-                let moved = stretch(input, from, *count);
+                let moved = copy_range(input, from, *count);
                 insert(input, to, moved);
             }
             Edit::Splice {
@@ -120,14 +120,14 @@ impl Edit {
             } => insert(
                 input,
                 to,
-                stretch(other.get::<Vec<u8>>(others), from, *count),
+                copy_range(other.get::<Vec<u8>>(others), from, *count),
             ),
             Edit::Insert { at, bytes } => insert(input, at, bytes.clone()),
         }
     }
 }
 
-fn stretch(input: &[u8], from: &Index, count: usize) -> Vec<u8> {
+fn copy_range(input: &[u8], from: &Index, count: usize) -> Vec<u8> {
     let from = from.index(input.len() + 1);
     input[from..(from + count).min(input.len())].to_vec()
 }

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_come_back_and_any_bytes_are_parts() {
+    fn pieces_round_trip_and_accept_any_bytes() {
         let input = join(["a", "", "bc"]);
         assert_eq!(pieces(&input), [&b"a"[..], b"", b"bc"]);
         assert_eq!(pieces(b"\xff\xffabc"), [b"abc"]);

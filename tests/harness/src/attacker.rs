@@ -19,7 +19,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One connection.
 pub struct Attacker {
-    send: SendRequest<Bytes>,
+    sender: SendRequest<Bytes>,
     address: String,
 }
 
@@ -38,6 +38,15 @@ pub fn framed(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
+/// The gRPC status code and message in headers or trailers.
+fn grpc_status(headers: &http::HeaderMap) -> Option<String> {
+    let code = headers.get("grpc-status")?.to_str().unwrap();
+    let message = headers
+        .get("grpc-message")
+        .map_or("", |value| value.to_str().unwrap());
+    Some(format!("{code} {message}"))
+}
+
 impl Attacker {
     /// Connects to `address:port`.
     pub async fn connect(address: &str) -> Attacker {
@@ -49,33 +58,37 @@ impl Attacker {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((from, 0).into()).unwrap();
         let stream = socket.connect(address.parse().unwrap()).await.unwrap();
+
         let mut builder = h2::client::Builder::new();
         builder.initial_connection_window_size(CONNECTION_WINDOW);
         // h2 takes responses to the many calls that the attacker cancels for errors of the server.
         builder.max_local_error_reset_streams(None);
-        let (send, connection) = builder.handshake(stream).await.unwrap();
+        let (sender, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
+
         Attacker {
-            send,
+            sender,
             address: address.to_owned(),
         }
     }
 
     /// Starts a call with these bytes and additional metadata. The request stream stays open.
     pub async fn call(&mut self, path: &str, bytes: Bytes, metadata: &[(&str, &str)]) -> Call {
-        let ready = tokio::time::timeout(CALL_TIMEOUT, self.send.clone().ready());
-        self.send = ready
+        let ready = tokio::time::timeout(CALL_TIMEOUT, self.sender.clone().ready());
+        self.sender = ready
             .await
             .expect("the server accepts another request")
             .unwrap();
+
         let mut request = Request::post(format!("http://{}{path}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         for (name, value) in metadata {
             request = request.header(*name, *value);
         }
+
         let (response, mut upload) = self
-            .send
+            .sender
             .send_request(request.body(()).unwrap(), false)
             .unwrap();
         upload.send_data(bytes, false).unwrap();
@@ -98,33 +111,21 @@ impl Call {
     pub async fn answer(self) -> (String, Bytes) {
         let read = async {
             let response = self.response.await.map_err(|error| error.to_string())?;
-            let status = |headers: &http::HeaderMap| {
-                let text = |name| {
-                    headers
-                        .get(name)
-                        .map_or("", |value| value.to_str().unwrap())
-                        .to_owned()
-                };
-                headers
-                    .contains_key("grpc-status")
-                    .then(|| format!("{} {}", text("grpc-status"), text("grpc-message")))
-            };
-            if let Some(status) = status(response.headers()) {
+            if let Some(status) = grpc_status(response.headers()) {
                 return Ok((status, Bytes::new()));
             }
+
             let mut body = response.into_body();
             match body.data().await {
                 Some(data) => Ok(("".to_owned(), data.map_err(|error| error.to_string())?)),
-                None => Ok((
-                    body.trailers()
-                        .await
-                        .map_err(|error| error.to_string())?
-                        .and_then(|trailers| status(&trailers))
-                        .unwrap_or_default(),
-                    Bytes::new(),
-                )),
+                None => {
+                    let trailers = body.trailers().await.map_err(|error| error.to_string())?;
+                    let status = trailers.as_ref().and_then(grpc_status);
+                    Ok((status.unwrap_or_default(), Bytes::new()))
+                }
             }
         };
+
         let read: Result<_, String> = tokio::time::timeout(CALL_TIMEOUT, read)
             .await
             .expect("a response in time");

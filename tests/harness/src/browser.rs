@@ -10,7 +10,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before the page reconnects.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// How an attempt to register a name ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,19 +48,25 @@ impl Browser {
 
     /// The page at a path: status and HTML.
     pub async fn page(&self, path: &str) -> Result<(u16, String), String> {
-        let answer = self
+        let response = self
             .http
             .get(format!("{}{path}", self.site))
             .send()
             .await
-            .map_err(|e| format!("{e:?}"))?;
-        let status = answer.status().as_u16();
-        Ok((status, answer.text().await.map_err(|e| format!("{e:?}"))?))
+            .map_err(|error| format!("{error:?}"))?;
+        let status = response.status().as_u16();
+        Ok((
+            status,
+            response
+                .text()
+                .await
+                .map_err(|error| format!("{error:?}"))?,
+        ))
     }
 
     /// Like [`Browser::page`], but reloads the page that waits for the store, as that page tells a
     /// browser to. A machine that is short of CPU time shows it without any fault.
-    async fn loaded_page(&self, path: &str) -> Result<(u16, String), String> {
+    async fn load_page_with_retries(&self, path: &str) -> Result<(u16, String), String> {
         let deadline = Instant::now() + WAITING_TIMEOUT;
         loop {
             let (status, html) = self.page(path).await?;
@@ -68,7 +74,7 @@ impl Browser {
             if !is_waiting || Instant::now() >= deadline {
                 return Ok((status, html));
             }
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -81,36 +87,38 @@ impl Browser {
     }
 
     async fn try_register(&self, name: &str) -> Result<Outcome, String> {
-        let (status, html) = self.loaded_page("/").await?;
+        let (status, html) = self.load_page_with_retries("/").await?;
         if status != 200 {
             return Err(format!("the page has status {status}"));
         }
-        let form = post_form(&html);
-        let sent = self
+
+        let form = find_post_form(&html);
+        let request = self
             .http
             .post(format!("{}{}", self.site, form.action))
             .form(&[(form.field.as_str(), name)]);
-        let answer = sent.send().await.map_err(|e| format!("{e:?}"))?;
-        match answer.status().as_u16() {
+        let response = request.send().await.map_err(|error| format!("{error:?}"))?;
+        match response.status().as_u16() {
             303 => {}
             409 => return Ok(Outcome::Taken),
             status => {
                 return Err(format!(
                     "the form was answered with {status}: {}",
-                    answer.text().await.unwrap_or_default()
+                    response.text().await.unwrap_or_default()
                 ));
             }
         }
-        let location = answer.headers()["location"].to_str().unwrap().to_owned();
-        let (status, html) = self.loaded_page(&location).await?;
+
+        let location = response.headers()["location"].to_str().unwrap().to_owned();
+        let (status, html) = self.load_page_with_retries(&location).await?;
         let notice = html
             .split("role=\"status\"")
             .nth(1)
             .and_then(|rest| rest.split("</p>").next());
-        let confirmed = |text: &str| {
+        let is_confirmed = notice.is_some_and(|text| {
             text.contains(&format!("<bdi>{name}</bdi>")) && text.contains("is registered")
-        };
-        if status == 200 && notice.is_some_and(confirmed) {
+        });
+        if status == 200 && is_confirmed {
             return Ok(Outcome::Registered);
         }
         Err(format!("no confirmation at {location}: {status} {html}"))
@@ -125,7 +133,9 @@ impl Browser {
             if status != 200 {
                 return Err(format!("{path} has status {status}: {text}"));
             }
-            let list: serde_json::Value = serde_json::from_str(&text).map_err(|e| e.to_string())?;
+
+            let list: serde_json::Value =
+                serde_json::from_str(&text).map_err(|error| error.to_string())?;
             let entries = list["names"].as_array().ok_or("no names in the response")?;
             names.extend(
                 entries
@@ -133,6 +143,7 @@ impl Browser {
                     .filter_map(|entry| entry["name"].as_str())
                     .map(str::to_owned),
             );
+
             match list["next"].as_str() {
                 Some(cursor) => path = format!("/api/names?limit=100&cursor={cursor}"),
                 None => return Ok(names),
@@ -147,8 +158,9 @@ pub struct Listener {
     browser: Browser,
     http: reqwest::Client,
     /// The revision of the page, or of the last event.
-    after: String,
-    open: Option<(reqwest::Response, String)>,
+    last_event_id: String,
+    /// The open event stream, and its text that has not been parsed yet.
+    stream: Option<(reqwest::Response, String)>,
 }
 
 impl Browser {
@@ -158,8 +170,8 @@ impl Browser {
             browser: Browser::new(self.site.clone()),
             // Without a timeout, because the response never ends.
             http: reqwest::Client::builder().no_proxy().build().unwrap(),
-            after: self.revision().await.unwrap(),
-            open: None,
+            last_event_id: self.revision().await.unwrap(),
+            stream: None,
         };
         listener.connect().await.unwrap();
         listener
@@ -186,39 +198,44 @@ impl Browser {
 impl Listener {
     async fn connect(&mut self) -> Result<(), String> {
         let url = format!("{}/events", self.browser.site);
-        let request = self.http.get(url).header("last-event-id", &self.after);
-        let response = request.send().await.map_err(|e| format!("{e:?}"))?;
+        let request = self
+            .http
+            .get(url)
+            .header("last-event-id", &self.last_event_id);
+        let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         if response.status() != 200 {
             return Err(format!("/events has status {}", response.status()));
         }
+
         assert_eq!(response.headers()["content-type"], "text/event-stream");
-        self.open = Some((response, String::new()));
+        self.stream = Some((response, String::new()));
         Ok(())
     }
 
     /// The names in the next event. Reconnects as often as necessary.
     pub async fn next(&mut self) -> Vec<String> {
         loop {
-            match self.heard() {
+            match self.parse_next_event() {
                 Some(names) if !names.is_empty() => return names,
                 // Events were missed: the page reloads the list and continues from there.
                 Some(_) => {
-                    self.open = None;
-                    self.after = self.browser.revision().await.unwrap();
+                    self.stream = None;
+                    self.last_event_id = self.browser.revision().await.unwrap();
                 }
                 None => {}
             }
-            let chunk = match &mut self.open {
+
+            let chunk = match &mut self.stream {
                 Some((response, _)) => response.chunk().await,
                 None => Ok(None),
             };
-            match (chunk, &mut self.open) {
+            match (chunk, &mut self.stream) {
                 (Ok(Some(bytes)), Some((_, text))) => {
                     text.push_str(std::str::from_utf8(&bytes).unwrap())
                 }
                 _ => {
-                    self.open = None;
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                    self.stream = None;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     let _ = self.connect().await;
                 }
             }
@@ -227,12 +244,13 @@ impl Listener {
 
     /// Parses the next event from the received data. Returns its names, or an empty list if events
     /// were missed.
-    fn heard(&mut self) -> Option<Vec<String>> {
-        let (_, text) = self.open.as_mut()?;
+    fn parse_next_event(&mut self) -> Option<Vec<String>> {
+        let (_, text) = self.stream.as_mut()?;
         while let Some((event, rest)) = text.split_once("\n\n") {
             let event = event.to_owned();
             let rest = rest.to_owned();
             *text = rest;
+
             let values = |field: &str| {
                 let lines = event.lines().filter_map(|line| line.split_once(": "));
                 lines
@@ -240,11 +258,12 @@ impl Listener {
                     .map(|(_, value)| value)
                     .collect::<Vec<_>>()
             };
+
             if values("event") == ["missed"] {
                 return Some(Vec::new());
             }
             if values("event") == ["names"] {
-                self.after = values("id").concat();
+                self.last_event_id = values("id").concat();
                 let rows = values("data").join("\n");
                 let names = rows.split("<td class=\"name\">").skip(1);
                 let names =
@@ -257,7 +276,7 @@ impl Listener {
 }
 
 /// Finds the form that is submitted with POST, and returns its URL and the name of its text field.
-fn post_form(html: &str) -> Form {
+fn find_post_form(html: &str) -> Form {
     let form = html
         .split("<form")
         .skip(1)
@@ -270,6 +289,7 @@ fn post_form(html: &str) -> Form {
         .split("<input")
         .nth(1)
         .unwrap_or_else(|| panic!("the form has no field:\n{form}"));
+
     Form {
         action: attribute(form, "action").expect("the form has an action"),
         field: attribute(input, "name").expect("the field has a name"),

@@ -43,11 +43,11 @@ pub struct Cluster {
     /// In the same order as `nodes`.
     pub members: Vec<Member>,
     /// The path at which a node reports that it is ready.
-    pub(crate) probe: &'static str,
+    pub(crate) readiness_path: &'static str,
     pub(crate) dir: PathBuf,
     // The last field, because fields are dropped in order, and the processes must end before their
     // data are deleted.
-    pub(crate) _temporary: Option<tempfile::TempDir>,
+    pub(crate) _temp_dir: Option<tempfile::TempDir>,
 }
 
 impl Cluster {
@@ -85,14 +85,16 @@ impl Cluster {
 
     /// A new client of some nodes.
     pub fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
-        let urls = nodes.into_iter().map(|at| &self.members[at].client_url);
+        let urls = nodes
+            .into_iter()
+            .map(|index| &self.members[index].client_url);
         Client::new(Config::new(urls)).unwrap()
     }
 
     /// The nodes that the test has started, and not stopped since.
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len())
-            .filter(|at| self.nodes[*at].is_started())
+            .filter(|index| self.nodes[*index].is_started())
             .collect()
     }
 
@@ -107,9 +109,9 @@ impl Cluster {
     }
 
     /// Deletes the data of a node that is not running.
-    pub fn wipe(&self, at: usize) {
-        assert!(!self.nodes[at].is_started());
-        std::fs::remove_dir_all(&self.members[at].data_dir).unwrap();
+    pub fn wipe(&self, index: usize) {
+        assert!(!self.nodes[index].is_started());
+        std::fs::remove_dir_all(&self.members[index].data_dir).unwrap();
     }
 
     /// Panics if a node has ended although the test did not stop it.
@@ -121,9 +123,9 @@ impl Cluster {
 
     /// Waits until all running nodes are ready. Panics if one has ended unexpectedly.
     pub async fn ready(&mut self) {
-        for at in self.running() {
-            let probe = format!("{}{}", self.members[at].client_url, self.probe);
-            self.nodes[at].until_ok(&probe).await;
+        for index in self.running() {
+            let probe = format!("{}{}", self.members[index].client_url, self.readiness_path);
+            self.nodes[index].until_ok(&probe).await;
         }
     }
 
@@ -132,10 +134,10 @@ impl Cluster {
     pub async fn leader(&self) -> usize {
         let client = self.client();
         eventually("a leader", || async {
-            for at in self.running() {
-                let ids = self.own_id_and_leader(&client, at).await;
-                if ids.is_ok_and(|(own, leader)| own == leader) {
-                    return Ok(at);
+            for index in self.running() {
+                let ids = self.member_and_leader_ids(&client, index).await;
+                if ids.is_ok_and(|(member_id, leader)| member_id == leader) {
+                    return Ok(index);
                 }
             }
             Err("no node is the leader".to_owned())
@@ -149,20 +151,25 @@ impl Cluster {
         let running = self.running();
         eventually("a leader that all nodes agree on", || async {
             let mut ids = Vec::new();
-            for at in &running {
-                ids.push(self.own_id_and_leader(&client, *at).await?);
+            for index in &running {
+                ids.push(self.member_and_leader_ids(&client, *index).await?);
             }
+
             let leader = ids
                 .iter()
-                .position(|(own, _)| ids.iter().all(|(_, leader)| leader == own));
+                .position(|(member_id, _)| ids.iter().all(|(_, leader)| leader == member_id));
             let leader = leader.ok_or(format!("nodes and their leaders: {ids:x?}"))?;
             Ok(running[leader])
         })
         .await
     }
 
-    async fn own_id_and_leader(&self, client: &Client, at: usize) -> Result<(u64, u64), String> {
-        let status = client.status(&self.members[at].client_url).await;
+    async fn member_and_leader_ids(
+        &self,
+        client: &Client,
+        index: usize,
+    ) -> Result<(u64, u64), String> {
+        let status = client.status(&self.members[index].client_url).await;
         let status = status.map_err(|error| error.to_string())?;
         Ok((status.header.ok_or("no header")?.member_id, status.leader))
     }
@@ -172,15 +179,16 @@ impl Cluster {
         let client = self.client();
         eventually("all nodes at one revision", || async {
             let mut hashes = Vec::new();
-            for at in self.running() {
-                let member = &self.members[at];
-                let answer = client.hash_kv(&member.client_url, 0).await;
-                let answer = answer.map_err(|error| format!("{}: {error}", member.name))?;
+            for index in self.running() {
+                let member = &self.members[index];
+                let response = client.hash_kv(&member.client_url, 0).await;
+                let response = response.map_err(|error| format!("{}: {error}", member.name))?;
                 hashes.push(StateHash {
-                    revision: answer.hash_revision,
-                    hash: answer.hash,
+                    revision: response.hash_revision,
+                    hash: response.hash,
                 });
             }
+
             if hashes
                 .iter()
                 .any(|hash| hash.revision != hashes[0].revision)
@@ -193,7 +201,7 @@ impl Cluster {
     }
 
     /// The keys with a prefix in the local store of a node.
-    pub async fn keys_on(&self, at: usize, prefix: &str) -> Vec<String> {
+    pub async fn keys_on(&self, index: usize, prefix: &str) -> Vec<String> {
         let request = RangeRequest {
             key: prefix.to_owned().into(),
             range_end: prefix_end(prefix.as_bytes()),
@@ -201,9 +209,9 @@ impl Cluster {
             keys_only: true,
             ..Default::default()
         };
-        let found = self.client_of([at]).range(request).await.unwrap().kvs;
-        found
-            .iter()
+
+        let kvs = self.client_of([index]).range(request).await.unwrap().kvs;
+        kvs.iter()
             .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
             .collect()
     }

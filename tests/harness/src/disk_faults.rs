@@ -18,6 +18,7 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
     let source = dir.path().join("disk_faults.c");
     let built = source.with_extension("so");
     fs::write(&source, include_str!("disk_faults.c")).unwrap();
+
     let mut compiler = std::process::Command::new("cc");
     compiler.args(["-Wall", "-shared", "-fPIC"]).arg(source);
     assert!(
@@ -28,6 +29,7 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
             .unwrap()
             .success()
     );
+
     // Other tests may be loading it.
     let library = target.join("disk_faults.so");
     fs::rename(built, &library).unwrap();
@@ -107,12 +109,12 @@ impl FaultyDisk {
     pub fn attach(cluster: &mut Cluster) -> Vec<FaultyDisk> {
         let nodes = cluster.nodes.iter_mut().zip(&cluster.members);
         nodes
-            .map(|(node, member)| FaultyDisk::of(node, &member.data_dir))
+            .map(|(node, member)| FaultyDisk::attach_to_process(node, &member.data_dir))
             .collect()
     }
 
     /// Gives one to any process that writes to a data directory, from its next start.
-    pub fn of(process: &mut Process, data_dir: &Path) -> FaultyDisk {
+    pub fn attach_to_process(process: &mut Process, data_dir: &Path) -> FaultyDisk {
         process.program().environment.extend([
             ("LD_PRELOAD".to_owned(), LIBRARY.display().to_string()),
             ("DISK_FAULTS_DIR".to_owned(), data_dir.display().to_string()),

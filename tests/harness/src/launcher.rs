@@ -7,7 +7,7 @@ use kv_process::child::NodeFlags;
 use super::cluster::{Cluster, Member};
 use super::{Process, free_ports};
 
-/// Describes a cluster of processes. By default, the nodes `n1`, `n2`, … found it from a static
+/// Describes a cluster of processes. By default, the nodes `n1`, `n2`, … bootstrap it from a static
 /// list, on free ports and in a temporary directory.
 ///
 /// ```ignore
@@ -69,10 +69,10 @@ impl Launcher {
         self
     }
 
-    /// Lets the nodes find each other with `--join`. The first `founders` that start found the
-    /// cluster.
-    pub fn joining(mut self, founders: usize) -> Launcher {
-        self.bootstrap_expect = Some(founders);
+    /// Lets the nodes find each other with `--join`. The first `initial_size` that start bootstrap
+    /// the cluster.
+    pub fn joining(mut self, initial_size: usize) -> Launcher {
+        self.bootstrap_expect = Some(initial_size);
         self
     }
 
@@ -107,53 +107,59 @@ impl Launcher {
 
     /// The cluster, with no node running yet.
     pub fn prepare(self) -> Cluster {
-        let mut temporary = None;
+        let mut temp_dir = None;
         let dir = match &self.dir {
             Some(dir) => dir.clone(),
-            None => temporary
+            None => temp_dir
                 .insert(tempfile::tempdir().unwrap())
                 .path()
                 .to_owned(),
         };
+
         let members = self.members(&dir);
-        let node = |member| self.node(member, &members, &dir);
         Cluster {
-            nodes: members.iter().map(node).collect(),
+            nodes: members
+                .iter()
+                .map(|member| self.prepare_node(member, &members, &dir))
+                .collect(),
             members,
-            probe: if self.is_etcd { "/health" } else { "/readyz" },
+            readiness_path: if self.is_etcd { "/health" } else { "/readyz" },
             dir,
-            _temporary: temporary,
+            _temp_dir: temp_dir,
         }
     }
 
     fn members(&self, dir: &Path) -> Vec<Member> {
-        let first = usize::from(free_ports(u16::try_from(2 * self.size).unwrap()));
-        let url = |offset: usize| format!("{}://127.0.0.1:{}", self.scheme, first + offset);
-        let member = |at: usize| {
-            let name = format!("{}{}", self.prefix, at + 1);
-            Member {
-                data_dir: dir.join(&name),
-                name,
-                client_url: url(2 * at),
-                peer_url: match &self.peer_urls {
-                    Some(urls) => urls[at].clone(),
-                    None => url(2 * at + 1),
-                },
-            }
-        };
-        (0..self.size).map(member).collect()
+        let first_port = usize::from(free_ports(u16::try_from(2 * self.size).unwrap()));
+        let url = |offset: usize| format!("{}://127.0.0.1:{}", self.scheme, first_port + offset);
+
+        (0..self.size)
+            .map(|index| {
+                let name = format!("{}{}", self.prefix, index + 1);
+                Member {
+                    data_dir: dir.join(&name),
+                    name,
+                    client_url: url(2 * index),
+                    peer_url: match &self.peer_urls {
+                        Some(urls) => urls[index].clone(),
+                        None => url(2 * index + 1),
+                    },
+                }
+            })
+            .collect()
     }
 
-    fn node(&self, member: &Member, all: &[Member], dir: &Path) -> Process {
+    fn prepare_node(&self, member: &Member, members: &[Member], dir: &Path) -> Process {
         let mut node = Process::prepared(&member.name, dir, Vec::new());
         if self.is_etcd {
             node.program().binary = quorate_oracle::dir().join("etcd");
         } else {
             node.add_flags(["node"]);
         }
+
         node.add_flags(match self.bootstrap_expect {
-            Some(founders) => flags_to_join(member, all, founders),
-            None => flags_of_static_list(member, all),
+            Some(initial_size) => join_flags(member, members, initial_size),
+            None => static_bootstrap_flags(member, members),
         });
         node.add_flags(&self.flags);
         node.program().environment = self.environment.clone();
@@ -161,21 +167,24 @@ impl Launcher {
     }
 }
 
-fn flags_of_static_list(member: &Member, all: &[Member]) -> Vec<String> {
-    let listed = |member: &Member| (member.name.clone(), member.peer_url.clone());
+fn static_bootstrap_flags(member: &Member, members: &[Member]) -> Vec<String> {
+    let peers: Vec<_> = members
+        .iter()
+        .map(|peer| (peer.name.clone(), peer.peer_url.clone()))
+        .collect();
     let flags = NodeFlags {
         name: &member.name,
         data_dir: &member.data_dir,
         client_url: &member.client_url,
         peer_url: &member.peer_url,
-        members: &all.iter().map(listed).collect::<Vec<_>>(),
+        members: &peers,
         is_added: false,
     };
     flags.arguments()
 }
 
-fn flags_to_join(member: &Member, all: &[Member], founders: usize) -> Vec<String> {
-    let peers = all
+fn join_flags(member: &Member, members: &[Member], initial_size: usize) -> Vec<String> {
+    let peers = members
         .iter()
         .map(|peer| peer.peer_url.trim_start_matches("http://"));
     vec![
@@ -184,7 +193,7 @@ fn flags_to_join(member: &Member, all: &[Member], founders: usize) -> Vec<String
         format!("--listen-client-urls={}", member.client_url),
         format!("--listen-peer-urls={}", member.peer_url),
         format!("--join={}", peers.collect::<Vec<_>>().join(",")),
-        format!("--bootstrap-expect={founders}"),
+        format!("--bootstrap-expect={initial_size}"),
     ]
 }
 

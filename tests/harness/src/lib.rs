@@ -47,7 +47,7 @@ pub use disk_faults::{Fault, FaultyDisk, Point};
 pub use files::{make_files_open, open as open_to_all, open_to_others};
 pub use keys::{put, put_eventually, put_request};
 pub use launcher::{Launcher, single_node};
-pub use load::{Load, Written};
+pub use load::{Load, WriteOutcomes};
 pub use peers::peers;
 pub use process::{Process, runtime_threads};
 pub use system::System;

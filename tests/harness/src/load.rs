@@ -13,18 +13,18 @@ use super::put;
 /// The prefix of the clients' keys.
 const PREFIX: &str = "load/";
 /// Pause of a client between two writes, because the system under test shares the machine.
-const PAUSE: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Clients that write new keys through one address until they are stopped.
 pub struct Load {
     client: Client,
     stopping: Arc<AtomicBool>,
-    writers: JoinSet<Written>,
+    writers: JoinSet<WriteOutcomes>,
 }
 
 /// The outcomes of the writes.
 #[derive(Debug, Default)]
-pub struct Written {
+pub struct WriteOutcomes {
     /// Keys whose writes were acknowledged.
     pub acknowledged: Vec<String>,
     /// The errors of all other writes.
@@ -40,7 +40,11 @@ impl Load {
         let stopping = Arc::new(AtomicBool::new(false));
         let mut writers = JoinSet::new();
         for writer in 0..clients {
-            writers.spawn(write(client.clone(), writer, Arc::clone(&stopping)));
+            writers.spawn(write_until_stopped(
+                client.clone(),
+                writer,
+                Arc::clone(&stopping),
+            ));
         }
         Load {
             client,
@@ -50,14 +54,15 @@ impl Load {
     }
 
     /// Stops the clients. Panics if an acknowledged key is missing.
-    pub async fn stop(self) -> Written {
+    pub async fn stop(self) -> WriteOutcomes {
         self.stopping.store(true, Ordering::Relaxed);
-        let mut all = Written::default();
-        for written in self.writers.join_all().await {
-            all.acknowledged.extend(written.acknowledged);
-            all.failures.extend(written.failures);
-            all.slowest = all.slowest.max(written.slowest);
+        let mut total = WriteOutcomes::default();
+        for outcomes in self.writers.join_all().await {
+            total.acknowledged.extend(outcomes.acknowledged);
+            total.failures.extend(outcomes.failures);
+            total.slowest = total.slowest.max(outcomes.slowest);
         }
+
         let stored = self.client.range(RangeRequest {
             key: PREFIX.into(),
             range_end: prefix_end(PREFIX.as_bytes()),
@@ -71,35 +76,41 @@ impl Load {
             .into_iter()
             .map(|kv| kv.key)
             .collect();
-        let mut lost = all
+        let mut lost = total
             .acknowledged
             .iter()
             .filter(|key| !stored.contains(key.as_bytes()));
         assert_eq!(lost.next(), None, "an acknowledged write was lost");
+
         println!(
             "{} writes acknowledged, {} failed, the slowest took {} ms",
-            all.acknowledged.len(),
-            all.failures.len(),
-            all.slowest.as_millis()
+            total.acknowledged.len(),
+            total.failures.len(),
+            total.slowest.as_millis()
         );
-        all
+        total
     }
 }
 
-async fn write(client: Client, writer: usize, stopping: Arc<AtomicBool>) -> Written {
-    let mut written = Written::default();
+async fn write_until_stopped(
+    client: Client,
+    writer: usize,
+    stopping: Arc<AtomicBool>,
+) -> WriteOutcomes {
+    let mut outcomes = WriteOutcomes::default();
     for number in 0.. {
         if stopping.load(Ordering::Relaxed) {
             break;
         }
+
         let key = format!("{PREFIX}{writer}/{number}");
-        let began = Instant::now();
+        let started = Instant::now();
         match put(&client, key.as_str(), number.to_string()).await {
-            Ok(_) => written.acknowledged.push(key),
-            Err(error) => written.failures.push(error),
+            Ok(_) => outcomes.acknowledged.push(key),
+            Err(error) => outcomes.failures.push(error),
         }
-        written.slowest = written.slowest.max(began.elapsed());
-        tokio::time::sleep(PAUSE).await;
+        outcomes.slowest = outcomes.slowest.max(started.elapsed());
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
-    written
+    outcomes
 }

@@ -141,18 +141,19 @@ impl Process {
             .no_proxy()
             .timeout(Duration::from_secs(2));
         let http = http.build().unwrap();
+
         eventually(&format!("{} at {url}", self.name), || {
             self.check();
             async {
-                let answer = http
+                let response = http
                     .get(url)
                     .send()
                     .await
                     .map_err(|error| format!("{error:?}"))?;
-                if answer.status().is_success() {
+                if response.status().is_success() {
                     return Ok(());
                 }
-                Err(answer.text().await.unwrap_or_default())
+                Err(response.text().await.unwrap_or_default())
             }
         })
         .await;
@@ -182,16 +183,16 @@ impl Process {
     }
 
     /// Sends SIGTERM and waits until the process has ended. Panics if that takes longer than
-    /// `within`.
-    pub async fn terminate(&mut self, within: Duration) -> ExitStatus {
-        let ended = self.process.terminate(within).await;
-        ended.unwrap_or_else(|error| self.fail(&error))
+    /// `timeout`.
+    pub async fn terminate(&mut self, timeout: Duration) -> ExitStatus {
+        let result = self.process.terminate(timeout).await;
+        result.unwrap_or_else(|error| self.fail(&error))
     }
 
-    /// Waits until the process has ended. Panics if that takes longer than `within`.
-    pub async fn wait_for_exit(&mut self, within: Duration) -> ExitStatus {
-        let ended = self.process.wait(within).await;
-        ended.unwrap_or_else(|error| self.fail(&error))
+    /// Waits until the process has ended. Panics if that takes longer than `timeout`.
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
+        let result = self.process.wait(timeout).await;
+        result.unwrap_or_else(|error| self.fail(&error))
     }
 
     /// The standard output and standard error of the process.
@@ -202,11 +203,11 @@ impl Process {
     /// The end of the log, below the name of the process.
     pub fn log_tail(&self) -> String {
         let log = self.log();
-        let mut from = log.len().saturating_sub(TAIL_BYTES);
-        while !log.is_char_boundary(from) {
-            from += 1;
+        let mut start = log.len().saturating_sub(TAIL_BYTES);
+        while !log.is_char_boundary(start) {
+            start += 1;
         }
-        format!("--- {} ---\n{}", self.name, &log[from..])
+        format!("--- {} ---\n{}", self.name, &log[start..])
     }
 }
 

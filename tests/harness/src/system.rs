@@ -28,12 +28,15 @@ impl Ports {
     fn kv(self) -> u16 {
         self.first
     }
+
     fn http(self) -> u16 {
         self.first + 1
     }
+
     fn stats(self) -> u16 {
         self.first + 2
     }
+
     fn web(self, index: u16) -> u16 {
         self.first + 3 + index
     }
@@ -43,16 +46,16 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-fn command(subcommand: &str, flags: &[(&str, String)]) -> Vec<String> {
+fn command_arguments(subcommand: &str, flags: &[(&str, String)]) -> Vec<String> {
     let flags = flags.iter().map(|(flag, value)| format!("{flag}={value}"));
     std::iter::once(subcommand.to_owned())
         .chain(flags)
         .collect()
 }
 
-fn balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
+fn start_balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
     let address = |port: u16| format!("127.0.0.1:{port}");
-    let mut args = command(
+    let mut args = command_arguments(
         "balancer",
         &[
             ("--listen-client", address(ports.kv())),
@@ -66,9 +69,9 @@ fn balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
     Process::start("balancer", cluster.dir(), args)
 }
 
-fn web(ports: Ports, index: u16, dir: &Path) -> Process {
+fn start_web_app(ports: Ports, index: u16, dir: &Path) -> Process {
     let name = format!("web{}", index + 1);
-    let args = command(
+    let args = command_arguments(
         "web",
         &[
             ("--listen", format!("127.0.0.1:{}", ports.web(index))),
@@ -93,25 +96,29 @@ impl System {
     pub async fn start_with_balancer_flags(nodes: usize, flags: &[&str]) -> System {
         let mut cluster = Launcher::new(nodes).prepare();
         cluster.start_all();
+
         let ports = Ports {
             first: free_ports(5),
         };
         let mut system = System {
-            balancer: balancer(ports, &cluster, flags),
+            balancer: start_balancer(ports, &cluster, flags),
             web: (0..2)
-                .map(|index| web(ports, index, cluster.dir()))
+                .map(|index| start_web_app(ports, index, cluster.dir()))
                 .collect(),
             ports,
             client: cluster.client(),
             cluster,
         };
         system.ready().await;
+
         // The balancer is ready with its first node, and finds the others with its next checks.
-        let has_all = async || match system.backends("node").await? {
-            (_, usable) if usable == nodes as u64 => Ok(()),
-            (known, usable) => Err(format!("{usable} of {known} usable")),
-        };
-        eventually("the balancer uses all nodes", has_all).await;
+        eventually("the balancer uses all nodes", || async {
+            match system.backend_counts("node").await? {
+                (_, usable) if usable == nodes as u64 => Ok(()),
+                (total, usable) => Err(format!("{usable} of {total} usable")),
+            }
+        })
+        .await;
         system
     }
 
@@ -154,26 +161,28 @@ impl System {
 
     /// The number of web apps that the balancer knows, and how many of them are usable.
     pub async fn web_apps(&self) -> Result<(usize, u64), String> {
-        self.backends("web").await
+        self.backend_counts("web").await
     }
 
-    async fn backends(&self, kind: &str) -> Result<(usize, u64), String> {
+    async fn backend_counts(&self, kind: &str) -> Result<(usize, u64), String> {
         let stats = Browser::new(url(self.ports.stats()))
             .page("/stats.json")
             .await?
             .1;
-        let stats: serde_json::Value = serde_json::from_str(&stats).map_err(|e| e.to_string())?;
+        let stats: serde_json::Value =
+            serde_json::from_str(&stats).map_err(|error| error.to_string())?;
+
         let pools = stats["pools"].as_array().ok_or("no pools in the stats")?;
         let pool = pools
             .iter()
             .find(|pool| pool["kind"] == kind)
             .ok_or("no such pool in the stats")?;
-        let known = pool["backends"]
+        let total = pool["backends"]
             .as_array()
             .ok_or("no backends in the stats")?
             .len();
         Ok((
-            known,
+            total,
             pool["usable"].as_u64().ok_or("no count in the stats")?,
         ))
     }
@@ -196,6 +205,7 @@ impl System {
                 );
             }
         }
+
         for process in self
             .cluster
             .nodes

@@ -11,23 +11,23 @@ const INTERVAL: Duration = Duration::from_millis(25);
 
 /// Repeats `attempt` until it succeeds, and returns its result. Panics with the last error after
 /// [`DEADLINE`].
-pub fn eventually<T, F>(what: &str, attempt: impl FnMut() -> F) -> impl Future<Output = T>
+pub fn eventually<T, F>(description: &str, attempt: impl FnMut() -> F) -> impl Future<Output = T>
 where
     F: Future<Output = Result<T, String>>,
 {
-    eventually_within(what, DEADLINE, attempt)
+    eventually_within(description, DEADLINE, attempt)
 }
 
 /// Like [`eventually`], with a specific time limit.
 pub async fn eventually_within<T, F>(
-    what: &str,
-    within: Duration,
+    description: &str,
+    timeout: Duration,
     mut attempt: impl FnMut() -> F,
 ) -> T
 where
     F: Future<Output = Result<T, String>>,
 {
-    let wait = Wait::new(what, within);
+    let wait = Wait::new(description, timeout);
     loop {
         match attempt().await {
             Ok(result) => return result,
@@ -42,29 +42,29 @@ where
 /// The timing of [`eventually`], for attempts that borrow mutably, and for callers that must not
 /// panic.
 pub struct Wait<'a> {
-    what: &'a str,
-    within: Duration,
+    description: &'a str,
+    timeout: Duration,
     started: Instant,
 }
 
 impl Wait<'_> {
-    /// Starts the time limit for the condition `what`.
-    pub fn new(what: &str, within: Duration) -> Wait<'_> {
+    /// Starts the time limit for the condition `description`.
+    pub fn new(description: &str, timeout: Duration) -> Wait<'_> {
         let started = Instant::now();
         Wait {
-            what,
-            within,
+            description,
+            timeout,
             started,
         }
     }
 
     /// Sleeps until the next attempt is due. Fails with `last_error` if the time limit has passed.
     pub async fn pause(&self, last_error: String) -> Result<(), String> {
-        if self.started.elapsed() > self.within {
-            let seconds = self.within.as_secs();
+        if self.started.elapsed() > self.timeout {
+            let seconds = self.timeout.as_secs();
             return Err(format!(
                 "{}: not within {seconds} s; last error: {last_error}",
-                self.what
+                self.description
             ));
         }
         tokio::time::sleep(INTERVAL).await;

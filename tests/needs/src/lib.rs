@@ -13,7 +13,7 @@ use std::{
 
 /// The variable in which `scripts/test` names its list of skipped tests. A line has the fields of
 /// the [`Need`] and the name of the test, separated by tabs.
-const LIST: &str = "SKIPPED_TESTS";
+const SKIP_LIST_VARIABLE: &str = "SKIPPED_TESTS";
 
 /// Something that a test needs, and that not every machine has.
 #[derive(Debug, Clone, Copy)]
@@ -35,22 +35,25 @@ impl Need {
         if !is_present {
             // Test runners name the thread after the test.
             let thread = thread::current();
-            self.report(thread.name().unwrap_or("a test"), &Reporting::of_this_run());
+            self.report(
+                thread.name().unwrap_or("a test"),
+                &SkipReporting::from_env(),
+            );
         }
         is_present
     }
 
-    fn report(self, test: &str, reporting: &Reporting) {
+    fn report(self, test: &str, reporting: &SkipReporting) {
         let Need { what, cure } = self;
         // Each line is written at once, so that those of concurrent tests do not mix.
         let written = match reporting {
-            Reporting::Ci => {
+            SkipReporting::Ci => {
                 panic!("this test needs {what}, and with CI=true no test is skipped: {cure}")
             }
-            Reporting::None => {
+            SkipReporting::None => {
                 panic!("this test needs {what}: {cure}, or let scripts/test skip it")
             }
-            Reporting::List(path) => File::options()
+            SkipReporting::List(path) => File::options()
                 .create(true)
                 .append(true)
                 .open(path)
@@ -58,7 +61,7 @@ impl Need {
                     list.write_all(format!("{what}\t{cure}\t{test}\n").as_bytes())
                 }),
             // `cargo test` would hide the output of `eprintln!`.
-            Reporting::Terminal => io::stderr()
+            SkipReporting::Terminal => io::stderr()
                 .write_all(format!("SKIPPED {test}, which needs {what}: {cure}\n").as_bytes()),
         };
         written
@@ -67,7 +70,7 @@ impl Need {
 }
 
 /// Who learns that a test was skipped.
-enum Reporting {
+enum SkipReporting {
     Ci,
     /// `scripts/test`, which counts the lines of this file.
     List(PathBuf),
@@ -76,16 +79,16 @@ enum Reporting {
     None,
 }
 
-impl Reporting {
-    fn of_this_run() -> Reporting {
+impl SkipReporting {
+    fn from_env() -> SkipReporting {
         if env::var_os("CI").is_some_and(|ci| ci == "true") {
-            Reporting::Ci
-        } else if let Some(list) = env::var_os(LIST) {
-            Reporting::List(list.into())
+            SkipReporting::Ci
+        } else if let Some(list) = env::var_os(SKIP_LIST_VARIABLE) {
+            SkipReporting::List(list.into())
         } else if env::var_os("NEXTEST").is_some() {
-            Reporting::None
+            SkipReporting::None
         } else {
-            Reporting::Terminal
+            SkipReporting::Terminal
         }
     }
 }
@@ -104,7 +107,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("skipped");
         for test in ["one", "other"] {
-            DOCKER.report(test, &Reporting::List(path.clone()));
+            DOCKER.report(test, &SkipReporting::List(path.clone()));
         }
         assert_eq!(
             std::fs::read_to_string(path).unwrap(),
@@ -115,13 +118,13 @@ mod tests {
     #[test]
     #[should_panic(expected = "needs Docker, and with CI=true no test is skipped: install it")]
     fn nothing_is_skipped_in_ci() {
-        DOCKER.report("one", &Reporting::Ci);
+        DOCKER.report("one", &SkipReporting::Ci);
     }
 
     #[test]
     #[should_panic(expected = "cannot report that this test needs Docker")]
     fn a_test_fails_if_it_cannot_be_listed() {
         let dir = tempfile::tempdir().unwrap();
-        DOCKER.report("one", &Reporting::List(dir.path().into()));
+        DOCKER.report("one", &SkipReporting::List(dir.path().into()));
     }
 }

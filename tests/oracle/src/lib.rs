@@ -18,17 +18,17 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 /// Timeout for etcd to start.
-const STARTED_WITHIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two checks whether it has started.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The directory in which `scripts/oracle` installs etcd 3.5.1, etcdctl and etcdutl, or that of the
 /// program `ETCD`.
 #[must_use]
 pub fn dir() -> PathBuf {
     let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/etcd-3.5.1").into();
-    let given = std::env::var_os("ETCD").map(PathBuf::from);
-    given
+    let configured = std::env::var_os("ETCD").map(PathBuf::from);
+    configured
         .and_then(|etcd| Some(etcd.parent()?.to_owned()))
         .unwrap_or(installed)
 }
@@ -36,7 +36,7 @@ pub fn dir() -> PathBuf {
 /// Whether etcd, etcdctl and etcdutl are installed. If not, the test counts as skipped, and should
 /// return.
 #[must_use]
-pub fn is_here() -> bool {
+pub fn is_installed() -> bool {
     let need = Need {
         what: "etcd, etcdctl and etcdutl",
         cure: "run scripts/oracle",
@@ -67,9 +67,10 @@ pub struct Etcd {
 impl Etcd {
     /// Starts etcd, and waits until it has a leader. `None` if it is not installed.
     pub async fn start() -> Option<Etcd> {
-        if !is_here() {
+        if !is_installed() {
             return None;
         }
+
         let data = tempfile::tempdir().unwrap();
         let port = kv_process::ports::reserve(2).unwrap();
         let [client, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
@@ -93,29 +94,31 @@ impl Etcd {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
+
         let mut etcd = Etcd {
             address: format!("127.0.0.1:{port}"),
             child,
             _data: data,
         };
-        etcd.has_started().await;
+        etcd.wait_until_healthy().await;
         Some(etcd)
     }
 
-    async fn has_started(&mut self) {
+    async fn wait_until_healthy(&mut self) {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let health = format!("http://{}/health", self.address);
-        let deadline = Instant::now() + STARTED_WITHIN;
+        let deadline = Instant::now() + START_TIMEOUT;
+
         while !http
             .get(&health)
             .send()
             .await
-            .is_ok_and(|answer| answer.status().is_success())
+            .is_ok_and(|response| response.status().is_success())
         {
             let exited = self.child.try_wait().unwrap();
             assert!(exited.is_none(), "etcd has exited: {exited:?}");
             assert!(Instant::now() < deadline, "etcd does not start");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

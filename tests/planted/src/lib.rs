@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-static CHOSEN: OnceLock<Mistake> = OnceLock::new();
+static ENABLED_MISTAKE: OnceLock<Mistake> = OnceLock::new();
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,9 +14,9 @@ pub struct Mistake {
     /// The name that enables the mistake.
     pub name: &'static str,
     /// A description of the wrong behaviour.
-    pub what: &'static str,
+    pub description: &'static str,
     /// Issues in which a similar bug was found.
-    pub like: &'static str,
+    pub similar_issues: &'static str,
 }
 
 /// The mistakes within one cluster.
@@ -209,7 +209,7 @@ pub const MISTAKES: [Mistake; 37] = [
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
-pub const OF_SITES: [Mistake; 18] = [
+pub const MULTI_SITE_MISTAKES: [Mistake; 18] = [
     mistake(
         "conflict-counts-as-stored",
         "a merge deletes its parts after a 409, as if the merged object existed",
@@ -321,8 +321,16 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
     }
 }
 
-const fn mistake(name: &'static str, what: &'static str, like: &'static str) -> Mistake {
-    Mistake { name, what, like }
+const fn mistake(
+    name: &'static str,
+    description: &'static str,
+    similar_issues: &'static str,
+) -> Mistake {
+    Mistake {
+        name,
+        description,
+        similar_issues,
+    }
 }
 
 /// Enables a mistake in this process.
@@ -330,19 +338,24 @@ const fn mistake(name: &'static str, what: &'static str, like: &'static str) -> 
 /// # Panics
 /// If a mistake is already enabled.
 pub fn plant(mistake: Mistake) {
-    assert!(CHOSEN.set(mistake).is_ok(), "one mistake at a time");
+    assert!(
+        ENABLED_MISTAKE.set(mistake).is_ok(),
+        "one mistake at a time"
+    );
 }
 
 /// Whether this mistake is enabled.
-pub fn is(name: &str) -> bool {
+pub fn is_enabled(name: &str) -> bool {
     debug_assert!(
         MISTAKES
             .iter()
-            .chain(&OF_SITES)
+            .chain(&MULTI_SITE_MISTAKES)
             .any(|mistake| mistake.name == name),
         "there is no mistake {name}"
     );
-    CHOSEN.get().is_some_and(|chosen| chosen.name == name)
+    ENABLED_MISTAKE
+        .get()
+        .is_some_and(|chosen| chosen.name == name)
 }
 
 /// Does something wrong if a mistake is enabled, or gives a variable a wrong value. Crates call it
@@ -350,10 +363,10 @@ pub fn is(name: &str) -> bool {
 #[macro_export]
 macro_rules! when {
     ($name:literal => let $variable:ident = $wrong:expr) => {
-        let $variable = if $crate::is($name) { $wrong } else { $variable };
+        let $variable = if $crate::is_enabled($name) { $wrong } else { $variable };
     };
     ($name:literal $(if $condition:expr)? => $wrong:expr) => {
-        if $crate::is($name) $(&& $condition)? {
+        if $crate::is_enabled($name) $(&& $condition)? {
             $wrong;
         }
     };

@@ -12,7 +12,9 @@ use crate::process::ChildRun;
 /// # Errors
 /// If there is no mistake with this name.
 pub(crate) fn find_mistake(name: &str) -> anyhow::Result<Mistake> {
-    let mut all = MISTAKES.into_iter().chain(quorate_planted::OF_SITES);
+    let mut all = MISTAKES
+        .into_iter()
+        .chain(quorate_planted::MULTI_SITE_MISTAKES);
     all.find(|mistake| mistake.name == name)
         .with_context(|| format!("there is no mistake {name}"))
 }
@@ -44,7 +46,12 @@ pub(crate) fn measure_detection(
     let selected = MISTAKES
         .iter()
         .filter(|mistake| names.is_empty() || names.iter().any(|name| name == mistake.name));
-    for Mistake { name, what, like } in selected {
+    for Mistake {
+        name,
+        description,
+        similar_issues,
+    } in selected
+    {
         let started_at = Instant::now();
         let found = (first_seed..first_seed + seeds)
             .find_map(|seed| find_violation(seed, seconds, name).transpose());
@@ -55,13 +62,13 @@ pub(crate) fn measure_detection(
                 let runs = seed - first_seed + 1;
                 let violation = abbreviate(&violation);
                 println!(
-                    "| `{name}` | {what} | {like} | {violation} | {runs} | {elapsed_s:.1} | {seed} |"
+                    "| `{name}` | {description} | {similar_issues} | {violation} | {runs} | {elapsed_s:.1} | {seed} |"
                 );
             }
             None => {
                 missed += 1;
                 println!(
-                    "| `{name}` | {what} | {like} | **nothing** | {seeds} | {elapsed_s:.1} | |"
+                    "| `{name}` | {description} | {similar_issues} | **nothing** | {seeds} | {elapsed_s:.1} | |"
                 );
             }
         }

@@ -18,7 +18,7 @@ pub struct CommandLine {
 
 impl CommandLine {
     /// Describes a program with all its subcommands.
-    pub fn of(program: &str, mut command: Command) -> CommandLine {
+    pub fn new(program: &str, mut command: Command) -> CommandLine {
         // Adds the help, numbers the arguments, and passes global flags on to subcommands.
         command.build();
         let mut line = CommandLine::default();
@@ -39,6 +39,7 @@ impl CommandLine {
         for arg in command.get_arguments() {
             self.add_arg(path, arg);
         }
+
         for subcommand in command.get_subcommands() {
             let name = subcommand.get_name();
             let aliases = subcommand.get_all_aliases();
@@ -55,15 +56,20 @@ impl CommandLine {
     fn add_arg(&mut self, path: &str, arg: &Arg) {
         let names = names(arg);
         for name in &names {
-            self.flags
-                .extend(forms(arg).map(|form| format!("{path} {name}{form}")));
+            self.flags.extend(
+                value_suffixes(arg)
+                    .into_iter()
+                    .map(|suffix| format!("{path} {name}{suffix}")),
+            );
         }
+
         let Some(name) = names.first() else { return };
         for value in arg.get_possible_values() {
             let spellings = value.get_name_and_aliases();
             self.flags
                 .extend(spellings.map(|value| format!("{path} {name} {value}")));
         }
+
         if let Some(variable) = arg.get_env() {
             self.variables
                 .insert(format!("{} sets {path} {name}", variable.display()));
@@ -82,6 +88,7 @@ fn names(arg: &Arg) -> Vec<String> {
         .get_short()
         .into_iter()
         .chain(arg.get_all_short_aliases().unwrap_or_default());
+
     (longs.map(|long| format!("--{long}")))
         .chain(shorts.map(|short| format!("-{short}")))
         .chain(arg.get_index().map(|index| format!("<{index}>")))
@@ -89,14 +96,17 @@ fn names(arg: &Arg) -> Vec<String> {
 }
 
 /// What can follow the name: nothing, a value, or either.
-fn forms(arg: &Arg) -> impl Iterator<Item = &'static str> {
+fn value_suffixes(arg: &Arg) -> Vec<&'static str> {
     let values = arg.get_num_args().filter(|_| !arg.is_positional());
-    let alone = values.is_none_or(|values| values.min_values() == 0);
-    let with_value = values.is_some_and(|values| values.takes_values());
-    alone
-        .then_some("")
-        .into_iter()
-        .chain(with_value.then_some("=VALUE"))
+
+    let mut suffixes = Vec::new();
+    if values.is_none_or(|values| values.min_values() == 0) {
+        suffixes.push("");
+    }
+    if values.is_some_and(|values| values.takes_values()) {
+        suffixes.push("=VALUE");
+    }
+    suffixes
 }
 
 #[cfg(test)]
@@ -106,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_hidden_is_listed_too() {
+    fn hidden_commands_and_flags_are_listed() {
         let size = Arg::new("size")
             .long("size")
             .short('s')
@@ -121,7 +131,8 @@ mod tests {
             .disable_help_flag(true)
             .arg(quiet.action(ArgAction::SetTrue))
             .subcommand(put.arg(size).arg(Arg::new("key")));
-        let entries = CommandLine::of("p", program).entries();
+
+        let entries = CommandLine::new("p", program).entries();
         for expected in [
             "p put",
             "p set",

@@ -21,6 +21,7 @@ pub(crate) fn fold(entries: &Entries) -> String {
             None => lines.push(format!("{entry}\n")),
         }
     }
+
     for (owner, names) in traits {
         lines.push(format!("{owner}{IMPLEMENTS}{}\n", names.join(SEPARATOR)));
     }

@@ -36,7 +36,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(crate) fn file(self) -> &'static str {
+    pub(crate) fn file_name(self) -> &'static str {
         match self {
             Kind::Commands => "commands.txt",
             Kind::Flags => "flags.txt",

@@ -14,7 +14,7 @@ use crate::shapes;
 
 /// If this variable is set, [`check`] writes the listing that it names: [`UNRELEASED`], or the
 /// number of a release.
-const WRITE: &str = "QUORATE_SURFACE_WRITE";
+const WRITE_VARIABLE: &str = "QUORATE_SURFACE_WRITE";
 const UNRELEASED: &str = "unreleased";
 
 /// Checks that the entries of this kind that exist now are those of all releases, and the listed
@@ -22,12 +22,12 @@ const UNRELEASED: &str = "unreleased";
 ///
 /// # Errors
 /// Names every entry that is missing, or else every one that is not listed.
-pub fn check(kind: Kind, now: &Entries) -> anyhow::Result<()> {
-    let listings = Listings::at(Path::new(env!("CARGO_MANIFEST_DIR")));
-    match std::env::var(WRITE).unwrap_or_default().as_str() {
-        "" => listings.compare(kind, now),
-        UNRELEASED => listings.update(kind, now),
-        version => listings.release(version, kind, now),
+pub fn check(kind: Kind, current: &Entries) -> anyhow::Result<()> {
+    let listings = Listings::new(Path::new(env!("CARGO_MANIFEST_DIR")));
+    match std::env::var(WRITE_VARIABLE).unwrap_or_default().as_str() {
+        "" => listings.compare(kind, current),
+        UNRELEASED => listings.update(kind, current),
+        version => listings.release(version, kind, current),
     }
 }
 
@@ -39,7 +39,7 @@ pub struct Listings {
 
 impl Listings {
     /// The listings below `dir`.
-    pub fn at(dir: &Path) -> Listings {
+    pub fn new(dir: &Path) -> Listings {
         Listings {
             releases: dir.join("releases"),
             unreleased: dir.join(UNRELEASED),
@@ -52,70 +52,74 @@ impl Listings {
     /// # Errors
     /// If the file exists, because replacing it would hide what has disappeared. Otherwise as
     /// [`Listings::update`].
-    pub fn release(&self, version: &str, kind: Kind, now: &Entries) -> anyhow::Result<()> {
-        let additions = if self.of_releases(kind)?.is_empty() {
-            now.clone()
+    pub fn release(&self, version: &str, kind: Kind, current: &Entries) -> anyhow::Result<()> {
+        let additions = if self.entries_by_release(kind)?.is_empty() {
+            current.clone()
         } else {
-            self.additions(kind, now)?
+            self.additions(kind, current)?
         };
-        create(&self.releases.join(version), kind, &additions)?;
-        self.update(kind, now)
+        create_listing(&self.releases.join(version), kind, &additions)?;
+        self.update(kind, current)
     }
 
     /// Rewrites the additions of this kind. Without any, there is no file.
     ///
     /// # Errors
     /// If what exists now breaks a release, or has a new exhaustive type.
-    pub fn update(&self, kind: Kind, now: &Entries) -> anyhow::Result<()> {
-        let additions = self.additions(kind, now)?;
-        let path = self.unreleased.join(kind.file());
+    pub fn update(&self, kind: Kind, current: &Entries) -> anyhow::Result<()> {
+        let additions = self.additions(kind, current)?;
+        let path = self.unreleased.join(kind.file_name());
         if path.exists() {
             fs::remove_file(&path).with_context(|| format!("cannot replace {}", path.display()))?;
         }
+
         if additions.is_empty() {
             return Ok(());
         }
-        create(&self.unreleased, kind, &additions)
+        create_listing(&self.unreleased, kind, &additions)
     }
 
-    fn compare(&self, kind: Kind, now: &Entries) -> anyhow::Result<()> {
-        let additions = self.additions(kind, now)?;
-        let listed = read(&self.unreleased, kind)?;
-        let new = additions
+    fn compare(&self, kind: Kind, current: &Entries) -> anyhow::Result<()> {
+        let additions = self.additions(kind, current)?;
+        let listed = read_listing(&self.unreleased, kind)?;
+
+        let added = additions
             .difference(&listed)
             .map(|entry| format!("  + {entry}"));
-        let gone = listed
+        let removed = listed
             .difference(&additions)
             .map(|entry| format!("  - {entry}"));
-        let diff = Vec::from_iter(new.chain(gone));
+        let diff = Vec::from_iter(added.chain(removed));
         ensure!(
             diff.is_empty(),
             "tests/surface/{UNRELEASED}/{} is out of date. If users are meant to rely on these changes, run scripts/surface, or \
-             repeat this check with {WRITE}={UNRELEASED}:\n{}",
-            kind.file(),
+             repeat this check with {WRITE_VARIABLE}={UNRELEASED}:\n{}",
+            kind.file_name(),
             diff.join("\n")
         );
         Ok(())
     }
 
     /// The entries that no release has. Fails on what no listing can allow.
-    fn additions(&self, kind: Kind, now: &Entries) -> anyhow::Result<Entries> {
-        let listings = self.of_releases(kind)?;
-        let file = kind.file();
+    fn additions(&self, kind: Kind, current: &Entries) -> anyhow::Result<Entries> {
+        let listings = self.entries_by_release(kind)?;
+        let file = kind.file_name();
         ensure!(
             !listings.is_empty(),
             "no release in {} has entries in {file}",
             self.releases.display()
         );
+
         let released: Entries = listings.values().flatten().cloned().collect();
         if matches!(kind, Kind::Shapes) {
-            shapes::compare(&released, now)?;
+            shapes::compare(&released, current)?;
         }
+
         let mut missing = Vec::new();
         for (version, entries) in &listings {
             missing.extend(
                 entries
-                    .difference(now)
+                    .difference(current)
                     .map(|entry| format!("  {version}/{file}: {entry}")),
             );
         }
@@ -124,21 +128,23 @@ impl Listings {
             "a release offered these, so they must keep working (see tests/surface/README.md):\n{}",
             missing.join("\n")
         );
-        Ok(now - &released)
+
+        Ok(current - &released)
     }
 
     /// The entries of this kind that each release added, without the releases that added none.
-    fn of_releases(&self, kind: Kind) -> anyhow::Result<BTreeMap<String, Entries>> {
+    fn entries_by_release(&self, kind: Kind) -> anyhow::Result<BTreeMap<String, Entries>> {
         let mut listings = BTreeMap::new();
         if !self.releases.exists() {
             return Ok(listings);
         }
+
         let context = || format!("cannot read {}", self.releases.display());
         for release in fs::read_dir(&self.releases).with_context(context)? {
             let release = release.with_context(context)?;
             listings.insert(
                 release.file_name().display().to_string(),
-                read(&release.path(), kind)?,
+                read_listing(&release.path(), kind)?,
             );
         }
         listings.retain(|_, entries| !entries.is_empty());
@@ -146,16 +152,16 @@ impl Listings {
     }
 }
 
-fn create(listing: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
-    let path = listing.join(kind.file());
+fn create_listing(listing: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
+    let path = listing.join(kind.file_name());
     fs::create_dir_all(listing)
         .and_then(|()| File::create_new(&path))
         .and_then(|mut file| file.write_all(fold(entries).as_bytes()))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn read(listing: &Path, kind: Kind) -> anyhow::Result<Entries> {
-    let path = listing.join(kind.file());
+fn read_listing(listing: &Path, kind: Kind) -> anyhow::Result<Entries> {
+    let path = listing.join(kind.file_name());
     match fs::read_to_string(&path) {
         Ok(text) => Ok(unfold(&text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::new()),
@@ -173,14 +179,14 @@ mod tests {
 
     fn two_releases() -> (tempfile::TempDir, Listings) {
         let dir = tempfile::tempdir().unwrap();
-        let listings = Listings::at(dir.path());
-        create(
+        let listings = Listings::new(dir.path());
+        create_listing(
             &listings.releases.join("1"),
             Kind::Flags,
             &entries("--a --b"),
         )
         .unwrap();
-        create(
+        create_listing(
             &listings.releases.join("2"),
             Kind::Flags,
             &entries("--b --c"),
@@ -189,7 +195,7 @@ mod tests {
         (dir, listings)
     }
 
-    fn named(result: anyhow::Result<()>) -> Vec<String> {
+    fn error_details(result: anyhow::Result<()>) -> Vec<String> {
         let error = result.unwrap_err().to_string();
         error.lines().skip(1).map(str::to_owned).collect()
     }
@@ -197,10 +203,14 @@ mod tests {
     #[test]
     fn an_addition_passes_once_it_is_listed() {
         let (dir, listings) = two_releases();
-        let now = entries("--a --b --c --new");
-        assert_eq!(named(listings.compare(Kind::Flags, &now)), ["  + --new"]);
-        listings.update(Kind::Flags, &now).unwrap();
-        listings.compare(Kind::Flags, &now).unwrap();
+        let current = entries("--a --b --c --new");
+        assert_eq!(
+            error_details(listings.compare(Kind::Flags, &current)),
+            ["  + --new"]
+        );
+
+        listings.update(Kind::Flags, &current).unwrap();
+        listings.compare(Kind::Flags, &current).unwrap();
         let listed = fs::read_to_string(dir.path().join("unreleased/flags.txt")).unwrap();
         assert_eq!(listed, "--new\n");
     }
@@ -208,32 +218,39 @@ mod tests {
     #[test]
     fn an_addition_can_be_withdrawn_until_it_is_released() {
         let (dir, listings) = two_releases();
-        let with = entries("--a --b --c --new");
-        let without = entries("--a --b --c");
-        listings.update(Kind::Flags, &with).unwrap();
+        let with_addition = entries("--a --b --c --new");
+        let without_addition = entries("--a --b --c");
+        listings.update(Kind::Flags, &with_addition).unwrap();
         assert_eq!(
-            named(listings.compare(Kind::Flags, &without)),
+            error_details(listings.compare(Kind::Flags, &without_addition)),
             ["  - --new"]
         );
-        listings.update(Kind::Flags, &without).unwrap();
-        listings.compare(Kind::Flags, &without).unwrap();
 
-        listings.update(Kind::Flags, &with).unwrap();
-        listings.release("3", Kind::Flags, &with).unwrap();
+        listings.update(Kind::Flags, &without_addition).unwrap();
+        listings.compare(Kind::Flags, &without_addition).unwrap();
+
+        listings.update(Kind::Flags, &with_addition).unwrap();
+        listings.release("3", Kind::Flags, &with_addition).unwrap();
         assert!(!dir.path().join("unreleased/flags.txt").exists());
         assert_eq!(
-            named(listings.update(Kind::Flags, &without)),
+            error_details(listings.update(Kind::Flags, &without_addition)),
             ["  3/flags.txt: --new"]
         );
     }
 
     #[test]
-    fn what_is_missing_from_any_release_is_named() {
+    fn error_lists_entries_missing_from_any_release() {
         let (dir, listings) = two_releases();
-        let now = entries("--a-longer-name --b");
+        let current = entries("--a-longer-name --b");
         let expected = ["  1/flags.txt: --a", "  2/flags.txt: --c"];
-        assert_eq!(named(listings.compare(Kind::Flags, &now)), expected);
-        assert_eq!(named(listings.release("3", Kind::Flags, &now)), expected);
+        assert_eq!(
+            error_details(listings.compare(Kind::Flags, &current)),
+            expected
+        );
+        assert_eq!(
+            error_details(listings.release("3", Kind::Flags, &current)),
+            expected
+        );
         assert!(!dir.path().join("releases/3").exists());
     }
 
@@ -247,7 +264,7 @@ mod tests {
     #[test]
     fn a_release_stores_only_its_additions() {
         let dir = tempfile::tempdir().unwrap();
-        let listings = Listings::at(dir.path());
+        let listings = Listings::new(dir.path());
         let first = "A implements Send\nB\n";
         let second = "A implements Send | Sync\nB\nC\n";
 
@@ -256,9 +273,9 @@ mod tests {
             ("2", second, "A implements Sync\nC\n"),
             ("3", second, ""),
         ] {
-            let now = unfold(offered);
-            listings.release(version, Kind::Items, &now).unwrap();
-            listings.compare(Kind::Items, &now).unwrap();
+            let current = unfold(offered);
+            listings.release(version, Kind::Items, &current).unwrap();
+            listings.compare(Kind::Items, &current).unwrap();
 
             let path = listings.releases.join(version).join("items.txt");
             assert_eq!(fs::read_to_string(path).unwrap(), stored);

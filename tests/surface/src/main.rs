@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 /// Crates that replace dependencies of openraft, in this or an earlier release, and are not public
 /// API.
-const STAND_INS: [&str; 2] = ["base2histogram", "chrono_tz"];
+const STUB_CRATES: [&str; 2] = ["base2histogram", "chrono_tz"];
 
 /// Compare the public items of the libraries with the listings. Run `scripts/test build` first.
 #[derive(Parser)]
@@ -45,7 +45,8 @@ struct Target {
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let libraries = libraries(&args.workspace)?;
+    let libraries = public_libraries(&args.workspace)?;
+
     let mut entries = Entries::new();
     let mut shapes = Entries::new();
     for Target { name, src_path, .. } in &libraries {
@@ -56,14 +57,12 @@ fn main() -> anyhow::Result<()> {
             json.display(),
             src_path.display()
         );
+
         let is_listed = |entry: &String| !is_for_fuzzing(entry, name);
-        entries.extend(items::of_library(&json)?.into_iter().filter(is_listed));
-        shapes.extend(
-            items::shapes_of_library(&json)?
-                .into_iter()
-                .filter(is_listed),
-        );
+        entries.extend(items::list_items(&json)?.into_iter().filter(is_listed));
+        shapes.extend(items::list_shapes(&json)?.into_iter().filter(is_listed));
     }
+
     // Check shapes first, because a new field would otherwise be reported as an addition that only
     // has to be listed.
     check(Kind::Shapes, &shapes)?;
@@ -83,7 +82,7 @@ fn is_for_fuzzing(entry: &str, library: &str) -> bool {
 
 /// The libraries for users. cargo is asked for them, because the JSON of a library remains after it
 /// was removed.
-fn libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
+fn public_libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
     let output = Command::new("cargo")
         .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
         .current_dir(workspace)
@@ -92,14 +91,15 @@ fn libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
         .context("cannot run cargo")?;
     ensure!(output.status.success(), "cargo metadata failed");
     let metadata: Metadata = serde_json::from_slice(&output.stdout)?;
-    let is_for_users = |target: &Target| {
-        let path = target.src_path.strip_prefix(&metadata.workspace_root);
-        let is_for_tests = path.is_ok_and(|path| path.iter().any(|folder| folder == "tests"));
-        target.kind == ["lib"] && !is_for_tests && !STAND_INS.contains(&target.name.as_str())
-    };
+
     let targets = metadata
         .packages
         .into_iter()
         .flat_map(|package| package.targets);
-    Ok(targets.filter(is_for_users).collect())
+    let libraries = targets.filter(|target| {
+        let path = target.src_path.strip_prefix(&metadata.workspace_root);
+        let is_for_tests = path.is_ok_and(|path| path.iter().any(|dir| dir == "tests"));
+        target.kind == ["lib"] && !is_for_tests && !STUB_CRATES.contains(&target.name.as_str())
+    });
+    Ok(libraries.collect())
 }

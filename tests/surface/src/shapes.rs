@@ -16,24 +16,25 @@ use anyhow::ensure;
 use crate::folding::Entries;
 
 /// What stands between the path and the shape in an entry.
-pub(crate) const IS: &str = " is ";
+pub(crate) const SHAPE_SEPARATOR: &str = " is ";
 
 /// Checks that released shapes are unchanged, and that no further struct or enum is exhaustive.
-pub(crate) fn compare(released: &Entries, now: &Entries) -> anyhow::Result<()> {
-    let changed = Vec::from_iter(released.difference(now).map(|entry| change(entry, now)));
+pub(crate) fn compare(released: &Entries, current: &Entries) -> anyhow::Result<()> {
+    let changed = Vec::from_iter(
+        released
+            .difference(current)
+            .map(|entry| describe_change(entry, current)),
+    );
     ensure!(
         changed.is_empty(),
         "programs construct, match or implement these, so their members cannot change. Add to an internal type, and convert the \
          released one into it in compat.rs; give a new method of a trait a default:\n  {}",
         changed.join("\n  ")
     );
-    let is_reexport = |entry: &str| {
-        released
-            .iter()
-            .any(|old| without_modules(old) == without_modules(entry))
-    };
-    let added = now.difference(released).map(String::as_str);
-    let added = Vec::from_iter(added.filter(|entry| is_type(entry) && !is_reexport(entry)));
+
+    let added = current.difference(released).map(String::as_str);
+    let added =
+        Vec::from_iter(added.filter(|entry| is_type(entry) && !is_reexport(entry, released)));
     ensure!(
         added.is_empty(),
         "once released, these types could never grow. Make each pub(crate), or export it only from the hidden module `internals`; \
@@ -43,8 +44,15 @@ pub(crate) fn compare(released: &Entries, now: &Entries) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether an entry is a released type under another path.
+fn is_reexport(entry: &str, released: &Entries) -> bool {
+    released
+        .iter()
+        .any(|old| without_modules(old) == without_modules(entry))
+}
+
 fn path_and_shape(entry: &str) -> (&str, &str) {
-    entry.split_once(IS).unwrap_or((entry, ""))
+    entry.split_once(SHAPE_SEPARATOR).unwrap_or((entry, ""))
 }
 
 fn is_type(entry: &str) -> bool {
@@ -58,9 +66,9 @@ fn without_modules(entry: &str) -> [Option<&str>; 2] {
 }
 
 /// Says what has become of a released shape.
-fn change(released: &str, now: &Entries) -> String {
+fn describe_change(released: &str, current: &Entries) -> String {
     let (path, before) = path_and_shape(released);
-    let mut shapes = now.iter().map(|entry| path_and_shape(entry));
+    let mut shapes = current.iter().map(|entry| path_and_shape(entry));
     match shapes.find(|(other, _)| *other == path) {
         Some((_, after)) => format!("{path} was {before}, and is {after}"),
         None => format!("{path} has a private or hidden field, is #[non_exhaustive], or is gone"),

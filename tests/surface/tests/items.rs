@@ -27,9 +27,13 @@ const LIBRARY: &str = "
     pub mod keys { pub fn first() -> crate::Key { todo!() } }
 ";
 
-fn read(source: &str, list: fn(&Path) -> anyhow::Result<Entries>) -> anyhow::Result<Entries> {
+fn list_with_rustdoc(
+    source: &str,
+    list: fn(&Path) -> anyhow::Result<Entries>,
+) -> anyhow::Result<Entries> {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("sample.rs"), source).unwrap();
+
     let rustdoc = Command::new("rustdoc")
         .args([
             "--edition=2024",
@@ -45,20 +49,20 @@ fn read(source: &str, list: fn(&Path) -> anyhow::Result<Entries>) -> anyhow::Res
 }
 
 fn entries(source: &str) -> Entries {
-    read(source, items::of_library).unwrap()
+    list_with_rustdoc(source, items::list_items).unwrap()
 }
 
-fn format_is_known() -> bool {
+fn is_rustdoc_format_supported() -> bool {
     let need = Need {
         what: "a format of rustdoc that public-api reads",
         cure: "use the Rust of the job lint in .github/workflows/test.yml",
     };
-    let is_unknown = read(LIBRARY, items::of_library)
+    let is_unknown = list_with_rustdoc(LIBRARY, items::list_items)
         .is_err_and(|error| error.to_string().contains("rustdoc-types"));
     need.is_met(!is_unknown)
 }
 
-fn replaced(source: &str, replacements: &[(&str, &str)]) -> String {
+fn apply_replacements(source: &str, replacements: &[(&str, &str)]) -> String {
     replacements
         .iter()
         .fold(source.to_owned(), |source, (from, to)| {
@@ -68,8 +72,8 @@ fn replaced(source: &str, replacements: &[(&str, &str)]) -> String {
 }
 
 /// The entries that disappear with these replacements in the source.
-fn lost_by(replacements: &[(&str, &str)]) -> Vec<String> {
-    let changed = replaced(LIBRARY, replacements);
+fn lost_entries(replacements: &[(&str, &str)]) -> Vec<String> {
+    let changed = apply_replacements(LIBRARY, replacements);
     entries(LIBRARY)
         .difference(&entries(&changed))
         .cloned()
@@ -78,10 +82,11 @@ fn lost_by(replacements: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn harmless_changes_lose_nothing() {
-    if !format_is_known() {
+    if !is_rustdoc_format_supported() {
         return;
     }
-    let lost = lost_by(&[
+
+    let lost = lost_entries(&[
         ("old", "moved"),
         ("name: &str) -> Key", "text: &str) -> Self"),
         ("pub fn new", "pub const fn new"),
@@ -102,10 +107,11 @@ fn harmless_changes_lose_nothing() {
 
 #[test]
 fn breaking_changes_lose_their_entries() {
-    if !format_is_known() {
+    if !is_rustdoc_format_supported() {
         return;
     }
-    let lost = lost_by(&[
+
+    let lost = lost_entries(&[
         ("name: &str", "name: String"),
         ("pub name", "name"),
         ("Clone, Debug", "Debug"),
@@ -113,6 +119,7 @@ fn breaking_changes_lose_their_entries() {
         (", Nothing", ""),
         ("mod keys", "mod renamed"),
     ]);
+
     let expected = [
         "sample mod keys",
         "sample::Found Nothing",
@@ -127,10 +134,10 @@ fn breaking_changes_lose_their_entries() {
 }
 
 #[test]
-fn an_unknown_format_is_named_with_its_cure() {
+fn unknown_format_error_names_the_required_version() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), r#"{"format_version": 999}"#).unwrap();
-    let error = items::of_library(file.path()).unwrap_err().to_string();
+    let error = items::list_items(file.path()).unwrap_err().to_string();
     assert!(error.contains("rustdoc-types 0.999"), "{error}");
 }
 
@@ -150,12 +157,16 @@ const TYPES: &str = "
 ";
 
 /// Releases [`TYPES`], changes them, and lists the additions. Returns the lines of the error.
-fn objections_to(replacements: &[(&str, &str)]) -> Vec<String> {
-    let shapes = |source: &str| read(source, items::shapes_of_library).unwrap();
+fn shape_errors(replacements: &[(&str, &str)]) -> Vec<String> {
+    let shapes = |source: &str| list_with_rustdoc(source, items::list_shapes).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let listings = Listings::at(dir.path());
+    let listings = Listings::new(dir.path());
     listings.release("1", Kind::Shapes, &shapes(TYPES)).unwrap();
-    match listings.update(Kind::Shapes, &shapes(&replaced(TYPES, replacements))) {
+
+    match listings.update(
+        Kind::Shapes,
+        &shapes(&apply_replacements(TYPES, replacements)),
+    ) {
         Ok(()) => Vec::new(),
         Err(error) => error
             .to_string()
@@ -166,17 +177,18 @@ fn objections_to(replacements: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn types_can_move_and_open_ones_can_grow() {
-    if !format_is_known() {
+fn types_can_move_and_non_exhaustive_ones_can_grow() {
+    if !is_rustdoc_format_supported() {
         return;
     }
+
     let more = "
         pub mod again { pub use crate::Point; }
         #[doc(hidden)] pub mod internals { pub enum Internal { A } }
         #[non_exhaustive] pub enum Open { A }
         pub struct Private(pub u8, u8);
     ";
-    let objections = objections_to(&[
+    let errors = shape_errors(&[
         ("old", "compat"),
         ("pub x: u8, pub y: u8", "pub y: u8, pub x: u8"),
         ("secret: u8", "secret: u8, pub added: u8"),
@@ -186,15 +198,16 @@ fn types_can_move_and_open_ones_can_grow() {
         ("fn visit", "const N: u8 = 0; fn added() {} fn visit"),
         ("// more", more),
     ]);
-    assert!(objections.is_empty(), "{objections:#?}");
+    assert!(errors.is_empty(), "{errors:#?}");
 }
 
 #[test]
 fn exhaustive_types_and_traits_cannot_grow() {
-    if !format_is_known() {
+    if !is_rustdoc_format_supported() {
         return;
     }
-    let objections = objections_to(&[
+
+    let errors = shape_errors(&[
         ("Red", "Red, Blue"),
         ("Closed", "Closed { by: u8 }"),
         ("i32", "i32, u8"),
@@ -204,6 +217,7 @@ fn exhaustive_types_and_traits_cannot_grow() {
         ("pub x", "pub z: u8, pub x"),
         ("fn visit", "const N: u8; type T; fn leave(); fn visit"),
     ]);
+
     let expected = [
         "sample::Color was enum { Red }, and is enum { Blue, Red }",
         "sample::Error::Closed was variant, and is variant { by }",
@@ -214,14 +228,15 @@ fn exhaustive_types_and_traits_cannot_grow() {
         "sample::Point was struct { x, y }, and is struct { x, y, z }",
         "sample::Visit was trait { visit }, and is trait { N, T, leave, visit }",
     ];
-    assert_eq!(objections[1..], expected);
+    assert_eq!(errors[1..], expected);
 }
 
 #[test]
-fn exhaustive_types_cannot_be_opened_or_hide_a_member() {
-    if !format_is_known() {
+fn exhaustive_types_cannot_become_non_exhaustive_or_hide_a_member() {
+    if !is_rustdoc_format_supported() {
         return;
     }
+
     for (from, to, path) in [
         ("pub x", "z: u8, pub x", "Point"),
         ("pub x", "#[doc(hidden)] pub z: u8, pub x", "Point"),
@@ -240,29 +255,31 @@ fn exhaustive_types_cannot_be_opened_or_hide_a_member() {
         ("Closed", "#[non_exhaustive] Closed", "Error::Closed"),
         ("ms: u64", "ms: u64, #[doc(hidden)] ns: u64", "Error::Late"),
     ] {
-        let objections = objections_to(&[(from, to)]);
-        assert_eq!(objections.len(), 2, "{to}: {objections:?}");
+        let errors = shape_errors(&[(from, to)]);
+        assert_eq!(errors.len(), 2, "{to}: {errors:?}");
         assert!(
-            objections[1].starts_with(&format!("sample::{path} ")),
-            "{objections:?}"
+            errors[1].starts_with(&format!("sample::{path} ")),
+            "{errors:?}"
         );
     }
 }
 
 #[test]
 fn a_new_exhaustive_type_is_refused_with_advice() {
-    if !format_is_known() {
+    if !is_rustdoc_format_supported() {
         return;
     }
-    let objections = objections_to(&[
+
+    let errors = shape_errors(&[
         ("// more", "pub enum Mode { A } pub struct Size(pub u8);"),
         ("secret", "pub secret"),
     ]);
-    assert!(objections[0].contains("mark it #[non_exhaustive]"));
+
+    assert!(errors[0].contains("mark it #[non_exhaustive]"));
     let expected = [
         "sample::Mode is enum { A }",
         "sample::Opaque is struct { secret }",
         "sample::Size is struct (_)",
     ];
-    assert_eq!(objections[1..], expected);
+    assert_eq!(errors[1..], expected);
 }

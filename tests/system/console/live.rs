@@ -58,8 +58,8 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
     let console = Console::open(true).await;
     let browser = &console.browser;
     assert_eq!(browser.run(ANNOUNCED).await, json!([true, false]));
-    browser.prepare(WRONG_CLOCK).await;
-    browser.prepare(LONG_HISTORY).await;
+    browser.add_init_script(WRONG_CLOCK).await;
+    browser.add_init_script(LONG_HISTORY).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;

@@ -129,7 +129,7 @@ async fn works_with(etcd: &Target, expected: &[KeyValue], work: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_works_with_backups_around_the_size_of_a_branch() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let work = tempfile::tempdir().unwrap();
@@ -172,7 +172,7 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
     const KEYS: usize = 1280;
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let work = tempfile::tempdir().unwrap();
@@ -191,7 +191,7 @@ async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_etcd() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let work = tempfile::tempdir().unwrap();

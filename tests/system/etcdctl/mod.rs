@@ -67,7 +67,7 @@ fn difference(dir: &Path, expected: &str, found: &str) -> Option<String> {
 }
 
 async fn same_as_etcd(script: &'static str, members: usize) {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let targets = [
@@ -118,7 +118,7 @@ pub(crate) async fn fill(target: Target) -> Target {
 /// way: no key, no revision, no lease, no permission and no password.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_etcd_and_quorate_are_interchangeable() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let work = tempfile::tempdir().unwrap();
@@ -175,7 +175,7 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
 /// not be lost silently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_complete_data_directory_of_etcd_is_restored() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     for is_killed in [false, true] {

@@ -309,7 +309,7 @@ impl Scripts {
 
 #[tokio::test]
 async fn a_script_results_in_the_request_of_etcdctl() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let mut programs = Programs::start().await;
@@ -335,7 +335,7 @@ async fn a_script_results_in_the_request_of_etcdctl() {
 /// a value.
 #[tokio::test]
 async fn any_other_line_is_refused() {
-    if !oracle::is_here() {
+    if !oracle::is_installed() {
         return;
     }
     let whole = Regex::new(r#"^put( +([^ '"][^ ]*|'[^']*'|"(\\.|[^\\"])*")){2} *$"#).unwrap();

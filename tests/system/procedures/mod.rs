@@ -76,7 +76,7 @@ fn has_curl() -> bool {
 }
 
 async fn reaches_its_outcome(procedure: &str, system: System) {
-    if !oracle::is_here() || !has_curl() {
+    if !oracle::is_installed() || !has_curl() {
         return;
     }
     let mut run = Run::start(procedure, system);

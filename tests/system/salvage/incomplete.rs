@@ -123,7 +123,7 @@ async fn survives_every_interruption(rig: &Rig, words: &str) {
         for nth in 1.. {
             let _ = fs::remove_dir_all(rig.path("new"));
             let mut command = rig.prepared("interrupted", words);
-            let disk = FaultyDisk::of(&mut command, &rig.path("new"));
+            let disk = FaultyDisk::attach_to_process(&mut command, &rig.path("new"));
             disk.fail_at(&Point::new(fault, "*", "*", nth));
             command.start_again();
             let status = command.wait_for_exit(DEADLINE).await;

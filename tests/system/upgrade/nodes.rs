@@ -18,7 +18,7 @@ const IS_STANDBY: &str = "is a standby";
 /// them.
 pub(super) async fn peers(network: &str) -> ([String; 3], TcpListener) {
     let address = |n: u8| format!("{network}.{n}:14380");
-    let turn = fixtures::turn(&address(9), [1, 2, 3].map(address)).await;
+    let turn = fixtures::lock_addresses(&address(9), [1, 2, 3].map(address)).await;
     ([1, 2, 3].map(|n| format!("http://{}", address(n))), turn)
 }
 

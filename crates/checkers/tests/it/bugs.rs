@@ -7,95 +7,103 @@ use crate::simulated::{Bug, Plan, run};
 /// Most of these runs contain the bug.
 const SEEDS: std::ops::Range<u64> = 0..6;
 
-fn found(bug: Bug, by: &[&str]) {
-    let mut runs = 0;
+fn assert_detected(bug: Bug, expected_checkers: &[&str]) {
+    let mut runs_with_bug = 0;
     for seed in SEEDS {
         let plan = Plan {
             bug,
             ..Plan::new(seed)
         };
         let run = run(&plan);
-        if run.mistakes == 0 {
+        if run.bug_occurrences == 0 {
             continue;
         }
-        runs += 1;
+        runs_with_bug += 1;
+
         let report = check(&run.history, &Settings::default());
-        let finders: Vec<&str> = report
+        let failed_checkers: Vec<&str> = report
             .checks
             .iter()
             .filter(|check| matches!(check.verdict, Verdict::Violation { .. }))
             .map(|check| check.checker.as_str())
             .collect();
-        for wanted in by {
-            let found = finders.iter().any(|finder| finder.contains(wanted));
+
+        for expected in expected_checkers {
+            let is_detected = failed_checkers
+                .iter()
+                .any(|checker| checker.contains(expected));
             assert!(
-                found,
-                "seed {seed}: the bug occurred {} times and was not found by {wanted:?}:\n{report}",
-                run.mistakes
+                is_detected,
+                "seed {seed}: the bug occurred {} times and was not found by {expected:?}:\n{report}",
+                run.bug_occurrences
             );
         }
     }
-    assert!(runs > 3, "{bug:?} occurred in only {runs} runs");
+
+    assert!(
+        runs_with_bug > 3,
+        "{bug:?} occurred in only {runs_with_bug} runs"
+    );
 }
 
 #[test]
-fn a_stale_read() {
-    found(Bug::StaleRead, &["strictly serializable"]);
+fn stale_read_is_detected() {
+    assert_detected(Bug::StaleRead, &["strictly serializable"]);
 }
 
 #[test]
-fn a_lost_write() {
-    found(Bug::LostWrite, &["strictly serializable"]);
+fn lost_write_is_detected() {
+    assert_detected(Bug::LostWrite, &["strictly serializable"]);
 }
 
 #[test]
-fn a_write_applied_twice() {
-    found(Bug::DoubleApply, &["strictly serializable"]);
+fn write_applied_twice_is_detected() {
+    assert_detected(Bug::DoubleApply, &["strictly serializable"]);
 }
 
 #[test]
-fn a_failure_that_was_executed() {
-    found(Bug::FailureExecuted, &["strictly serializable"]);
+fn executed_write_reported_as_failed_is_detected() {
+    assert_detected(Bug::FailureExecuted, &["strictly serializable"]);
 }
 
 #[test]
-fn half_a_transaction() {
-    found(Bug::TornTxn, &["strictly serializable"]);
+fn torn_transaction_is_detected() {
+    assert_detected(Bug::TornTxn, &["strictly serializable"]);
 }
 
 #[test]
-fn compare_and_set_that_does_not_compare() {
-    found(Bug::NoCompare, &["registers", "strictly serializable"]);
+fn skipped_comparison_is_detected() {
+    assert_detected(Bug::NoCompare, &["registers", "strictly serializable"]);
 }
 
 #[test]
-fn a_serializable_read_that_mixes_two_states() {
-    found(
+fn read_that_mixes_two_states_is_detected() {
+    assert_detected(
         Bug::MixedRead,
         &["serializable reads and reads of old revisions"],
     );
 }
 
 #[test]
-fn two_owners_of_a_lock() {
-    found(Bug::TwoOwners, &["locks"]);
+fn two_lock_owners_are_detected() {
+    assert_detected(Bug::TwoOwners, &["locks"]);
 }
 
 #[test]
-fn a_lease_that_ends_early() {
-    found(Bug::EarlyLease, &["leases"]);
+fn early_lease_expiry_is_detected() {
+    assert_detected(Bug::EarlyLease, &["leases"]);
 }
 
 #[test]
-fn a_lost_element() {
-    found(Bug::LostElement, &["sets"]);
+fn lost_set_element_is_detected() {
+    assert_detected(Bug::LostElement, &["sets"]);
 }
 
 /// An attempt to acquire a lock can only have created revision 3 if it began before clients knew of
 /// that revision. (In a run of the simulation, revisions were attributed to attempts that began
 /// minutes later, until there were too many possibilities to check.)
 #[test]
-fn a_revision_that_only_later_attempts_to_lock_could_have_made() {
+fn revision_is_not_attributed_to_a_later_lock_attempt() {
     let put = |revision: u64| {
         format!(
             r#"{{"client":1,"endpoint":"n0","start_ns":{revision}0,"end_ns":{revision}5,"request":{{"put":{{"key":"r/0","value":"{revision}"}}}},"outcome":{{"ok":{{"revision":{revision},"reply":"put"}}}}}}"#
@@ -106,16 +114,17 @@ fn a_revision_that_only_later_attempts_to_lock_could_have_made() {
             r#"{{"client":2,"endpoint":"n0","start_ns":{start_ns},"end_ns":90,"request":{{"lock_acquire":{{"name":"k/0","lease":7}}}},"outcome":{{"unknown":"lost"}}}}"#
         )
     };
+
     for (start_ns, is_possible) in [(30, true), (60, false)] {
         let lines = [put(2), lock(start_ns), put(4)].join("\n");
         let history = history::read(lines.as_bytes()).expect("the lines are a valid history");
         let report = check(&history, &Settings::default());
-        let order = report
+        let serializability = report
             .checks
             .iter()
             .find(|check| check.checker.contains("strictly"));
         assert_eq!(
-            order.map(|check| check.verdict == Verdict::Ok),
+            serializability.map(|check| check.verdict == Verdict::Ok),
             Some(is_possible),
             "{report}"
         );

@@ -5,7 +5,7 @@ use quorate_checkers::{Report, Settings, Verdict, check, history};
 
 use crate::simulated::{Plan, run};
 
-fn passes(plan: &Plan) -> Result<Report, TestCaseError> {
+fn check_plan_passes(plan: &Plan) -> Result<Report, TestCaseError> {
     let report = check(&run(plan).history, &Settings::default());
     prop_assert!(report.passed(), "seed {}:\n{}", plan.seed, report);
     Ok(report)
@@ -15,20 +15,20 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_clients_do(seed: u64) {
-        let report = passes(&Plan::new(seed))?;
+    fn random_workload_passes(seed: u64) {
+        let report = check_plan_passes(&Plan::new(seed))?;
         prop_assert!(report.checks.len() >= 12, "{}", report);
     }
 
     #[test]
-    fn with_many_unknown_outcomes_and_few_keys(seed: u64) {
-        passes(&Plan { operations: 2500, unknown_per_mille: 200, failed_per_mille: 100, keys: 2, clients: 10, ..Plan::new(seed) })?;
+    fn history_with_many_unknown_outcomes_passes(seed: u64) {
+        check_plan_passes(&Plan { operations: 2500, unknown_per_mille: 200, failed_per_mille: 100, keys: 2, clients: 10, ..Plan::new(seed) })?;
     }
 
     /// Without this watch, the checkers have to find out which operation created a revision.
     #[test]
-    fn without_a_watch_over_everything(seed: u64) {
-        passes(&Plan { watched: false, everything: false, ..Plan::new(seed) })?;
+    fn history_without_a_global_watch_passes(seed: u64) {
+        check_plan_passes(&Plan { has_global_watch: false, uses_all_features: false, ..Plan::new(seed) })?;
     }
 }
 
@@ -44,16 +44,20 @@ fn the_report_lists_what_was_checked() {
         assert!(text.contains(line), "{text}");
     }
     assert!(text.ends_with("\nPASSED"), "{text}");
+
     let json = serde_json::to_string(&report).unwrap();
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), report);
 }
 
-fn all_is_well(lines: &[&str]) {
+fn assert_history_passes(lines: &[&str]) {
     let history =
         history::read(lines.join("\n").as_bytes()).expect("the lines are a valid history");
     for check in check(&history, &Settings::default()).checks {
-        let trivial = check.checker.contains("trivial");
-        assert!(trivial || check.verdict == Verdict::Ok, "{check:?}");
+        let is_triviality_check = check.checker.contains("trivial");
+        assert!(
+            is_triviality_check || check.verdict == Verdict::Ok,
+            "{check:?}"
+        );
     }
 }
 
@@ -61,7 +65,7 @@ fn all_is_well(lines: &[&str]) {
 /// of the leases could have expired by then. (In a run of the simulation, the checker chose the
 /// other lease and reported that it ended early.)
 #[test]
-fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
+fn unseen_revision_is_attributed_to_the_lease_that_could_expire() {
     let record = |start_s: u64, request: &str, revision: u64, reply: &str| {
         format!(
             r#"{{"client":1,"endpoint":"n0","start_ns":{start_s}000000000,"end_ns":{start_s}500000000,"request":{request},"outcome":{{"ok":{{"revision":{revision},"reply":{reply}}}}}}}"#
@@ -80,8 +84,9 @@ fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
         let request = format!(r#"{{"put":{{"key":"{key}","value":"{key}","lease":{lease}}}}}"#);
         record(start_s, &request, revision, r#""put""#)
     };
+
     for (short, long) in [(7, 8), (8, 7)] {
-        all_is_well(&[
+        assert_history_passes(&[
             &grant(short, 5),
             &grant(long, 50),
             &put(2, "r/0", &short.to_string(), 2),
@@ -97,22 +102,24 @@ fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
 fn the_first_write_may_be_unacknowledged() {
     let report = check(
         &run(&Plan {
-            watched: false,
-            everything: false,
+            has_global_watch: false,
+            uses_all_features: false,
             ..Plan::new(858471028353788709)
         })
         .history,
         &Settings::default(),
     );
     assert!(report.passed(), "{report}");
+
     let lost = r#"{"client":1,"endpoint":"n0","start_ns":10,"end_ns":90,"request":{"put":{"key":"r/0","value":"1"}},"outcome":{"unknown":"lost"}}"#;
     let put = r#"{"client":2,"endpoint":"n0","start_ns":20,"end_ns":30,"request":{"put":{"key":"r/0","value":"2"}},"outcome":{"ok":{"revision":3,"reply":"put"}}}"#;
     let read = r#"{"client":2,"endpoint":"n0","start_ns":40,"end_ns":50,"request":{"read":{"keys":{"key":"r/0"}}},"outcome":{"ok":{"revision":3,"reply":{"read":[{"key":"r/0","value":"2","create_revision":2,"mod_revision":3,"version":2}]}}}}"#;
     let delete = r#"{"client":2,"endpoint":"n0","start_ns":20,"end_ns":30,"request":{"delete":{"keys":{"key":"r/0"}}},"outcome":{"ok":{"revision":3,"reply":{"delete":{"deleted":1}}}}}"#;
-    all_is_well(&[lost, put, read]);
-    all_is_well(&[lost, delete]);
+    assert_history_passes(&[lost, put, read]);
+    assert_history_passes(&[lost, delete]);
+
     let grant = r#"{"client":2,"endpoint":"n0","start_ns":1,"end_ns":5,"request":{"lease_grant":{"lease":7,"ttl_s":50}},"outcome":{"ok":{"revision":1,"reply":{"lease":{"ttl_s":50}}}}}"#;
-    all_is_well(&[grant, lost, put, read]);
+    assert_history_passes(&[grant, lost, put, read]);
 }
 
 /// No client saw revision 3, which either of two writes with unknown outcomes could have created.
@@ -125,18 +132,28 @@ fn watch_events_decide_which_operation_made_a_revision() {
             r#"{{"client":{client},"endpoint":"n0","start_ns":{client}0,"end_ns":{client}5,"request":{{"put":{{"key":"{key}","value":"{client}"}}}},"outcome":{outcome}}}"#
         )
     };
-    let done = |revision: u64| format!(r#"{{"ok":{{"revision":{revision},"reply":"put"}}}}"#);
-    let first = put(1, "r/0", &done(2));
+    let acknowledged =
+        |revision: u64| format!(r#"{{"ok":{{"revision":{revision},"reply":"put"}}}}"#);
+
+    let first = put(1, "r/0", &acknowledged(2));
     let unknown = [
         put(2, "r/0", r#"{"unknown":"lost"}"#),
         put(3, "r/1", r#"{"unknown":"lost"}"#),
         r#"{"client":4,"endpoint":"n0","start_ns":40,"end_ns":45,"request":{"delete":{"keys":{"key":"r/0"}}},"outcome":{"unknown":"lost"}}"#.to_owned(),
     ];
-    let last = put(5, "r/2", &done(5));
+    let last = put(5, "r/2", &acknowledged(5));
     let watch = r#"{"client":6,"endpoint":"n0","start_ns":60,"end_ns":90,"request":{"watch":{"watch":6,"keys":{"prefix":""},"start_revision":4,"prev_kv":true}},"outcome":{"ok":{"revision":5,"reply":{"watch":{"responses":[{"at_ns":70,"revision":5,"events":[{"delete":{"key":"r/0","revision":4,"prev":{"key":"r/0","value":"1","create_revision":2,"mod_revision":2,"version":1}}},{"put":{"kv":{"key":"r/2","value":"5","create_revision":5,"mod_revision":5,"version":1}}}]}],"end":"closed"}}}}}"#;
+
     for order in [[0, 1, 2], [1, 0, 2]] {
-        let [one, other, delete] = order.map(|index| unknown[index].clone());
-        all_is_well(&[&first, &one, &other, &delete, &last, watch]);
+        let [first_unknown, second_unknown, delete] = order.map(|index| unknown[index].clone());
+        assert_history_passes(&[
+            &first,
+            &first_unknown,
+            &second_unknown,
+            &delete,
+            &last,
+            watch,
+        ]);
     }
 }
 
@@ -150,9 +167,11 @@ fn a_write_without_a_watch_event_did_not_happen() {
             r#"{{"client":{client},"endpoint":"n0","start_ns":{client}0,"end_ns":{client}5,"request":{{"put":{{"key":"{key}","value":"{client}"}}}},"outcome":{outcome}}}"#
         )
     };
-    let done = |revision: u64| format!(r#"{{"ok":{{"revision":{revision},"reply":"put"}}}}"#);
-    let first = put(1, "r/0", &done(2));
-    let last = put(4, "r/0", &done(4));
+    let acknowledged =
+        |revision: u64| format!(r#"{{"ok":{{"revision":{revision},"reply":"put"}}}}"#);
+
+    let first = put(1, "r/0", &acknowledged(2));
+    let last = put(4, "r/0", &acknowledged(4));
     let unknown = ["r/1", "s/1"].map(|key| put(2, key, r#"{"unknown":"lost"}"#));
     let kv = |value: u32, revision: u64, version: u64| {
         format!(
@@ -164,8 +183,9 @@ fn a_write_without_a_watch_event_did_not_happen() {
         kv(1, 2, 1),
         kv(4, 4, 2)
     );
+
     for order in [[0, 1], [1, 0]] {
-        let [one, other] = order.map(|index| unknown[index].clone());
-        all_is_well(&[&first, &one, &other, &last, &watch]);
+        let [first_unknown, second_unknown] = order.map(|index| unknown[index].clone());
+        assert_history_passes(&[&first, &first_unknown, &second_unknown, &last, &watch]);
     }
 }

@@ -7,7 +7,7 @@ use quorate_checkers::{Settings, check};
 
 use crate::simulated::{Plan, run};
 
-fn measure(operations: usize) {
+fn generate_and_check(operations: usize) {
     let plan = Plan {
         operations,
         clients: 32,
@@ -15,28 +15,30 @@ fn measure(operations: usize) {
         sets: operations as u64 / 2_000,
         failed_per_mille: 5,
         unknown_per_mille: 5,
-        everything: false,
+        uses_all_features: false,
         ..Plan::new(7)
     };
+
     let started = Instant::now();
     let history = run(&plan).history;
-    let made = started.elapsed();
+    let generation_time = started.elapsed();
+
     let started = Instant::now();
     let report = check(&history, &Settings::default());
     println!(
-        "{operations} operations made in {made:.1?}, checked in {:.1?}\n{report}",
+        "{operations} operations made in {generation_time:.1?}, checked in {:.1?}\n{report}",
         started.elapsed()
     );
     assert!(report.passed(), "{report}");
 }
 
 #[test]
-fn a_hundred_thousand_operations() {
-    measure(100_000);
+fn hundred_thousand_operations_pass() {
+    generate_and_check(100_000);
 }
 
 #[test]
 #[ignore = "takes minutes without --release"]
-fn two_million_operations() {
-    measure(2_000_000);
+fn two_million_operations_pass() {
+    generate_and_check(2_000_000);
 }

@@ -7,23 +7,30 @@ use crate::simulated::{Plan, Random, run};
 
 const SEEDS: std::ops::Range<u64> = 0..4;
 
-/// Applies `change` to several histories, and expects the checker `by` to find it in each.
-fn found(by: &str, change: impl Fn(&mut Vec<Record>, &mut Random)) {
+/// Applies `mutate` to several histories, and expects the checker `checker` to find it in each.
+fn assert_detected(checker: &str, mutate: impl Fn(&mut Vec<Record>, &mut Random)) {
     for seed in SEEDS {
         let mut history = run(&Plan::new(seed)).history;
-        change(&mut history, &mut Random::new(seed));
+        mutate(&mut history, &mut Random::new(seed));
+
         let report = check(&history, &Settings::default());
-        let finds = report
+        let is_detected = report
             .checks
             .iter()
-            .any(|check| check.checker.contains(by) && check.verdict != Verdict::Ok);
-        assert!(finds, "seed {seed}: not found by {by:?}:\n{report}");
+            .any(|check| check.checker.contains(checker) && check.verdict != Verdict::Ok);
+        assert!(
+            is_detected,
+            "seed {seed}: not found by {checker:?}:\n{report}"
+        );
     }
 }
 
-/// Like [`found`], for changes to the responses of the watch over all keys.
-fn mutate_watch(by: &str, change: impl Fn(&mut Vec<WatchResponse>, &mut Random)) {
-    found(by, |history, random| {
+/// Like [`assert_detected`], for changes to the responses of the watch over all keys.
+fn assert_watch_mutation_detected(
+    checker: &str,
+    mutate: impl Fn(&mut Vec<WatchResponse>, &mut Random),
+) {
+    assert_detected(checker, |history, random| {
         let watch =
             history
                 .iter_mut()
@@ -37,35 +44,35 @@ fn mutate_watch(by: &str, change: impl Fn(&mut Vec<WatchResponse>, &mut Random))
                     ) => Some(responses),
                     _ => None,
                 });
-        change(watch.expect("there is a watch over all keys"), random);
+        mutate(watch.expect("there is a watch over all keys"), random);
     });
 }
 
 /// A random index in the middle half of a list.
-fn midst(len: usize, random: &mut Random) -> usize {
+fn random_middle_index(len: usize, random: &mut Random) -> usize {
     len / 4 + random.below(len as u64 / 2) as usize
 }
 
 /// The index of a response with events, near the middle.
-fn response(responses: &[WatchResponse], random: &mut Random) -> usize {
-    let start = midst(responses.len(), random);
+fn pick_response_with_events(responses: &[WatchResponse], random: &mut Random) -> usize {
+    let start = random_middle_index(responses.len(), random);
     (start..)
         .find(|index| !responses[*index].events.is_empty())
         .expect("there are events after the middle")
 }
 
 #[test]
-fn an_event_that_is_left_out() {
-    mutate_watch("reliable", |responses, random| {
-        let index = response(responses, random);
+fn missing_event_is_detected() {
+    assert_watch_mutation_detected("reliable", |responses, random| {
+        let index = pick_response_with_events(responses, random);
         responses[index].events.clear();
     });
 }
 
 #[test]
-fn an_event_that_is_made_up() {
-    mutate_watch("reliable", |responses, random| {
-        let index = response(responses, random);
+fn fabricated_event_is_detected() {
+    assert_watch_mutation_detected("reliable", |responses, random| {
+        let index = pick_response_with_events(responses, random);
         let Some(Event::Put { kv, .. }) = responses
             .iter()
             .flat_map(|response| &response.events)
@@ -74,8 +81,9 @@ fn an_event_that_is_made_up() {
         else {
             panic!("the first event is a put");
         };
+
         let revision = responses[index].events[0].revision();
-        let made_up = KeyValue {
+        let fabricated = KeyValue {
             key: "a".into(),
             mod_revision: revision,
             ..kv
@@ -83,7 +91,7 @@ fn an_event_that_is_made_up() {
         responses[index].events.insert(
             0,
             Event::Put {
-                kv: made_up,
+                kv: fabricated,
                 prev: None,
             },
         );
@@ -91,9 +99,9 @@ fn an_event_that_is_made_up() {
 }
 
 #[test]
-fn an_event_with_another_value_before() {
-    mutate_watch("reliable", |responses, _| {
-        let before = responses
+fn wrong_previous_value_is_detected() {
+    assert_watch_mutation_detected("reliable", |responses, _| {
+        let previous = responses
             .iter_mut()
             .flat_map(|response| &mut response.events)
             .find_map(|event| match event {
@@ -102,33 +110,33 @@ fn an_event_with_another_value_before() {
                 } => Some(prev),
                 _ => None,
             });
-        before.expect("something is overwritten").version += 1;
+        previous.expect("something is overwritten").version += 1;
     });
 }
 
 #[test]
-fn responses_in_another_order() {
-    mutate_watch("ordered", |responses, random| {
-        let one = response(responses, random);
-        let other = (one + 1..)
+fn reordered_responses_are_detected() {
+    assert_watch_mutation_detected("ordered", |responses, random| {
+        let first = pick_response_with_events(responses, random);
+        let second = (first + 1..)
             .find(|index| !responses[*index].events.is_empty())
             .expect("more events");
-        responses.swap(one, other);
+        responses.swap(first, second);
     });
 }
 
 #[test]
-fn an_event_that_comes_twice() {
-    mutate_watch("unique", |responses, random| {
-        let index = response(responses, random);
-        let again = responses[index].clone();
-        responses.insert(index, again);
+fn duplicate_event_is_detected() {
+    assert_watch_mutation_detected("unique", |responses, random| {
+        let index = pick_response_with_events(responses, random);
+        let duplicate = responses[index].clone();
+        responses.insert(index, duplicate);
     });
 }
 
 #[test]
-fn a_revision_in_two_parts() {
-    mutate_watch("atomic", |responses, _| {
+fn revision_split_across_responses_is_detected() {
+    assert_watch_mutation_detected("atomic", |responses, _| {
         let index = responses
             .iter()
             .position(|response| {
@@ -136,6 +144,7 @@ fn a_revision_in_two_parts() {
                     && response.events[0].revision() == response.events[1].revision()
             })
             .expect("a transaction with two writes");
+
         let mut first = responses[index].clone();
         first.events.truncate(1);
         responses[index].events.remove(0);
@@ -144,9 +153,9 @@ fn a_revision_in_two_parts() {
 }
 
 #[test]
-fn progress_ahead_of_an_event() {
-    mutate_watch("bookmarkable", |responses, random| {
-        let index = response(responses, random);
+fn premature_progress_notification_is_detected() {
+    assert_watch_mutation_detected("bookmarkable", |responses, random| {
+        let index = pick_response_with_events(responses, random);
         let ahead = WatchResponse {
             events: Vec::new(),
             ..responses[index].clone()
@@ -156,9 +165,9 @@ fn progress_ahead_of_an_event() {
 }
 
 #[test]
-fn an_event_from_before_the_start() {
-    found("resumable", |history, _| {
-        let starts = history
+fn event_before_start_revision_is_detected() {
+    assert_detected("resumable", |history, _| {
+        let watch_start = history
             .iter_mut()
             .find_map(|record| match &mut record.request {
                 Request::Watch {
@@ -168,13 +177,13 @@ fn an_event_from_before_the_start() {
                 } => Some(start_revision),
                 _ => None,
             });
-        *starts.expect("there is a watch over all keys") = Some(20);
+        *watch_start.expect("there is a watch over all keys") = Some(20);
     });
 }
 
 #[test]
-fn a_watch_that_does_not_resume_where_it_was() {
-    found("resumable", |history, _| {
+fn watch_resumed_at_wrong_revision_is_detected() {
+    assert_detected("resumable", |history, _| {
         let mut parts = history
             .iter_mut()
             .filter(|record| matches!(record.request, Request::Watch { watch: 3, .. }));
@@ -192,14 +201,15 @@ fn a_watch_that_does_not_resume_where_it_was() {
 }
 
 /// Replaces the response to one read with an older one.
-fn stale(history: &mut [Record], random: &mut Random, with_its_revision: bool) {
+fn make_read_stale(history: &mut [Record], random: &mut Random, use_old_revision: bool) {
     let reads: Vec<usize> = (0..history.len())
         .filter(|&index| {
             matches!(&history[index].request, Request::Read { keys: Keys::Key(_), .. })
                 && matches!(&history[index].outcome, Outcome::Ok(Answer { reply: Reply::Read(kvs), .. }) if kvs.len() == 1)
         })
         .collect();
-    let start = midst(reads.len(), random);
+
+    let start = random_middle_index(reads.len(), random);
     let (read, older) = reads[start..]
         .iter()
         .find_map(|&read| {
@@ -210,36 +220,41 @@ fn stale(history: &mut [Record], random: &mut Random, with_its_revision: bool) {
             Some((read, *older?))
         })
         .expect("the same key is read twice");
+
     let (Outcome::Ok(old), Outcome::Ok(new)) =
         (history[older].outcome.clone(), &mut history[read].outcome)
     else {
         panic!("both were answered");
     };
     new.reply = old.reply;
-    if with_its_revision {
+    if use_old_revision {
         new.revision = old.revision;
     }
 }
 
 #[test]
-fn a_stale_read_with_its_old_revision() {
-    found("strictly serializable", |history, random| {
-        stale(history, random, true)
+fn stale_read_with_old_revision_is_detected() {
+    assert_detected("strictly serializable", |history, random| {
+        make_read_stale(history, random, true)
     });
-    found("registers", |history, random| stale(history, random, true));
+    assert_detected("registers", |history, random| {
+        make_read_stale(history, random, true)
+    });
 }
 
 #[test]
-fn a_stale_read_that_says_it_is_new() {
-    found("strictly serializable", |history, random| {
-        stale(history, random, false)
+fn stale_read_with_current_revision_is_detected() {
+    assert_detected("strictly serializable", |history, random| {
+        make_read_stale(history, random, false)
     });
-    found("registers", |history, random| stale(history, random, false));
+    assert_detected("registers", |history, random| {
+        make_read_stale(history, random, false)
+    });
 }
 
 #[test]
-fn an_element_that_was_never_added() {
-    found("sets", |history, _| {
+fn fabricated_set_element_is_detected() {
+    assert_detected("sets", |history, _| {
         let elements = history
             .iter_mut()
             .rev()
@@ -255,9 +270,9 @@ fn an_element_that_was_never_added() {
 }
 
 #[test]
-fn a_lease_whose_end_is_heard_of_early() {
-    found("leases", |history, _| {
-        let lease = history
+fn early_lease_expiry_is_detected() {
+    assert_detected("leases", |history, _| {
+        let (lease, granted_ns) = history
             .iter()
             .find_map(|record| match record.request {
                 Request::LeaseGrant { lease, .. } if record.answer().is_some() => {
@@ -266,12 +281,13 @@ fn a_lease_whose_end_is_heard_of_early() {
                 _ => None,
             })
             .expect("a lease is granted");
+
         history.push(Record {
             client: 1,
             endpoint: "n1".into(),
-            start_ns: lease.1 + 1,
-            end_ns: lease.1 + 2,
-            request: Request::LeaseKeepAlive { lease: lease.0 },
+            start_ns: granted_ns + 1,
+            end_ns: granted_ns + 2,
+            request: Request::LeaseKeepAlive { lease },
             outcome: Outcome::Ok(Answer {
                 revision: 1,
                 reply: Reply::Lease { ttl_s: 0 },
@@ -281,26 +297,28 @@ fn a_lease_whose_end_is_heard_of_early() {
 }
 
 #[test]
-fn a_fencing_number_that_falls() {
-    found("locks", |history, _| {
-        let mut holds = history
-            .iter_mut()
-            .filter_map(|record| match &mut record.outcome {
-                Outcome::Ok(Answer {
-                    reply: Reply::Lock { fencing, .. },
-                    ..
-                }) => Some(fencing),
-                _ => None,
-            });
-        let first = holds.next().expect("an owner");
-        let last = holds.next_back().expect("another owner");
+fn decreasing_fencing_token_is_detected() {
+    assert_detected("locks", |history, _| {
+        let mut fencing_tokens =
+            history
+                .iter_mut()
+                .filter_map(|record| match &mut record.outcome {
+                    Outcome::Ok(Answer {
+                        reply: Reply::Lock { fencing, .. },
+                        ..
+                    }) => Some(fencing),
+                    _ => None,
+                });
+
+        let first = fencing_tokens.next().expect("an owner");
+        let last = fencing_tokens.next_back().expect("another owner");
         std::mem::swap(first, last);
     });
 }
 
 #[test]
-fn nodes_that_differ() {
-    let ask = |endpoint: &str, hash| Record {
+fn hash_mismatch_between_nodes_is_detected() {
+    let hash_record = |endpoint: &str, hash| Record {
         client: 1,
         endpoint: endpoint.into(),
         start_ns: 1,
@@ -329,13 +347,17 @@ fn nodes_that_differ() {
             .find(|check| check.checker == "nodes have the same data")
             .map(|check| check.verdict)
     };
-    assert_eq!(verdict(&[ask("n1", 5), ask("n2", 5)]), Some(Verdict::Ok));
+
+    assert_eq!(
+        verdict(&[hash_record("n1", 5), hash_record("n2", 5)]),
+        Some(Verdict::Ok)
+    );
     assert!(matches!(
-        verdict(&[ask("n1", 5), ask("n2", 6)]),
+        verdict(&[hash_record("n1", 5), hash_record("n2", 6)]),
         Some(Verdict::Violation { .. })
     ));
     assert!(matches!(
-        verdict(&[ask("n1", 5), ask("n1", 5)]),
+        verdict(&[hash_record("n1", 5), hash_record("n1", 5)]),
         Some(Verdict::Undecided { .. })
     ));
 }

@@ -6,7 +6,7 @@ use quorate_checkers::{Report, Settings, Verdict, check, history};
 
 const HISTORY: &str = include_str!("overwritten_write.jsonl");
 
-fn report(lines: &str) -> Report {
+fn check_history(lines: &str) -> Report {
     let settings = Settings {
         operations_min: 0,
         strangers: true,
@@ -20,7 +20,7 @@ fn report(lines: &str) -> Report {
 
 #[test]
 fn an_unacknowledged_write_explains_a_version() {
-    let report = report(HISTORY);
+    let report = check_history(HISTORY);
     assert!(report.passed(), "{report}");
 }
 
@@ -32,7 +32,7 @@ fn a_version_that_no_write_explains_is_a_violation() {
         .filter(|line| !line.contains(r#""1-5""#))
         .collect();
 
-    let report = report(&without_first_put.join("\n"));
+    let report = check_history(&without_first_put.join("\n"));
     let mut verdicts = report.checks.iter().map(|check| &check.verdict);
     assert!(verdicts.any(|verdict| matches!(verdict, Verdict::Violation { explanation } if explanation.contains("version 3"))), "{report}");
 }

@@ -250,6 +250,6 @@ mod tests {
     /// Runs the fuzz target as an ordinary property test.
     #[test]
     fn twin() {
-        quorate_fuzzing::twin("authority", super::seeds(), super::authority);
+        quorate_fuzzing::run_as_property_test("authority", super::seeds(), super::authority);
     }
 }

@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn twin() {
         assert!(!rejected_chains().iter().any(|chain| is_accepted(chain)));
-        quorate_fuzzing::twin("certificate", seeds(), certificate);
+        quorate_fuzzing::run_as_property_test("certificate", seeds(), certificate);
     }
 
     #[test]

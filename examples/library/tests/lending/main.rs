@@ -34,6 +34,7 @@ impl Library {
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
         let url = format!("http://127.0.0.1:{}", port + 1);
+
         let flags = ["demo", "--no-web-apps", "--ephemeral", "--nodes=1"];
         let mut arguments = flags.map(str::to_owned).to_vec();
         arguments.push(format!("--base-port={port}"));
@@ -53,6 +54,7 @@ impl Library {
                 library.display()
             ));
         }
+
         let program = Program {
             binary: quorate,
             arguments,
@@ -72,12 +74,15 @@ impl Library {
             _demo: program.start(log).unwrap(),
             _dir: dir,
         };
+
         for path in ["/users", "/books", "/loans/overdue"] {
             eventually(path, || async {
                 let (status, _) = library.send("GET", path, Value::Null).await;
-                (status == 200)
-                    .then_some(())
-                    .ok_or(format!("status {status}"))
+                if status == 200 {
+                    Ok(())
+                } else {
+                    Err(format!("status {status}"))
+                }
             })
             .await;
         }
@@ -104,7 +109,7 @@ impl Library {
         id.unwrap().as_str().unwrap().to_owned()
     }
 
-    async fn available(&self, book: &str) -> Value {
+    async fn available_copies(&self, book: &str) -> Value {
         let (_, mut book) = self
             .send("GET", &format!("/books/{book}"), Value::Null)
             .await;
@@ -120,6 +125,7 @@ impl Library {
     async fn reserve(&self, book: &str, loan: &str) -> u16 {
         let secrets: Documents<String> = Documents::new(&self.store, "library/secrets/");
         let password = secrets.get("password").await.unwrap().unwrap().value;
+
         let request = self
             .http
             .put(format!("{}/books/{book}/loans/{loan}/reserved", self.url));
@@ -141,40 +147,46 @@ impl Library {
     }
 
     async fn borrow(&self, user: &str, book: &str) -> (u16, String) {
-        let wish = json!({"user_id": user, "book_id": book});
-        let (status, answer) = self.send("POST", "/loans", wish).await;
+        let request = json!({"user_id": user, "book_id": book});
+        let (status, response) = self.send("POST", "/loans", request).await;
         (
             status,
-            answer["error"].as_str().unwrap_or_default().to_owned(),
+            response["error"].as_str().unwrap_or_default().to_owned(),
         )
     }
 }
 
 /// Several users want the only copy of a book. One gets it, until the lease of the reservation
 /// ends.
-async fn reserves(library: &Library, book: &str) {
+async fn check_concurrent_reservations(library: &Library, book: &str) {
     let before = library.leases().await;
-    let reserve = async |loan: u32| library.reserve(book, &loan.to_string()).await;
-    let mut answers = futures::future::join_all((0..8).map(reserve)).await;
-    answers.sort_unstable();
-    assert_eq!(answers, [204, 409, 409, 409, 409, 409, 409, 409]);
-    assert_eq!(library.available(book).await, 0);
+    let reservations =
+        (0..8).map(|loan: u32| async move { library.reserve(book, &loan.to_string()).await });
+    let mut responses = futures::future::join_all(reservations).await;
+    responses.sort_unstable();
+    assert_eq!(responses, [204, 409, 409, 409, 409, 409, 409, 409]);
+    assert_eq!(library.available_copies(book).await, 0);
 
     let after = library.leases().await;
-    let new: Vec<i64> = after.difference(&before).copied().collect();
-    assert_eq!(new.len(), 1, "the others leave nothing behind: {new:?}");
-    library.store.lease_revoke(new[0]).await.unwrap();
-    assert_eq!(library.available(book).await, 1);
+    let new_leases: Vec<i64> = after.difference(&before).copied().collect();
+    assert_eq!(
+        new_leases.len(),
+        1,
+        "the others leave nothing behind: {new_leases:?}"
+    );
+    library.store.lease_revoke(new_leases[0]).await.unwrap();
+    assert_eq!(library.available_copies(book).await, 1);
 }
 
 /// Requests have stopped halfway: one after its reservation, one whose reservation has ended since,
 /// and one while returning a book.
-async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
+async fn check_interrupted_loans_are_finished(library: &Library, unreserved: &str) {
     let eve = library.add("/users", json!({"name": "Eve"})).await;
     let reserved = library.add_book("Kim").await;
     let returned = library.add_book("Nana").await;
     assert_eq!(library.reserve(&reserved, "a").await, 204);
     assert_eq!(library.reserve(&returned, "c").await, 204);
+
     let loan = |id: &str, book: &str, stage: &str| json!({"loan_id": id, "user_id": eve, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": stage});
     let unfinished = json!([
         loan("a", &reserved, "reserved"),
@@ -188,64 +200,74 @@ async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     let finished = json!([loan("a", &reserved, "lent")]);
     eventually("the loans are finished", || async {
         let stored = loans.get(&eve).await.unwrap().unwrap().value;
-        (stored == finished).then_some(()).ok_or(stored.to_string())
+        if stored == finished {
+            Ok(())
+        } else {
+            Err(stored.to_string())
+        }
     })
     .await;
-    assert_eq!(library.available(&returned).await, 1);
+    assert_eq!(library.available_copies(&returned).await, 1);
+
     // The copy is still taken after all reservations have ended. Announcements have much shorter
     // leases.
     for lease in leases {
-        if library
-            .store
-            .lease_time_to_live(lease, false)
-            .await
-            .unwrap()
-            .granted_ttl
-            == 600
-        {
+        let response = library.store.lease_time_to_live(lease, false).await;
+        if response.unwrap().granted_ttl == 600 {
             library.store.lease_revoke(lease).await.unwrap();
         }
     }
-    assert_eq!(library.available(&reserved).await, 0);
+    assert_eq!(library.available_copies(&reserved).await, 0);
 }
 
 /// The books become unreachable between the two steps of a loan. That is not reported as a failure,
 /// because the loan is finished later.
-async fn does_not_deny_an_unfinished_loan(library: &Library) {
+async fn check_unfinished_loan_is_not_reported_as_failed(library: &Library) {
     let ida = library.add("/users", json!({"name": "Ida"})).await;
     let book = library.add_book("Erewhon").await;
     assert_eq!(library.reserve(&book, "d").await, 204);
+
+    // Reserve the path for a service that has no instances.
     let documents: Documents<Value> = Documents::new(&library.store, "");
-    let elsewhere = json!({"path": "/books"});
-    documents.create("services/other", elsewhere).await.unwrap();
+    let path_reservation = json!({"path": "/books"});
+    documents
+        .create("services/other", path_reservation)
+        .await
+        .unwrap();
     eventually("the books are unreachable", || async {
         let (status, _) = library.send("GET", "/books", Value::Null).await;
-        (status != 200)
-            .then_some(())
-            .ok_or(format!("status {status}"))
+        if status != 200 {
+            Ok(())
+        } else {
+            Err(format!("status {status}"))
+        }
     })
     .await;
-    let begun = json!([{"loan_id": "d", "user_id": ida, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": "reserved"}]);
+
+    let unfinished = json!([{"loan_id": "d", "user_id": ida, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": "reserved"}]);
     let key = format!("library/loans/{ida}");
-    documents.create(&key, begun).await.unwrap();
+    documents.create(&key, unfinished).await.unwrap();
     let (status, error) = library.borrow(&ida, &book).await;
     assert!(status == 504 && error.contains("finished later"), "{error}");
 
-    let freed = vec![documents.remove("services/other")];
-    library.store.change_if(vec![], freed).await.unwrap();
+    let changes = vec![documents.remove("services/other")];
+    library.store.change_if(vec![], changes).await.unwrap();
     eventually("the loan is finished", || async {
         let stored = documents.get(&key).await.unwrap().unwrap().value;
-        (stored[0]["stage"] == "lent")
-            .then_some(())
-            .ok_or(stored.to_string())
+        if stored[0]["stage"] == "lent" {
+            Ok(())
+        } else {
+            Err(stored.to_string())
+        }
     })
     .await;
 }
 
 /// Visitors can neither take a copy without a loan, nor free one that is lent.
-async fn copies_need_loans(library: &Library, loan: &Value, free: &str) {
+async fn check_copy_routes_need_the_password(library: &Library, loan: &Value, free: &str) {
     let id = loan["loan_id"].as_str().unwrap();
     let lent = loan["book_id"].as_str().unwrap();
+
     for path in [
         format!("/books/{free}/loans/invented/reserved"),
         format!("/books/{free}/loans/invented/lent"),
@@ -254,11 +276,12 @@ async fn copies_need_loans(library: &Library, loan: &Value, free: &str) {
         let (status, _) = library.send("PUT", &path, Value::Null).await;
         assert_eq!(status, 403, "{path}");
     }
-    assert_eq!(library.available(free).await, 1);
-    assert_eq!(library.available(lent).await, 0);
+
+    assert_eq!(library.available_copies(free).await, 1);
+    assert_eq!(library.available_copies(lent).await, 0);
 }
 
-async fn lends(library: &Library) {
+async fn check_lending_rules(library: &Library) {
     let ada = library.add("/users", json!({"name": "Ada"})).await;
     let bob = library.add("/users", json!({"name": "Bob"})).await;
     let mut books = Vec::new();
@@ -279,7 +302,8 @@ async fn lends(library: &Library) {
         201,
         "again is the same loan"
     );
-    assert_eq!(library.available(&books[0]).await, 0);
+    assert_eq!(library.available_copies(&books[0]).await, 0);
+
     let (status, error) = library.borrow(&bob, &books[0]).await;
     assert!(
         status == 409 && error.contains("all copies are taken"),
@@ -293,24 +317,29 @@ async fn lends(library: &Library) {
 
     // Five at a time, even if they are asked for at once.
     let rest = books[1..].iter().map(|book| library.borrow(&ada, book));
-    let answers = futures::future::join_all(rest).await;
-    let lent = answers.iter().filter(|(status, _)| *status == 201).count();
-    assert_eq!(lent, 4, "{answers:?}");
+    let responses = futures::future::join_all(rest).await;
+    let lent = responses
+        .iter()
+        .filter(|(status, _)| *status == 201)
+        .count();
+    assert_eq!(lent, 4, "{responses:?}");
     let (_, loans) = library
         .send("GET", &format!("/loans/{ada}"), Value::Null)
         .await;
     assert_eq!(loans.as_array().unwrap().len(), 5);
+
     // Books are lent for no days here.
     let (_, overdue) = library.send("GET", "/loans/overdue", Value::Null).await;
     assert_eq!(overdue, loans);
     assert_eq!(loans[0]["overdue"], true);
+
     // The copy that she did not get is not left reserved.
-    let refused = answers
+    let rejected = responses
         .iter()
         .position(|(status, _)| *status == 409)
         .unwrap();
-    assert_eq!(library.available(&books[1 + refused]).await, 1);
-    copies_need_loans(library, &loans[0], &books[1 + refused]).await;
+    assert_eq!(library.available_copies(&books[1 + rejected]).await, 1);
+    check_copy_routes_need_the_password(library, &loans[0], &books[1 + rejected]).await;
 
     let loan = format!("/loans/{ada}/{}", books[0]);
     assert_eq!(library.send("DELETE", &loan, Value::Null).await.0, 204);
@@ -320,17 +349,17 @@ async fn lends(library: &Library) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_program_lends_books() {
-    lends(&Library::open(&["all"], 0).await).await;
+    check_lending_rules(&Library::open(&["all"], 0).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_services_lend_books() {
     let library = Library::open(&["users", "books", "loans"], 0).await;
-    lends(&library).await;
+    check_lending_rules(&library).await;
     let book = library.add_book("Persuasion").await;
-    reserves(&library, &book).await;
-    finishes_what_was_interrupted(&library, &book).await;
-    does_not_deny_an_unfinished_loan(&library).await;
+    check_concurrent_reservations(&library, &book).await;
+    check_interrupted_loans_are_finished(&library, &book).await;
+    check_unfinished_loan_is_not_reported_as_failed(&library).await;
 }
 
 /// A list has the first 1,000 books, but a search covers all of them, and so does the count of the
@@ -340,8 +369,8 @@ async fn a_search_finds_books_beyond_the_list() {
     let library = Library::open(&["all"], 14).await;
     let documents: Documents<Value> = Documents::new(&library.store, "library/");
     let numbers: Vec<u32> = (0..1050).collect();
-    for some in numbers.chunks(50) {
-        let puts = some.iter().flat_map(|number| {
+    for batch in numbers.chunks(50) {
+        let puts = batch.iter().flat_map(|number| {
             let book = json!({"title": format!("Volume {number:04}"), "author": "Émile Zola", "copies": 3});
             let holder = json!({"loan_id": "any", "is_lent": true});
             [
@@ -355,6 +384,7 @@ async fn a_search_finds_books_beyond_the_list() {
             .await
             .unwrap();
     }
+
     let find = async |query: &str| {
         library
             .send("GET", &format!("/books{query}"), Value::Null)
@@ -372,8 +402,10 @@ async fn a_search_finds_books_beyond_the_list() {
             "{query}"
         );
     }
+
     let last = json!({"book_id": "1049", "title": "Volume 1049", "author": "Émile Zola", "copies": 3, "available": 2});
     assert_eq!(find("?q=emile+1049").await, (200, json!([last])));
+
     for query in ["?q=a&q=b".to_owned(), format!("?q={}", "a".repeat(402))] {
         let (status, problem) = find(&query).await;
         assert_eq!((status, &problem["field"]), (422, &json!("q")), "{problem}");
@@ -392,19 +424,20 @@ until grep -q 'GET /books' access.log; do sleep 0.1; done
 /// They use fixed ports, so they get a network of their own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_steps_of_the_readme_work() {
-    let own_network = ["--net", "--map-root-user"];
+    let unshare_flags = ["--net", "--map-root-user"];
     let probe = "ip link set lo up && command -v curl && command -v jq";
-    let probed = Command::new("unshare")
-        .args(own_network)
+    let probe_output = Command::new("unshare")
+        .args(unshare_flags)
         .args(["bash", "-c", probe])
         .output();
     let need = quorate_needs::Need {
         what: "network namespaces, ip, curl and jq",
         cure: "install the Debian packages iproute2, curl and jq, and run as root or allow user namespaces",
     };
-    if !need.is_met(probed.is_ok_and(|output| output.status.success())) {
+    if !need.is_met(probe_output.is_ok_and(|output| output.status.success())) {
         return;
     }
+
     let (_, steps) = include_str!("../../README.md")
         .split_once("\n## 1.")
         .unwrap();
@@ -422,15 +455,16 @@ async fn the_steps_of_the_readme_work() {
     fs::create_dir(dir.path().join("target")).unwrap();
     symlink(binaries, dir.path().join("target/debug")).unwrap();
     symlink(examples, dir.path().join("examples")).unwrap();
+
     let folder = dir.path().display();
     // With -m, programs in the background keep their standard input, and so notice the end of the
     // test.
-    let before = format!("set -meuo pipefail; ip link set lo up; cd {folder}; cargo() {{ :; }}");
+    let preamble = format!("set -meuo pipefail; ip link set lo up; cd {folder}; cargo() {{ :; }}");
     let program = Program {
         binary: "unshare".into(),
         arguments: [
-            &own_network[..],
-            &["bash", "-xc", &format!("{before}\n{commands}{CHECKS}")],
+            &unshare_flags[..],
+            &["bash", "-xc", &format!("{preamble}\n{commands}{CHECKS}")],
         ]
         .concat()
         .into_iter()
@@ -439,12 +473,13 @@ async fn the_steps_of_the_readme_work() {
         environment: vec![("no_proxy".to_owned(), "*".to_owned())],
         ..Program::default()
     };
+
     let log = dir.path().join("log");
     let mut steps = program.start(File::create(&log).unwrap()).unwrap();
-    let ended = tokio::time::timeout(DEADLINE, steps.wait()).await;
+    let exit_status = tokio::time::timeout(DEADLINE, steps.wait()).await;
     assert!(
-        matches!(&ended, Ok(Ok(status)) if status.success()),
-        "{ended:?}:\n{}",
+        matches!(&exit_status, Ok(Ok(status)) if status.success()),
+        "{exit_status:?}:\n{}",
         fs::read_to_string(log).unwrap()
     );
 }

@@ -72,6 +72,7 @@ impl Item {
         if shown.image_url.is_empty() {
             shown.image_url.clone_from(&shown.picture);
         }
+
         Item {
             product_id: product.name.clone(),
             product: shown,
@@ -98,6 +99,7 @@ impl Filter {
             let message = format!("search for up to {SEARCH_CHARS_MAX} characters");
             return Err(Problem::invalid("q", message));
         }
+
         let q = self.q.to_lowercase();
         let category = self.category.trim().to_lowercase();
         if !category.is_empty() {
@@ -113,26 +115,31 @@ impl Filter {
     }
 
     /// The query of the page with this filter.
-    pub(crate) fn query(&self) -> String {
+    pub(crate) fn to_query(&self) -> String {
         let all = [("q", &self.q), ("category", &self.category)];
-        let set: Vec<_> = all
+        let non_empty: Vec<_> = all
             .into_iter()
             .filter(|(_, value)| !value.is_empty())
             .collect();
-        serde_urlencoded::to_string(set).unwrap_or_default()
+        serde_urlencoded::to_string(non_empty).unwrap_or_default()
     }
 }
 
-/// The value of a field after staff have entered `new` on a page that has shown `seen`. What they
-/// left alone stays as it is `now`. Fails if somebody else has changed it as well.
-pub(crate) fn edited<T>(field: &str, now: T, seen: Option<T>, new: T) -> Result<T, Problem>
+/// The value of a field after staff have entered `new` on a page that has shown `expected`. What
+/// they left alone stays as it is `current`. Fails if somebody else has changed it as well.
+pub(crate) fn merge_edit<T>(
+    field: &str,
+    current: T,
+    expected: Option<T>,
+    new: T,
+) -> Result<T, Problem>
 where
     T: PartialEq + Display,
 {
-    match seen {
-        Some(seen) if seen == new => Ok(now),
-        Some(seen) if seen != now => {
-            let message = format!("it is {now} now: enter yours again");
+    match expected {
+        Some(expected) if expected == new => Ok(current),
+        Some(expected) if expected != current => {
+            let message = format!("it is {current} now: enter yours again");
             Err(Problem::conflict(field, message))
         }
         _ => Ok(new),
@@ -147,7 +154,7 @@ pub(crate) fn categories(items: &[Item]) -> BTreeSet<String> {
 
 /// The ID of a product: its name in lower case with hyphens, so that `T-shirt` and `t shirt` are
 /// the same product.
-pub(crate) fn id_of(name: &str) -> String {
+pub(crate) fn product_id_from_name(name: &str) -> String {
     let name = name.to_lowercase();
     let words = name.split(|c: char| !c.is_alphanumeric());
     words
@@ -157,8 +164,8 @@ pub(crate) fn id_of(name: &str) -> String {
 }
 
 /// Checks the name of a product.
-pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
-    if !is_label(name) || id_of(name).is_empty() {
+pub(crate) fn validate_name(name: &str) -> Result<(), Problem> {
+    if !is_valid_label(name) || product_id_from_name(name).is_empty() {
         let message = format!(
             "expected up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >"
         );
@@ -167,10 +174,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-fn is_label(text: &str) -> bool {
-    let is_forbidden = |c: char| c.is_control() || c == '<' || c == '>';
+fn is_valid_label(text: &str) -> bool {
     text.trim() == text
-        && !text.contains(is_forbidden)
+        && !text.contains(|c: char| c.is_control() || c == '<' || c == '>')
         && (1..=NAME_CHARS_MAX).contains(&text.chars().count())
 }
 
@@ -178,18 +184,22 @@ fn is_label(text: &str) -> bool {
 fn is_image_url(text: &str) -> bool {
     // Browsers skip tabs and line breaks, and read a backslash as a slash: `/\host` is another
     // server.
-    let is_forbidden = |c: char| c.is_whitespace() || is_control(c) || "\\<>\"".contains(c);
-    if text.len() > URL_BYTES_MAX || text.contains(is_forbidden) {
+    if text.len() > URL_BYTES_MAX
+        || text.contains(|c: char| c.is_whitespace() || is_control(c) || "\\<>\"".contains(c))
+    {
         return false;
     }
     if text.starts_with('/') {
         return !text.starts_with("//");
     }
+
     // `Uri` takes only ASCII. Browsers encode the rest themselves.
     let ascii = text.replace(|c: char| !c.is_ascii(), "x");
     ascii.parse::<Uri>().is_ok_and(|url| {
         // Everybody would see a password in front of the host.
-        let has_user = url.authority().is_some_and(|it| it.as_str().contains('@'));
+        let has_user = url
+            .authority()
+            .is_some_and(|authority| authority.as_str().contains('@'));
         let has_host = url.host().is_some_and(|host| !host.is_empty());
         matches!(url.scheme_str(), Some("http" | "https")) && has_host && !has_user
     })
@@ -199,32 +209,38 @@ impl Product {
     /// Whether this is its name, apart from case, spaces and hyphens. `C++ shirt` and `C# shirt`
     /// have the same ID, but not the same name.
     pub(crate) fn has_name(&self, name: &str) -> bool {
-        let plain = |name: &str| name.to_lowercase().replace([' ', '-'], "");
-        plain(&self.name) == plain(name)
+        let normalize = |name: &str| name.to_lowercase().replace([' ', '-'], "");
+        normalize(&self.name) == normalize(name)
     }
 
     /// Checks what JSON cannot express.
-    pub(crate) fn check(&self) -> Result<(), Problem> {
-        check_name(&self.name)?;
-        if !is_label(&self.category) {
+    pub(crate) fn validate(&self) -> Result<(), Problem> {
+        validate_name(&self.name)?;
+        if !is_valid_label(&self.category) {
             let message = format!("expected up to {NAME_CHARS_MAX} characters, without < and >");
             return Err(Problem::invalid("category", message));
         }
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
+
+        let has_valid_chars = self
+            .picture
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "/-_.".contains(c));
         let is_path = self.picture.starts_with('/') && !self.picture.starts_with("//");
-        if !is_path || !self.picture.chars().all(is_plain) || self.picture.len() > 200 {
+        if !is_path || !has_valid_chars || self.picture.len() > 200 {
             let message = "expected a path such as /pictures/shirt.svg";
             return Err(Problem::invalid("picture", message));
         }
-        let is_forbidden = |c: char| c.is_control() && c != '\n' && c != '\t';
-        if self.description.chars().count() > DESCRIPTION_CHARS_MAX
-            || self.description.contains(is_forbidden)
-        {
+
+        let has_control_char = self
+            .description
+            .contains(|c: char| c.is_control() && c != '\n' && c != '\t');
+        if self.description.chars().count() > DESCRIPTION_CHARS_MAX || has_control_char {
             let message = format!(
                 "expected up to {DESCRIPTION_CHARS_MAX} characters, without control characters"
             );
             return Err(Problem::invalid("description", message));
         }
+
         if !self.image_url.is_empty() && !is_image_url(&self.image_url) {
             let message = format!(
                 "expected a URL such as https://example.com/hat.jpg or a path such as /pictures/hat.svg, \
@@ -237,14 +253,18 @@ impl Product {
 }
 
 impl Stock {
-    /// The stock as staff have counted it. `seen` is what they took for the old stock, so that
+    /// The stock as staff have counted it. `expected` is what they took for the old stock, so that
     /// sales in the meantime are not lost.
-    pub(crate) fn count(self, quantity: u32, seen: Option<u32>) -> Result<Stock, Problem> {
+    pub(crate) fn with_quantity(
+        self,
+        quantity: u32,
+        expected: Option<u32>,
+    ) -> Result<Stock, Problem> {
         if quantity > QUANTITY_MAX {
             let message = format!("expected 0 to {QUANTITY_MAX} pieces");
             return Err(Problem::invalid("quantity", message));
         }
-        let quantity = edited("quantity", self.quantity, seen, quantity)?;
+        let quantity = merge_edit("quantity", self.quantity, expected, quantity)?;
         Ok(Stock { quantity })
     }
 
@@ -260,7 +280,7 @@ impl Stock {
     }
 
     /// The stock after pieces have come back.
-    pub(crate) fn take_back(self, pieces: u32) -> Stock {
+    pub(crate) fn restock(self, pieces: u32) -> Stock {
         Stock {
             quantity: (self.quantity + pieces).min(QUANTITY_MAX),
         }
@@ -283,17 +303,17 @@ mod tests {
             stock(0).sell(1, "Hat", "quantity").unwrap_err().message,
             "Hat is sold out"
         );
-        assert_eq!(stock(QUANTITY_MAX).take_back(1), stock(QUANTITY_MAX));
+        assert_eq!(stock(QUANTITY_MAX).restock(1), stock(QUANTITY_MAX));
 
-        assert_eq!(stock(3).count(20, None), Ok(stock(20)));
-        assert_eq!(stock(3).count(20, Some(3)), Ok(stock(20)));
+        assert_eq!(stock(3).with_quantity(20, None), Ok(stock(20)));
+        assert_eq!(stock(3).with_quantity(20, Some(3)), Ok(stock(20)));
         assert_eq!(
-            stock(3).count(4, Some(4)),
+            stock(3).with_quantity(4, Some(4)),
             Ok(stock(3)),
             "staff left it alone"
         );
-        for (quantity, seen) in [(QUANTITY_MAX + 1, None), (20, Some(4))] {
-            let problem = stock(3).count(quantity, seen).unwrap_err();
+        for (quantity, expected) in [(QUANTITY_MAX + 1, None), (20, Some(4))] {
+            let problem = stock(3).with_quantity(quantity, expected).unwrap_err();
             assert_eq!(problem.field.as_deref(), Some("quantity"));
         }
     }
@@ -310,6 +330,7 @@ mod tests {
         ] {
             assert!(is_image_url(url), "{url}");
         }
+
         for url in [
             "hat.jpg",
             "example.com/hat.jpg",
@@ -332,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn products_are_known_by_their_names() {
+    fn names_map_to_ids_and_invalid_products_are_rejected() {
         let product = |name: &str| Product {
             name: name.to_owned(),
             category: "Tops".to_owned(),
@@ -340,21 +361,24 @@ mod tests {
             picture: "/pictures/shirt.svg".to_owned(),
             ..Product::default()
         };
+
         for (name, id) in [
             ("T-shirt", "t-shirt"),
             ("t  shirt", "t-shirt"),
             ("Écharpe n° 5", "écharpe-n-5"),
         ] {
-            assert_eq!(id_of(name), id);
-            assert_eq!(product(name).check(), Ok(()));
+            assert_eq!(product_id_from_name(name), id);
+            assert_eq!(product(name).validate(), Ok(()));
         }
+
         for name in ["", " hat", "!!!", "a\nb", "<b>hat</b>", &"x".repeat(81)] {
             assert_eq!(
-                product(name).check().unwrap_err().field.as_deref(),
+                product(name).validate().unwrap_err().field.as_deref(),
                 Some("name"),
                 "{name:?}"
             );
         }
+
         for picture in [
             "shirt.svg",
             "//elsewhere/x.svg",
@@ -366,7 +390,7 @@ mod tests {
                 ..product("Hat")
             };
             assert_eq!(
-                product.check().unwrap_err().field.as_deref(),
+                product.validate().unwrap_err().field.as_deref(),
                 Some("picture"),
                 "{picture}"
             );

@@ -22,46 +22,58 @@ impl fmt::Display for Cents {
 /// A text or a JSON value is not an amount of money.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected an amount from 0 to {MAX}, such as 19.99")]
-pub(crate) struct NotAnAmount;
+pub(crate) struct ParseAmountError;
 
 impl FromStr for Cents {
-    type Err = NotAnAmount;
+    type Err = ParseAmountError;
 
     /// Reads `19.99`, `19.9` or `19`.
-    fn from_str(text: &str) -> Result<Cents, NotAnAmount> {
-        let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-        let cents = (is_digits(whole) && is_digits(part) && part.len() <= 2)
-            .then(|| format!("{whole}{part:0<2}").parse().ok().map(Cents))
-            .flatten();
-        cents.filter(|cents| *cents <= MAX).ok_or(NotAnAmount)
+    fn from_str(text: &str) -> Result<Cents, ParseAmountError> {
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+        if !is_digits(whole) || !is_digits(fraction) || fraction.len() > 2 {
+            return Err(ParseAmountError);
+        }
+
+        match format!("{whole}{fraction:0<2}").parse::<u64>() {
+            Ok(cents) if Cents(cents) <= MAX => Ok(Cents(cents)),
+            _ => Err(ParseAmountError),
+        }
     }
 }
 
 impl Cents {
     /// Reads a price as people write it, such as `19,99`, `€19.99` or `1.299,00`. The error says
     /// why it is refused.
-    pub(crate) fn from_typed(text: &str) -> Result<Cents, String> {
+    pub(crate) fn from_user_input(text: &str) -> Result<Cents, String> {
         let text = text.trim_matches(|c: char| c.is_whitespace() || c == '€');
         if text.starts_with(['-', '−']) {
             return Err("it cannot be negative".to_owned());
         }
-        let malformed =
-            || "expected euros with up to two decimals, such as 19.99 or 19,99".to_owned();
-        let (whole, mark, part) = match text.rfind(['.', ',']) {
-            Some(at) if text.len() - at <= 3 => {
-                (&text[..at], text[at..].chars().next(), &text[at + 1..])
-            }
+
+        // A decimal mark is followed by at most two digits.
+        let (whole, decimal_mark, fraction) = match text.rfind(['.', ',']) {
+            Some(index) if text.len() - index <= 3 => (
+                &text[..index],
+                text[index..].chars().next(),
+                &text[index + 1..],
+            ),
             _ => (text, None, "0"),
         };
-        let digits = ungrouped(whole, mark)
-            .filter(|_| is_digits(part))
-            .ok_or_else(malformed)?;
-        if mark.is_none() && whole.matches(['.', ',']).count() == 1 {
+
+        let digits = match strip_group_separators(whole, decimal_mark) {
+            Some(digits) if is_digits(fraction) => digits,
+            _ => {
+                let message = "expected euros with up to two decimals, such as 19.99 or 19,99";
+                return Err(message.to_owned());
+            }
+        };
+        if decimal_mark.is_none() && whole.matches(['.', ',']).count() == 1 {
             return Err(format!(
                 "{text} is ambiguous: write {digits} for thousands, or use at most two decimals"
             ));
         }
-        format!("{digits}.{part}")
+
+        format!("{digits}.{fraction}")
             .parse::<Cents>()
             .map_err(|_| format!("it can be up to €{MAX}"))
     }
@@ -73,12 +85,13 @@ fn is_digits(text: &str) -> bool {
 
 /// The digits of a whole number, which may be in groups of three. The decimal mark cannot also
 /// separate groups.
-fn ungrouped(whole: &str, mark: Option<char>) -> Option<String> {
+fn strip_group_separators(whole: &str, decimal_mark: Option<char>) -> Option<String> {
     let Some(separator) = whole.chars().find(|c| !c.is_ascii_digit()) else {
         return is_digits(whole).then(|| whole.to_owned());
     };
+
     let is_separator =
-        (separator.is_whitespace() || ".,".contains(separator)) && mark != Some(separator);
+        (separator.is_whitespace() || ".,".contains(separator)) && decimal_mark != Some(separator);
     let (first, rest) = whole.split_once(separator)?;
     let is_grouped = (1..=3).contains(&first.len())
         && !first.starts_with('0')
@@ -98,7 +111,7 @@ impl Serialize for Cents {
 impl<'de> Deserialize<'de> for Cents {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Cents, D::Error> {
         let number = serde_json::Number::deserialize(deserializer)
-            .map_err(|_| de::Error::custom(NotAnAmount))?;
+            .map_err(|_| de::Error::custom(ParseAmountError))?;
         let text = number.to_string();
         text.strip_suffix(".0")
             .unwrap_or(&text)
@@ -126,9 +139,11 @@ mod tests {
                 "{json}"
             );
         }
+
         for json in ["-1", "19.999", "1000000.01", "\"19.99\"", "null"] {
             assert!(serde_json::from_str::<Cents>(json).is_err(), "{json}");
         }
+
         for text in [
             "abc",
             "",
@@ -156,8 +171,9 @@ mod tests {
             ("1\u{202f}299", 129_900),
             ("1,000,000", 100_000_000),
         ] {
-            assert_eq!(Cents::from_typed(text), Ok(Cents(expected)), "{text}");
+            assert_eq!(Cents::from_user_input(text), Ok(Cents(expected)), "{text}");
         }
+
         for (text, cause) in [
             ("1,299", "ambiguous"),
             ("1.000", "ambiguous"),
@@ -171,8 +187,8 @@ mod tests {
             ("$19", "euros"),
             ("€", "euros"),
         ] {
-            let refusal = Cents::from_typed(text).unwrap_err();
-            assert!(refusal.contains(cause), "{text}: {refusal}");
+            let error = Cents::from_user_input(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 
@@ -183,7 +199,7 @@ mod tests {
             let json = serde_json::to_string(&amount).unwrap();
             proptest::prop_assert_eq!(serde_json::from_str::<Cents>(&json).unwrap(), amount);
             proptest::prop_assert_eq!(amount.to_string().parse::<Cents>().unwrap(), amount);
-            proptest::prop_assert_eq!(Cents::from_typed(&amount.to_string().replace('.', ",")), Ok(amount));
+            proptest::prop_assert_eq!(Cents::from_user_input(&amount.to_string().replace('.', ",")), Ok(amount));
         }
     }
 }

@@ -33,7 +33,7 @@ const PAYMENT_TIME: TimeDelta = TimeDelta::seconds(3);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Order {
     /// What was bought.
-    pub(crate) products: Vec<Line>,
+    pub(crate) products: Vec<OrderLine>,
     /// The sum.
     pub(crate) total_price: Cents,
     /// When it was placed.
@@ -42,7 +42,7 @@ pub(crate) struct Order {
 
 /// A product in an order, with its name and price at that time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Line {
+pub(crate) struct OrderLine {
     /// The ID of the product.
     pub(crate) product_id: String,
     /// The product's name.
@@ -74,7 +74,7 @@ impl Status {
     }
 
     /// What it means for a customer whose order is of this age.
-    pub(crate) fn explained(self, age: TimeDelta) -> &'static str {
+    pub(crate) fn explanation(self, age: TimeDelta) -> &'static str {
         match self {
             Status::New if age > PAYMENT_TIME => {
                 "Payments are delayed at the moment. Your order is safe: we keep the goods for you, and you need not do anything."
@@ -115,7 +115,7 @@ pub(crate) enum Task {
 
 /// A task as it waits in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedTask {
     /// What is due.
     #[serde(flatten)]
     pub(crate) task: Task,
@@ -124,17 +124,17 @@ pub(crate) struct Queued {
     pub(crate) request_id: Option<RequestId>,
 }
 
-impl Queued {
+impl QueuedTask {
     /// A task that follows from the request that is being worked on.
-    pub(crate) fn new(task: Task) -> Queued {
-        Queued {
+    pub(crate) fn new(task: Task) -> QueuedTask {
+        QueuedTask {
             task,
             request_id: RequestId::current(),
         }
     }
 }
 
-/// What a customer wants to buy.
+/// An item that a customer wants to buy: a product and its quantity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wish {
@@ -145,26 +145,28 @@ pub(crate) struct Wish {
 }
 
 /// Checks what can be checked without the store.
-pub(crate) fn check(wishes: &[Wish]) -> Result<(), Problem> {
-    if wishes.is_empty() || wishes.len() > LINES_MAX {
-        let message = format!("expected 1 to {LINES_MAX} products, not {}", wishes.len());
+pub(crate) fn validate_items(items: &[Wish]) -> Result<(), Problem> {
+    if items.is_empty() || items.len() > LINES_MAX {
+        let message = format!("expected 1 to {LINES_MAX} products, not {}", items.len());
         return Err(Problem::invalid("products", message));
     }
-    for (at, wish) in wishes.iter().enumerate() {
-        if wish.quantity == 0 || wish.quantity > PIECES_MAX {
+
+    for (index, item) in items.iter().enumerate() {
+        if item.quantity == 0 || item.quantity > PIECES_MAX {
             let message = format!("expected 1 to {PIECES_MAX} pieces of a product");
             return Err(Problem::invalid(
-                format!("products[{at}].quantity"),
+                format!("products[{index}].quantity"),
                 message,
             ));
         }
-        if wishes[..at]
+
+        if items[..index]
             .iter()
-            .any(|other| other.product_id == wish.product_id)
+            .any(|other| other.product_id == item.product_id)
         {
             let message = "this product is listed twice: add up the quantities";
             return Err(Problem::invalid(
-                format!("products[{at}].product_id"),
+                format!("products[{index}].product_id"),
                 message,
             ));
         }
@@ -184,19 +186,25 @@ impl Order {
         wanted: impl IntoIterator<Item = (&'a Document<Product>, u32)>,
         created_at: DateTime<Utc>,
     ) -> Result<Order, Problem> {
-        let line = |(product, quantity): (&Document<Product>, u32)| Line {
-            product_id: product.name.clone(),
-            name: product.value.name.clone(),
-            quantity,
-            price: product.value.price,
-        };
-        let products: Vec<Line> = wanted.into_iter().map(line).collect();
-        let price = |line: &Line| line.price.0 * u64::from(line.quantity);
-        let total_price = Cents(products.iter().map(price).sum());
+        let products: Vec<OrderLine> = wanted
+            .into_iter()
+            .map(|(product, quantity)| OrderLine {
+                product_id: product.name.clone(),
+                name: product.value.name.clone(),
+                quantity,
+                price: product.value.price,
+            })
+            .collect();
+
+        let subtotals = products
+            .iter()
+            .map(|line| line.price.0 * u64::from(line.quantity));
+        let total_price = Cents(subtotals.sum());
         if total_price > money::MAX {
             let message = format!("an order can cost up to €{}", money::MAX);
             return Err(Problem::invalid("products", message));
         }
+
         Ok(Order {
             products,
             total_price,
@@ -209,33 +217,37 @@ impl Order {
 mod tests {
     use super::*;
 
-    fn wishes(all: &[(&str, u32)]) -> Vec<Wish> {
-        let wish = |(id, quantity): &(&str, u32)| Wish {
-            product_id: (*id).to_owned(),
-            quantity: *quantity,
-        };
-        all.iter().map(wish).collect()
+    fn items(all: &[(&str, u32)]) -> Vec<Wish> {
+        all.iter()
+            .map(|(id, quantity)| Wish {
+                product_id: (*id).to_owned(),
+                quantity: *quantity,
+            })
+            .collect()
     }
 
     #[test]
     fn orders_have_limits() {
-        assert_eq!(check(&wishes(&[("hat", 4), ("sock", 2)])), Ok(()));
-        for (wishes, field) in [
-            (wishes(&[]), "products"),
-            (wishes(&[("hat", 1); 10_000]), "products"),
-            (wishes(&[("hat", 1), ("sock", 0)]), "products[1].quantity"),
-            (wishes(&[("hat", u32::MAX)]), "products[0].quantity"),
+        assert_eq!(validate_items(&items(&[("hat", 4), ("sock", 2)])), Ok(()));
+        for (invalid_items, field) in [
+            (items(&[]), "products"),
+            (items(&[("hat", 1); 10_000]), "products"),
+            (items(&[("hat", 1), ("sock", 0)]), "products[1].quantity"),
+            (items(&[("hat", u32::MAX)]), "products[0].quantity"),
             (
-                wishes(&[("hat", 1), ("sock", 1), ("hat", 1)]),
+                items(&[("hat", 1), ("sock", 1), ("hat", 1)]),
                 "products[2].product_id",
             ),
         ] {
-            assert_eq!(check(&wishes).unwrap_err().field.as_deref(), Some(field));
+            assert_eq!(
+                validate_items(&invalid_items).unwrap_err().field.as_deref(),
+                Some(field)
+            );
         }
     }
 
     #[test]
-    fn what_is_stored_can_be_read_again() {
+    fn most_expensive_order_round_trips_through_json() {
         let yacht = Document {
             name: "yacht".to_owned(),
             value: Product {
@@ -246,6 +258,7 @@ mod tests {
             },
             revision: 1,
         };
+
         let order = Order::new([(&yacht, 1)], Utc::now()).unwrap();
         let json = serde_json::to_string(&order).unwrap();
         assert_eq!(serde_json::from_str::<Order>(&json).unwrap(), order);

@@ -6,9 +6,9 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::rules::money::Cents;
 use crate::rules::order::{LINES_MAX, PIECES_MAX, Wish};
-use crate::web::{UNREADABLE, cookie, set_cookie};
+use crate::web::{MALFORMED_REQUEST, cookie, set_cookie};
 
-const NAME: &str = "cart";
+const COOKIE_NAME: &str = "cart";
 /// Browsers drop cookies of more than 4096 bytes.
 const BYTES_MAX: usize = 3800;
 
@@ -18,33 +18,34 @@ pub(crate) struct Cart {
     /// The ID of the order that this cart becomes. It stays the same until the order is confirmed,
     /// so that buying again after an error makes no second order.
     pub(crate) order_id: String,
-    pub(crate) wishes: Vec<Wish>,
+    pub(crate) items: Vec<Wish>,
 }
 
 impl Cart {
     /// The cart of a request; empty if there is none, or if somebody has tampered with it.
-    pub(crate) fn of(headers: &HeaderMap) -> Cart {
-        let text = cookie(headers, NAME).unwrap_or_default();
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Cart {
+        let text = cookie(headers, COOKIE_NAME).unwrap_or_default();
         let (order_id, pairs) = match text.split_once('.') {
             Some((order_id, pairs)) => (order_id.to_owned(), pairs),
             None => (new_id(), &*text),
         };
+
         let pairs: Vec<(String, u32)> = serde_urlencoded::from_str(pairs).unwrap_or_default();
-        let wishes = pairs.into_iter().map(|(product_id, quantity)| Wish {
+        let items = pairs.into_iter().map(|(product_id, quantity)| Wish {
             product_id,
             quantity,
         });
         Cart {
             order_id,
-            wishes: wishes.take(LINES_MAX).collect(),
+            items: items.take(LINES_MAX).collect(),
         }
     }
 
     /// Pieces in the cart.
-    pub(crate) fn pieces(&self) -> u32 {
-        self.wishes
+    pub(crate) fn total_quantity(&self) -> u32 {
+        self.items
             .iter()
-            .fold(0, |sum, wish| sum.saturating_add(wish.quantity))
+            .fold(0, |sum, item| sum.saturating_add(item.quantity))
     }
 
     /// Sets how many pieces of a product are in the cart; 0 removes it. Fails if the cart is full.
@@ -55,19 +56,21 @@ impl Cart {
                 format!("you can buy up to {PIECES_MAX} pieces at once"),
             ));
         }
+
         match self
-            .wishes
+            .items
             .iter_mut()
-            .find(|wish| wish.product_id == product_id)
+            .find(|item| item.product_id == product_id)
         {
-            Some(wish) => wish.quantity = quantity,
-            None => self.wishes.push(Wish {
+            Some(item) => item.quantity = quantity,
+            None => self.items.push(Wish {
                 product_id: product_id.to_owned(),
                 quantity,
             }),
         }
-        self.wishes.retain(|wish| wish.quantity > 0);
-        if self.wishes.len() > LINES_MAX || self.text().len() > BYTES_MAX {
+        self.items.retain(|item| item.quantity > 0);
+
+        if self.items.len() > LINES_MAX || self.cookie_value().len() > BYTES_MAX {
             return Err(Problem::invalid(
                 "product_id",
                 "your cart is full: buy or remove something first",
@@ -83,23 +86,20 @@ impl Cart {
 
     /// Pieces of a product in the cart.
     pub(crate) fn quantity(&self, product_id: &str) -> u32 {
-        let known = self
-            .wishes
-            .iter()
-            .find(|wish| wish.product_id == product_id);
-        known.map_or(0, |wish| wish.quantity)
+        let existing = self.items.iter().find(|item| item.product_id == product_id);
+        existing.map_or(0, |item| item.quantity)
     }
 
     /// The cookie that stores the cart, or deletes it if it is empty.
     pub(crate) fn cookie(&self) -> Option<HeaderValue> {
-        set_cookie(NAME, &self.text())
+        set_cookie(COOKIE_NAME, &self.cookie_value())
     }
 
-    fn text(&self) -> String {
+    fn cookie_value(&self) -> String {
         let pairs = self
-            .wishes
+            .items
             .iter()
-            .map(|wish| (&*wish.product_id, wish.quantity));
+            .map(|item| (&*item.product_id, item.quantity));
         match serde_urlencoded::to_string(pairs.collect::<Vec<_>>()) {
             Ok(pairs) if !pairs.is_empty() => format!("{}.{pairs}", self.order_id),
             _ => String::new(),
@@ -114,51 +114,53 @@ pub(super) struct CartForm(pub(super) Vec<(String, String)>);
 
 impl CartForm {
     /// The quantity of each line. It is 0 for a line whose Remove button was pressed.
-    pub(super) fn wishes(&self) -> Result<Vec<Wish>, Problem> {
+    pub(super) fn items(&self) -> Result<Vec<Wish>, Problem> {
         let ids = self.values("product_id");
         let quantities = self.values("quantity");
         if ids.len() != quantities.len() {
-            return Err(unreadable());
+            return Err(malformed_form());
         }
+
         let removed = self.values("remove");
-        let mut wishes = Vec::new();
-        for (id, typed) in ids.into_iter().zip(quantities) {
-            let typed = if removed.contains(&id) { "0" } else { typed };
-            let Ok(quantity) = typed.parse::<u32>() else {
+        let mut items = Vec::new();
+        for (id, input) in ids.into_iter().zip(quantities) {
+            let input = if removed.contains(&id) { "0" } else { input };
+            let Ok(quantity) = input.parse::<u32>() else {
                 let message = "enter a number of pieces, or 0 to remove the product";
                 return Err(Problem::invalid("quantity", message));
             };
-            wishes.push(Wish {
+            items.push(Wish {
                 product_id: id.to_owned(),
                 quantity,
             });
         }
-        Ok(wishes)
+        Ok(items)
     }
 
     /// The total that the page has shown.
     pub(super) fn total_price(&self) -> Result<Cents, Problem> {
         let values = self.values("total_price");
         let [total] = values.as_slice() else {
-            return Err(unreadable());
+            return Err(malformed_form());
         };
-        total.parse::<Cents>().map_err(|advice| {
+
+        total.parse::<Cents>().map_err(|error| {
             Problem::invalid(
                 "total_price",
-                format!("the total price is not valid: {advice}"),
+                format!("the total price is not valid: {error}"),
             )
         })
     }
 
     fn values(&self, name: &str) -> Vec<&str> {
-        let fields = self.0.iter().filter(|(known, _)| known == name);
+        let fields = self.0.iter().filter(|(field, _)| field == name);
         fields.map(|(_, value)| value.as_str()).collect()
     }
 }
 
 /// The problem with a form that lacks a field.
-pub(super) fn unreadable() -> Problem {
-    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, UNREADABLE)
+pub(super) fn malformed_form() -> Problem {
+    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, MALFORMED_REQUEST)
 }
 
 #[cfg(test)]
@@ -166,14 +168,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cart_survives_in_its_cookie() {
-        let mut cart = Cart::of(&HeaderMap::new());
+    fn cart_round_trips_through_its_cookie() {
+        let mut cart = Cart::from_headers(&HeaderMap::new());
         cart.add("hat").unwrap();
         cart.add("hat").unwrap();
         cart.set("écharpe-n-5", 3).unwrap();
         cart.set("shoes", 1).unwrap();
         cart.set("shoes", 0).unwrap();
-        assert_eq!(cart.pieces(), 5);
+        assert_eq!(cart.total_quantity(), 5);
+
         let cookie = cart.cookie().unwrap();
         let pair = cookie
             .to_str()
@@ -184,22 +187,11 @@ mod tests {
             .to_owned();
         let mut headers = HeaderMap::new();
         headers.insert("cookie", format!("a=b; {pair}").parse().unwrap());
-        assert_eq!(Cart::of(&headers), cart);
+        assert_eq!(Cart::from_headers(&headers), cart);
     }
 
     #[test]
     fn a_form_has_a_quantity_for_each_line() {
-        let quantities = |form: &str| {
-            let wishes = CartForm(serde_urlencoded::from_str(form).unwrap())
-                .wishes()
-                .ok()?;
-            Some(
-                wishes
-                    .iter()
-                    .map(|wish| wish.quantity)
-                    .collect::<Vec<u32>>(),
-            )
-        };
         for (form, expected) in [
             ("quantity=3&product_id=hat", Some(vec![3])),
             (
@@ -213,20 +205,27 @@ mod tests {
             ("product_id=hat&quantity=", None),
             ("product_id=hat&product_id=cap&quantity=2", None),
         ] {
-            assert_eq!(quantities(form), expected, "{form}");
+            let items = CartForm(serde_urlencoded::from_str(form).unwrap()).items();
+            let quantities: Option<Vec<u32>> = items
+                .ok()
+                .map(|items| items.iter().map(|item| item.quantity).collect());
+            assert_eq!(quantities, expected, "{form}");
         }
     }
 
     #[test]
     fn a_cart_has_limits() {
-        let mut cart = Cart::of(&HeaderMap::new());
-        for at in 0..LINES_MAX {
-            cart.add(&format!("product-{at}")).unwrap();
+        let mut cart = Cart::from_headers(&HeaderMap::new());
+        for index in 0..LINES_MAX {
+            cart.add(&format!("product-{index}")).unwrap();
         }
+
         assert!(cart.clone().add("one-more").is_err());
         assert!(cart.set("product-1", PIECES_MAX + 1).is_err());
         assert!(
-            Cart::of(&HeaderMap::new()).add(&"é".repeat(700)).is_err(),
+            Cart::from_headers(&HeaderMap::new())
+                .add(&"é".repeat(700))
+                .is_err(),
             "no browser would keep the cookie"
         );
     }

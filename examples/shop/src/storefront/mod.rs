@@ -32,38 +32,40 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::accounts::Login;
-use crate::backend::{self, Call};
-use crate::cache::{Goods, Version};
-use crate::orders::{KEY_FIELD, OrderView, Placed};
+use crate::backend::{self, CallOptions};
+use crate::cache::{GoodsCache, GoodsVersion};
+use crate::orders::{KEY_FIELD, OrderReceipt, OrderView};
 use crate::rules::goods::{Filter, Item, categories};
 use crate::rules::money::Cents;
 use crate::rules::order::Wish;
 use crate::web::{
-    Frame, Visitor, Web, call, explained, files, page, page_with, sentence, visit, with_cookies,
+    PageFrame, Visitor, WebContext, anonymous_call, describe_problem, page_middleware, render,
+    render_with_problem, static_files, to_sentence, with_cookies,
 };
-use cart::{Cart, CartForm, unreadable};
+use cart::{Cart, CartForm, malformed_form};
 
 /// Changes that come faster are one event.
-const EVENT_PAUSE: Duration = Duration::from_millis(200);
+const EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 struct Storefront {
-    web: Web,
-    goods: Goods,
+    web: WebContext,
+    goods: GoodsCache,
     stop: CancellationToken,
 }
 
 /// Runs the service.
 pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Result<()> {
     service.response_timeout = backend::PAGE_TIMEOUT;
-    let web = Web::open(&service, &args);
+    let web = WebContext::new(&service, &args);
     let storefront = Storefront {
         web: web.clone(),
-        goods: Goods::follow(&service),
+        goods: GoodsCache::watch(&service),
         stop: service.stop.clone(),
     };
+
     let pages = Router::new()
-        .route("/", get(home))
+        .route("/", get(show_home))
         // Pages that answer a form can be loaded again.
         .route("/cart", get(show_cart).post(add_to_cart))
         .route("/cart/quantity", get(show_cart).post(set_quantities))
@@ -75,11 +77,12 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
         .route("/my-orders", get(list_orders))
         .route("/my-orders/{id}", get(show_order))
         .fallback(async || Problem::not_found("such page"))
-        .layer(middleware::from_fn_with_state(web, visit));
+        .layer(middleware::from_fn_with_state(web, page_middleware));
+
     let router = pages
-        .route("/events", get(events))
-        .nest("/assets", files())
-        .nest("/pictures", files())
+        .route("/events", get(stream_events))
+        .nest("/assets", static_files())
+        .nest("/pictures", static_files())
         .with_state(storefront);
     // Streams of events have a path of their own, so that they do not use up the limit on requests
     // for pages.
@@ -87,18 +90,21 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
 }
 
 /// Who asks for a page, and what the page is made of.
-struct Guest {
-    web: Web,
-    goods: Goods,
+struct PageContext {
+    web: WebContext,
+    goods: GoodsCache,
     visitor: Visitor,
     headers: HeaderMap,
 }
 
-impl FromRequestParts<Storefront> for Guest {
+impl FromRequestParts<Storefront> for PageContext {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, shop: &Storefront) -> Result<Guest, Infallible> {
-        Ok(Guest {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        shop: &Storefront,
+    ) -> Result<PageContext, Infallible> {
+        Ok(PageContext {
             web: shop.web.clone(),
             goods: shop.goods.clone(),
             visitor: parts
@@ -111,17 +117,17 @@ impl FromRequestParts<Storefront> for Guest {
     }
 }
 
-impl Guest {
+impl PageContext {
     /// The cart, without products that are no longer sold.
     fn cart(&self) -> Cart {
-        let mut cart = Cart::of(&self.headers);
-        let is_sold = |id: &str| !matches!(self.goods.item(id), Ok(None));
-        cart.wishes.retain(|wish| is_sold(&wish.product_id));
+        let mut cart = Cart::from_headers(&self.headers);
+        cart.items
+            .retain(|entry| !matches!(self.goods.item(&entry.product_id), Ok(None)));
         cart
     }
 
-    fn frame(&self) -> Frame {
-        self.web.frame(&self.visitor, self.cart().pieces())
+    fn frame(&self) -> PageFrame {
+        self.web.frame(&self.visitor, self.cart().total_quantity())
     }
 }
 
@@ -130,58 +136,65 @@ impl Guest {
 #[derive(Template)]
 #[template(path = "home.html")]
 struct HomePage {
-    frame: Frame,
+    frame: PageFrame,
     filter: Filter,
     categories: BTreeSet<String>,
     /// Each item, with its pieces in the cart.
     items: Vec<(Item, u32)>,
 }
 
-async fn home(
-    guest: Guest,
-    Query(version): Query<Version>,
+async fn show_home(
+    context: PageContext,
+    Query(version): Query<GoodsVersion>,
     Query(filter): Query<Filter>,
 ) -> Result<Response, Problem> {
-    if !guest.goods.have(version) {
+    if !context.goods.has_version(version) {
         // Another instance has told the page of a change that has not arrived here yet. The page's
         // script asks again.
         let message = "these goods have not arrived yet: try again in a moment";
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
-    let items = guest.goods.items()?;
+
+    let items = context.goods.items()?;
     let categories = categories(&items);
-    let cart = guest.cart();
-    let with_pieces = |item: Item| {
-        let pieces = cart.quantity(&item.product_id);
-        (item, pieces)
-    };
-    let items = filter.select(items)?.into_iter().map(with_pieces).collect();
+    let cart = context.cart();
+    let items = filter
+        .select(items)?
+        .into_iter()
+        .map(|item| {
+            let pieces = cart.quantity(&item.product_id);
+            (item, pieces)
+        })
+        .collect();
+
     let home = HomePage {
-        frame: guest.frame(),
+        frame: context.frame(),
         filter,
         categories,
         items,
     };
-    if guest.headers.contains_key(COOKIE) {
-        return Ok(page(&home));
+
+    if context.headers.contains_key(COOKIE) {
+        return Ok(render(&home));
     }
     // All visitors without a login and a cart see the same. The balancer asks for it only once a
     // second.
-    let shared = [(CACHE_CONTROL, "max-age=0, s-maxage=1"), (VARY, "cookie")];
-    Ok((AppendHeaders(shared), page(&home)).into_response())
+    let cache_headers = [(CACHE_CONTROL, "max-age=0, s-maxage=1"), (VARY, "cookie")];
+    Ok((AppendHeaders(cache_headers), render(&home)).into_response())
 }
 
 /// Tells open pages that the goods have changed.
-async fn events(State(shop): State<Storefront>) -> impl IntoResponse {
+async fn stream_events(State(shop): State<Storefront>) -> impl IntoResponse {
     let changes = futures::stream::unfold((shop.goods, shop.stop), async |(mut goods, stop)| {
         stop.run_until_cancelled(goods.changed()).await?;
-        stop.run_until_cancelled(tokio::time::sleep(EVENT_PAUSE))
+        stop.run_until_cancelled(tokio::time::sleep(EVENT_INTERVAL))
             .await?;
         let event = Event::default()
             .event("goods")
-            .data(goods.version().query());
+            .data(goods.version().to_query());
         Some((Ok::<_, Infallible>(event), (goods, stop)))
     });
+
     // Otherwise nginx holds events back until a buffer is full.
     (
         [("x-accel-buffering", "no")],
@@ -192,7 +205,7 @@ async fn events(State(shop): State<Storefront>) -> impl IntoResponse {
 // Cart
 
 #[derive(Debug, Deserialize)]
-struct Addition {
+struct AddToCartForm {
     product_id: String,
     /// The filter of the page, to return there.
     #[serde(default)]
@@ -208,7 +221,7 @@ struct CartQuery {
 #[derive(Template)]
 #[template(path = "cart.html")]
 struct CartPage {
-    frame: Frame,
+    frame: PageFrame,
     lines: Vec<CartLine>,
     total: Cents,
     notice: Option<&'static str>,
@@ -221,38 +234,46 @@ struct CartLine {
     sum: Cents,
 }
 
-async fn add_to_cart(guest: Guest, Form(addition): Form<Addition>) -> Result<Response, Problem> {
-    guest.check_product(&addition.product_id)?;
-    let mut cart = guest.cart();
-    cart.add(&addition.product_id)?;
-    let filter: Filter = serde_urlencoded::from_str(&addition.from).unwrap_or_default();
+async fn add_to_cart(
+    context: PageContext,
+    Form(form): Form<AddToCartForm>,
+) -> Result<Response, Problem> {
+    context.check_product(&form.product_id)?;
+    let mut cart = context.cart();
+    cart.add(&form.product_id)?;
+
+    let filter: Filter = serde_urlencoded::from_str(&form.from).unwrap_or_default();
     // The fragment keeps the visitor's place. It is encoded, because IDs can have letters of any
     // script.
-    let id = serde_urlencoded::to_string([("", addition.product_id.as_str())]).unwrap_or_default();
-    let back = format!(
+    let id = serde_urlencoded::to_string([("", form.product_id.as_str())]).unwrap_or_default();
+    let location = format!(
         "/?{}#product-{}",
-        filter.query(),
+        filter.to_query(),
         id.trim_start_matches('=')
     );
-    Ok(with_cookies(Redirect::to(&back), cart.cookie()))
+    Ok(with_cookies(Redirect::to(&location), cart.cookie()))
 }
 
 async fn set_quantities(
-    guest: Guest,
+    context: PageContext,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
-    let wishes = CartForm(fields).wishes()?;
-    if wishes.is_empty() {
-        return Err(unreadable());
+    let items = CartForm(fields).items()?;
+    if items.is_empty() {
+        return Err(malformed_form());
     }
-    let cart = guest.cart_with(&wishes)?;
+
+    let cart = context.cart_with_quantities(&items)?;
     Ok(with_cookies(
         Redirect::to("/cart?after=update"),
         cart.cookie(),
     ))
 }
 
-async fn show_cart(guest: Guest, Query(query): Query<CartQuery>) -> Result<Response, Problem> {
+async fn show_cart(
+    context: PageContext,
+    Query(query): Query<CartQuery>,
+) -> Result<Response, Problem> {
     let notice = match query.after.as_deref() {
         Some("update") => Some("Your cart has been updated."),
         Some("checkout") => Some(
@@ -260,23 +281,28 @@ async fn show_cart(guest: Guest, Query(query): Query<CartQuery>) -> Result<Respo
         ),
         _ => None,
     };
-    guest.cart_page(notice, None)
+    context.cart_page(notice, None)
 }
 
-impl Guest {
+impl PageContext {
     fn check_product(&self, id: &str) -> Result<(), Problem> {
-        let unknown = || Problem::invalid("product_id", "we do not sell this product");
-        self.goods.item(id)?.map(drop).ok_or_else(unknown)
+        match self.goods.item(id)? {
+            Some(_) => Ok(()),
+            None => Err(Problem::invalid(
+                "product_id",
+                "we do not sell this product",
+            )),
+        }
     }
 
     /// The cart with these quantities. Its other lines stay as they are.
-    fn cart_with(&self, wishes: &[Wish]) -> Result<Cart, Problem> {
+    fn cart_with_quantities(&self, items: &[Wish]) -> Result<Cart, Problem> {
         let mut cart = self.cart();
-        for wish in wishes {
-            if wish.quantity > 0 {
-                self.check_product(&wish.product_id)?;
+        for entry in items {
+            if entry.quantity > 0 {
+                self.check_product(&entry.product_id)?;
             }
-            cart.set(&wish.product_id, wish.quantity)?;
+            cart.set(&entry.product_id, entry.quantity)?;
         }
         Ok(cart)
     }
@@ -287,23 +313,26 @@ impl Guest {
         problem: Option<Problem>,
     ) -> Result<Response, Problem> {
         let mut lines = Vec::new();
-        for wish in self.cart().wishes {
-            if let Some(item) = self.goods.item(&wish.product_id)? {
+        for entry in self.cart().items {
+            if let Some(item) = self.goods.item(&entry.product_id)? {
                 lines.push(CartLine {
-                    sum: Cents(item.product.price.0 * u64::from(wish.quantity)),
-                    quantity: wish.quantity,
+                    sum: Cents(item.product.price.0 * u64::from(entry.quantity)),
+                    quantity: entry.quantity,
                     item,
                 });
             }
         }
+
         let cart_page = CartPage {
             frame: self.frame(),
             total: Cents(lines.iter().map(|line| line.sum.0).sum()),
             lines,
             notice,
-            problem: problem.as_ref().map(|problem| sentence(&problem.message)),
+            problem: problem
+                .as_ref()
+                .map(|problem| to_sentence(&problem.message)),
         };
-        Ok(page_with(problem.as_ref(), &cart_page))
+        Ok(render_with_problem(problem.as_ref(), &cart_page))
     }
 }
 
@@ -312,107 +341,117 @@ impl Guest {
 #[derive(Template)]
 #[template(path = "orders.html")]
 struct OrdersPage {
-    frame: Frame,
+    frame: PageFrame,
     orders: Vec<OrderView>,
 }
 
 #[derive(Template)]
 #[template(path = "order.html")]
 struct OrderPage {
-    frame: Frame,
+    frame: PageFrame,
     order: OrderView,
     explanation: &'static str,
 }
 
-fn ordering<'a>(visitor: &'a Visitor, idempotency_key: Option<&'a str>) -> Call<'a> {
-    Call {
+fn order_call_options<'a>(
+    visitor: &'a Visitor,
+    idempotency_key: Option<&'a str>,
+) -> CallOptions<'a> {
+    CallOptions {
         token: visitor.token.as_deref(),
         idempotency_key,
-        ..call("Ordering")
+        ..anonymous_call("Ordering")
     }
 }
 
 async fn check_out(
-    guest: Guest,
+    context: PageContext,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
     let form = CartForm(fields);
     let total_price = form.total_price()?;
-    let stored = guest.cart();
-    if stored.wishes.is_empty() {
+
+    let stored = context.cart();
+    if stored.items.is_empty() {
         // This was sent from an old page, and the cart has been bought or emptied since.
-        let is_known = guest.visitor.user.is_some();
-        let next = if is_known {
+        let is_logged_in = context.visitor.user.is_some();
+        let next = if is_logged_in {
             "/my-orders"
         } else {
             "/account?next=cart"
         };
         return Ok(Redirect::to(next).into_response());
     }
-    let mut cart = guest.cart_with(&form.wishes()?)?;
-    let Some(user) = &guest.visitor.user else {
+
+    let mut cart = context.cart_with_quantities(&form.items()?)?;
+    let Some(user) = &context.visitor.user else {
         return Ok(with_cookies(
             Redirect::to("/account?next=cart"),
             cart.cookie(),
         ));
     };
-    if cart.wishes != stored.wishes {
+
+    if cart.items != stored.items {
         // Nobody pays a total that no page has shown.
-        let next = if cart.wishes.is_empty() {
+        let next = if cart.items.is_empty() {
             "/cart?after=update"
         } else {
             "/cart?after=checkout"
         };
         return Ok(with_cookies(Redirect::to(next), cart.cookie()));
     }
+
     let order = serde_json::json!({
         "user_id": user.id,
-        "products": cart.wishes,
+        "products": cart.items,
         "total_price": total_price,
     });
-    let call = ordering(&guest.visitor, Some(&cart.order_id));
-    match guest.web.backend.post("/orders", &order, call).await {
-        Ok(Placed { order_id, .. }) => {
-            let placed = Redirect::to(&format!("/my-orders/{order_id}"));
-            cart.wishes.clear();
-            Ok(with_cookies(placed, cart.cookie()))
+    let call = order_call_options(&context.visitor, Some(&cart.order_id));
+    match context.web.backend.post("/orders", &order, call).await {
+        Ok(OrderReceipt { order_id, .. }) => {
+            let redirect = Redirect::to(&format!("/my-orders/{order_id}"));
+            cart.items.clear();
+            Ok(with_cookies(redirect, cart.cookie()))
         }
         Err(problem) if problem.field.as_deref() == Some(KEY_FIELD) => {
             // An earlier attempt did work, and the cart has changed since.
             let message = "you have already bought an earlier version of this cart: check your orders. \
                            To buy this as well, press the button again";
             cart.order_id = new_id();
-            let page = guest.cart_page(None, Some(Problem::new(problem.status, message)))?;
+            let page = context.cart_page(None, Some(Problem::new(problem.status, message)))?;
             Ok(with_cookies(page, cart.cookie()))
         }
-        Err(problem) => guest.cart_page(None, Some(problem)),
+        Err(problem) => context.cart_page(None, Some(problem)),
     }
 }
 
-async fn list_orders(guest: Guest) -> Result<Response, Problem> {
-    if guest.visitor.user.is_none() {
+async fn list_orders(context: PageContext) -> Result<Response, Problem> {
+    if context.visitor.user.is_none() {
         return Ok(Redirect::to("/account").into_response());
     }
-    let call = ordering(&guest.visitor, None);
-    let orders = guest.web.backend.get("/orders", call).await?;
-    let frame = guest.frame();
-    Ok(page(&OrdersPage { frame, orders }))
+
+    let call = order_call_options(&context.visitor, None);
+    let orders = context.web.backend.get("/orders", call).await?;
+    let frame = context.frame();
+    Ok(render(&OrdersPage { frame, orders }))
 }
 
-async fn show_order(guest: Guest, Path(id): Path<String>) -> Result<Response, Problem> {
-    if guest.visitor.user.is_none() {
+async fn show_order(context: PageContext, Path(id): Path<String>) -> Result<Response, Problem> {
+    if context.visitor.user.is_none() {
         return Ok(Redirect::to("/account").into_response());
     }
     if !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
         return Err(Problem::not_found("such order"));
     }
+
     let path = format!("/orders/{id}");
-    let call = ordering(&guest.visitor, None);
-    let order: OrderView = guest.web.backend.get(&path, call).await?;
+    let call = order_call_options(&context.visitor, None);
+    let order: OrderView = context.web.backend.get(&path, call).await?;
+
     let age = chrono::Utc::now() - order.order.created_at;
-    Ok(page(&OrderPage {
-        frame: guest.frame(),
-        explanation: order.status.explained(age),
+    Ok(render(&OrderPage {
+        frame: context.frame(),
+        explanation: order.status.explanation(age),
         order,
     }))
 }
@@ -422,7 +461,7 @@ async fn show_order(guest: Guest, Path(id): Path<String>) -> Result<Response, Pr
 /// What a visitor has typed to register or to log in.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Typed {
+struct AccountForm {
     username: String,
     password: String,
     email: String,
@@ -433,63 +472,67 @@ struct Typed {
 #[derive(Template)]
 #[template(path = "account.html")]
 struct AccountPage {
-    frame: Frame,
+    frame: PageFrame,
     problem: Option<String>,
     /// Shown again, except for the password.
-    typed: Typed,
+    form: AccountForm,
 }
 
-async fn show_account(guest: Guest, Query(typed): Query<Typed>) -> Response {
-    guest.account_page(typed, None)
+async fn show_account(context: PageContext, Query(form): Query<AccountForm>) -> Response {
+    context.account_page(form, None)
 }
 
-async fn register(guest: Guest, Form(typed): Form<Typed>) -> Response {
+async fn register(context: PageContext, Form(form): Form<AccountForm>) -> Response {
     let account = serde_json::json!({
-        "username": typed.username, "password": typed.password, "email": typed.email,
+        "username": form.username, "password": form.password, "email": form.email,
     });
-    let registered = guest
+    let registered = context
         .web
         .backend
-        .post("/register", &account, call("Registering"));
+        .post("/register", &account, anonymous_call("Registering"));
     let registered: Result<serde_json::Value, Problem> = registered.await;
     if let Err(problem) = registered {
-        return guest.account_page(typed, Some(&problem));
+        return context.account_page(form, Some(&problem));
     }
-    guest.log_in(&typed).await.unwrap_or_else(|problem| {
+
+    context.log_in(&form).await.unwrap_or_else(|problem| {
         let message =
             "your account has been created, but we could not log you in: log in again in a moment";
-        guest.account_page(typed, Some(&Problem::new(problem.status, message)))
+        context.account_page(form, Some(&Problem::new(problem.status, message)))
     })
 }
 
-async fn log_in(guest: Guest, Form(typed): Form<Typed>) -> Response {
-    let logged_in = guest.log_in(&typed).await;
-    logged_in.unwrap_or_else(|problem| guest.account_page(typed, Some(&problem)))
+async fn log_in(context: PageContext, Form(form): Form<AccountForm>) -> Response {
+    let logged_in = context.log_in(&form).await;
+    logged_in.unwrap_or_else(|problem| context.account_page(form, Some(&problem)))
 }
 
-async fn log_out(guest: Guest) -> Response {
-    with_cookies(Redirect::to("/"), guest.web.log_out(&guest.visitor).await)
+async fn log_out(context: PageContext) -> Response {
+    with_cookies(
+        Redirect::to("/"),
+        context.web.log_out(&context.visitor).await,
+    )
 }
 
-impl Guest {
-    async fn log_in(&self, typed: &Typed) -> Result<Response, Problem> {
+impl PageContext {
+    async fn log_in(&self, form: &AccountForm) -> Result<Response, Problem> {
         let login = Login {
-            username: typed.username.clone(),
-            password: typed.password.clone(),
+            username: form.username.clone(),
+            password: form.password.clone(),
         };
-        let next = if typed.next == "cart" { "/cart" } else { "/" };
+        let next = if form.next == "cart" { "/cart" } else { "/" };
         Ok(with_cookies(
             Redirect::to(next),
             self.web.log_in(&login).await?,
         ))
     }
 
-    fn account_page(&self, typed: Typed, problem: Option<&Problem>) -> Response {
+    fn account_page(&self, form: AccountForm, problem: Option<&Problem>) -> Response {
         let account = AccountPage {
             frame: self.frame(),
-            problem: problem.map(explained),
-            typed,
+            problem: problem.map(describe_problem),
+            form,
         };
-        page_with(problem, &account)
+        render_with_problem(problem, &account)
     }
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::goods;
 use crate::shop::{Customer, Shop, wait_until};
 
-fn fields(value: &Value) -> BTreeSet<&str> {
+fn field_names(value: &Value) -> BTreeSet<&str> {
     value
         .as_object()
         .unwrap()
@@ -33,23 +33,25 @@ async fn programs_can_buy() {
         "description": "A wide brim against the sun.", "image_url": "/pictures/hat.svg",
     });
     assert_eq!(hat, expected);
-    let (_, all) = shop.get("/products", None).await.unwrap();
-    assert_eq!(fields(&all), BTreeSet::from(["products"]));
-    assert!(all["products"].as_array().unwrap().contains(&hat), "{all}");
-    until_x_cache(&shop, "hit").await;
 
-    let ada = shop.customer("Ada").await;
+    let (_, all) = shop.get("/products", None).await.unwrap();
+    assert_eq!(field_names(&all), BTreeSet::from(["products"]));
+    assert!(all["products"].as_array().unwrap().contains(&hat), "{all}");
+    wait_for_cache_status(&shop, "hit").await;
+
+    let ada = shop.register_customer("Ada").await;
     let order = ada.order(&[("straw-hat", 2), ("merino-socks", 3)]);
     let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
     assert_eq!(
-        (status, fields(&placed)),
+        (status, field_names(&placed)),
         (201, BTreeSet::from(["order_id", "total_price", "user_id"])),
         "{placed}"
     );
     assert_eq!(placed["total_price"], json!(98.5));
+
     let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
     let shipped = shop
-        .until(&path, Some(&ada), |order| order["status"] == "shipped")
+        .poll_until(&path, Some(&ada), |order| order["status"] == "shipped")
         .await;
     let expected = json!({
         "order_id": placed["order_id"], "user_id": ada.id, "total_price": 98.5, "status": "shipped",
@@ -60,8 +62,9 @@ async fn programs_can_buy() {
         ],
     });
     assert_eq!(shipped, expected);
-    accounts_are_private(&shop, &path).await;
-    shop.until("/products/straw-hat", None, |hat| hat["quantity"] == 48)
+
+    check_accounts_are_private(&shop, &path).await;
+    shop.poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 48)
         .await;
     let (_, history) = shop.get("/orders", Some(&ada)).await.unwrap();
     assert_eq!(history[0], shipped);
@@ -72,21 +75,21 @@ async fn programs_can_buy() {
         .await
         .unwrap();
     let path = format!("/orders/{}", declined["order_id"].as_str().unwrap());
-    shop.until(&path, Some(&ada), |order| order["status"] == "cancelled")
+    shop.poll_until(&path, Some(&ada), |order| order["status"] == "cancelled")
         .await;
-    shop.until("/products/leather-shoes", None, |shoes| {
+    shop.poll_until("/products/leather-shoes", None, |shoes| {
         shoes["quantity"] == 10
     })
     .await;
 
-    customers_do_not_share_keys(&shop, &ada).await;
-    errors_change_nothing(&shop).await;
-    sessions_end(&shop).await;
-    products_come_from_the_store_until_all_are_in_memory(&shop).await;
+    check_idempotency_keys_are_per_customer(&shop, &ada).await;
+    check_rejected_requests_change_nothing(&shop).await;
+    check_refresh_and_logout(&shop).await;
+    check_cache_miss_reads_from_the_store(&shop).await;
 }
 
 /// Mallory can neither take Ada's name, nor log in as her, nor read her order.
-async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
+async fn check_accounts_are_private(shop: &Shop, order_of_ada: &str) {
     let register = async |name: &str| {
         let account =
             json!({"username": name, "password": "wrong horse", "email": "mallory@example.com"});
@@ -96,6 +99,7 @@ async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
         let login = json!({"username": name, "password": "wrong horse"});
         shop.post("/login", None, login).await.unwrap()
     };
+
     let taken = json!({"error": "this name is taken: choose another one", "field": "username"});
     assert_eq!(register("Staff").await, (409, taken.clone()));
     assert_eq!(register("ADA").await, (409, taken));
@@ -106,15 +110,15 @@ async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
 
     let (status, registered) = register("mallory").await;
     assert_eq!(
-        (status, fields(&registered)),
+        (status, field_names(&registered)),
         (201, BTreeSet::from(["message", "user_id"]))
     );
     let (status, tokens) = log_in("mallory").await;
     let expected = BTreeSet::from(["access_token", "refresh_token", "user_id"]);
-    assert_eq!((status, fields(&tokens)), (200, expected));
+    assert_eq!((status, field_names(&tokens)), (200, expected));
     assert_eq!(tokens["user_id"], registered["user_id"]);
 
-    let mallory = Customer::of(&tokens);
+    let mallory = Customer::from_tokens(&tokens);
     let unknown = json!({"error": "there is no such order"});
     assert_eq!(
         shop.get(order_of_ada, Some(&mallory)).await.unwrap(),
@@ -127,8 +131,8 @@ async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
 }
 
 /// Two customers use the same key. Both get their goods, and both pay.
-async fn customers_do_not_share_keys(shop: &Shop, ada: &Customer) {
-    let bob = shop.customer("bob").await;
+async fn check_idempotency_keys_are_per_customer(shop: &Shop, ada: &Customer) {
+    let bob = shop.register_customer("bob").await;
     let order = async |customer: &Customer, product: &str| {
         let token = format!("Bearer {}", customer.access_token);
         let headers = [("authorization", &*token), ("idempotency-key", "same")];
@@ -137,6 +141,7 @@ async fn customers_do_not_share_keys(shop: &Shop, ada: &Customer) {
             .await
             .unwrap()
     };
+
     for customer in [ada, &bob] {
         let (status, placed) = order(customer, "silk-scarf").await;
         assert_eq!(
@@ -145,13 +150,15 @@ async fn customers_do_not_share_keys(shop: &Shop, ada: &Customer) {
             "{placed}"
         );
     }
+
     let (status, problem) = order(ada, "merino-socks").await;
     assert_eq!(
         (status, &problem["field"]),
         (409, &json!("Idempotency-Key"))
     );
+
     for customer in [ada, &bob] {
-        shop.until("/orders/same", Some(customer), |order| {
+        shop.poll_until("/orders/same", Some(customer), |order| {
             order["status"] == "shipped"
         })
         .await;
@@ -165,26 +172,29 @@ async fn customers_do_not_share_keys(shop: &Shop, ada: &Customer) {
 
 /// Staff change the price on a page that is older than the last sale, and the quantity on one that
 /// is older than the last price.
-async fn price_and_quantity_are_independent(shop: &Shop) {
+async fn check_price_and_quantity_are_independent(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
-    let save = async |price: f64, quantity: u32, seen: u32| {
+    let save = async |price: f64, quantity: u32, expected_quantity: u32| {
         let row = json!({
             "name": "Rain jacket", "category": "Jackets", "picture": "/pictures/jacket.svg",
-            "price": price, "quantity": quantity, "expected_price": 149, "expected_quantity": seen,
+            "price": price, "quantity": quantity, "expected_price": 149, "expected_quantity": expected_quantity,
         });
         shop.post("/admin/products", Some(&staff), row)
             .await
             .unwrap()
     };
-    let until = async |price: f64, quantity: u32| {
+    let wait_for_jacket = async |price: f64, quantity: u32| {
         let is_saved = |jacket: &Value| jacket["price"] == price && jacket["quantity"] == quantity;
-        shop.until("/products/rain-jacket", None, is_saved).await;
+        shop.poll_until("/products/rain-jacket", None, is_saved)
+            .await;
     };
+
     // There are 8, and not 9 as on the page.
     assert_eq!(save(139.5, 9, 9).await.0, 200);
-    until(139.5, 8).await;
+    wait_for_jacket(139.5, 8).await;
     assert_eq!(save(149.0, 20, 8).await.0, 200);
-    until(139.5, 20).await;
+    wait_for_jacket(139.5, 20).await;
+
     for (price, quantity, field) in [(149.0, 30, "quantity"), (129.0, 8, "price")] {
         let (status, problem) = save(price, quantity, 8).await;
         assert_eq!((status, &problem["field"]), (409, &json!(field)));
@@ -193,16 +203,21 @@ async fn price_and_quantity_are_independent(shop: &Shop) {
 
 /// Waits until a catalogue finds a product in its memory ("hit"), or has to ask the store for it
 /// ("miss").
-async fn until_x_cache(shop: &Shop, expected: &str) {
+async fn wait_for_cache_status(shop: &Shop, expected: &str) {
     let url = format!("{}/products/straw-hat", shop.url);
-    let is_expected = async || {
-        let response = reqwest::get(&url).await.ok()?;
-        Some(response.headers().get("x-cache")? == expected)
-    };
-    wait_until(expected, async || is_expected().await == Some(true)).await;
+    wait_until(expected, async || {
+        let Ok(response) = reqwest::get(&url).await else {
+            return false;
+        };
+        response
+            .headers()
+            .get("x-cache")
+            .is_some_and(|status| status == expected)
+    })
+    .await;
 }
 
-async fn products_come_from_the_store_until_all_are_in_memory(shop: &Shop) {
+async fn check_cache_miss_reads_from_the_store(shop: &Shop) {
     // A catalogue that starts now can read this product, but not all of them.
     let root = shop.store("root");
     let role = "catalogue";
@@ -213,41 +228,46 @@ async fn products_come_from_the_store_until_all_are_in_memory(shop: &Shop) {
             range_end: prefix_end(prefix.as_bytes()),
         };
         root.role_revoke_permission(all).await.unwrap();
-        let one = Permission {
+        let single_product = Permission {
             perm_type: Type::Read.into(),
             key: format!("{prefix}straw-hat").into(),
             ..Permission::default()
         };
-        root.role_grant_permission(role, one).await.unwrap();
+        root.role_grant_permission(role, single_product)
+            .await
+            .unwrap();
     }
+
     shop.signal("catalogue-1", Signal::KILL);
-    until_x_cache(shop, "miss").await;
+    wait_for_cache_status(shop, "miss").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_process_can_run_all_services() {
     let shop = Shop::start(&["--monolith"]).await;
-    let ada = shop.customer("ada").await;
+    let ada = shop.register_customer("ada").await;
     let order = ada.order(&[("straw-hat", 1)]);
     let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
     assert_eq!(status, 201, "{placed}");
     let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
-    shop.until(&path, Some(&ada), |order| order["status"] == "shipped")
+    shop.poll_until(&path, Some(&ada), |order| order["status"] == "shipped")
         .await;
+
     let output = shop.output();
     let (_, addresses) = output.split_once("Ready after").unwrap();
-    for part in ["the staff page", "log in as \"root\" with the password in "] {
-        assert!(addresses.contains(part), "{addresses}");
+    for expected_text in ["the staff page", "log in as \"root\" with the password in "] {
+        assert!(addresses.contains(expected_text), "{addresses}");
     }
-    people_find_pages(&shop, &ada).await;
-    goods::can_be_searched(&shop).await;
-    malformed_requests_get_json(&shop, &ada).await;
-    bad_forms_change_nothing(&shop, &ada).await;
-    goods::keep_what_an_update_leaves_out(&shop).await;
-    an_account_is_created_without_a_login(&shop).await;
+
+    check_page_messages(&shop, &ada).await;
+    goods::check_search(&shop).await;
+    check_malformed_requests_get_json(&shop, &ada).await;
+    check_invalid_forms_change_nothing(&shop, &ada).await;
+    goods::check_updates_keep_omitted_fields(&shop).await;
+    check_registration_survives_failed_login(&shop).await;
 }
 
-async fn malformed_requests_get_json(shop: &Shop, customer: &Customer) {
+async fn check_malformed_requests_get_json(shop: &Shop, customer: &Customer) {
     let token = format!("Bearer {}", customer.access_token);
     for (method, path, status) in [
         (Method::GET, "/products/", 404),
@@ -269,6 +289,7 @@ async fn malformed_requests_get_json(shop: &Shop, customer: &Customer) {
             .send()
             .await
             .unwrap();
+
         assert_eq!(response.status(), status, "{path}");
         assert_eq!(
             response.headers().contains_key("allow"),
@@ -276,51 +297,54 @@ async fn malformed_requests_get_json(shop: &Shop, customer: &Customer) {
             "{path}"
         );
         let problem: Value = response.json().await.expect(path);
-        assert_eq!(fields(&problem), BTreeSet::from(["error"]), "{path}");
+        assert_eq!(field_names(&problem), BTreeSet::from(["error"]), "{path}");
     }
 }
 
-async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
+async fn check_invalid_forms_change_nothing(shop: &Shop, ada: &Customer) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let state = async || {
         let orders = shop.get("/orders", Some(ada)).await.unwrap();
         (orders, shop.get("/products", None).await.unwrap())
     };
-    shop.until("/products/straw-hat", None, |hat| hat["quantity"] == 49)
+    shop.poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 49)
         .await;
     let before = state().await;
-    let rejects = async |customer: &Customer, path: &str, form: &str, status: u16, part: &str| {
-        let response = shop
-            .submit(path, customer, "cart-1.straw-hat=1", form)
-            .await;
-        let found = (
-            response.status().as_u16(),
-            response.headers().contains_key("set-cookie"),
-        );
-        let page = response.text().await.unwrap();
-        let is_explained = page.contains("role=\"alert\"") && page.contains(part);
-        assert!(
-            found == (status, false) && is_explained,
-            "{path} {form}: {found:?} {page}"
-        );
-    };
-    let pieces = "Enter a number of pieces";
-    let unreadable = "The form or the address is not valid";
-    for (path, form, status, part) in [
+
+    let assert_rejected =
+        async |customer: &Customer, path: &str, form: &str, status: u16, expected_text: &str| {
+            let response = shop
+                .submit(path, customer, "cart-1.straw-hat=1", form)
+                .await;
+            let actual = (
+                response.status().as_u16(),
+                response.headers().contains_key("set-cookie"),
+            );
+            let page = response.text().await.unwrap();
+            let is_explained = page.contains("role=\"alert\"") && page.contains(expected_text);
+            assert!(
+                actual == (status, false) && is_explained,
+                "{path} {form}: {actual:?} {page}"
+            );
+        };
+
+    let bad_quantity = "Enter a number of pieces";
+    let malformed = "The form or the address is not valid";
+    for (path, form, status, expected_text) in [
         ("/checkout", "total_price=abc", 422, "price is not valid"),
         ("/checkout", "total_price=", 422, "price is not valid"),
         ("/checkout", "total_price=1", 409, "price has changed"),
-        ("/checkout", "", 422, unreadable),
-        ("/checkout", "total_price=29.90&quantity=3", 422, unreadable),
+        ("/checkout", "", 422, malformed),
+        ("/checkout", "total_price=29.90&quantity=3", 422, malformed),
         (
             "/checkout",
             "total_price=29.90&product_id=straw-hat&quantity=",
             422,
-            pieces,
+            bad_quantity,
         ),
-        ("/cart/quantity", "", 422, unreadable),
+        ("/cart/quantity", "", 422, malformed),
         ("/cart", "product_id=yacht", 422, "We do not sell"),
-        ("/cart", "", 422, unreadable),
+        ("/cart", "", 422, malformed),
         (
             "/cart/quantity",
             "product_id=yacht&quantity=1",
@@ -331,13 +355,13 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             "/cart/quantity",
             "product_id=straw-hat&quantity=-1",
             422,
-            pieces,
+            bad_quantity,
         ),
         (
             "/cart/quantity",
             "product_id=straw-hat&quantity=abc",
             422,
-            pieces,
+            bad_quantity,
         ),
         (
             "/cart/quantity",
@@ -345,7 +369,7 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             422,
             "up to 1000",
         ),
-        ("/admin/login", "username=staff", 422, unreadable),
+        ("/admin/login", "username=staff", 422, malformed),
         (
             "/admin/login",
             "username=staff&password=x",
@@ -353,19 +377,21 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             "Wrong user name",
         ),
     ] {
-        rejects(ada, path, form, status, part).await;
+        assert_rejected(ada, path, form, status, expected_text).await;
     }
-    let nobody = Customer::default();
-    rejects(&nobody, "/account/login", "", 401, "Wrong user name").await;
-    rejects(
-        &nobody,
+
+    let anonymous = Customer::default();
+    assert_rejected(&anonymous, "/account/login", "", 401, "Wrong user name").await;
+    assert_rejected(
+        &anonymous,
         "/account/register",
         "username=<b>",
         422,
         "Username: ",
     )
     .await;
-    for (fields, part) in [
+
+    for (fields, expected_text) in [
         ("price=abc&quantity=1", "Price: "),
         ("price=1.000&quantity=1", "Price: 1.000 is ambiguous"),
         ("price=1&quantity=-1", "Quantity: "),
@@ -375,16 +401,17 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             "Expected quantity: ",
         ),
         ("price=1&image_url=javascript:alert(1)", "Image URL: "),
-        ("price=1&price=2", unreadable),
+        ("price=1&price=2", malformed),
     ] {
         let form = format!("name=Straw+hat&category=Hats&picture=/pictures/hat.svg&{fields}");
-        rejects(&staff, "/admin", &form, 422, part).await;
+        assert_rejected(&staff, "/admin", &form, 422, expected_text).await;
     }
+
     assert_eq!(state().await, before);
 }
 
 /// Registering works, but the login that follows does not, because no session can be stored.
-async fn an_account_is_created_without_a_login(shop: &Shop) {
+async fn check_registration_survives_failed_login(shop: &Shop) {
     let sessions = AuthRoleRevokePermissionRequest {
         role: "accounts".to_owned(),
         key: "shop/sessions/".into(),
@@ -394,10 +421,12 @@ async fn an_account_is_created_without_a_login(shop: &Shop) {
         .role_revoke_permission(sessions)
         .await
         .unwrap();
+
     let form = "username=grace&password=correct+horse&email=grace@example.com";
     let response = shop
         .submit("/account/register", &Customer::default(), "", form)
         .await;
+
     let page = response.text().await.unwrap();
     assert!(
         page.contains("Your account has been created, but"),
@@ -406,8 +435,8 @@ async fn an_account_is_created_without_a_login(shop: &Shop) {
 }
 
 /// Wherever people go, there is a page that says what to do.
-async fn people_find_pages(shop: &Shop, customer: &Customer) {
-    for (path, status, part) in [
+async fn check_page_messages(shop: &Shop, customer: &Customer) {
+    for (path, status, expected_text) in [
         ("/nowhere", 404, "There is no such page."),
         ("/admin/nowhere", 404, "There is no such page."),
         ("/register", 200, "Hello, "),
@@ -419,10 +448,10 @@ async fn people_find_pages(shop: &Shop, customer: &Customer) {
         // The storefront does not wait for a version that may never come.
         ("/?products=999999999", 409, "try again in a moment"),
     ] {
-        let (found, page) = shop.page(path, customer).await;
+        let (actual, page) = shop.page(path, customer).await;
         assert!(
-            found == status && page.contains(part),
-            "{path}: {found} {page}"
+            actual == status && page.contains(expected_text),
+            "{path}: {actual} {page}"
         );
     }
 }
@@ -437,15 +466,20 @@ async fn expired_token(shop: &Shop, user_id: &str) -> String {
     jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap()
 }
 
-async fn errors_change_nothing(shop: &Shop) {
+async fn check_rejected_requests_change_nothing(shop: &Shop) {
     let ada = shop.log_in("ada", "correct horse").await;
-    let eve = shop.customer("eve").await;
+    let eve = shop.register_customer("eve").await;
     let (_, before) = shop.get("/products", None).await.unwrap();
-    let wrong = |quantity: Value| json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": quantity}]});
+
+    let order_with_quantity = |quantity: Value| json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": quantity}]});
     for (body, status, field) in [
-        (wrong(json!(-1)), 422, "products[0].quantity"),
-        (wrong(json!(0)), 422, "products[0].quantity"),
-        (wrong(json!("many")), 422, "products[0].quantity"),
+        (order_with_quantity(json!(-1)), 422, "products[0].quantity"),
+        (order_with_quantity(json!(0)), 422, "products[0].quantity"),
+        (
+            order_with_quantity(json!("many")),
+            422,
+            "products[0].quantity",
+        ),
         (
             ada.order(&[("no-such-thing", 1)]),
             422,
@@ -465,24 +499,26 @@ async fn errors_change_nothing(shop: &Shop) {
         (ada.order(&[("straw-hat", 1); 10_000]), 422, "products"),
         (eve.order(&[("straw-hat", 1)]), 403, "user_id"),
     ] {
-        let (found, problem) = shop
+        let (actual, problem) = shop
             .post("/orders", Some(&ada), body.clone())
             .await
             .unwrap();
         assert_eq!(
-            (found, problem["field"].as_str()),
+            (actual, problem["field"].as_str()),
             (status, Some(field)),
             "{body}: {problem}"
         );
     }
+
     // Only slightly too large: a service that leaves much unread could close the connection before
     // its response arrives.
     let huge = ada.order(&[("straw-hat", 1); 13_120]);
     let (status, problem) = shop.post("/orders", Some(&ada), huge).await.unwrap();
     assert!(status == 413 && problem["error"].is_string(), "{problem}");
-    let mut late = shop.log_in("ada", "correct horse").await;
-    late.access_token = expired_token(shop, &late.id).await;
-    for customer in [None, Some(&late)] {
+
+    let mut expired_customer = shop.log_in("ada", "correct horse").await;
+    expired_customer.access_token = expired_token(shop, &expired_customer.id).await;
+    for customer in [None, Some(&expired_customer)] {
         let order = ada.order(&[("straw-hat", 1)]);
         let (status, problem) = shop.post("/orders", customer, order).await.unwrap();
         assert_eq!(status, 401, "{problem}");
@@ -508,6 +544,7 @@ async fn errors_change_nothing(shop: &Shop) {
             "{body}: {problem}"
         );
     }
+
     let (status, _) = shop
         .post(
             "/admin/products",
@@ -517,16 +554,21 @@ async fn errors_change_nothing(shop: &Shop) {
         .await
         .unwrap();
     assert_eq!(status, 403);
+
     let similar = product("Straw hat++", json!(1), json!(1));
     let (status, problem) = shop
         .post("/admin/products", Some(&staff), similar)
         .await
         .unwrap();
     assert_eq!((status, problem["field"].as_str()), (409, Some("name")));
-    assert_eq!(shop.get("/products", None).await.unwrap().1, before);
-    price_and_quantity_are_independent(shop).await;
 
-    // The store itself keeps services from writing what is not theirs.
+    assert_eq!(shop.get("/products", None).await.unwrap().1, before);
+    check_price_and_quantity_are_independent(shop).await;
+    check_services_cannot_write_foreign_keys(shop).await;
+}
+
+/// The store itself keeps services from writing what is not theirs.
+async fn check_services_cannot_write_foreign_keys(shop: &Shop) {
     let payments = shop.store("payments");
     for key in [
         "shop/products/straw-hat",
@@ -543,37 +585,39 @@ async fn errors_change_nothing(shop: &Shop) {
     }
 }
 
-async fn sessions_end(shop: &Shop) {
+async fn check_refresh_and_logout(shop: &Shop) {
     let ada = shop.log_in("ada", "correct horse").await;
     let refresh = async |token: &str| {
         shop.post("/refresh", None, json!({"refresh_token": token}))
             .await
             .unwrap()
     };
-    let (status, new) = refresh(&ada.refresh_token).await;
+
+    let (status, refreshed) = refresh(&ada.refresh_token).await;
     assert_eq!(
-        (status, fields(&new)),
+        (status, field_names(&refreshed)),
         (
             200,
             BTreeSet::from(["access_token", "refresh_token", "user_id"])
         )
     );
+
     // The old token works for some more seconds, for requests that were sent at the same time. It
     // starts no other session.
     wait_until("the old token ends", async || {
-        let (status, again) = refresh(&ada.refresh_token).await;
+        let (status, repeated) = refresh(&ada.refresh_token).await;
         assert!(
-            status == 401 || again["refresh_token"] == new["refresh_token"],
-            "{again}"
+            status == 401 || repeated["refresh_token"] == refreshed["refresh_token"],
+            "{repeated}"
         );
         status == 401
     })
     .await;
 
     // Logging out ends the session, and the token that has just been replaced with it.
-    let replaced = new["refresh_token"].as_str().unwrap();
-    let ((_, newest), (_, twin)) = tokio::join!(refresh(replaced), refresh(replaced));
-    assert_eq!(newest["refresh_token"], twin["refresh_token"]);
+    let replaced = refreshed["refresh_token"].as_str().unwrap();
+    let ((_, newest), (_, concurrent)) = tokio::join!(refresh(replaced), refresh(replaced));
+    assert_eq!(newest["refresh_token"], concurrent["refresh_token"]);
     for token in [newest["refresh_token"].as_str().unwrap(), replaced] {
         let logout = shop.post("/logout", None, json!({"refresh_token": token}));
         assert_eq!(logout.await.unwrap().0, 204);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::shop::Shop;
 
-pub(crate) async fn can_be_searched(shop: &Shop) {
+pub(crate) async fn check_search(shop: &Shop) {
     for (query, expected) in [
         ("q=canvas", &["canvas-shoes", "canvas-trousers"][..]),
         ("q=+SHOES++Canvas+", &["canvas-shoes"]),
@@ -15,28 +15,30 @@ pub(crate) async fn can_be_searched(shop: &Shop) {
         ("category=Shoe", &[]),
         ("q=.*", &[]),
     ] {
-        let (status, found) = shop.get(&format!("/products?{query}"), None).await.unwrap();
-        let products = found["products"].as_array().unwrap().iter();
+        let (status, listing) = shop.get(&format!("/products?{query}"), None).await.unwrap();
+        let products = listing["products"].as_array().unwrap().iter();
         let ids: Vec<&str> = products
-            .map(|it| it["product_id"].as_str().unwrap())
+            .map(|product| product["product_id"].as_str().unwrap())
             .collect();
         assert_eq!((status, &ids[..]), (200, expected), "{query}");
     }
+
     let too_long = format!("/products?q={}", "x".repeat(201));
     let (status, problem) = shop.get(&too_long, None).await.unwrap();
     assert_eq!((status, &problem["field"]), (422, &json!("q")));
 }
 
 /// Through the API and through each form of the staff page.
-pub(crate) async fn keep_what_an_update_leaves_out(shop: &Shop) {
+pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let (_, mut scarf) = shop.get("/products/silk-scarf", None).await.unwrap();
-    let mut changes = async |changed: Value| {
+    let mut expect_changes = async |changed: Value| {
         let changed = changed.as_object().unwrap().clone();
         scarf.as_object_mut().unwrap().extend(changed);
-        shop.until("/products/silk-scarf", None, |now| *now == scarf)
+        shop.poll_until("/products/silk-scarf", None, |current| *current == scarf)
             .await;
     };
+
     let url = "https://example.com/scarf.jpg?w=1&h=2";
     let update = json!({"name": "Silk scarf", "image_url": url});
     let (status, saved) = shop
@@ -44,7 +46,7 @@ pub(crate) async fn keep_what_an_update_leaves_out(shop: &Shop) {
         .await
         .unwrap();
     assert_eq!(status, 200, "{saved}");
-    changes(json!({"image_url": url})).await;
+    expect_changes(json!({"image_url": url})).await;
 
     for (form, changed) in [
         (
@@ -66,6 +68,6 @@ pub(crate) async fn keep_what_an_update_leaves_out(shop: &Shop) {
             200,
             "{form}"
         );
-        changes(changed).await;
+        expect_changes(changed).await;
     }
 }

@@ -7,31 +7,33 @@ use std::process::Command;
 use quorate_needs::Need;
 use serde_json::Value;
 
-use crate::shop::{SERVICES, Shop, WITHIN, wait_until};
+use crate::shop::{SERVICES, Shop, TIMEOUT, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_order_can_be_followed() {
+async fn request_id_traces_an_order_through_the_logs() {
     let shop = Shop::start(&["--log-format", "json"]).await;
-    the_readme_follows_an_order(&shop).await;
-    a_declined_order_keeps_its_id(&shop).await;
+    check_readme_example(&shop).await;
+    check_declined_order_keeps_request_id(&shop).await;
+
     for name in SERVICES.into_iter().chain(["setup", "provider"]) {
-        let lines = lines(&shop, name);
+        let lines = log_lines(&shop, name);
         assert!(!lines.is_empty(), "{name}");
         for line in lines {
-            let has_all = ["ts", "level", "msg"]
+            let has_required_fields = ["ts", "level", "msg"]
                 .iter()
                 .all(|field| line[field].is_string());
-            assert!(has_all && line["host"] == name, "{line}");
+            assert!(has_required_fields && line["host"] == name, "{line}");
             assert_ne!(line["path"], "/readyz");
         }
     }
+
     for name in SERVICES {
-        let noted = fs::read_to_string(shop.data().join("pids").join(name)).unwrap();
-        assert_eq!(noted.trim().parse().ok(), shop.pid(name), "{name}");
+        let pid_file = fs::read_to_string(shop.data_dir().join("pids").join(name)).unwrap();
+        assert_eq!(pid_file.trim().parse().ok(), shop.pid(name), "{name}");
     }
 }
 
-fn lines(shop: &Shop, name: &str) -> Vec<Value> {
+fn log_lines(shop: &Shop, name: &str) -> Vec<Value> {
     let log = shop.log(name);
     // The last line may be written just now.
     let complete = log
@@ -43,56 +45,62 @@ fn lines(shop: &Shop, name: &str) -> Vec<Value> {
 }
 
 /// The first commands below a heading of the README, and the output that it shows.
-fn example(heading: &str) -> (&'static str, &'static str) {
+fn readme_example(heading: &str) -> (&'static str, &'static str) {
     let (_, section) = include_str!("../../README.md").split_once(heading).unwrap();
     let parts: Vec<&str> = section.split("```").collect();
     (parts[1].strip_prefix("sh").unwrap(), parts[3].trim())
 }
 
 /// Either instance of a service may do the work.
-fn without_instances(output: &str) -> BTreeSet<String> {
+fn strip_instance_numbers(output: &str) -> BTreeSet<String> {
     let lines = output.lines();
     lines
         .map(|line| line.replace("-1 ", " ").replace("-2 ", " "))
         .collect()
 }
 
-async fn the_readme_follows_an_order(shop: &Shop) {
-    let has = |program| Command::new(program).arg("--version").output().is_ok();
+async fn check_readme_example(shop: &Shop) {
+    let is_installed = |program| Command::new(program).arg("--version").output().is_ok();
     let need = Need {
         what: "curl and jq",
         cure: "install the Debian packages curl and jq",
     };
-    if !need.is_met(has("curl") && has("jq")) {
+    if !need.is_met(is_installed("curl") && is_installed("jq")) {
         return;
     }
-    let (commands, shown) = example("## Follow an order");
+
+    let (commands, expected) = readme_example("## Follow an order");
     let commands = commands
         .replace("http://127.0.0.1:8080", &shop.url)
-        .replace("quorate-data/shop", shop.data().to_str().unwrap());
+        .replace("quorate-data/shop", shop.data_dir().to_str().unwrap());
     let mut shell = tokio::process::Command::new("bash");
-    let ended = shell.args(["-ec", &commands]).kill_on_drop(true).output();
-    let output = tokio::time::timeout(WITHIN, ended).await.unwrap().unwrap();
+    let running = shell.args(["-ec", &commands]).kill_on_drop(true).output();
+    let output = tokio::time::timeout(TIMEOUT, running)
+        .await
+        .unwrap()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
+
     let printed = String::from_utf8(output.stdout).unwrap();
-    let is_complete = without_instances(shown).is_subset(&without_instances(&printed));
+    let is_complete = strip_instance_numbers(expected).is_subset(&strip_instance_numbers(&printed));
     assert!(is_complete, "{printed}");
 }
 
 /// A declined order passes through the queue twice: to `payments`, and back to `orders`.
-async fn a_declined_order_keeps_its_id(shop: &Shop) {
-    let ada = shop.customer("ada").await;
+async fn check_declined_order_keeps_request_id(shop: &Shop) {
+    let ada = shop.register_customer("ada").await;
     let token = format!("Bearer {}", ada.access_token);
     let headers = [("authorization", &*token), ("x-request-id", "nine-pairs")];
     let order = ada.order(&[("leather-shoes", 9)]);
     let placed = shop.send(reqwest::Method::POST, "/orders", &headers, order);
     assert_eq!(placed.await.unwrap().0, 201);
+
     wait_until(
         "the return of the goods is logged with the ID",
         async || {
-            let mut all = lines(shop, "orders-1")
+            let mut all = log_lines(shop, "orders-1")
                 .into_iter()
-                .chain(lines(shop, "orders-2"));
+                .chain(log_lines(shop, "orders-2"));
             all.any(|line| {
                 line["msg"] == "cancelled, and the goods returned"
                     && line["request_id"] == "nine-pairs"

@@ -7,7 +7,7 @@ use crate::shop::{Shop, wait_until};
 
 const PHONE_WIDTH: u32 = 390;
 /// Notes when the new item appears. The note is lost if the page is loaded again.
-const NOTE_APPEARANCE: &str = "new MutationObserver(() => { \
+const RECORD_APPEARANCE_TIME: &str = "new MutationObserver(() => { \
                                    if (document.body.textContent.includes('Night cap')) window.appearedAt ??= Date.now() \
                                }).observe(document.body, {childList: true, subtree: true})";
 /// The first stream of events gets an error response, after which a browser does not reconnect by
@@ -18,7 +18,7 @@ const FAIL_FIRST_STREAM: &str = "const Source = EventSource;
         return new Source('/events/missing');
     }";
 /// Notes when a form is sent.
-const NOTE_SUBMISSION: &str =
+const RECORD_SUBMISSION_TIME: &str =
     "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,11 +26,12 @@ async fn people_can_buy() {
     if !quorate_browser::exists() {
         return;
     }
+
     let shop = Shop::open().await;
     let visitor = Browser::open(1200, true).await;
-    visitor.prepare(FAIL_FIRST_STREAM).await;
+    visitor.add_init_script(FAIL_FIRST_STREAM).await;
     visitor.go(&shop.url).await;
-    visitor.run(NOTE_APPEARANCE).await;
+    visitor.run(RECORD_APPEARANCE_TIME).await;
     visitor.tab_to("Add Canvas shoes to the cart").await;
     visitor.run("window.before = document.activeElement").await;
 
@@ -43,6 +44,7 @@ async fn people_can_buy() {
             &[("username", "staff"), ("password", &shop.password("staff"))],
         )
         .await;
+
     let cap = [
         ("name", "Night cap"),
         ("category", "Accessories"),
@@ -50,23 +52,26 @@ async fn people_can_buy() {
         ("quantity", "7"),
     ];
     staff.sees("Add or update").await;
-    staff.run(NOTE_SUBMISSION).await;
+    staff.run(RECORD_SUBMISSION_TIME).await;
     staff.fill("Add or update", &cap).await;
     staff.sees("“Night cap” has been saved").await;
     visitor.sees("Night cap").await;
+
     let sent = staff.run("return Number(sessionStorage.sentAt)").await;
     let appeared = visitor.run("return window.appearedAt").await;
     let took_ms = appeared.as_u64().expect("the page was loaded again") - sent.as_u64().unwrap();
     // The goal is a second. It is not asserted, because a busy machine can miss it.
     println!("the new item appeared after {took_ms} ms");
+
     let focused = visitor.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Add Canvas shoes to the cart");
     let is_kept = visitor.run("return window.before.isConnected").await;
     assert_eq!(is_kept, true, "an unchanged product was replaced");
-    staff_describe_a_product(&staff, &visitor, &shop).await;
+
+    check_description_and_image(&staff, &visitor, &shop).await;
     staff.resize(PHONE_WIDTH, 900).await;
-    fits(&staff, &shop, "/admin?edit=night-cap").await;
-    fits(&staff, &shop, "/admin").await;
+    assert_fits_viewport(&staff, &shop, "/admin?edit=night-cap").await;
+    assert_fits_viewport(&staff, &shop, "/admin").await;
 
     visitor.press("Log in or register").await;
     let account = [
@@ -76,7 +81,8 @@ async fn people_can_buy() {
     ];
     visitor.fill("New here?", &account).await;
     visitor.sees("grace").await;
-    reloading_alternates(&visitor, &shop).await;
+    check_reloads_alternate_storefronts(&visitor, &shop).await;
+
     visitor.press("Add Night cap to the cart").await;
     visitor.press("Add Silk scarf to the cart").await;
     visitor.press("Cart 2").await;
@@ -84,6 +90,7 @@ async fn people_can_buy() {
     visitor.press("Buy now").await;
     visitor.sees("paid").await;
     visitor.sees("It is on its way to you").await;
+
     // Only the page to which the checkout has led follows a redirect.
     let redirects = "return performance.getEntriesByType('navigation')[0].redirectCount";
     assert_eq!(
@@ -92,19 +99,20 @@ async fn people_can_buy() {
         "the order page was reloaded"
     );
 
-    with_a_phone_without_scripts(&shop).await;
+    check_phone_without_scripts(&shop).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forms_keep_what_was_typed_and_the_place_on_the_page() {
+async fn forms_keep_input_and_scroll_position() {
     if !quorate_browser::exists() {
         return;
     }
+
     let shop = Shop::start(&["--monolith"]).await;
-    shop.customer("ada").await;
+    shop.register_customer("ada").await;
     let browser = Browser::open(1200, true).await;
     browser.go(&shop.url).await;
-    adding_keeps_the_place(&browser).await;
+    check_adding_keeps_scroll_position(&browser).await;
     browser.press("Add Canvas shoes to the cart").await;
     browser.press("Cart 2").await;
 
@@ -112,8 +120,10 @@ async fn forms_keep_what_was_typed_and_the_place_on_the_page() {
     type_quantity(&browser, "4").await;
     browser.press("Remove Canvas shoes").await;
     browser.finds("//*[@class='badge'][.='4']").await;
+
     type_quantity(&browser, &format!("5{ENTER}")).await;
     browser.finds("//*[@class='badge'][.='5']").await;
+
     type_quantity(&browser, "2").await;
     browser.press("Log in and buy").await;
     browser
@@ -124,18 +134,19 @@ async fn forms_keep_what_was_typed_and_the_place_on_the_page() {
         .await;
     browser.sees("Your cart").await;
     browser.finds("//*[@class='badge'][.='2']").await;
+
     type_quantity(&browser, "3").await;
     browser.press("Buy now").await;
     browser.sees("nothing has been bought yet").await;
     browser.press("Buy now").await;
     browser.sees("3 × ").await;
 
-    saving_is_confirmed_in_the_list(&browser, &shop).await;
+    check_saving_is_confirmed_in_the_list(&browser, &shop).await;
 }
 
-async fn adding_keeps_the_place(browser: &Browser) {
-    let note = "addEventListener('submit', () => sessionStorage.before = scrollY)";
-    browser.run(note).await;
+async fn check_adding_keeps_scroll_position(browser: &Browser) {
+    let record_position = "addEventListener('submit', () => sessionStorage.before = scrollY)";
+    browser.run(record_position).await;
     browser
         .act(
             "//ul[@class='goods']/li[last()]//button",
@@ -143,6 +154,7 @@ async fn adding_keeps_the_place(browser: &Browser) {
             json!({}),
         )
         .await;
+
     browser.sees("1 in cart").await;
     let is_kept = "const before = Number(sessionStorage.before); \
                    return before > 0 && Math.abs(scrollY - before) < 2 \
@@ -159,7 +171,7 @@ async fn type_quantity(browser: &Browser, text: &str) {
     browser.act(field, "value", json!({ "text": text })).await;
 }
 
-async fn saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
+async fn check_saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
     browser.go(&format!("{}/account", shop.url)).await;
     browser.press("Log out").await;
     browser.sees("Log in or register").await;
@@ -171,20 +183,22 @@ async fn saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
             &[("username", "staff"), ("password", &password)],
         )
         .await;
+
     let row = "//li[.//input[@value='Straw hat']]";
     let price = format!("{row}//input[@name='price']");
     browser.act(&price, "clear", json!({})).await;
     browser
         .act(&price, "value", json!({ "text": format!("19,99{ENTER}") }))
         .await;
+
     browser.finds(&format!("{row}//*[@id='saved']")).await;
     assert_eq!(browser.run("return location.hash").await, "#saved");
-    shop.until("/products/straw-hat", None, |hat| hat["price"] == 19.99)
+    shop.poll_until("/products/straw-hat", None, |hat| hat["price"] == 19.99)
         .await;
 }
 
 /// The description stays text, and an image from another server passes the content security policy.
-async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Shop) {
+async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &Shop) {
     let url = format!(
         "{}/pictures/hat.svg",
         shop.url.replace("127.0.0.1", "localhost")
@@ -193,6 +207,7 @@ async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Sho
     let fields = [("description", "<b>Warm</b> & soft"), ("image_url", &url)];
     staff.fill("Edit Night cap", &fields).await;
     visitor.sees("<b>Warm</b> & soft").await;
+
     let image = format!(
         "const image = document.querySelector('img[src=\"{url}\"]'); image.loading = 'eager'"
     );
@@ -211,13 +226,13 @@ async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Sho
         )
         .await;
     let hat = shop
-        .until("/products/straw-hat", None, |hat| hat["quantity"] == 60)
+        .poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 60)
         .await;
     assert_eq!(hat["image_url"], "/pictures/hat.svg");
 }
 
-/// Pictures, the script and its requests must not take the turns of the page.
-async fn reloading_alternates(shopper: &Browser, shop: &Shop) {
+/// Pictures, the script and its requests must not disturb the round-robin order of the pages.
+async fn check_reloads_alternate_storefronts(shopper: &Browser, shop: &Shop) {
     // A busy machine can make a storefront miss its health checks for a moment, so one series
     // without a repetition is enough.
     wait_until(
@@ -239,7 +254,7 @@ async fn reloading_alternates(shopper: &Browser, shop: &Shop) {
 }
 
 /// Everything works without JavaScript and without a mouse, and fits on a narrow screen.
-async fn with_a_phone_without_scripts(shop: &Shop) {
+async fn check_phone_without_scripts(shop: &Shop) {
     let phone = Browser::open(PHONE_WIDTH, false).await;
     phone.go(&format!("{}/account", shop.url)).await;
     phone
@@ -249,12 +264,14 @@ async fn with_a_phone_without_scripts(shop: &Shop) {
         )
         .await;
     phone.sees("grace").await;
+
     phone.tab_to("Search").await;
     phone.type_keys("straw").await;
     phone.type_keys(ENTER).await;
     phone
         .finds("//input[@name='from' and @value='q=straw']")
         .await;
+
     phone.tab_to("Add Straw hat to the cart").await;
     phone.type_keys(ENTER).await;
     phone.sees("Cart 1").await;
@@ -264,12 +281,13 @@ async fn with_a_phone_without_scripts(shop: &Shop) {
     phone.tab_to("Buy now").await;
     phone.type_keys(ENTER).await;
     phone.sees("on its way").await;
+
     for page in ["/", "/cart", "/my-orders", "/account", "/admin"] {
-        fits(&phone, shop, page).await;
+        assert_fits_viewport(&phone, shop, page).await;
     }
 }
 
-async fn fits(browser: &Browser, shop: &Shop, page: &str) {
+async fn assert_fits_viewport(browser: &Browser, shop: &Shop, page: &str) {
     browser.go(&format!("{}{page}", shop.url)).await;
     let overflow = browser
         .run("return document.documentElement.scrollWidth - innerWidth")

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// Timeout for any event except the start and the end of the shop.
-pub(crate) const WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The instances that `scripts/example shop` starts.
 pub(crate) const SERVICES: [&str; 13] = [
@@ -32,14 +32,15 @@ pub(crate) const SERVICES: [&str; 13] = [
 ];
 
 /// Waits until something is true.
-pub(crate) async fn wait_until(what: &str, is_true: impl AsyncFn() -> bool) {
-    let attempt = || async {
-        is_true()
-            .await
-            .then_some(())
-            .ok_or_else(|| "false".to_owned())
-    };
-    eventually_within(what, WITHIN, attempt).await;
+pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
+    eventually_within(description, TIMEOUT, || async {
+        if condition().await {
+            Ok(())
+        } else {
+            Err("false".to_owned())
+        }
+    })
+    .await;
 }
 
 /// A shop that was started by `scripts/example shop`. It ends with the test.
@@ -90,61 +91,82 @@ impl Shop {
             )],
             ..Program::default()
         };
+
         let log = File::create(dir.path().join("script.log")).unwrap();
         let shop = Shop {
             url: format!("http://127.0.0.1:{}", port + 1),
             port,
             http: Client::builder()
                 .no_proxy()
-                .timeout(WITHIN)
+                .timeout(TIMEOUT)
                 .build()
                 .unwrap(),
             script: program.start(log).unwrap(),
             dir,
         };
+
         let instances = if flags.contains(&"--monolith") {
             &["shop"][..]
         } else {
             &SERVICES
         };
-        let is_open = async || {
-            // The script is content with one instance of each service.
-            let is_announced = |name: &&str| shop.log(name).contains("announced");
-            (shop.output().contains("Ready after") && instances.iter().all(is_announced))
-                .then_some(())?;
-            let (status, goods) = shop.get("/products", None).await.ok()?;
-            let is_full = status == 200 && goods["products"].as_array()?.len() >= 12;
-            // Customers can log in as soon as there is a key for tokens.
-            let (status, _) = shop
-                .post(
-                    "/login",
-                    None,
-                    json!({"username": "nobody", "password": "x"}),
-                )
-                .await
-                .ok()?;
-            let can_log_in = status == 401;
-            // Requests go to the instances in turn. Each of them rejects a wrong token as soon as
-            // it has that key.
-            for _ in 0..2 {
-                let wrong = [("authorization", "Bearer wrong")];
-                let answer = shop.send(Method::GET, "/orders", &wrong, Value::Null).await;
-                answer.ok().filter(|(status, _)| *status == 401)?;
-            }
-            (is_full && can_log_in).then_some(())
-        };
         eventually("the shop opens", || async {
-            is_open().await.ok_or_else(|| shop.output())
+            if shop.is_ready(instances).await {
+                Ok(())
+            } else {
+                Err(shop.output())
+            }
         })
         .await;
         shop
     }
 
+    /// Whether these instances serve requests, and customers can log in and buy.
+    async fn is_ready(&self, instances: &[&str]) -> bool {
+        // The script waits for only one instance of each service.
+        let is_announced = self.output().contains("Ready after")
+            && instances
+                .iter()
+                .all(|name| self.log(name).contains("announced"));
+        if !is_announced {
+            return false;
+        }
+
+        let Ok((status, goods)) = self.get("/products", None).await else {
+            return false;
+        };
+        let has_goods = match (status, goods["products"].as_array()) {
+            (200, Some(products)) => products.len() >= 12,
+            (200, None) => return false,
+            _ => false,
+        };
+
+        // Customers can log in as soon as there is a key for tokens.
+        let login = json!({"username": "nobody", "password": "x"});
+        let Ok((status, _)) = self.post("/login", None, login).await else {
+            return false;
+        };
+        let can_log_in = status == 401;
+
+        // Requests go to the instances in turn. Each of them rejects a wrong token as soon as it
+        // has that key.
+        for _ in 0..2 {
+            let headers = [("authorization", "Bearer wrong")];
+            let response = self
+                .send(Method::GET, "/orders", &headers, Value::Null)
+                .await;
+            if !matches!(response, Ok((401, _))) {
+                return false;
+            }
+        }
+        has_goods && can_log_in
+    }
+
     /// Stops the shop, and waits until all its processes have ended.
     pub(crate) async fn close(mut self) {
         self.script.signal(Signal::TERM).unwrap();
-        let ended = tokio::time::timeout(DEADLINE, self.script.wait()).await;
-        assert!(ended.unwrap().unwrap().success());
+        let exit_status = tokio::time::timeout(DEADLINE, self.script.wait()).await;
+        assert!(exit_status.unwrap().unwrap().success());
     }
 
     /// Sends a request with a JSON body; returns the status and the JSON of the response.
@@ -162,6 +184,7 @@ impl Shop {
         if !body.is_null() {
             request = request.json(&body);
         }
+
         let response = request.send().await?;
         let status = response.status();
         if status == StatusCode::NO_CONTENT {
@@ -175,7 +198,7 @@ impl Shop {
         path: &str,
         customer: Option<&Customer>,
     ) -> reqwest::Result<(u16, Value)> {
-        let token = customer.map(Customer::header);
+        let token = customer.map(Customer::authorization_header);
         let headers: Vec<_> = token
             .iter()
             .map(|token| ("authorization", token.as_str()))
@@ -189,7 +212,7 @@ impl Shop {
         customer: Option<&Customer>,
         body: Value,
     ) -> reqwest::Result<(u16, Value)> {
-        let token = customer.map(Customer::header);
+        let token = customer.map(Customer::authorization_header);
         let headers: Vec<_> = token
             .iter()
             .map(|token| ("authorization", token.as_str()))
@@ -237,7 +260,7 @@ impl Shop {
     }
 
     /// The data directory.
-    pub(crate) fn data(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         self.dir.path()
     }
 
@@ -267,7 +290,7 @@ impl Shop {
     }
 
     /// Registers a customer and logs in.
-    pub(crate) async fn customer(&self, name: &str) -> Customer {
+    pub(crate) async fn register_customer(&self, name: &str) -> Customer {
         let account = json!({"username": name, "password": "correct horse", "email": format!("{name}@example.com")});
         let (status, registered) = self.post("/register", None, account).await.unwrap();
         assert_eq!(status, 201, "{registered}");
@@ -279,7 +302,7 @@ impl Shop {
         let login = json!({"username": name, "password": password});
         let (status, tokens) = self.post("/login", None, login).await.unwrap();
         assert_eq!(status, 200, "{tokens}");
-        Customer::of(&tokens)
+        Customer::from_tokens(&tokens)
     }
 
     /// The password of a user that the setup has created.
@@ -301,13 +324,13 @@ impl Shop {
     }
 
     /// Waits until a request has a response that is as expected.
-    pub(crate) async fn until(
+    pub(crate) async fn poll_until(
         &self,
         path: &str,
         customer: Option<&Customer>,
         expected: impl Fn(&Value) -> bool,
     ) -> Value {
-        eventually_within(path, WITHIN, || async {
+        eventually_within(path, TIMEOUT, || async {
             match self.get(path, customer).await {
                 Ok((200, value)) if expected(&value) => Ok(value),
                 other => Err(format!("{other:?}")),
@@ -326,7 +349,7 @@ impl Shop {
     }
 
     pub(crate) fn pid(&self, name: &str) -> Option<i32> {
-        let data = self
+        let data_dir = self
             .dir
             .path()
             .join("cluster")
@@ -334,16 +357,17 @@ impl Shop {
             .display()
             .to_string();
         let store = format!("http://127.0.0.1:{}", self.port);
-        let is_it = |path: &PathBuf| {
-            let command = fs::read_to_string(path.join("cmdline")).unwrap_or_default();
-            let words: Vec<&str> = command.split('\0').collect();
-            words.contains(&&*data) || words.contains(&name) && words.contains(&&*store)
-        };
+
         let processes = fs::read_dir("/proc")
             .unwrap()
             .map(|entry| entry.unwrap().path());
         let mut found = processes
-            .filter(is_it)
+            .filter(|path: &PathBuf| {
+                let command = fs::read_to_string(path.join("cmdline")).unwrap_or_default();
+                let words: Vec<&str> = command.split('\0').collect();
+                // A node is identified by its directory, and a service by its name and store.
+                words.contains(&&*data_dir) || words.contains(&name) && words.contains(&&*store)
+            })
             .filter_map(|path| path.file_name()?.to_str()?.parse().ok());
         found.next()
     }
@@ -358,14 +382,14 @@ impl Shop {
         kv_client::Client::new(config).unwrap()
     }
 
-    /// The name of the payments instance that leads, as soon as it is not `last`.
-    pub(crate) async fn leading_payments(&self, last: &str) -> String {
-        let wait = Wait::new("a leader of payments", WITHIN);
+    /// The name of the payments instance that leads, as soon as it is not `previous`.
+    pub(crate) async fn payments_leader(&self, previous: &str) -> String {
+        let wait = Wait::new("a leader of payments", TIMEOUT);
         let mut leaders = self.store("payments").observe(b"shop/payments-leader");
         loop {
             // On a busy machine, logging in can take longer than the timeout of a request.
             match leaders.next().await {
-                Ok(leader) if leader.value != last.as_bytes() => {
+                Ok(leader) if leader.value != previous.as_bytes() => {
                     return String::from_utf8(leader.value.into()).unwrap();
                 }
                 Ok(_) => {}
@@ -375,7 +399,7 @@ impl Shop {
     }
 
     /// The name of the node that leads.
-    pub(crate) async fn leading_node(&self) -> String {
+    pub(crate) async fn leader_node(&self) -> String {
         for node in 1..=3 {
             let url = format!("http://127.0.0.1:{}/metrics", self.port + 10 * node);
             let metrics = self
@@ -415,6 +439,7 @@ impl Drop for Shop {
                 );
             }
         }
+
         // A test may have paused them.
         for name in [
             "accounts-1",
@@ -442,7 +467,7 @@ pub(crate) struct Customer {
 
 impl Customer {
     /// The customer who got this answer to `POST /login`.
-    pub(crate) fn of(tokens: &Value) -> Customer {
+    pub(crate) fn from_tokens(tokens: &Value) -> Customer {
         let text = |field: &str| tokens[field].as_str().unwrap().to_owned();
         Customer {
             id: text("user_id"),
@@ -451,7 +476,7 @@ impl Customer {
         }
     }
 
-    fn header(&self) -> String {
+    fn authorization_header(&self) -> String {
         format!("Bearer {}", self.access_token)
     }
 
@@ -464,7 +489,10 @@ impl Customer {
 
     /// The JSON of an order.
     pub(crate) fn order(&self, products: &[(&str, u32)]) -> Value {
-        let line = |(id, quantity): &(&str, u32)| json!({"product_id": id, "quantity": quantity});
-        json!({"user_id": self.id, "products": products.iter().map(line).collect::<Vec<_>>()})
+        let lines: Vec<_> = products
+            .iter()
+            .map(|(id, quantity)| json!({"product_id": id, "quantity": quantity}))
+            .collect();
+        json!({"user_id": self.id, "products": lines})
     }
 }

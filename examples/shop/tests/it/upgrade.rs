@@ -14,34 +14,35 @@ async fn log_in(shop: &Shop, name: &str) -> Customer {
 
 async fn wait_until_shipped(shop: &Shop, customer: &Customer, order_id: &str) -> Value {
     let path = format!("/orders/{order_id}");
-    shop.until(&path, Some(customer), |order| order["status"] == "shipped")
+    shop.poll_until(&path, Some(customer), |order| order["status"] == "shipped")
         .await
 }
 
 /// Goods and orders are as they were, except that the open orders are completed.
-async fn answers_as_before(shop: &Shop, answers: Vec<Value>) {
-    for mut line in answers {
+async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
+    for mut line in recordings {
         let mut customer = None;
         if let Some(name) = line["username"].as_str() {
-            let known = log_in(shop, name).await;
-            assert_eq!(line["user_id"], known.id);
+            let logged_in = log_in(shop, name).await;
+            assert_eq!(line["user_id"], logged_in.id);
             for order in line["answer"].as_array_mut().unwrap() {
                 if order["status"] == "new" || order["status"] == "paid" {
-                    wait_until_shipped(shop, &known, order["order_id"].as_str().unwrap()).await;
+                    wait_until_shipped(shop, &logged_in, order["order_id"].as_str().unwrap()).await;
                     order["status"] = "shipped".into();
                 }
             }
-            customer = Some(known);
+            customer = Some(logged_in);
         }
+
         let path = line["get"].as_str().unwrap();
-        let (status, answer) = shop.get(path, customer.as_ref()).await.unwrap();
-        assert_eq!(status, 200, "{path}: {answer}");
-        assert_eq!(difference(&line["answer"], &answer), None, "{path}");
+        let (status, response) = shop.get(path, customer.as_ref()).await.unwrap();
+        assert_eq!(status, 200, "{path}: {response}");
+        assert_eq!(difference(&line["answer"], &response), None, "{path}");
     }
 }
 
 /// Only the order that was not paid yet is charged, and a repeated order is still the same one.
-async fn nobody_pays_twice(shop: &Shop) {
+async fn check_no_double_charge(shop: &Shop) {
     let customer = log_in(shop, "customer-3").await;
     let token = format!("Bearer {}", customer.access_token);
     let headers = [("authorization", &*token), ("idempotency-key", "paid")];
@@ -58,12 +59,12 @@ async fn nobody_pays_twice(shop: &Shop) {
 
 /// A browser is still logged in, and buys the cart that it has filled. A session that had ended
 /// stays so.
-async fn an_old_cart_is_bought(shop: &Shop, cookies: &Value) {
+async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
     let refresh = |name: &str| shop.post("/refresh", None, json!({"refresh_token": cookies[name]}));
     assert_eq!(refresh("logged_out").await.unwrap().0, 401);
     let (status, tokens) = refresh("refresh").await.unwrap();
     assert_eq!(status, 200, "{tokens}");
-    let customer = Customer::of(&tokens);
+    let customer = Customer::from_tokens(&tokens);
 
     // A storefront that cannot check tokens yet would use up the refresh token.
     let visitor = Customer {
@@ -78,27 +79,35 @@ async fn an_old_cart_is_bought(shop: &Shop, cookies: &Value) {
         },
     )
     .await;
+
     let cart = cookies["cart"].as_str().unwrap();
     let (order_id, _) = cart.split_once('.').unwrap();
     let bought = shop
         .submit("/checkout", &customer, cart, "total_price=59.40")
         .await;
     assert_eq!(bought.url().path(), format!("/my-orders/{order_id}"));
+
     let order = wait_until_shipped(shop, &customer, order_id).await;
     let lines = json!([{"product_id": "béret", "quantity": 1}, {"product_id": "silk-scarf", "quantity": 1}]);
     assert_eq!(difference(&lines, &order["products"]), None);
-    shop.until("/products/béret", None, |item| item["quantity"] == 4)
+    shop.poll_until("/products/béret", None, |item| item["quantity"] == 4)
         .await;
 }
 
-async fn staff_change_a_price(shop: &Shop, password: &str) {
+async fn check_staff_can_change_a_price(shop: &Shop, password: &str) {
     let staff = shop.log_in("staff", password).await;
     wait_until("products can be changed", async || {
-        let wrong = [("authorization", "Bearer wrong")];
-        let answer = shop.send(reqwest::Method::POST, "/admin/products", &wrong, json!({}));
-        matches!(answer.await, Ok((401, _)))
+        let invalid_token = [("authorization", "Bearer wrong")];
+        let response = shop.send(
+            reqwest::Method::POST,
+            "/admin/products",
+            &invalid_token,
+            json!({}),
+        );
+        matches!(response.await, Ok((401, _)))
     })
     .await;
+
     let hat = json!({
         "name": "Béret", "category": "Accessories", "price": 26, "picture": "/pictures/hat.svg", "quantity": 9,
     });
@@ -107,17 +116,20 @@ async fn staff_change_a_price(shop: &Shop, password: &str) {
         .await
         .unwrap();
     assert_eq!(status, 200, "{saved}");
-    let is_changed = |item: &Value| item["price"] == 26.0 && item["quantity"] == 9;
-    shop.until("/products/béret", None, is_changed).await;
+    shop.poll_until("/products/béret", None, |item| {
+        item["price"] == 26.0 && item["quantity"] == 9
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_earlier_builds_are_taken_over() {
+async fn shop_opens_data_of_earlier_releases() {
     for dir in unpacked("shop") {
-        let answers = recorded(&dir.path().join("answers.jsonl"));
+        let recordings = recorded(&dir.path().join("answers.jsonl"));
         let cookies = recorded(&dir.path().join("cookies.json")).remove(0);
         let password = fs::read_to_string(dir.path().join("secrets/staff")).unwrap();
-        let (port, _turn) = demo::base_port(dir.path()).await;
+
+        let (port, _port_lock) = demo::base_port(dir.path()).await;
         // With one instance of each service, what has answered once is ready.
         let shop = Shop::start_in(dir, port, &["--monolith"]).await;
         // The setup runs at every start, and must not undo what staff have changed.
@@ -125,11 +137,12 @@ async fn the_data_of_earlier_builds_are_taken_over() {
             shop.log("setup").contains("the shop is ready")
         })
         .await;
-        answers_as_before(&shop, answers).await;
-        nobody_pays_twice(&shop).await;
-        an_old_cart_is_bought(&shop, &cookies).await;
-        staff_change_a_price(&shop, &password).await;
-        shop.customer("customer-4").await;
+
+        check_recorded_responses(&shop, recordings).await;
+        check_no_double_charge(&shop).await;
+        check_old_session_and_cart(&shop, &cookies).await;
+        check_staff_can_change_a_price(&shop, &password).await;
+        shop.register_customer("customer-4").await;
         shop.close().await;
     }
 }

@@ -67,7 +67,7 @@ macro_rules! detection_tests {
 /// Every run of the tests includes this module. The other mistakes are left to
 /// `scripts/test nightly`.
 mod every_run {
-    use quorate_planted::OF_SITES;
+    use quorate_planted::MULTI_SITE_MISTAKES;
 
     use super::{Drill, assert_detected};
 
@@ -78,7 +78,7 @@ mod every_run {
     #[test]
     fn every_mistake_has_a_test() {
         let mut tested = [super::TESTED, TESTED].concat();
-        let mut planted = OF_SITES.map(|mistake| mistake.name.replace('-', "_"));
+        let mut planted = MULTI_SITE_MISTAKES.map(|mistake| mistake.name.replace('-', "_"));
         tested.sort_unstable();
         planted.sort_unstable();
         assert_eq!(tested, planted);

@@ -19,11 +19,11 @@ use public_api::tokens::Token;
 
 use crate::Entries;
 use crate::folding::IMPLEMENTS;
-use crate::shapes::IS;
+use crate::shapes::SHAPE_SEPARATOR;
 
 /// Traits that the compiler implements unasked, and that are unstable or change with any private
 /// field.
-const INCIDENTAL: [&str; 6] = [
+const IGNORED_AUTO_TRAITS: [&str; 6] = [
     "Freeze",
     "RefUnwindSafe",
     "StructuralPartialEq",
@@ -36,15 +36,16 @@ const INCIDENTAL: [&str; 6] = [
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn of_library(json: &Path) -> anyhow::Result<Entries> {
+pub fn list_items(json: &Path) -> anyhow::Result<Entries> {
     let api = rustdoc::read(json)?;
     let mut entries = Entries::new();
+
     // An item comes before its members, once for each of its public paths.
     let mut owners: HashMap<u32, Owner> = HashMap::new();
     for item in api.items() {
         let owner = item.parent_id().and_then(|parent| owners.get(&parent.0));
         if let Some(owner) = owner {
-            entries.extend(entries_of(item, owner));
+            entries.extend(item_entries(item, owner));
         }
         let as_owner = Owner::new(item, owner);
         owners.insert(item.id().0, as_owner);
@@ -57,14 +58,17 @@ pub fn of_library(json: &Path) -> anyhow::Result<Entries> {
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn shapes_of_library(json: &Path) -> anyhow::Result<Entries> {
+pub fn list_shapes(json: &Path) -> anyhow::Result<Entries> {
     let api = rustdoc::read(json)?;
     let library = rustdoc::read_raw(json)?;
-    let entry = |item: &PublicItem| {
-        let shape = shape::of(item.id(), &library)?;
-        Some(format!("{}{IS}{shape}", signature::first_path(item)))
-    };
-    Ok(api.items().filter_map(entry).collect())
+    let entries = api.items().filter_map(|item| {
+        let shape = shape::describe(item.id(), &library)?;
+        Some(format!(
+            "{}{SHAPE_SEPARATOR}{shape}",
+            signature::first_path(item)
+        ))
+    });
+    Ok(entries.collect())
 }
 
 /// What an item belongs to.
@@ -77,12 +81,12 @@ struct Owner {
 
 impl Owner {
     fn new(item: &PublicItem, parent: Option<&Owner>) -> Owner {
-        match parent.filter(|_| is_impl(item)) {
-            Some(parent) => Owner {
+        match parent {
+            Some(parent) if is_impl(item) => Owner {
                 path: parent.path.clone(),
                 is_trait_impl: item.tokens().any(|token| is_keyword(token, "for")),
             },
-            None => Owner {
+            _ => Owner {
                 path: signature::first_path(item),
                 is_trait_impl: false,
             },
@@ -108,16 +112,18 @@ fn is_impl(item: &PublicItem) -> bool {
     first.is_some_and(|token| is_keyword(token, "impl"))
 }
 
-fn entries_of(item: &PublicItem, owner: &Owner) -> Vec<String> {
+fn item_entries(item: &PublicItem, owner: &Owner) -> Vec<String> {
     let path = &owner.path;
-    let text = signature::of(item, owner.library(), owner.name());
+    let text = signature::render(item, owner.library(), owner.name());
     if is_impl(item) {
-        return Vec::from_iter(entry_of_impl(text.trim_start_matches("unsafe "), owner));
+        return Vec::from_iter(impl_entry(text.trim_start_matches("unsafe "), owner));
     }
+
     // The trait dictates everything but the associated types.
     if owner.is_trait_impl && !text.starts_with("type ") {
         return Vec::new();
     }
+
     match text.strip_prefix("const fn ") {
         // Two entries, so that making a function `const` is an addition.
         Some(function) => vec![format!("{path} fn {function}"), format!("{path} {text}")],
@@ -125,24 +131,21 @@ fn entries_of(item: &PublicItem, owner: &Owner) -> Vec<String> {
     }
 }
 
-fn entry_of_impl(text: &str, owner: &Owner) -> Option<String> {
+fn impl_entry(text: &str, owner: &Owner) -> Option<String> {
     let Some((head, target)) = text.split_once(" for ") else {
         // Without a trait, only the bounds say anything.
         return text
             .contains(": ")
             .then(|| format!("{} {text}", owner.path));
     };
+
     let last_word = head.rsplit(' ').next().unwrap_or_default();
-    if last_word.starts_with('!') || INCIDENTAL.contains(&last_word) {
+    if last_word.starts_with('!') || IGNORED_AUTO_TRAITS.contains(&last_word) {
         return None;
     }
-    Some(
-        match head
-            .strip_prefix("impl ")
-            .filter(|_| target == owner.name())
-        {
-            Some(name) => format!("{}{IMPLEMENTS}{name}", owner.path),
-            None => format!("{} {text}", owner.path),
-        },
-    )
+
+    match head.strip_prefix("impl ") {
+        Some(name) if target == owner.name() => Some(format!("{}{IMPLEMENTS}{name}", owner.path)),
+        _ => Some(format!("{} {text}", owner.path)),
+    }
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 const FORMAT: u32 = 57;
 
 #[derive(Deserialize)]
-struct Head {
+struct FormatHeader {
     format_version: u32,
 }
 
@@ -19,9 +19,9 @@ struct Head {
 /// differ only in details.
 pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
     let builder = Builder::from_rustdoc_json(json).omit_blanket_impls(true);
-    let read = builder.sorted(false).build();
-    if read.is_err()
-        && let Some(format) = format_of(json).filter(|format| *format != FORMAT)
+    let result = builder.sorted(false).build();
+    if result.is_err()
+        && let Some(format) = read_format_version(json).filter(|format| *format != FORMAT)
     {
         bail!(
             "{} has format {format} of rustdoc's JSON, but the crate public-api reads format {FORMAT}. Either use the Rust of the \
@@ -30,7 +30,7 @@ pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
             json.display()
         );
     }
-    read.with_context(|| format!("cannot read {}", json.display()))
+    result.with_context(|| format!("cannot read {}", json.display()))
 }
 
 /// Everything in a file that [`read`] has accepted.
@@ -39,7 +39,7 @@ pub(super) fn read_raw(json: &Path) -> anyhow::Result<Crate> {
         .with_context(|| format!("cannot read {}", json.display()))
 }
 
-fn format_of(json: &Path) -> Option<u32> {
-    let head: Head = serde_json::from_slice(&std::fs::read(json).ok()?).ok()?;
+fn read_format_version(json: &Path) -> Option<u32> {
+    let head: FormatHeader = serde_json::from_slice(&std::fs::read(json).ok()?).ok()?;
     Some(head.format_version)
 }

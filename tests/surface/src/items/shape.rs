@@ -4,44 +4,45 @@
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
 /// `None` for an item that can get new members, or has none.
-pub(super) fn of(id: Id, library: &Crate) -> Option<String> {
+pub(super) fn describe(id: Id, library: &Crate) -> Option<String> {
     let item = library.index.get(&id)?;
     if item.attrs.contains(&Attribute::NonExhaustive) {
         return None;
     }
-    let all = |members: &[Id]| names(members, library, |_| true);
+
+    let format_all = |members: &[Id]| format_members(members, library, |_| true);
     match &item.inner {
         ItemEnum::Struct(inner) => match &inner.kind {
             StructKind::Unit => Some("struct".to_owned()),
-            StructKind::Tuple(fields) => Some(format!("struct {}", positions(fields)?)),
+            StructKind::Tuple(fields) => Some(format!("struct {}", format_tuple_fields(fields)?)),
             StructKind::Plain {
                 fields,
                 has_stripped_fields,
-            } => (!has_stripped_fields).then(|| format!("struct {}", all(fields))),
+            } => (!has_stripped_fields).then(|| format!("struct {}", format_all(fields))),
         },
         ItemEnum::Variant(inner) => match &inner.kind {
             VariantKind::Plain => Some("variant".to_owned()),
-            VariantKind::Tuple(fields) => Some(format!("variant {}", positions(fields)?)),
+            VariantKind::Tuple(fields) => Some(format!("variant {}", format_tuple_fields(fields)?)),
             VariantKind::Struct {
                 fields,
                 has_stripped_fields,
-            } => (!has_stripped_fields).then(|| format!("variant {}", all(fields))),
+            } => (!has_stripped_fields).then(|| format!("variant {}", format_all(fields))),
         },
         ItemEnum::Enum(inner) if inner.has_stripped_variants => Some(format!(
             "enum {} with hidden variants",
-            all(&inner.variants)
+            format_all(&inner.variants)
         )),
-        ItemEnum::Enum(inner) => Some(format!("enum {}", all(&inner.variants))),
+        ItemEnum::Enum(inner) => Some(format!("enum {}", format_all(&inner.variants))),
         ItemEnum::Trait(inner) => Some(format!(
             "trait {}",
-            names(&inner.items, library, is_required)
+            format_members(&inner.items, library, is_required)
         )),
         _ => None,
     }
 }
 
 /// `{ a, b }`. It is sorted, because programs do not depend on the order.
-fn names(members: &[Id], library: &Crate, is_listed: fn(&Item) -> bool) -> String {
+fn format_members(members: &[Id], library: &Crate, is_listed: fn(&Item) -> bool) -> String {
     let members = members.iter().filter_map(|id| library.index.get(id));
     let listed = members.filter(|member| is_listed(member));
     let mut names = Vec::from_iter(listed.filter_map(|member| member.name.as_deref()));
@@ -53,7 +54,7 @@ fn names(members: &[Id], library: &Crate, is_listed: fn(&Item) -> bool) -> Strin
 }
 
 /// `(_, _)`, unless a field is private or hidden.
-fn positions(fields: &[Option<Id>]) -> Option<String> {
+fn format_tuple_fields(fields: &[Option<Id>]) -> Option<String> {
     let are_public = fields.iter().all(Option::is_some);
     are_public.then(|| format!("({})", vec!["_"; fields.len()].join(", ")))
 }

@@ -6,46 +6,47 @@ use public_api::PublicItem;
 use public_api::tokens::Token;
 
 /// Types move between these crates from one version of Rust to the next.
-const STANDARD: [&str; 3] = ["alloc", "core", "std"];
+const STD_CRATES: [&str; 3] = ["alloc", "core", "std"];
 
 /// The text of an item that belongs to the type or module `owner` in `library`.
-pub(super) fn of(item: &PublicItem, library: &str, owner: &str) -> String {
+pub(super) fn render(item: &PublicItem, library: &str, owner: &str) -> String {
     let mut generics = Vec::new();
     let mut lifetimes = Vec::new();
     let mut text = String::new();
-    for part in parts(item) {
+    for part in group_tokens(item) {
         match part {
-            Part::Path(segments) => text += &shortened(&segments, library),
-            Part::Other(Token::Annotation(_)) => {}
-            Part::Other(Token::Generic(name)) if name == "Self" => text += owner,
-            Part::Other(Token::Generic(name)) => {
-                text += &format!("T{}", number(&mut generics, name))
+            SignaturePart::Path(segments) => text += &shorten_path(&segments, library),
+            SignaturePart::Other(Token::Annotation(_)) => {}
+            SignaturePart::Other(Token::Generic(name)) if name == "Self" => text += owner,
+            SignaturePart::Other(Token::Generic(name)) => {
+                text += &format!("T{}", intern(&mut generics, name))
             }
-            Part::Other(Token::Lifetime(name)) if name != "'static" && name != "'_" => {
-                text += &format!("'l{}", number(&mut lifetimes, name));
+            SignaturePart::Other(Token::Lifetime(name)) if name != "'static" && name != "'_" => {
+                text += &format!("'l{}", intern(&mut lifetimes, name));
             }
-            Part::Other(token) => text += token.text(),
+            SignaturePart::Other(token) => text += token.text(),
         }
     }
+
     text.trim_start().trim_start_matches("pub ").to_owned()
 }
 
 /// The first path in the text of an item. For a module, type, variant or trait, this is its own.
 pub(super) fn first_path(item: &PublicItem) -> String {
-    let path = parts(item).into_iter().find_map(|part| match part {
-        Part::Path(segments) => Some(segments.join("::")),
-        Part::Other(_) => None,
+    let path = group_tokens(item).into_iter().find_map(|part| match part {
+        SignaturePart::Path(segments) => Some(segments.join("::")),
+        SignaturePart::Other(_) => None,
     });
     path.unwrap_or_default()
 }
 
-enum Part<'a> {
+enum SignaturePart<'a> {
     Path(Vec<&'a str>),
     Other(&'a Token),
 }
 
 /// The tokens of an item, with those of each path taken together.
-fn parts(item: &PublicItem) -> Vec<Part<'_>> {
+fn group_tokens(item: &PublicItem) -> Vec<SignaturePart<'_>> {
     let mut parts = Vec::new();
     let mut tokens = item.tokens().peekable();
     while let Some(token) = tokens.next() {
@@ -53,35 +54,35 @@ fn parts(item: &PublicItem) -> Vec<Part<'_>> {
             token,
             Token::Identifier(_) | Token::Type(_) | Token::Function(_)
         ) {
-            parts.push(Part::Other(token));
+            parts.push(SignaturePart::Other(token));
             continue;
         }
+
         let mut segments = vec![token.text()];
         while tokens.next_if(|next| next.text() == "::").is_some() {
             segments.extend(tokens.next().map(Token::text));
         }
-        parts.push(Part::Path(segments));
+        parts.push(SignaturePart::Path(segments));
     }
     parts
 }
 
 /// The last segment of a path, after the name of its crate if that is a dependency.
-fn shortened(segments: &[&str], library: &str) -> String {
+fn shorten_path(segments: &[&str], library: &str) -> String {
     match segments {
         // The standard library has several types with this name.
-        [first, module, .., "Error"] if STANDARD.contains(first) => format!("{module}::Error"),
-        [first, .., last] if *first == library || STANDARD.contains(first) => (*last).to_owned(),
+        [first, module, .., "Error"] if STD_CRATES.contains(first) => format!("{module}::Error"),
+        [first, .., last] if *first == library || STD_CRATES.contains(first) => (*last).to_owned(),
         [first, .., last] => format!("{first}::{last}"),
         _ => segments.concat(),
     }
 }
 
 /// Numbers names in the order in which they appear.
-fn number<'a>(seen: &mut Vec<&'a str>, name: &'a str) -> usize {
-    seen.iter()
-        .position(|known| *known == name)
-        .unwrap_or_else(|| {
-            seen.push(name);
-            seen.len() - 1
-        })
+fn intern<'a>(seen: &mut Vec<&'a str>, name: &'a str) -> usize {
+    if let Some(index) = seen.iter().position(|existing| *existing == name) {
+        return index;
+    }
+    seen.push(name);
+    seen.len() - 1
 }

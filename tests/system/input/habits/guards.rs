@@ -111,7 +111,7 @@ async fn the_undo_names_the_user_but_no_password() {
 
 #[tokio::test]
 async fn etcd_is_offered_a_read_instead_of_an_undo() {
-    if !quorate_oracle::is_here() {
+    if !quorate_oracle::is_installed() {
         return;
     }
     let shell = Shell::new(Target::etcd(1).await);

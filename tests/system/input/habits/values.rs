@@ -54,7 +54,7 @@ async fn a_false_condition_changes_nothing() {
 
 #[tokio::test]
 async fn conditions_work_with_etcd() {
-    if quorate_oracle::is_here() {
+    if quorate_oracle::is_installed() {
         check_conditions(&Shell::new(Target::etcd(1).await));
     }
 }

@@ -302,7 +302,7 @@ async fn a_node_judges_clients() {
 
 #[tokio::test]
 async fn etcd_judges_clients_alike() {
-    if oracle::is_here() {
+    if oracle::is_installed() {
         judges_clients(
             &format!("'{}'", oracle::dir().join("etcd").display()),
             OF_ETCD,
@@ -363,7 +363,7 @@ async fn the_client_judges_servers() {
 
 #[tokio::test]
 async fn etcdctl_judges_servers_alike() {
-    if oracle::is_here() {
+    if oracle::is_installed() {
         judges_servers(
             &format!("'{}'", oracle::dir().join("etcdctl").display()),
             OF_ETCD,

@@ -7,22 +7,25 @@ use super::store::{Bug, Lease, Store};
 
 const NS_PER_S: u64 = 1_000_000_000;
 /// How often a bug occurs, out of 1000 opportunities, and the same for bugs with few opportunities.
-const MISTAKES_PER_MILLE: u64 = 30;
-const RARE_MISTAKES_PER_MILLE: u64 = 500;
+const BUG_RATE_PER_MILLE: u64 = 30;
+const RARE_BUG_RATE_PER_MILLE: u64 = 500;
 /// How far a node that answers a serializable read can lag behind.
 const LAG_REVISIONS: u64 = 20;
 
 impl Store {
     /// Whether the bug occurs now.
-    fn errs(&mut self, bug: Bug, random: &mut Random) -> bool {
+    fn should_inject(&mut self, bug: Bug, random: &mut Random) -> bool {
         let per_mille = if bug == Bug::MixedRead || bug == Bug::TwoOwners {
-            RARE_MISTAKES_PER_MILLE
+            RARE_BUG_RATE_PER_MILLE
         } else {
-            MISTAKES_PER_MILLE
+            BUG_RATE_PER_MILLE
         };
-        let errs = self.bug == bug && self.revision > 20 && random.chance(per_mille);
-        self.mistakes += u64::from(errs);
-        errs
+
+        let is_injected = self.bug == bug && self.revision > 20 && random.chance(per_mille);
+        if is_injected {
+            self.bug_occurrences += 1;
+        }
+        is_injected
     }
 
     /// Returns `None` if the request has to wait or its lease does not exist.
@@ -40,7 +43,7 @@ impl Store {
                 Reply::Put
             }
             Request::SetAdd { set, element } => {
-                if self.errs(Bug::LostElement, random) {
+                if self.should_inject(Bug::LostElement, random) {
                     self.revision += 1;
                 } else {
                     self.write(vec![put(&format!("{set}{element}"), element, None)], random);
@@ -58,20 +61,22 @@ impl Store {
                 expected,
                 value,
             } => {
-                let is = expected.clone().map_or(Test::Version(0), Test::Value);
+                let condition = expected.clone().map_or(Test::Version(0), Test::Value);
                 let mut txn = Txn {
                     compares: vec![Compare {
                         key: key.clone(),
-                        is,
+                        is: condition,
                     }],
                     then: vec![put(key, value, None)],
                     otherwise: Vec::new(),
                 };
-                if !self.holds(&txn.compares[0]) && self.errs(Bug::NoCompare, random) {
+                if !self.evaluate_compare(&txn.compares[0])
+                    && self.should_inject(Bug::NoCompare, random)
+                {
                     txn.compares.clear();
                 }
                 Reply::CompareAndSet {
-                    succeeded: self.txn(&txn).succeeded,
+                    succeeded: self.apply_txn(&txn).succeeded,
                 }
             }
             Request::Txn(txn) => self.execute_txn(txn, random),
@@ -84,49 +89,51 @@ impl Store {
                 Reply::LockReleased
             }
             Request::LeaseGrant { lease, ttl_s } => {
-                let until_ns = self.at_ns + ttl_s * NS_PER_S;
+                let expires_at_ns = self.now_ns + ttl_s * NS_PER_S;
                 self.leases.insert(
                     *lease,
                     Lease {
                         ttl_s: *ttl_s,
-                        until_ns,
+                        expires_at_ns,
                     },
                 );
                 Reply::Lease { ttl_s: *ttl_s }
             }
             Request::LeaseKeepAlive { lease } => {
-                let at_ns = self.at_ns;
+                let at_ns = self.now_ns;
                 let ttl_s = self.leases.get_mut(lease).map_or(0, |lease| {
-                    lease.until_ns = at_ns + lease.ttl_s * NS_PER_S;
+                    lease.expires_at_ns = at_ns + lease.ttl_s * NS_PER_S;
                     lease.ttl_s
                 });
                 Reply::Lease { ttl_s }
             }
             Request::LeaseRevoke { lease } => {
-                self.end_lease(*lease);
+                self.revoke_lease(*lease);
                 Reply::LeaseRevoked
             }
             _ => unreachable!("clients do not send this request"),
         };
+
         Some(Answer {
-            revision: self.forgotten.take().unwrap_or(self.revision),
+            revision: self.lost_revision.take().unwrap_or(self.revision),
             reply,
         })
     }
 
-    fn write(&mut self, then: Vec<Op>, random: &mut Random) -> TxnReply {
+    fn write(&mut self, ops: Vec<Op>, random: &mut Random) -> TxnReply {
         let txn = Txn {
-            then,
+            then: ops,
             ..Txn::default()
         };
-        let before = self.revision;
-        let mut reply = self.txn(&txn);
-        if self.revision > before {
-            if self.errs(Bug::DoubleApply, random) {
-                reply = self.txn(&txn);
-            } else if self.errs(Bug::LostWrite, random) {
-                self.forgotten = Some(self.revision);
-                self.forget_last();
+        let previous_revision = self.revision;
+        let mut reply = self.apply_txn(&txn);
+
+        if self.revision > previous_revision {
+            if self.should_inject(Bug::DoubleApply, random) {
+                reply = self.apply_txn(&txn);
+            } else if self.should_inject(Bug::LostWrite, random) {
+                self.lost_revision = Some(self.revision);
+                self.undo_last_revision();
             }
         }
         reply
@@ -138,18 +145,19 @@ impl Store {
             .iter()
             .filter(|op| matches!(op, Op::Put { .. }))
             .count();
-        if puts == 2 && self.errs(Bug::TornTxn, random) {
+        if puts == 2 && self.should_inject(Bug::TornTxn, random) {
             let half = Txn {
                 then: txn.then[..1].to_vec(),
                 ..txn.clone()
             };
-            let mut reply = self.txn(&half);
+            let mut reply = self.apply_txn(&half);
             if reply.succeeded {
                 reply.results = vec![OpReply::Put; 2];
             }
             return Reply::Txn(reply);
         }
-        Reply::Txn(self.txn(txn))
+
+        Reply::Txn(self.apply_txn(txn))
     }
 
     fn execute_read(&mut self, request: &Request, random: &mut Random) -> Answer {
@@ -158,27 +166,31 @@ impl Store {
             Request::SetRead { set, .. } => Keys::Prefix(set.clone()),
             _ => unreachable!(),
         };
+
         let mut revision = self.revision;
         if request.is_serializable() {
             revision = revision.saturating_sub(random.below(LAG_REVISIONS)).max(1);
-        } else if self.errs(Bug::StaleRead, random) {
+        } else if self.should_inject(Bug::StaleRead, random) {
             revision = revision.saturating_sub(LAG_REVISIONS).max(1);
         }
-        let at = request.as_of().unwrap_or(revision);
-        let mut kvs = if at == self.revision {
-            Store::read(&self.now, &keys)
+
+        let read_revision = request.as_of().unwrap_or(revision);
+        let mut kvs = if read_revision == self.revision {
+            Store::read(&self.current, &keys)
         } else {
-            Store::read(&self.at(at), &keys)
+            Store::read(&self.state_at(read_revision), &keys)
         };
+
         if request.is_serializable() && kvs.len() > 1 {
-            let older = Store::read(&self.at(revision.saturating_sub(15).max(1)), &keys);
+            let older = Store::read(&self.state_at(revision.saturating_sub(15).max(1)), &keys);
             let differs = older
                 .iter()
                 .any(|older| older.key == kvs[0].key && *older != kvs[0]);
-            if differs && self.errs(Bug::MixedRead, random) {
+            if differs && self.should_inject(Bug::MixedRead, random) {
                 kvs[0] = older[0].clone();
             }
         }
+
         let reply = match request {
             Request::SetRead { set, .. } => Reply::SetRead(
                 kvs.into_iter()
@@ -195,18 +207,28 @@ impl Store {
         if !self.leases.contains_key(&lease) {
             return None;
         }
-        if !self.now.contains_key(&key) {
-            self.txn(&Txn {
+
+        if !self.current.contains_key(&key) {
+            self.apply_txn(&Txn {
                 then: vec![put(&key, "", Some(lease))],
                 ..Txn::default()
             });
         }
-        let own = self.now[&key].create_revision;
-        let owners = Store::read(&self.now, &Keys::Prefix(format!("{name}/")));
-        let first = owners.iter().all(|other| other.create_revision >= own);
-        (first || self.errs(Bug::TwoOwners, random)).then_some(Answer {
+
+        let create_revision = self.current[&key].create_revision;
+        let contenders = Store::read(&self.current, &Keys::Prefix(format!("{name}/")));
+        let is_first = contenders
+            .iter()
+            .all(|other| other.create_revision >= create_revision);
+        if !is_first && !self.should_inject(Bug::TwoOwners, random) {
+            return None;
+        }
+        Some(Answer {
             revision: self.revision,
-            reply: Reply::Lock { key, fencing: own },
+            reply: Reply::Lock {
+                key,
+                fencing: create_revision,
+            },
         })
     }
 }

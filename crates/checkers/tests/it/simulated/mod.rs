@@ -28,9 +28,9 @@ pub(crate) struct Plan {
     pub(crate) failed_per_mille: u64,
     pub(crate) unknown_per_mille: u64,
     /// Whether clients also use locks, leases, and reads of old states.
-    pub(crate) everything: bool,
+    pub(crate) uses_all_features: bool,
     /// Whether there is a watch over all keys from the first revision on.
-    pub(crate) watched: bool,
+    pub(crate) has_global_watch: bool,
     pub(crate) bug: Bug,
 }
 
@@ -44,8 +44,8 @@ impl Plan {
             sets: 2,
             failed_per_mille: 20,
             unknown_per_mille: 30,
-            everything: true,
-            watched: true,
+            uses_all_features: true,
+            has_global_watch: true,
             bug: Bug::None,
         }
     }
@@ -54,18 +54,18 @@ impl Plan {
 /// A history, and how often the bug of the store occurred.
 pub(crate) struct Run {
     pub(crate) history: Vec<Record>,
-    pub(crate) mistakes: u64,
+    pub(crate) bug_occurrences: u64,
 }
 
 /// The state of a client.
-enum Doing {
-    Nothing,
-    Asking(Record, Fate),
-    Answered(Record),
+enum ClientState {
+    Idle,
+    Requesting(Record, PlannedOutcome),
+    ResponseReady(Record),
 }
 
 /// What will happen to a request.
-enum Fate {
+enum PlannedOutcome {
     Executed,
     NotExecuted,
     /// The client gets no response. The request is executed now, later, or never.
@@ -74,10 +74,15 @@ enum Fate {
 
 pub(crate) struct Client {
     id: u32,
-    doing: Doing,
+    state: ClientState,
     lease: Option<i64>,
-    /// The lock's key and fencing number.
-    held: Option<(String, String, u64)>,
+    held_lock: Option<HeldLock>,
+}
+
+struct HeldLock {
+    name: String,
+    key: String,
+    fencing_token: u64,
 }
 
 struct Simulation {
@@ -86,8 +91,8 @@ struct Simulation {
     store: Store,
     history: Vec<Record>,
     /// Writes that take effect after their client has given up.
-    late: Vec<Request>,
-    values: u64,
+    delayed_requests: Vec<Request>,
+    value_counter: u64,
 }
 
 pub(crate) fn run(plan: &Plan) -> Run {
@@ -96,113 +101,124 @@ pub(crate) fn run(plan: &Plan) -> Run {
         random: Random::new(plan.seed),
         store: Store::new(plan.bug),
         history: Vec::with_capacity(plan.operations),
-        late: Vec::new(),
-        values: 0,
+        delayed_requests: Vec::new(),
+        value_counter: 0,
     };
-    let client = |id| Client {
-        id,
-        doing: Doing::Nothing,
-        lease: None,
-        held: None,
-    };
-    let mut clients: Vec<Client> = (1..=plan.clients).map(client).collect();
+    let mut clients: Vec<Client> = (1..=plan.clients)
+        .map(|id| Client {
+            id,
+            state: ClientState::Idle,
+            lease: None,
+            held_lock: None,
+        })
+        .collect();
+
     while simulation.history.len() < plan.operations {
         simulation.tick();
         let index = simulation.random.below(u64::from(plan.clients)) as usize;
         simulation.advance(&mut clients[index]);
     }
+
     for client in clients {
-        simulation.leave(client);
+        simulation.record_pending_operation(client);
     }
     simulation.finish()
 }
 
 impl Simulation {
     fn tick(&mut self) {
-        self.store.at_ns += 1 + self.random.below(TICK_NS_MAX);
-        self.store.expire();
-        if !self.late.is_empty() && self.random.chance(50) {
-            let index = self.random.below(self.late.len() as u64) as usize;
-            let request = self.late.swap_remove(index);
+        self.store.now_ns += 1 + self.random.below(TICK_NS_MAX);
+        self.store.expire_leases();
+
+        if !self.delayed_requests.is_empty() && self.random.chance(50) {
+            let index = self.random.below(self.delayed_requests.len() as u64) as usize;
+            let request = self.delayed_requests.swap_remove(index);
             self.store.execute(&request, &mut self.random);
         }
     }
 
     fn advance(&mut self, client: &mut Client) {
-        let now_ns = self.store.at_ns;
-        client.doing = match std::mem::replace(&mut client.doing, Doing::Nothing) {
-            Doing::Nothing => self.ask(client),
-            Doing::Asking(record, fate) => self.serve(record, fate),
-            Doing::Answered(mut record) => {
+        let now_ns = self.store.now_ns;
+        client.state = match std::mem::replace(&mut client.state, ClientState::Idle) {
+            ClientState::Idle => self.start_request(client),
+            ClientState::Requesting(record, planned) => self.serve(record, planned),
+            ClientState::ResponseReady(mut record) => {
                 record.end_ns = now_ns;
-                client.heard(&record);
+                client.handle_response(&record);
                 self.history.push(record);
-                Doing::Nothing
+                ClientState::Idle
             }
         };
     }
 
-    fn ask(&mut self, client: &Client) -> Doing {
-        let request = self.request(client);
-        let fate = if self.random.chance(self.plan.failed_per_mille) {
-            Fate::NotExecuted
+    fn start_request(&mut self, client: &Client) -> ClientState {
+        let request = self.next_request(client);
+        let planned = if self.random.chance(self.plan.failed_per_mille) {
+            PlannedOutcome::NotExecuted
         } else if self.random.chance(self.plan.unknown_per_mille) {
-            Fate::Unknown
+            PlannedOutcome::Unknown
         } else {
-            Fate::Executed
+            PlannedOutcome::Executed
         };
+
         let node = 1 + self.random.below(u64::from(NODES));
         // Serializable reads can be stale, so they go to a node that acknowledges no writes.
         let node = if request.is_serializable() { 0 } else { node };
+
         let record = Record {
             client: client.id,
             endpoint: format!("n{node}"),
-            start_ns: self.store.at_ns,
+            start_ns: self.store.now_ns,
             end_ns: 0,
             request,
             outcome: Outcome::Failed("no leader".into()),
         };
-        Doing::Asking(record, fate)
+        ClientState::Requesting(record, planned)
     }
 
-    fn serve(&mut self, mut record: Record, fate: Fate) -> Doing {
-        match fate {
-            Fate::Executed => match self.store.execute(&record.request, &mut self.random) {
-                Some(answer) => record.outcome = Outcome::Ok(answer),
+    fn serve(&mut self, mut record: Record, planned: PlannedOutcome) -> ClientState {
+        match planned {
+            PlannedOutcome::Executed => match self.store.execute(&record.request, &mut self.random)
+            {
+                Some(response) => record.outcome = Outcome::Ok(response),
                 None if matches!(record.request, Request::Put { .. }) => {
                     record.outcome = Outcome::Failed("requested lease not found".into());
                 }
                 // A lock: the client waits, or gives up at some point because its lease may have
                 // ended.
-                None if self.random.chance(990) => return Doing::Asking(record, Fate::Executed),
+                None if self.random.chance(990) => {
+                    return ClientState::Requesting(record, PlannedOutcome::Executed);
+                }
                 None => record.outcome = Outcome::Unknown("gave up".into()),
             },
-            Fate::NotExecuted => {
+            PlannedOutcome::NotExecuted => {
                 if self.plan.bug == Bug::FailureExecuted
                     && matches!(record.request, Request::Put { .. })
                 {
-                    self.store.mistakes += 1;
+                    self.store.bug_occurrences += 1;
                     self.store.execute(&record.request, &mut self.random);
                 }
             }
-            Fate::Unknown => {
+            PlannedOutcome::Unknown => {
                 record.outcome = Outcome::Unknown("timeout".into());
                 match self.random.below(3) {
                     0 => {}
                     1 => {
                         self.store.execute(&record.request, &mut self.random);
                     }
-                    _ => self.late.push(record.request.clone()),
+                    _ => self.delayed_requests.push(record.request.clone()),
                 }
             }
         }
-        Doing::Answered(record)
+        ClientState::ResponseReady(record)
     }
 
     /// Adds the operation that a client has in progress at the end of the run.
-    fn leave(&mut self, client: Client) {
-        if let Doing::Asking(mut record, _) | Doing::Answered(mut record) = client.doing {
-            record.end_ns = self.store.at_ns;
+    fn record_pending_operation(&mut self, client: Client) {
+        if let ClientState::Requesting(mut record, _) | ClientState::ResponseReady(mut record) =
+            client.state
+        {
+            record.end_ns = self.store.now_ns;
             if matches!(record.outcome, Outcome::Failed(_)) {
                 record.outcome = Outcome::Unknown("the run ended".into());
             }
@@ -216,9 +232,9 @@ impl Simulation {
                 set: format!("s/{set}/"),
                 serializable: false,
             };
-            let start_ns = self.store.at_ns + 1;
-            self.store.at_ns += 2;
-            let answer = self
+            let start_ns = self.store.now_ns + 1;
+            self.store.now_ns += 2;
+            let response = self
                 .store
                 .execute(&request, &mut self.random)
                 .expect("a read does not wait");
@@ -226,37 +242,45 @@ impl Simulation {
                 client: 0,
                 endpoint: "n1".into(),
                 start_ns,
-                end_ns: self.store.at_ns,
+                end_ns: self.store.now_ns,
                 request,
-                outcome: Outcome::Ok(answer),
+                outcome: Outcome::Ok(response),
             });
         }
-        let watches = watching::watches(&self.plan, &self.store, &mut self.random);
+
+        let watches = watching::generate_watches(&self.plan, &self.store, &mut self.random);
         self.history.extend(watches);
         Run {
             history: self.history,
-            mistakes: self.store.mistakes,
+            bug_occurrences: self.store.bug_occurrences,
         }
     }
 }
 
 impl Client {
-    fn heard(&mut self, record: &Record) {
-        match (&record.request, record.answer().map(|answer| &answer.reply)) {
+    fn handle_response(&mut self, record: &Record) {
+        match (
+            &record.request,
+            record.answer().map(|response| &response.reply),
+        ) {
             (Request::LeaseGrant { lease, .. }, Some(_)) => self.lease = Some(*lease),
             (Request::LeaseKeepAlive { .. }, Some(Reply::Lease { ttl_s: 0 })) => {
                 self.lease = None;
-                self.held = None;
+                self.held_lock = None;
             }
             (Request::LockAcquire { name, .. }, Some(Reply::Lock { key, fencing })) => {
-                self.held = Some((name.clone(), key.clone(), *fencing));
+                self.held_lock = Some(HeldLock {
+                    name: name.clone(),
+                    key: key.clone(),
+                    fencing_token: *fencing,
+                });
             }
             // The client may still be waiting for the lock, so it must not use this lease again.
             (Request::LockAcquire { .. }, _) => self.lease = None,
-            (Request::LockRelease { .. }, _) => self.held = None,
+            (Request::LockRelease { .. }, _) => self.held_lock = None,
             (Request::LeaseRevoke { .. }, _) => {
                 self.lease = None;
-                self.held = None;
+                self.held_lock = None;
             }
             _ => {}
         }

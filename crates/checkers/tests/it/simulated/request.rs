@@ -5,11 +5,12 @@ use quorate_checkers::history::*;
 use super::{Client, Simulation};
 
 impl Simulation {
-    pub(super) fn request(&mut self, client: &Client) -> Request {
-        if self.plan.everything && self.random.chance(350) {
-            return self.of_owner(client);
+    pub(super) fn next_request(&mut self, client: &Client) -> Request {
+        if self.plan.uses_all_features && self.random.chance(350) {
+            return self.lease_or_lock_request(client);
         }
-        let key = self.key();
+
+        let key = self.random_key();
         match self.random.below(100) {
             0..30 => Request::Read {
                 keys: Keys::Key(key),
@@ -18,27 +19,27 @@ impl Simulation {
             },
             30..50 => Request::Put {
                 key,
-                value: self.value(),
+                value: self.next_value(),
                 lease: None,
             },
             50..68 => Request::CompareAndSet {
-                expected: self.expected(&key),
-                value: self.value(),
+                expected: self.expected_value(&key),
+                value: self.next_value(),
                 key,
             },
             68..74 => Request::Delete {
                 keys: Keys::Key(key),
             },
-            74..84 => Request::Txn(self.txn()),
+            74..84 => Request::Txn(self.random_txn()),
             84..92 => Request::SetAdd {
                 set: format!("s/{}/", self.random.below(self.plan.sets)),
-                element: self.value(),
+                element: self.next_value(),
             },
             92..94 => Request::SetRead {
                 set: format!("s/{}/", self.random.below(self.plan.sets)),
-                serializable: self.plan.everything && self.random.chance(500),
+                serializable: self.plan.uses_all_features && self.random.chance(500),
             },
-            _ if self.plan.everything => self.read_of_the_past(),
+            _ if self.plan.uses_all_features => self.stale_or_historical_read(),
             _ => Request::Read {
                 keys: Keys::Prefix("t/".into()),
                 serializable: false,
@@ -47,101 +48,114 @@ impl Simulation {
         }
     }
 
-    fn read_of_the_past(&mut self) -> Request {
-        let old = self.random.chance(300);
+    fn stale_or_historical_read(&mut self) -> Request {
+        let is_historical = self.random.chance(300);
         Request::Read {
             keys: Keys::Prefix(if self.random.chance(500) { "r/" } else { "t/" }.into()),
-            serializable: !old,
-            revision: old.then(|| 1 + self.random.below(self.store.revision)),
+            serializable: !is_historical,
+            revision: is_historical.then(|| 1 + self.random.below(self.store.revision)),
         }
     }
 
-    fn key(&mut self) -> String {
+    fn random_key(&mut self) -> String {
         format!("r/{}", self.random.below(self.plan.keys))
     }
 
-    fn value(&mut self) -> String {
-        self.values += 1;
-        format!("v{}", self.values)
+    fn next_value(&mut self) -> String {
+        self.value_counter += 1;
+        format!("v{}", self.value_counter)
     }
 
     /// The value that a comparison expects, usually the key's current one.
-    fn expected(&mut self, key: &str) -> Option<String> {
-        let there = self.store.now.get(key).map(|kv| kv.value.clone());
+    fn expected_value(&mut self, key: &str) -> Option<String> {
+        let current = self.store.current.get(key).map(|kv| kv.value.clone());
         if self.random.chance(800) {
-            there
+            current
         } else {
             Some("v1".into())
         }
     }
 
     /// A transaction on two keys that only transactions use.
-    fn txn(&mut self) -> Txn {
+    fn random_txn(&mut self) -> Txn {
         let key = |index| format!("t/{index}");
-        let a = self.random.below(3);
-        let b = self.random.below(3);
-        let there = self.store.now.get(&key(a));
-        let is = match (self.random.below(3), there) {
+        let first = self.random.below(3);
+        let second = self.random.below(3);
+
+        let current = self.store.current.get(&key(first));
+        let condition = match (self.random.below(3), current) {
             (0, Some(kv)) => Test::Value(kv.value.clone()),
             (1, Some(kv)) => Test::ModRevision(kv.mod_revision),
             (_, kv) => {
-                Test::Version(kv.map_or(0, |kv| kv.version) + u64::from(self.random.chance(200)))
+                // Sometimes expect a wrong version, so that the comparison fails.
+                let version = kv.map_or(0, |kv| kv.version);
+                if self.random.chance(200) {
+                    Test::Version(version + 1)
+                } else {
+                    Test::Version(version)
+                }
             }
         };
+
         let mut put = |index| Op::Put {
             key: key(index),
-            value: self.value(),
+            value: self.next_value(),
             lease: None,
         };
-        let then = if a == b {
-            vec![Op::Read(Keys::Prefix("t/".into())), put(a)]
+        let then = if first == second {
+            vec![Op::Read(Keys::Prefix("t/".into())), put(first)]
         } else {
-            vec![put(a), put(b)]
+            vec![put(first), put(second)]
         };
         let otherwise = if self.random.chance(300) {
             vec![Op::Delete(Keys::Prefix("t/".into()))]
         } else {
-            vec![Op::Read(Keys::Key(key(b)))]
+            vec![Op::Read(Keys::Key(key(second)))]
         };
+
         Txn {
-            compares: vec![Compare { key: key(a), is }],
+            compares: vec![Compare {
+                key: key(first),
+                is: condition,
+            }],
             then,
             otherwise,
         }
     }
 
     /// A request of a client that uses leases and locks.
-    fn of_owner(&mut self, client: &Client) -> Request {
+    fn lease_or_lock_request(&mut self, client: &Client) -> Request {
         let Some(lease) = client.lease else {
-            self.values += 1;
+            self.value_counter += 1;
             return Request::LeaseGrant {
-                lease: 0x1000 + self.values as i64,
+                lease: 0x1000 + self.value_counter as i64,
                 ttl_s: 1,
             };
         };
-        match (&client.held, self.random.below(10)) {
+
+        match (&client.held_lock, self.random.below(10)) {
             (_, 0..4) => Request::LeaseKeepAlive { lease },
             (_, 4) => Request::Put {
                 key: format!("l/{}", self.random.below(3)),
-                value: self.value(),
+                value: self.next_value(),
                 lease: Some(lease),
             },
             (Some(_), 5) => Request::LeaseRevoke { lease },
-            (Some((_, key, fencing)), 6..8) => Request::Txn(Txn {
+            (Some(lock), 6..8) => Request::Txn(Txn {
                 compares: vec![Compare {
-                    key: key.clone(),
-                    is: Test::CreateRevision(*fencing),
+                    key: lock.key.clone(),
+                    is: Test::CreateRevision(lock.fencing_token),
                 }],
                 then: vec![Op::Put {
                     key: "guarded".into(),
-                    value: self.value(),
+                    value: self.next_value(),
                     lease: None,
                 }],
                 otherwise: Vec::new(),
             }),
-            (Some((name, key, _)), _) => Request::LockRelease {
-                name: name.clone(),
-                key: key.clone(),
+            (Some(lock), _) => Request::LockRelease {
+                name: lock.name.clone(),
+                key: lock.key.clone(),
             },
             (None, _) => Request::LockAcquire {
                 name: format!("lock{}", self.random.below(3)),

@@ -32,7 +32,7 @@ pub(crate) enum Bug {
 }
 
 /// A revision and its events.
-pub(crate) struct Made {
+pub(crate) struct Commit {
     pub(crate) at_ns: u64,
     pub(crate) revision: u64,
     pub(crate) events: Vec<Event>,
@@ -40,44 +40,44 @@ pub(crate) struct Made {
 
 pub(crate) struct Lease {
     pub(crate) ttl_s: u64,
-    pub(crate) until_ns: u64,
+    pub(crate) expires_at_ns: u64,
 }
 
 pub(crate) struct Store {
     pub(crate) revision: u64,
-    pub(crate) now: BTreeMap<String, KeyValue>,
-    pub(crate) made: Vec<Made>,
+    pub(crate) current: BTreeMap<String, KeyValue>,
+    pub(crate) commits: Vec<Commit>,
     pub(crate) leases: BTreeMap<i64, Lease>,
-    pub(crate) at_ns: u64,
+    pub(crate) now_ns: u64,
     pub(crate) bug: Bug,
     /// The revision of a lost write, for its response.
-    pub(crate) forgotten: Option<u64>,
+    pub(crate) lost_revision: Option<u64>,
     /// How often the bug occurred.
-    pub(crate) mistakes: u64,
+    pub(crate) bug_occurrences: u64,
 }
 
 impl Store {
     pub(crate) fn new(bug: Bug) -> Store {
         Store {
             revision: 1,
-            now: BTreeMap::new(),
-            made: Vec::new(),
+            current: BTreeMap::new(),
+            commits: Vec::new(),
             leases: BTreeMap::new(),
-            at_ns: 0,
+            now_ns: 0,
             bug,
-            forgotten: None,
-            mistakes: 0,
+            lost_revision: None,
+            bug_occurrences: 0,
         }
     }
 
     /// The state after a revision.
-    pub(crate) fn at(&self, revision: u64) -> BTreeMap<String, KeyValue> {
+    pub(crate) fn state_at(&self, revision: u64) -> BTreeMap<String, KeyValue> {
         let mut state = BTreeMap::new();
         for event in self
-            .made
+            .commits
             .iter()
-            .take_while(|made| made.revision <= revision)
-            .flat_map(|made| &made.events)
+            .take_while(|commit| commit.revision <= revision)
+            .flat_map(|commit| &commit.events)
         {
             match event {
                 Event::Put { kv, .. } => state.insert(kv.key.clone(), kv.clone()),
@@ -91,8 +91,9 @@ impl Store {
         match keys {
             Keys::Key(key) => state.get(key).cloned().into_iter().collect(),
             Keys::Prefix(prefix) => {
-                let from = state.range(prefix.clone()..);
-                from.map(|(_, kv)| kv)
+                let entries = state.range(prefix.clone()..);
+                entries
+                    .map(|(_, kv)| kv)
                     .take_while(|kv| kv.key.starts_with(prefix))
                     .cloned()
                     .collect()
@@ -100,8 +101,8 @@ impl Store {
         }
     }
 
-    pub(crate) fn holds(&self, compare: &Compare) -> bool {
-        let kv = self.now.get(&compare.key);
+    pub(crate) fn evaluate_compare(&self, compare: &Compare) -> bool {
+        let kv = self.current.get(&compare.key);
         match &compare.is {
             Test::Value(value) => kv.is_some_and(|kv| kv.value == *value),
             Test::Version(version) => kv.map_or(0, |kv| kv.version) == *version,
@@ -110,32 +111,37 @@ impl Store {
         }
     }
 
-    pub(crate) fn txn(&mut self, txn: &Txn) -> TxnReply {
-        let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
+    pub(crate) fn apply_txn(&mut self, txn: &Txn) -> TxnReply {
+        let succeeded = txn
+            .compares
+            .iter()
+            .all(|compare| self.evaluate_compare(compare));
         let ops = if succeeded { &txn.then } else { &txn.otherwise };
+
         let revision = self.revision + 1;
         let mut events = Vec::new();
         let results = ops
             .iter()
             .map(|op| match op {
-                Op::Read(keys) => OpReply::Read(Store::read(&self.now, keys)),
+                Op::Read(keys) => OpReply::Read(Store::read(&self.current, keys)),
                 Op::Put { key, value, lease } => {
                     events.push(self.put(key, value, *lease, revision));
                     OpReply::Put
                 }
                 Op::Delete(keys) => {
-                    let there = Store::read(&self.now, keys);
-                    events.extend(there.iter().map(|kv| self.delete(&kv.key, revision)));
-                    OpReply::Delete(there.len() as u64)
+                    let existing = Store::read(&self.current, keys);
+                    events.extend(existing.iter().map(|kv| self.delete(&kv.key, revision)));
+                    OpReply::Delete(existing.len() as u64)
                 }
             })
             .collect();
+
         self.commit(events);
         TxnReply { succeeded, results }
     }
 
     fn put(&mut self, key: &str, value: &str, lease: Option<i64>, revision: u64) -> Event {
-        let prev = self.now.get(key).cloned();
+        let prev = self.current.get(key).cloned();
         let kv = KeyValue {
             key: key.into(),
             value: value.into(),
@@ -144,7 +150,7 @@ impl Store {
             version: prev.as_ref().map_or(1, |prev| prev.version + 1),
             lease,
         };
-        self.now.insert(key.into(), kv.clone());
+        self.current.insert(key.into(), kv.clone());
         Event::Put { kv, prev }
     }
 
@@ -152,15 +158,15 @@ impl Store {
         Event::Delete {
             key: key.into(),
             revision,
-            prev: self.now.remove(key),
+            prev: self.current.remove(key),
         }
     }
 
     fn commit(&mut self, events: Vec<Event>) {
         if !events.is_empty() {
             self.revision += 1;
-            self.made.push(Made {
-                at_ns: self.at_ns,
+            self.commits.push(Commit {
+                at_ns: self.now_ns,
                 revision: self.revision,
                 events,
             });
@@ -168,37 +174,41 @@ impl Store {
     }
 
     /// Ends expired leases.
-    pub(crate) fn expire(&mut self) {
-        let half = |lease: &Lease| {
-            if self.bug == Bug::EarlyLease {
-                lease.ttl_s * 500_000_000
-            } else {
-                0
-            }
-        };
-        let over = |lease: &Lease| lease.until_ns.saturating_sub(half(lease)) <= self.at_ns;
-        let ended: Vec<i64> = self
+    pub(crate) fn expire_leases(&mut self) {
+        let expired: Vec<i64> = self
             .leases
             .iter()
-            .filter(|(_, lease)| over(lease))
+            .filter(|(_, lease)| self.is_expired(lease))
             .map(|(id, _)| *id)
             .collect();
-        for lease in ended {
-            if self.leases[&lease].until_ns > self.at_ns {
-                self.mistakes += 1;
+
+        for lease in expired {
+            if self.leases[&lease].expires_at_ns > self.now_ns {
+                self.bug_occurrences += 1;
             }
-            self.end_lease(lease);
+            self.revoke_lease(lease);
         }
     }
 
-    pub(crate) fn end_lease(&mut self, lease: i64) {
+    fn is_expired(&self, lease: &Lease) -> bool {
+        // With the bug, a lease expires half of its TTL too early.
+        let early_ns = if self.bug == Bug::EarlyLease {
+            lease.ttl_s * 500_000_000
+        } else {
+            0
+        };
+        lease.expires_at_ns.saturating_sub(early_ns) <= self.now_ns
+    }
+
+    pub(crate) fn revoke_lease(&mut self, lease: i64) {
         self.leases.remove(&lease);
         let attached: Vec<String> = self
-            .now
+            .current
             .values()
             .filter(|kv| kv.lease == Some(lease))
             .map(|kv| kv.key.clone())
             .collect();
+
         let revision = self.revision + 1;
         let events = attached
             .iter()
@@ -208,9 +218,9 @@ impl Store {
     }
 
     /// Undoes the last revision, as if the store had lost it.
-    pub(crate) fn forget_last(&mut self) {
-        self.made.pop();
+    pub(crate) fn undo_last_revision(&mut self) {
+        self.commits.pop();
         self.revision -= 1;
-        self.now = self.at(self.revision);
+        self.current = self.state_at(self.revision);
     }
 }

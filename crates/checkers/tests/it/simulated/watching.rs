@@ -3,17 +3,17 @@
 use quorate_checkers::history::*;
 
 use super::random::Random;
-use super::store::{Made, Store};
+use super::store::{Commit, Store};
 use super::{NODES, Plan};
 
 /// The maximum delay of an event.
 const DELAY_NS_MAX: u64 = 3_000_000;
 
 /// A watch over all keys, and some watches that start at a random revision, break and resume.
-pub(super) fn watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Record> {
+pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Record> {
     let mut records = Vec::new();
-    if plan.watched {
-        records.extend(session(
+    if plan.has_global_watch {
+        records.extend(watch_record(
             0,
             &Keys::Prefix(String::new()),
             1,
@@ -22,29 +22,33 @@ pub(super) fn watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Re
             random,
         ));
     }
-    if !plan.everything {
+    if !plan.uses_all_features {
         return records;
     }
+
     for watch in 1..6 {
         let keys = match watch {
             1 => Keys::Key("r/1".into()),
             2 => Keys::Prefix("t/".into()),
             _ => Keys::Prefix("r/".into()),
         };
-        let mut from = 1 + random.below(store.revision);
+
+        let mut start_revision = 1 + random.below(store.revision);
         for _ in 0..3 {
-            let until = from + random.below(100);
-            let Some(record) = session(watch, &keys, from, until, store, random) else {
+            let end_revision = start_revision + random.below(100);
+            let Some(record) =
+                watch_record(watch, &keys, start_revision, end_revision, store, random)
+            else {
                 break;
             };
-            from = delivered_through(&record).max(from - 1) + 1;
+            start_revision = last_delivered_revision(&record).max(start_revision - 1) + 1;
             records.push(record);
         }
     }
     records
 }
 
-fn delivered_through(record: &Record) -> u64 {
+fn last_delivered_revision(record: &Record) -> u64 {
     let Some(Answer {
         reply: Reply::Watch { responses, .. },
         ..
@@ -52,6 +56,7 @@ fn delivered_through(record: &Record) -> u64 {
     else {
         return 0;
     };
+
     responses.last().map_or(0, |response| {
         response
             .events
@@ -62,33 +67,36 @@ fn delivered_through(record: &Record) -> u64 {
 
 /// A watch that receives all events from one revision to another; `None` if there is no revision in
 /// between.
-fn session(
+fn watch_record(
     watch: u64,
     keys: &Keys,
-    from: u64,
-    until: u64,
+    start_revision: u64,
+    end_revision: u64,
     store: &Store,
     random: &mut Random,
 ) -> Option<Record> {
-    let made: Vec<&Made> = store
-        .made
+    let commits: Vec<&Commit> = store
+        .commits
         .iter()
-        .filter(|made| (from..=until).contains(&made.revision))
+        .filter(|commit| (start_revision..=end_revision).contains(&commit.revision))
         .collect();
-    let first = made.first()?;
-    let last = made.last()?;
+    let first = commits.first()?;
+    let last = commits.last()?;
+
     let mut responses = Vec::new();
     let mut at_ns = first.at_ns;
     let mut pending: Vec<Event> = Vec::new();
-    for made in &made {
-        at_ns = at_ns.max(made.at_ns) + random.below(DELAY_NS_MAX);
+    for commit in &commits {
+        at_ns = at_ns.max(commit.at_ns) + random.below(DELAY_NS_MAX);
         pending.extend(
-            made.events
+            commit
+                .events
                 .iter()
                 .filter(|event| keys.contain(event.key()))
                 .cloned(),
         );
-        let revision = made.revision;
+
+        let revision = commit.revision;
         // Sometimes, several revisions arrive in one response.
         if !pending.is_empty() && !random.chance(200) {
             let events = std::mem::take(&mut pending);
@@ -105,6 +113,7 @@ fn session(
             });
         }
     }
+
     if !pending.is_empty() {
         responses.push(WatchResponse {
             at_ns,
@@ -112,6 +121,7 @@ fn session(
             events: pending,
         });
     }
+
     Some(Record {
         client: 100 + watch as u32,
         endpoint: format!("n{}", 1 + random.below(u64::from(NODES))),
@@ -120,7 +130,7 @@ fn session(
         request: Request::Watch {
             watch,
             keys: keys.clone(),
-            start_revision: Some(from),
+            start_revision: Some(start_revision),
             prev_kv: true,
         },
         outcome: Outcome::Ok(Answer {

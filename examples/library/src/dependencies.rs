@@ -9,7 +9,7 @@ use kv_client::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::books::Books;
-use crate::password::authorization;
+use crate::password::authorization_header;
 use crate::rules::{Loan, Stage};
 use crate::users::Users;
 
@@ -18,37 +18,47 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The users and books.
 #[derive(Clone, Debug)]
-pub(crate) enum Neighbours {
+pub(crate) enum Dependencies {
     /// In this program.
-    Here { users: Users, books: Books },
+    Local { users: Users, books: Books },
     /// In other programs, behind a balancer.
-    There { http: Http, store: Client },
+    Remote { http: Http, store: Client },
 }
 
-impl Neighbours {
+impl Dependencies {
     /// The services behind a balancer.
-    pub(crate) fn behind(balancer: &str, store: &Client) -> Neighbours {
+    pub(crate) fn remote(balancer: &str, store: &Client) -> Dependencies {
         let http = Http::new(balancer, TIMEOUT);
         let store = store.clone();
-        Neighbours::There { http, store }
+        Dependencies::Remote { http, store }
     }
 
     /// Fails if there is no such user.
     pub(crate) async fn check_user(&self, user: &str) -> Result<(), Problem> {
         match self {
-            Self::Here { users, .. } => users.get(user).await.map(drop),
-            Self::There { http, .. } => send(http, Method::GET, &["users", user], None).await,
+            Self::Local { users, .. } => users.get(user).await.map(drop),
+            Self::Remote { http, .. } => send(http, Method::GET, &["users", user], None).await,
         }
     }
 
     /// Reserves, lends or takes back the copy of a loan.
-    pub(crate) async fn move_copy(&self, loan: &Loan, stage: Stage) -> Result<(), Problem> {
+    pub(crate) async fn set_copy_stage(&self, loan: &Loan, stage: Stage) -> Result<(), Problem> {
         match self {
-            Self::Here { books, .. } => books.move_copy(&loan.book_id, &loan.loan_id, stage).await,
-            Self::There { http, store } => {
+            Self::Local { books, .. } => {
+                books
+                    .set_copy_stage(&loan.book_id, &loan.loan_id, stage)
+                    .await
+            }
+            Self::Remote { http, store } => {
                 let stage = format!("{stage:?}").to_lowercase();
                 let path = ["books", &loan.book_id, "loans", &loan.loan_id, &stage];
-                send(http, Method::PUT, &path, Some(authorization(store).await?)).await
+                send(
+                    http,
+                    Method::PUT,
+                    &path,
+                    Some(authorization_header(store).await?),
+                )
+                .await
             }
         }
     }
@@ -68,8 +78,9 @@ async fn send(
     if let Some(password) = password {
         request = request.header(AUTHORIZATION, password);
     }
-    let unavailable = |why: String| {
-        let message = format!("the service for {} {why}", path[0]);
+
+    let unavailable = |reason: String| {
+        let message = format!("the service for {} {reason}", path[0]);
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
     };
     let response = http.send(request, Vec::new()).await.map_err(|error| {
@@ -80,6 +91,7 @@ async fn send(
     if response.status().is_success() {
         return Ok(());
     }
+
     let reported = Problem::reported(&response);
     Err(reported
         .unwrap_or_else(|| unavailable("is not available: try again in a moment".to_owned())))
@@ -90,11 +102,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_unreachable_balancer_is_named_with_its_flag() {
+    async fn unreachable_balancer_error_names_the_flag() {
         // Nothing listens on this port.
         let store = Client::new(kv_client::Config::new(["127.0.0.1:1"])).unwrap();
-        let neighbours = Neighbours::behind("http://127.0.0.1:1", &store);
-        let problem = neighbours.check_user("ada").await.unwrap_err();
+        let dependencies = Dependencies::remote("http://127.0.0.1:1", &store);
+
+        let problem = dependencies.check_user("ada").await.unwrap_err();
         let expected =
             "the service for users does not respond through --balancer http://127.0.0.1:1: ";
         assert!(problem.message.starts_with(expected), "{problem}");

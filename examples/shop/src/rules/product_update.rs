@@ -5,11 +5,11 @@ use serde::{Deserialize, Deserializer};
 
 use example_service::Problem;
 
-use super::goods::{Product, Stock, check_name, edited, id_of};
+use super::goods::{Product, Stock, merge_edit, product_id_from_name, validate_name};
 use super::money::Cents;
 
 /// The picture of a new product for which staff have chosen none.
-pub(crate) const NEUTRAL_PICTURE: &str = "/pictures/hanger.svg";
+pub(crate) const DEFAULT_PICTURE: &str = "/pictures/hanger.svg";
 
 /// A new product, or changes to the one with this name. What is left out stays as it is.
 #[derive(Debug, Deserialize)]
@@ -21,19 +21,19 @@ pub(crate) struct Delivery {
     picture: Option<String>,
     description: Option<String>,
     image_url: Option<String>,
-    #[serde(default, deserialize_with = "pieces")]
+    #[serde(default, deserialize_with = "deserialize_quantity")]
     quantity: Option<u32>,
     expected_quantity: Option<u32>,
     expected_price: Option<Cents>,
 }
 
 /// Staff see the message beside the field.
-fn pieces<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
+fn deserialize_quantity<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
     Option::deserialize(input)
         .map_err(|_| D::Error::custom("expected a number of pieces, such as 20"))
 }
 
-fn missing(field: &str) -> Problem {
+fn missing_field(field: &str) -> Problem {
     Problem::invalid(
         field,
         "there is no product of this name yet, and a new one needs this field",
@@ -43,26 +43,30 @@ fn missing(field: &str) -> Problem {
 impl Delivery {
     /// The ID of the product.
     pub(crate) fn product_id(&self) -> Result<String, Problem> {
-        check_name(&self.name)?;
-        Ok(id_of(&self.name))
+        validate_name(&self.name)?;
+        Ok(product_id_from_name(&self.name))
     }
 
-    /// The product after this delivery; `known` is the one with the same ID.
-    pub(crate) fn product(&self, known: Option<&Product>) -> Result<Product, Problem> {
-        let mut product = match known {
-            Some(known) => self.updated(known)?,
+    /// The product after this delivery; `existing` is the one with the same ID.
+    pub(crate) fn apply_to_product(&self, existing: Option<&Product>) -> Result<Product, Problem> {
+        let mut product = match existing {
+            Some(existing) => self.update_existing(existing)?,
             None => Product {
                 name: self.name.clone(),
-                category: self.category.clone().ok_or_else(|| missing("category"))?,
-                price: self.price.ok_or_else(|| missing("price"))?,
+                category: self
+                    .category
+                    .clone()
+                    .ok_or_else(|| missing_field("category"))?,
+                price: self.price.ok_or_else(|| missing_field("price"))?,
                 picture: self
                     .picture
                     .as_deref()
-                    .unwrap_or(NEUTRAL_PICTURE)
+                    .unwrap_or(DEFAULT_PICTURE)
                     .to_owned(),
                 ..Product::default()
             },
         };
+
         if let Some(description) = &self.description {
             // Forms send line breaks as CR LF.
             product.description = description.trim().replace("\r\n", "\n");
@@ -72,21 +76,23 @@ impl Delivery {
             // the next picture.
             product.image_url = if url == product.picture { "" } else { url }.to_owned();
         }
-        product.check()?;
+
+        product.validate()?;
         Ok(product)
     }
 
-    fn updated(&self, known: &Product) -> Result<Product, Problem> {
-        if !known.has_name(&self.name) {
+    fn update_existing(&self, existing: &Product) -> Result<Product, Problem> {
+        if !existing.has_name(&self.name) {
             let message = format!(
                 "this is too similar to \"{}\": choose another name",
-                known.name
+                existing.name
             );
             return Err(Problem::conflict("name", message));
         }
-        let mut product = known.clone();
+
+        let mut product = existing.clone();
         if let Some(price) = self.price {
-            product.price = edited("price", known.price, self.expected_price, price)?;
+            product.price = merge_edit("price", existing.price, self.expected_price, price)?;
         }
         if self.expected_price.is_none() {
             product.name.clone_from(&self.name);
@@ -97,12 +103,12 @@ impl Delivery {
     }
 
     /// The stock after this delivery.
-    pub(crate) fn stock(&self, known: Option<Stock>) -> Result<Stock, Problem> {
+    pub(crate) fn apply_to_stock(&self, existing: Option<Stock>) -> Result<Stock, Problem> {
         match self.quantity {
-            Some(quantity) => known
+            Some(quantity) => existing
                 .unwrap_or_default()
-                .count(quantity, self.expected_quantity),
-            None => known.ok_or_else(|| missing("quantity")),
+                .with_quantity(quantity, self.expected_quantity),
+            None => existing.ok_or_else(|| missing_field("quantity")),
         }
     }
 }
@@ -113,13 +119,16 @@ mod tests {
 
     use super::*;
 
-    fn deliver(
+    fn apply_update(
         fields: &Value,
-        known: Option<&(Product, Stock)>,
+        existing: Option<&(Product, Stock)>,
     ) -> Result<(Product, Stock), Problem> {
         let delivery: Delivery = serde_json::from_value(fields.clone()).unwrap();
-        let product = delivery.product(known.map(|(product, _)| product))?;
-        Ok((product, delivery.stock(known.map(|(_, stock)| *stock))?))
+        let product = delivery.apply_to_product(existing.map(|(product, _)| product))?;
+        Ok((
+            product,
+            delivery.apply_to_stock(existing.map(|(_, stock)| *stock))?,
+        ))
     }
 
     fn hat() -> Value {
@@ -131,7 +140,7 @@ mod tests {
 
     #[test]
     fn an_update_changes_only_the_fields_that_it_has() {
-        let known = deliver(&hat(), None).unwrap();
+        let existing = apply_update(&hat(), None).unwrap();
         let changes = [
             ("category", json!("Sale")),
             ("price", json!(9.5)),
@@ -140,21 +149,24 @@ mod tests {
             ("description", json!("")),
             ("image_url", json!("")),
         ];
+
+        // Each bit of `subset` selects one of the changes.
         for subset in 0..1 << changes.len() {
             let mut update = json!({"name": "Hat"});
             let mut expected = hat();
             let chosen = changes
                 .iter()
                 .enumerate()
-                .filter(|(at, _)| subset >> at & 1 == 1);
+                .filter(|(index, _)| subset >> index & 1 == 1);
             for (_, (field, value)) in chosen {
                 update[field] = value.clone();
                 expected[field] = value.clone();
             }
-            let (product, stock) = deliver(&update, Some(&known)).unwrap();
-            let mut found = json!(product);
-            found["quantity"] = stock.quantity.into();
-            assert_eq!(found, expected, "{update}");
+
+            let (product, stock) = apply_update(&update, Some(&existing)).unwrap();
+            let mut actual = json!(product);
+            actual["quantity"] = stock.quantity.into();
+            assert_eq!(actual, expected, "{update}");
         }
     }
 
@@ -170,11 +182,12 @@ mod tests {
         ] {
             let mut fields = hat();
             fields.as_object_mut().unwrap().remove(field);
-            let wrong = deliver(&fields, None)
+
+            let rejected_field = apply_update(&fields, None)
                 .err()
                 .and_then(|problem| problem.field);
             let is_needed = ["category", "price", "quantity"].contains(&field);
-            assert_eq!(wrong.as_deref(), is_needed.then_some(field));
+            assert_eq!(rejected_field.as_deref(), is_needed.then_some(field));
         }
     }
 
@@ -183,7 +196,7 @@ mod tests {
         let mut pasted = hat();
         pasted["description"] = " Wide\r\nand <light>\r\n".into();
         pasted["image_url"] = " https://example.com/hat.jpg\n".into();
-        let (product, _) = deliver(&pasted, None).unwrap();
+        let (product, _) = apply_update(&pasted, None).unwrap();
         assert_eq!(product.description, "Wide\nand <light>");
         assert_eq!(product.image_url, "https://example.com/hat.jpg");
     }
