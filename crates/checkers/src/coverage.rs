@@ -68,7 +68,7 @@ mod tests {
     fn settings(operations_min: u64, fault_ns: std::ops::Range<u64>) -> Settings {
         let fault = Fault {
             what: "n2 killed".into(),
-            start_ns: fault_ns.start_revision,
+            start_ns: fault_ns.start,
             end_ns: fault_ns.end,
         };
         Settings {
