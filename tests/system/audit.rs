@@ -1,7 +1,7 @@
 //! With `--audit-reads`, every response that contains a value has an audit log line that covers its
 //! key.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_core::KeyRange;
@@ -15,14 +15,16 @@ const SECRET: &str = "private-value";
 /// Requests that return the value, besides those that any route gets. Revision 2 has written it.
 fn requests_for_the_value() -> Vec<(String, Value)> {
     let key = STANDARD.encode(KEY);
-    let all = json!({"key": "AA==", "range_end": "AA=="});
+    let all_keys = json!({"key": "AA==", "range_end": "AA=="});
     let reads =
         |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
-    let late = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
-    let others: Vec<Value> = (0..50)
+    let nested_txn = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
+    let other_keys: Vec<Value> = (0..50)
         .map(|n| json!({"key": format!("a/{n}"), "value": "1"}))
         .collect();
-    let file = json!({"keys": ([others, vec![json!({"key": KEY, "value": "2"})]].concat())});
+    let import_file =
+        json!({"keys": ([other_keys, vec![json!({"key": KEY, "value": "2"})]].concat())});
+
     let requests = [
         ("GET /v1/kv/pay/card", Value::Null),
         ("GET /v1/kv?prefix=pay/", Value::Null),
@@ -31,9 +33,9 @@ fn requests_for_the_value() -> Vec<(String, Value)> {
         ("GET /v1/cluster/changes?revision=1&index=0", Value::Null),
         ("POST /v1/undo?revision=2&force&dry_run", Value::Null),
         ("POST /v1/revert?prefix=*/&glob&to=1&dry_run", Value::Null),
-        ("POST /v1/import?dry_run", file.clone()),
-        ("POST /v3/kv/range", all),
-        ("POST /v3/kv/txn", late),
+        ("POST /v1/import?dry_run", import_file.clone()),
+        ("POST /v3/kv/range", all_keys),
+        ("POST /v3/kv/txn", nested_txn),
         (
             "POST /v3/watch",
             json!({"create_request": {"key": key, "start_revision": 2}}),
@@ -48,7 +50,7 @@ fn requests_for_the_value() -> Vec<(String, Value)> {
         ),
         ("PUT /v1/kv/pay/card?prev", json!(1)),
         ("DELETE /v1/kv/pay/card?prev", Value::Null),
-        ("POST /v1/import", file),
+        ("POST /v1/import", import_file),
         ("POST /v3/kv/put", json!({"key": key, "prev_kv": true})),
         (
             "POST /v3/kv/deleterange",
@@ -63,41 +65,32 @@ fn requests_for_the_value() -> Vec<(String, Value)> {
 fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
     let body = json!({"key": STANDARD.encode(KEY), "prev_kv": true, "keys": true});
     // Skip the routes whose effects would break the rest of the test.
-    let is_harmless = |path: &str| {
-        ![
-            "/member/",
-            "/auth/",
-            "/defragment",
-            "/downgrade",
-            "/compaction",
-        ]
-        .iter()
-        .any(|part| path.contains(part))
-    };
-    let paths = document["paths"]
-        .as_object()
-        .unwrap()
-        .iter()
-        .filter(|(path, _)| is_harmless(path));
-    let operations = paths.flat_map(|(path, item)| {
-        ["get", "post"]
-            .into_iter()
-            .filter(|method| item.get(method).is_some())
-            .map(move |method| (method, path))
-    });
-    operations
-        .map(|(method, path)| {
-            (
-                format!("{} {}", method.to_uppercase(), path.replace("{key}", KEY)),
-                body.clone(),
-            )
-        })
-        .collect()
+    let skipped = [
+        "/member/",
+        "/auth/",
+        "/defragment",
+        "/downgrade",
+        "/compaction",
+    ];
+
+    let mut requests = Vec::new();
+    for (path, item) in document["paths"].as_object().unwrap() {
+        if skipped.iter().any(|part| path.contains(part)) {
+            continue;
+        }
+        for method in ["get", "post"] {
+            if item.get(method).is_some() {
+                let line = format!("{} {}", method.to_uppercase(), path.replace("{key}", KEY));
+                requests.push((line, body.clone()));
+            }
+        }
+    }
+    requests
 }
 
 /// Whether the response contains the value. A stream is read until the value arrives or the timeout
 /// expires.
-async fn returns_the_value(url: &str, (line, body): &(String, Value), timeout: Duration) -> bool {
+async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: Duration) -> bool {
     let (method, target) = line.split_once(' ').unwrap();
     let request = reqwest::Client::new()
         .request(method.parse().unwrap(), format!("{url}{target}"))
@@ -105,13 +98,15 @@ async fn returns_the_value(url: &str, (line, body): &(String, Value), timeout: D
     let Ok(mut response) = request.body(body.to_string()).send().await else {
         return false;
     };
+
     // Within a longer text in base64, the value can begin at three offsets.
     let shifted = (0..3).map(|offset| STANDARD.encode(&SECRET[offset..offset + 9]));
-    let forms = Vec::from_iter(shifted.chain([SECRET.to_owned()]));
-    let mut seen = String::new();
+    let encodings = Vec::from_iter(shifted.chain([SECRET.to_owned()]));
+
+    let mut received = String::new();
     while let Ok(Some(chunk)) = response.chunk().await {
-        seen += &String::from_utf8_lossy(&chunk);
-        if forms.iter().any(|form| seen.contains(form)) {
+        received += &String::from_utf8_lossy(&chunk);
+        if encodings.iter().any(|form| received.contains(form)) {
             return true;
         }
     }
@@ -124,21 +119,36 @@ fn covers_the_key(line: &Value) -> bool {
             .unwrap_or_default()
             .0
     };
-    let names_it =
+
+    let is_in_range =
         KeyRange::new(&bytes(&line["key"]), &bytes(&line["range_end"])).contains(KEY.as_bytes());
-    names_it
+    is_in_range
         || line["action"] == "Snapshot"
         || line["operations"]
             .as_array()
-            .is_some_and(|all| all.iter().any(covers_the_key))
+            .is_some_and(|operations| operations.iter().any(covers_the_key))
+}
+
+/// Waits until the audit log has a line for this key, and returns all of its lines.
+async fn wait_for_audit_line(path: &Path, key: &str) -> Vec<Value> {
+    eventually("the last line", || async {
+        let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+        let lines: Vec<Value> = text
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect();
+        let is_complete = lines.iter().any(|line| line["key"] == key);
+        is_complete.then_some(lines).ok_or("not yet".to_owned())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
+async fn every_returned_value_has_an_audit_line() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("audit.log");
+    let audit_log = dir.path().join("audit.log");
     let flags = [
-        format!("--audit-log={}", file.display()),
+        format!("--audit-log={}", audit_log.display()),
         "--audit-reads".to_owned(),
         "--max-txn-ops=256".to_owned(),
     ];
@@ -147,6 +157,7 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
         .flags(flags)
         .start()
         .await;
+
     let url = node.endpoints();
     let http = reqwest::Client::new();
     let document = http
@@ -160,11 +171,14 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
     let expected = requests_for_the_value()
         .into_iter()
         .map(|request| (request, true));
-    let tried = requests_to_all_routes(&document)
+    let documented = requests_to_all_routes(&document)
         .into_iter()
         .map(|request| (request, false));
-    let mut returning = BTreeSet::new();
-    for (number, (request, is_expected)) in expected.chain(tried).enumerate() {
+
+    let mut routes_with_value = BTreeSet::new();
+    for (number, (request, is_expected)) in expected.chain(documented).enumerate() {
+        let (route, body) = request;
+        // Deleting these keys marks where the lines of this request begin and end in the log.
         let [begin, end] = ["begin", "end"].map(|mark| format!("~{mark}{number}"));
         http.put(format!("{url}/v1/kv/{KEY}"))
             .body(SECRET)
@@ -177,48 +191,38 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
             .send()
             .await
             .unwrap();
-        let is_returned = returns_the_value(
-            &url,
-            &request,
-            if is_expected {
-                DEADLINE
-            } else {
-                Duration::from_secs(1)
-            },
-        )
-        .await;
+
+        let timeout = if is_expected {
+            DEADLINE
+        } else {
+            Duration::from_secs(1)
+        };
+        let is_returned = response_contains_secret(&url, &route, &body, timeout).await;
         assert!(
             is_returned || !is_expected,
-            "{} does not return the value",
-            request.0
+            "{route} does not return the value"
         );
+
         http.delete(format!("{url}/v1/kv/{end}"))
             .send()
             .await
             .unwrap();
-        let lines = eventually("the last line", || async {
-            let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
-            let lines: Vec<Value> = text
-                .lines()
-                .filter_map(|line| serde_json::from_str(line).ok())
-                .collect();
-            let is_complete = lines.iter().any(|line| line["key"] == end);
-            is_complete.then_some(lines).ok_or("not yet".to_owned())
-        })
-        .await;
-        let own: Vec<&Value> = lines
+        let lines = wait_for_audit_line(&audit_log, &end).await;
+        let request_lines: Vec<&Value> = lines
             .iter()
             .skip_while(|line| line["key"] != begin)
             .collect();
         assert!(
-            !is_returned || own.iter().any(|line| covers_the_key(line)),
-            "{}: {own:?}",
-            request.0
+            !is_returned || request_lines.iter().any(|line| covers_the_key(line)),
+            "{route}: {request_lines:?}"
         );
-        returning.extend(is_returned.then_some(request.0));
+        if is_returned {
+            routes_with_value.insert(route);
+        }
     }
+
     assert!(
-        returning.contains("POST /v3/maintenance/snapshot"),
-        "{returning:?}"
+        routes_with_value.contains("POST /v3/maintenance/snapshot"),
+        "{routes_with_value:?}"
     );
 }

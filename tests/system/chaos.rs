@@ -17,87 +17,92 @@ use quorate_needs::Need;
 use serde_json::Value;
 
 /// The output and the files of a run.
-struct Run {
-    code: Option<i32>,
-    said: String,
+struct ChaosRun {
+    exit_code: Option<i32>,
+    output: String,
     verdict: Value,
     faults: Vec<Value>,
     history: Vec<Value>,
     report: String,
 }
 
-fn folder(dir: &Path, args: &[&str]) -> PathBuf {
+fn output_dir(dir: &Path, args: &[&str]) -> PathBuf {
     dir.join(args.join("-").replace('/', "-"))
 }
 
 /// Runs `quorate chaos ARGS`, which must write all of its files.
-fn chaos(dir: &Path, args: &[&str]) -> Run {
-    let out = folder(dir, args);
+fn run_chaos(dir: &Path, args: &[&str]) -> ChaosRun {
+    let out_dir = output_dir(dir, args);
     let output = quorate()
         .arg("chaos")
         .args(args)
         .args(["--seed", "7", "--allow-ram", "--out"])
-        .arg(&out)
+        .arg(&out_dir)
         .run();
     let status = output.status;
-    let said = output.text();
-    println!("{said}");
+    let printed = output.text();
+    println!("{printed}");
+
     let read = |name: &str| {
-        std::fs::read_to_string(out.join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
+        std::fs::read_to_string(out_dir.join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
     };
-    let lines = |name: &str| -> Vec<Value> {
-        let parse = |line: &str| serde_json::from_str(line).unwrap();
-        read(name).lines().map(parse).collect()
+    let read_json_lines = |name: &str| -> Vec<Value> {
+        read(name)
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
     };
+
     assert!(
-        !out.join("data").exists(),
+        !out_dir.join("data").exists(),
         "the nodes' data are removed after the run"
     );
-    Run {
-        code: status.code(),
+    ChaosRun {
+        exit_code: status.code(),
         verdict: serde_json::from_str(&read("verdict.json")).unwrap(),
-        faults: lines("faults.jsonl"),
-        history: lines("history.jsonl"),
+        faults: read_json_lines("faults.jsonl"),
+        history: read_json_lines("history.jsonl"),
         report: read("report.html"),
-        said,
+        output: printed,
     }
 }
 
-fn passes(dir: &Path, args: &[&str], faults: usize) -> Run {
-    let run = chaos(dir, args);
-    assert_eq!(run.code, Some(0), "{}", run.said);
+fn assert_chaos_passes(dir: &Path, args: &[&str], fault_count: usize) -> ChaosRun {
+    let run = run_chaos(dir, args);
+
+    assert_eq!(run.exit_code, Some(0), "{}", run.output);
     assert_eq!(run.verdict["conclusion"], "passed");
-    assert_eq!(run.faults.len(), faults);
-    assert!(run.said.contains("\nPASSED: "), "{}", run.said);
+    assert_eq!(run.faults.len(), fault_count);
+    assert!(run.output.contains("\nPASSED: "), "{}", run.output);
     assert!(run.report.contains("<svg ") && run.report.ends_with("</html>\n"));
     assert!(
-        end_of(&run.history, true) >= end_of(&run.history, false),
+        last_end_ns(&run.history, true) >= last_end_ns(&run.history, false),
         "all watches ended before the last operation"
     );
     run
 }
 
 /// Whether a record is the read of a restored cluster. No other one has a revision.
-fn is_of_restored(record: &Value) -> bool {
+fn is_restored_cluster_read(record: &Value) -> bool {
     record["request"]["read"]["revision"].is_u64()
 }
 
 /// When the last watch ended or, if not `watches`, the last other operation.
-fn end_of(history: &[Value], watches: bool) -> Option<u64> {
-    let is_wanted = |record: &&Value| {
-        record["request"].get("watch").is_some() == watches && !is_of_restored(record)
-    };
+fn last_end_ns(history: &[Value], watches: bool) -> Option<u64> {
     history
         .iter()
-        .filter(is_wanted)
+        .filter(|record| {
+            record["request"].get("watch").is_some() == watches && !is_restored_cluster_read(record)
+        })
         .filter_map(|record| record["end_ns"].as_u64())
         .max()
 }
 
 #[test]
-fn nothing_is_lost_when_the_leader_is_killed_and_another_stopped() {
+fn killed_or_paused_leader_loses_no_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let run = passes(dir.path(), &["kill-leader", "--rounds", "3"], 3);
+    let run = assert_chaos_passes(dir.path(), &["kill-leader", "--rounds", "3"], 3);
+
     assert!(
         run.faults
             .iter()
@@ -108,28 +113,32 @@ fn nothing_is_lost_when_the_leader_is_killed_and_another_stopped() {
         gaps.len() == 3 && gaps.iter().all(|gap| gap.as_f64().unwrap() > 100.0),
         "every fault must interrupt writes: {gaps:?}"
     );
-    passes(dir.path(), &["pause", "--rounds", "1"], 1);
-    a_history_without_operations_shows_nothing(&dir.path().join("pause---rounds-1"));
+
+    assert_chaos_passes(dir.path(), &["pause", "--rounds", "1"], 1);
+    assert_empty_history_is_inconclusive(&dir.path().join("pause---rounds-1"));
 }
 
 #[test]
 fn the_report_has_a_fault_and_its_diagnosis() {
     let dir = tempfile::tempdir().unwrap();
-    let run = passes(dir.path(), &["pause", "--rounds", "1", "--diagnosis"], 1);
+    let run = assert_chaos_passes(dir.path(), &["pause", "--rounds", "1", "--diagnosis"], 1);
     assert!(run.report.contains("member-hangs"), "{}", run.report);
 }
 
 /// Checks the same run again, with an empty history.
-fn a_history_without_operations_shows_nothing(run: &Path) {
-    std::fs::write(run.join("history.jsonl"), "").unwrap();
-    let again = quorate().args(["chaos", "--again"]).arg(run).run();
-    let said = String::from_utf8_lossy(&again.stdout);
-    assert_eq!(again.status.code(), Some(2), "{said}");
-    assert!(said.contains("only 0 operations were answered"), "{said}");
+fn assert_empty_history_is_inconclusive(run_dir: &Path) {
+    std::fs::write(run_dir.join("history.jsonl"), "").unwrap();
+    let recheck = quorate().args(["chaos", "--again"]).arg(run_dir).run();
+    let stdout = String::from_utf8_lossy(&recheck.stdout);
+    assert_eq!(recheck.status.code(), Some(2), "{stdout}");
+    assert!(
+        stdout.contains("only 0 operations were answered"),
+        "{stdout}"
+    );
 }
 
 #[test]
-fn nothing_is_lost_when_the_leader_is_cut_off() {
+fn partitioned_leader_loses_no_writes() {
     let dir = tempfile::tempdir().unwrap();
     let need = Need {
         what: "network namespaces and nft",
@@ -144,7 +153,8 @@ fn nothing_is_lost_when_the_leader_is_cut_off() {
     if !need.is_met(probe.succeeds()) {
         return;
     }
-    passes(
+
+    assert_chaos_passes(
         dir.path(),
         &["partition", "--rounds", "2", "--shape", "symmetric"],
         2,
@@ -163,14 +173,16 @@ fn a_node_whose_disk_was_full_recovers_automatically() {
     if !need.is_met(is_root && has_loop_device) {
         return;
     }
-    passes(dir.path(), &["full-disk", "--rounds", "2"], 2);
+
+    assert_chaos_passes(dir.path(), &["full-disk", "--rounds", "2"], 2);
 }
 
 #[test]
 fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
-    let Some(minio) = crate::copies::minio() else {
+    let Some(minio) = crate::copies::minio_binary() else {
         return;
     };
+
     let dir = tempfile::tempdir().unwrap();
     // How many writes the restored cluster lacks depends on the speed of the machine.
     let args = [
@@ -181,24 +193,25 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
         "30000",
         &format!("--minio={minio}"),
     ];
-    let mut history = passes(dir.path(), &args, 3).history;
+    let mut history = assert_chaos_passes(dir.path(), &args, 3).history;
 
     let restored = history
         .iter_mut()
-        .find(|record| is_of_restored(record))
+        .find(|record| is_restored_cluster_read(record))
         .unwrap();
     restored["outcome"]["ok"]["reply"]["read"]
         .as_array_mut()
         .unwrap()
         .pop()
         .unwrap();
-    let run = folder(dir.path(), &args);
+    let run_dir = output_dir(dir.path(), &args);
     let lines: Vec<String> = history.iter().map(|record| format!("{record}\n")).collect();
-    std::fs::write(run.join("history.jsonl"), lines.concat()).unwrap();
-    let again = quorate().args(["chaos", "--again"]).arg(run).run();
+    std::fs::write(run_dir.join("history.jsonl"), lines.concat()).unwrap();
+
+    let recheck = quorate().args(["chaos", "--again"]).arg(run_dir).run();
     assert_eq!(
-        again.status.code(),
+        recheck.status.code(),
         Some(1),
-        "a missing key must be noticed: {again:?}"
+        "a missing key must be noticed: {recheck:?}"
     );
 }

@@ -23,7 +23,7 @@ fn git(dir: &Path, line: &str) -> String {
 }
 
 /// A new repository with copies of these files of the project. None if the test must be skipped.
-fn repository(files: &[&str]) -> Option<TempDir> {
+fn create_repository(files: &[&str]) -> Option<TempDir> {
     let need = Need {
         what: "Git",
         cure: "install the Debian package git",
@@ -31,6 +31,7 @@ fn repository(files: &[&str]) -> Option<TempDir> {
     if !need.is_met(Command::new("git").arg("--version").output().is_ok()) {
         return None;
     }
+
     let dir = tempfile::tempdir().unwrap();
     git(dir.path(), "init --quiet");
     for file in files {
@@ -49,13 +50,15 @@ fn with_autocrlf_scripts_start_and_fixtures_keep_their_bytes() {
         "scripts/chaos/run",
         "scripts/chaos/kill-leader",
     ];
-    let Some(dir) = repository(&files) else {
+    let Some(dir) = create_repository(&files) else {
         return;
     };
+
     let fixture = "tests/fuzzing/fuzz/corpus/rest/mixed";
     let bytes = "one\r\ntwo\n";
     fs::create_dir_all(dir.path().join(fixture).parent().unwrap()).unwrap();
     fs::write(dir.path().join(fixture), bytes).unwrap();
+
     git(dir.path(), "add .");
     git(dir.path(), "checkout-index --all --prefix=clone/");
 
@@ -70,9 +73,10 @@ fn with_autocrlf_scripts_start_and_fixtures_keep_their_bytes() {
 
 #[test]
 fn default_data_directories_are_ignored() {
-    let Some(dir) = repository(&[".gitignore"]) else {
+    let Some(dir) = create_repository(&[".gitignore"]) else {
         return;
     };
+
     for data in [
         "default.quorate",
         "n1.quorate",
@@ -82,5 +86,6 @@ fn default_data_directories_are_ignored() {
         fs::create_dir(dir.path().join(data)).unwrap();
         fs::write(dir.path().join(data).join("LOCK"), "").unwrap();
     }
+
     assert_eq!(git(dir.path(), "status --porcelain"), "?? .gitignore\n");
 }

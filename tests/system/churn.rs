@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_client::{AutopilotMember, Client};
+use kv_client::Client;
 use kv_proto::etcdserverpb::RangeRequest;
 use quorate_harness::{Cluster, Launcher, Wait, put_request};
 use rand::rngs::StdRng;
@@ -17,16 +17,16 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 /// Number of changes by default.
-const CHANGES: usize = 8;
+const DEFAULT_CHANGES: usize = 8;
 /// Number of machines. At least three of them are running at any time.
 const MACHINES: usize = 6;
-const FOUNDERS: usize = 3;
+const INITIAL_MEMBERS: usize = 3;
 /// Timeout for the cluster to settle after a change. This includes the removal of a dead member.
-const REST_WITHIN: Duration = Duration::from_secs(90);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a process to end.
-const END_WITHIN: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a write. It allows for elections on a busy machine, in a build without optimization.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A change to a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,44 +45,45 @@ enum Change {
     Die,
 }
 
-struct Fleet {
+struct TestCluster {
     cluster: Cluster,
     client: Client,
 }
 
-impl Fleet {
-    async fn found() -> Fleet {
+impl TestCluster {
+    async fn bootstrap() -> TestCluster {
         let flags = [
             "--leave-on-terminate",
             "--reap-after=8s",
             "--snapshot-count=200",
         ];
         let mut cluster = Launcher::new(MACHINES)
-            .joining(FOUNDERS)
+            .joining(INITIAL_MEMBERS)
             .flags(flags)
             .prepare();
-        for founder in &mut cluster.nodes[..FOUNDERS] {
-            founder.start_again();
+        for node in &mut cluster.nodes[..INITIAL_MEMBERS] {
+            node.start_again();
         }
-        let mut fleet = Fleet {
+
+        let mut fixture = TestCluster {
             client: cluster.client(),
             cluster,
         };
-        fleet.at_rest().await;
-        fleet
+        fixture.wait_until_settled().await;
+        fixture
     }
 
     /// Waits until the members are exactly the running nodes, all are healthy, and as many as
     /// possible are voters.
-    async fn at_rest(&mut self) {
-        let wait = Wait::new("the cluster settles", REST_WITHIN);
-        while let Err(why) = self.is_at_rest().await {
+    async fn wait_until_settled(&mut self) {
+        let wait = Wait::new("the cluster settles", SETTLE_TIMEOUT);
+        while let Err(reason) = self.check_settled().await {
             self.cluster.check();
-            wait.pause(why).await.unwrap();
+            wait.pause(reason).await.unwrap();
         }
     }
 
-    async fn is_at_rest(&self) -> Result<(), String> {
+    async fn check_settled(&self) -> Result<(), String> {
         let mut expected = BTreeSet::new();
         for i in self.cluster.running() {
             let member = &self.cluster.members[i];
@@ -93,23 +94,28 @@ impl Fleet {
                 .ok_or("no header")?;
             expected.insert((member.name.clone(), format!("{:x}", header.member_id)));
         }
+
         let report = self
             .client
             .autopilot()
             .await
             .map_err(|error| error.to_string())?;
-        let named = |member: &AutopilotMember| (member.name.clone(), member.id.clone());
-        let members: BTreeSet<(String, String)> = report.members.iter().map(named).collect();
+        let members: BTreeSet<(String, String)> = report
+            .members
+            .iter()
+            .map(|member| (member.name.clone(), member.id.clone()))
+            .collect();
         let learners = report
             .members
             .iter()
             .filter(|member| member.role == "learner")
             .count();
         let voters = report.members.len() - learners;
+
         // A learner remains one only if the number of voters would become even, or there are
         // already five.
-        let all_vote = learners == 0 || voters == 5 || (learners == 1 && voters % 2 == 1);
-        if report.healthy && members == expected && all_vote {
+        let is_fully_promoted = learners == 0 || voters == 5 || (learners == 1 && voters % 2 == 1);
+        if report.healthy && members == expected && is_fully_promoted {
             Ok(())
         } else {
             Err(format!("{report:?}, expected {expected:?}"))
@@ -117,105 +123,111 @@ impl Fleet {
     }
 
     /// The changes that do not cost the quorum.
-    fn possible(&self) -> Vec<Change> {
+    fn possible_changes(&self) -> Vec<Change> {
         let running = self.cluster.running().len();
         let mut possible = vec![Change::Restart, Change::Wipe];
         if running < MACHINES {
             possible.extend([Change::Join, Change::Join]);
         }
-        if running > FOUNDERS {
+        if running > INITIAL_MEMBERS {
             possible.extend([Change::Remove, Change::Leave, Change::Die]);
         }
         possible
     }
 
-    async fn make(&mut self, change: Change, at: usize) {
+    async fn apply_change(&mut self, change: Change, index: usize) {
         match change {
-            Change::Join => self.cluster.nodes[at].start_again(),
+            Change::Join => self.cluster.nodes[index].start_again(),
             Change::Remove => {
                 let members = self.client.member_list(true).await.unwrap().members;
-                let name = &self.cluster.members[at].name;
+                let name = &self.cluster.members[index].name;
                 let member = members.iter().find(|member| member.name == *name).unwrap();
                 self.client.member_remove(member.id).await.unwrap();
-                self.cluster.nodes[at].wait_for_exit(END_WITHIN).await;
-                self.cluster.wipe(at);
+                self.cluster.nodes[index].wait_for_exit(EXIT_TIMEOUT).await;
+                self.cluster.wipe(index);
             }
             // The node keeps its data directory, so that it can rejoin with it.
             Change::Leave => {
-                let status = self.cluster.nodes[at].terminate(END_WITHIN).await;
+                let status = self.cluster.nodes[index].terminate(EXIT_TIMEOUT).await;
                 assert!(status.success(), "{status}");
             }
             Change::Restart => {
-                self.cluster.nodes[at].kill();
-                self.cluster.nodes[at].start_again();
+                self.cluster.nodes[index].kill();
+                self.cluster.nodes[index].start_again();
             }
             Change::Wipe => {
-                self.cluster.nodes[at].kill();
-                self.cluster.wipe(at);
-                self.cluster.nodes[at].start_again();
+                self.cluster.nodes[index].kill();
+                self.cluster.wipe(index);
+                self.cluster.nodes[index].start_again();
             }
             Change::Die => {
-                self.cluster.nodes[at].kill();
-                self.cluster.wipe(at);
+                self.cluster.nodes[index].kill();
+                self.cluster.wipe(index);
             }
         }
     }
 }
 
 /// Writes keys one after the other, and counts those that were acknowledged.
-struct Load {
+struct WriteLoad {
     /// Locked to pause the writes.
-    gate: Arc<Mutex<()>>,
+    pause_lock: Arc<Mutex<()>>,
     written: Arc<AtomicUsize>,
-    longest: Arc<Mutex<Duration>>,
+    longest_write: Arc<Mutex<Duration>>,
     stop: Arc<AtomicBool>,
     writer: JoinHandle<()>,
 }
 
-impl Load {
-    fn start(client: Client) -> Load {
-        let (gate, written, longest): (Arc<Mutex<()>>, Arc<AtomicUsize>, Arc<Mutex<Duration>>) =
-            Default::default();
+impl WriteLoad {
+    fn start(client: Client) -> WriteLoad {
+        let pause_lock = Arc::new(Mutex::new(()));
+        let written = Arc::new(AtomicUsize::new(0));
+        let longest_write = Arc::new(Mutex::new(Duration::ZERO));
         let stop = Arc::new(AtomicBool::new(false));
+
         let writer = {
-            let gate = gate.clone();
+            let pause_lock = pause_lock.clone();
             let written = written.clone();
-            let longest = longest.clone();
+            let longest_write = longest_write.clone();
             let stop = stop.clone();
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    let _going = gate.lock().await;
+                    let _guard = pause_lock.lock().await;
                     let key = format!("churn/{:08}", written.load(Ordering::Relaxed));
                     let request = put_request(key, vec![7_u8; 200]);
+
                     let began = Instant::now();
                     // A write with an unknown outcome can be repeated, because it writes the same
                     // value.
                     let writing = async { while client.put(request.clone()).await.is_err() {} };
-                    let done = tokio::time::timeout(WRITTEN_WITHIN, writing).await;
-                    done.expect("a write in time");
+                    let result = tokio::time::timeout(WRITE_TIMEOUT, writing).await;
+                    result.expect("a write in time");
+
                     written.fetch_add(1, Ordering::Relaxed);
-                    let mut longest = longest.lock().await;
-                    *longest = longest.max(began.elapsed());
+                    let mut longest_write = longest_write.lock().await;
+                    *longest_write = longest_write.max(began.elapsed());
                 }
             })
         };
-        Load {
-            gate,
+
+        WriteLoad {
+            pause_lock,
             written,
-            longest,
+            longest_write,
             stop,
             writer,
         }
     }
 
     /// The duration of the longest write since the last call.
-    async fn gap(&self) -> Duration {
-        std::mem::take(&mut *self.longest.lock().await)
+    async fn take_longest_write(&self) -> Duration {
+        std::mem::take(&mut *self.longest_write.lock().await)
     }
 
-    async fn end(self, client: &Client) {
+    async fn stop_and_verify(self, client: &Client) {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.await.unwrap();
+
         let written = self.written.load(Ordering::Relaxed);
         let request = RangeRequest {
             key: "churn/".into(),
@@ -223,13 +235,13 @@ impl Load {
             count_only: true,
             ..Default::default()
         };
-        let found = client.range(request).await.unwrap().count;
-        assert_eq!(found as usize, written, "acknowledged writes were lost");
+        let stored = client.range(request).await.unwrap().count;
+        assert_eq!(stored as usize, written, "acknowledged writes were lost");
         println!("{written} writes, none lost");
     }
 }
 
-fn from_environment<T: std::str::FromStr>(name: &str, default: T) -> T {
+fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| {
         value.parse().unwrap_or_else(|_| panic!("{name}={value}"))
@@ -237,46 +249,51 @@ fn from_environment<T: std::str::FromStr>(name: &str, default: T) -> T {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go_under_load() {
-    let changes = from_environment("QUORATE_CHURN", CHANGES);
-    let seed = from_environment("QUORATE_CHURN_SEED", rand::random());
+async fn membership_changes_under_load_lose_no_writes() {
+    let changes = env_or("QUORATE_CHURN", DEFAULT_CHANGES);
+    let seed = env_or("QUORATE_CHURN_SEED", rand::random());
     println!("{changes} changes, QUORATE_CHURN_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
-    let mut fleet = Fleet::found().await;
-    let load = Load::start(fleet.client.clone());
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut fixture = TestCluster::bootstrap().await;
+    let load = WriteLoad::start(fixture.client.clone());
+
     let mut gaps: BTreeMap<Change, Vec<Duration>> = BTreeMap::new();
-    let began = Instant::now();
+    let test_start = Instant::now();
     for n in 0..changes {
-        let possible = fleet.possible();
-        let change = possible[random.random_range(0..possible.len())];
-        let choice: Vec<usize> = (0..MACHINES)
-            .filter(|i| fleet.cluster.nodes[*i].is_started() != (change == Change::Join))
+        let possible = fixture.possible_changes();
+        let change = possible[rng.random_range(0..possible.len())];
+        let candidates: Vec<usize> = (0..MACHINES)
+            .filter(|i| fixture.cluster.nodes[*i].is_started() != (change == Change::Join))
             .collect();
-        let at = choice[random.random_range(0..choice.len())];
-        let started = Instant::now();
-        fleet.make(change, at).await;
-        fleet.at_rest().await;
-        let gap = load.gap().await;
+        let index = candidates[rng.random_range(0..candidates.len())];
+
+        let change_start = Instant::now();
+        fixture.apply_change(change, index).await;
+        fixture.wait_until_settled().await;
+        let gap = load.take_longest_write().await;
         println!(
             "{n}: {change:?} {}: {} ms without a write, {} ms to rest",
-            fleet.cluster.members[at].name,
+            fixture.cluster.members[index].name,
             gap.as_millis(),
-            started.elapsed().as_millis()
+            change_start.elapsed().as_millis()
         );
         gaps.entry(change).or_default().push(gap);
-        let _silence = load.gate.lock().await;
-        let hashes = fleet.cluster.hashes().await;
+
+        let _pause_guard = load.pause_lock.lock().await;
+        let hashes = fixture.cluster.hashes().await;
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     }
+
     for (change, mut gaps) in gaps {
         gaps.sort();
         let median = gaps[gaps.len() / 2];
-        let longest = gaps[gaps.len() - 1];
+        let longest_write = gaps[gaps.len() - 1];
         println!(
-            "{change:?}: {} times, time without a write: median {median:?}, maximum {longest:?}",
+            "{change:?}: {} times, time without a write: median {median:?}, maximum {longest_write:?}",
             gaps.len()
         );
     }
-    println!("{changes} changes in {:?}", began.elapsed());
-    load.end(&fleet.client).await;
+
+    println!("{changes} changes in {:?}", test_start.elapsed());
+    load.stop_and_verify(&fixture.client).await;
 }

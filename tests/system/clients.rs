@@ -13,27 +13,27 @@ use tokio::net::TcpStream;
 
 const PAGE: &str = include_str!("../../docs/start/clients.md");
 /// The balancer of `quorate demo`, which the program uses.
-const DEMO: &str = "127.0.0.1:2379";
+const DEMO_ADDRESS: &str = "127.0.0.1:2379";
 /// The limit for a client to continue, also after the leader was killed.
-const PRINTED_WITHIN: Duration = Duration::from_secs(30);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first part of the page between these two texts.
-fn between(begin: &str, end: &str) -> &'static str {
+fn page_text_between(begin: &str, end: &str) -> &'static str {
     let (_, rest) = PAGE.split_once(begin).unwrap();
     rest.split_once(end).unwrap().0
 }
 
 /// The package that the page names. It depends on gRPC's library.
-pub(crate) fn library() -> Option<PathBuf> {
-    installed(between("pip install ", "\n"))
+pub(crate) fn install_python_client() -> Option<PathBuf> {
+    install_pypi_package(page_text_between("pip install ", "\n"))
 }
 
 /// Installs a package from PyPI, once for each build directory. If that is impossible, the test
 /// counts as skipped.
-pub(crate) fn installed(package: &str) -> Option<PathBuf> {
+pub(crate) fn install_pypi_package(package: &str) -> Option<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
     if !dir.exists() {
-        let unfinished = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let staging_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let pip = Command::new("python3")
             .args([
                 "-m",
@@ -44,7 +44,7 @@ pub(crate) fn installed(package: &str) -> Option<PathBuf> {
                 package,
                 "--target",
             ])
-            .arg(unfinished.path())
+            .arg(staging_dir.path())
             .status();
         let need = Need {
             what: "a client library from PyPI",
@@ -53,15 +53,16 @@ pub(crate) fn installed(package: &str) -> Option<PathBuf> {
         if !need.is_met(pip.is_ok_and(|status| status.success())) {
             return None;
         }
+
         // Another test may have installed it meanwhile.
-        let renamed = std::fs::rename(unfinished.path(), &dir);
+        let renamed = std::fs::rename(staging_dir.path(), &dir);
         assert!(dir.exists(), "{renamed:?}");
     }
     Some(dir)
 }
 
-async fn prints(program: &Process, line: &str) {
-    eventually_within(line, PRINTED_WITHIN, || async {
+async fn wait_for_line(program: &Process, line: &str) {
+    eventually_within(line, CLIENT_TIMEOUT, || async {
         let log = program.log();
         log.lines()
             .any(|printed| printed == line)
@@ -72,7 +73,7 @@ async fn prints(program: &Process, line: &str) {
 }
 
 /// OpenStack's etcd3gw parses each chunk of a watch of the JSON gateway as a message.
-async fn messages_are_chunks(address: &str, system: &System) {
+async fn assert_one_message_per_chunk(address: &str, system: &System) {
     let watch = r#"{"create_request": {"key": "bGFyZ2U="}}"#;
     let mut connection = BufReader::new(TcpStream::connect(address).await.unwrap());
     let request = format!(
@@ -80,11 +81,14 @@ async fn messages_are_chunks(address: &str, system: &System) {
         watch.len()
     );
     connection.write_all(request.as_bytes()).await.unwrap();
+
+    // Skip the response headers.
     let mut line = String::new();
     while line != "\r\n" {
         line.clear();
         connection.read_line(&mut line).await.unwrap();
     }
+
     for number in 0..3 {
         let mut size = String::new();
         connection.read_line(&mut size).await.unwrap();
@@ -96,6 +100,7 @@ async fn messages_are_chunks(address: &str, system: &System) {
             number == 0,
             "{address}"
         );
+
         put(system.client(), "large", vec![b'v'; 200_000])
             .await
             .unwrap();
@@ -104,7 +109,7 @@ async fn messages_are_chunks(address: &str, system: &System) {
 
 /// gRPC's core sends the list of addresses as `:authority`. The others are those of etcd's Go
 /// client 3.5.0 and of etcdctl 3.4.
-const AUTHORITIES: &str = r##"
+const AUTHORITIES_SCRIPT: &str = r##"
 import grpc
 for address in sys.argv[1:]:
     for authority in [None, f"#initially=[http://{address}]", f"http://{address}"]:
@@ -116,41 +121,46 @@ for address in sys.argv[1:]:
 "##;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_written_for_etcd() {
-    let Some(library) = library() else { return };
+async fn etcd_clients_work_and_survive_leader_loss() {
+    let Some(library) = install_python_client() else {
+        return;
+    };
+
     let mut system = System::start(3).await;
     let node = system.cluster.urls()[0].replace("http://", "");
     let addresses = [system.kv_address(), node];
     for address in &addresses {
-        messages_are_chunks(address, &system).await;
+        assert_one_message_per_chunk(address, &system).await;
     }
+
     let dir = tempfile::tempdir().unwrap();
     let python = |name, code: &str| {
         let code = format!("import sys; sys.path.insert(0, {library:?})\n{code}");
         let args = [&["-u".to_owned(), "-c".to_owned(), code][..], &addresses].concat();
         Process::start_program(Path::new("python3"), name, dir.path(), args)
     };
-    let mut calls = python("authorities", AUTHORITIES);
+    let mut calls = python("authorities", AUTHORITIES_SCRIPT);
     assert!(
-        calls.wait_for_exit(PRINTED_WITHIN).await.success(),
+        calls.wait_for_exit(CLIENT_TIMEOUT).await.success(),
         "{}",
         calls.log()
     );
 
-    let code = between("```python\n", "```");
-    assert!(code.contains(DEMO));
-    let program = python("colors", &code.replace(DEMO, &system.kv_address()));
-    prints(&program, "swapped: True").await;
-    prints(&program, "color: green").await;
+    let code = page_text_between("```python\n", "```");
+    assert!(code.contains(DEMO_ADDRESS));
+    let program = python("colors", &code.replace(DEMO_ADDRESS, &system.kv_address()));
+    wait_for_line(&program, "swapped: True").await;
+    wait_for_line(&program, "color: green").await;
 
     let leader = system.cluster.leader().await;
     system.cluster.nodes[leader].kill();
-    eventually_within("a write", PRINTED_WITHIN, || async {
-        let done = put(system.client(), "color", "red").await;
-        done.map(drop).map_err(|error| error.to_string())
+    eventually_within("a write", CLIENT_TIMEOUT, || async {
+        let result = put(system.client(), "color", "red").await;
+        result.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    prints(&program, "color: red").await;
+    wait_for_line(&program, "color: red").await;
+
     let worker = RangeRequest {
         key: "workers/python".into(),
         ..RangeRequest::default()

@@ -12,7 +12,7 @@ use quorate_harness::{
 };
 
 /// A command for `line`, whose first word is the name under which the program is called.
-fn called_as(line: &str) -> Command {
+fn command_with_arg0(line: &str) -> Command {
     let mut words = line.split_whitespace();
     let mut command = quorate();
     command.arg0(words.next().unwrap()).args(words);
@@ -32,10 +32,11 @@ fn quorate_in(dir: &Path, args: &[&str]) -> Result<String, String> {
 }
 
 #[test]
-fn wrong_flags_end_with_2_and_leave_nothing_behind() {
+fn invalid_flags_exit_with_2_and_create_no_data_dir() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let variable = [("QUORATE_HEARTBEAT_INTERVAL", "5000")];
+
     for (args, variables, expected) in [
         (&["--frobnicate"][..], &[][..], "--frobnicate"),
         (&["--election-timeout=soon"], &[], "--election-timeout"),
@@ -68,6 +69,7 @@ fn wrong_flags_end_with_2_and_leave_nothing_behind() {
             .env_clear()
             .envs(variables.iter().copied())
             .run();
+
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{args:?}: {stderr}");
         assert!(stderr.contains(expected), "{args:?}: {stderr}");
@@ -76,7 +78,7 @@ fn wrong_flags_end_with_2_and_leave_nothing_behind() {
 }
 
 #[test]
-fn links_stand_for_the_parts_of_the_system() {
+fn symlink_name_selects_the_component() {
     let dir = tempfile::tempdir().unwrap();
     for (name, args, expected) in [
         ("kv-node", &["--help"][..], "--initial-cluster "),
@@ -92,27 +94,30 @@ fn links_stand_for_the_parts_of_the_system() {
         if !link.exists() {
             std::os::unix::fs::symlink(quorate_path(), &link).unwrap();
         }
+
         let printed = Command::new(&link).args(args).run().text();
         assert!(printed.contains(expected), "{name} {args:?}: {printed}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_started_by_the_command_that_restoring_it_prints() {
+async fn restore_prints_a_command_that_starts_the_node() {
     make_files_open();
     let system = System::start(1).await;
-    let kv = system.kv_address();
+    let endpoint = system.kv_address();
     let dir = tempfile::tempdir().unwrap();
+
     quorate_in(
         dir.path(),
-        &["put", "greeting", "hello", "--endpoints", &kv],
+        &["put", "greeting", "hello", "--endpoints", &endpoint],
     )
     .unwrap();
     quorate_in(
         dir.path(),
-        &["snapshot", "save", "backup.db", "--endpoints", &kv],
+        &["snapshot", "save", "backup.db", "--endpoints", &endpoint],
     )
     .unwrap();
+
     let data = "a directory";
     let printed = quorate_in(
         dir.path(),
@@ -139,6 +144,7 @@ async fn a_backup_is_started_by_the_command_that_restoring_it_prints() {
         dir.path().join(data).join("wal").exists(),
         "the node uses the restored directory"
     );
+
     node.kill();
     for private in ["backup.db", data] {
         assert_eq!(open_to_others(&dir.path().join(private)), [] as [&Path; 0]);
@@ -150,20 +156,19 @@ async fn defragmenting_through_the_balancer_reaches_every_member() {
     let system = System::start(3).await;
     let members = system.cluster.urls();
     let dir = tempfile::tempdir().unwrap();
-    let finished = |urls: &[String]| -> String {
-        let line = |url: &String| format!("Finished defragmenting etcd member[{url}]\n");
-        urls.iter().map(line).collect()
+    let expected_output = |urls: &[String]| -> String {
+        urls.iter()
+            .map(|url| format!("Finished defragmenting etcd member[{url}]\n"))
+            .collect()
     };
-    let sorted = |printed: String| {
-        let mut lines: Vec<&str> = printed.lines().collect();
-        lines.sort_unstable();
-        lines
-            .iter()
-            .map(|line| format!("{line}\n"))
-            .collect::<String>()
-    };
-    let all = quorate_in(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
-    assert_eq!(sorted(all), finished(&members));
-    let one = quorate_in(dir.path(), &["defrag", "--endpoints", &members[1]]).unwrap();
-    assert_eq!(one, finished(&members[1..2]));
+
+    let via_balancer =
+        quorate_in(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
+    let mut lines: Vec<&str> = via_balancer.lines().collect();
+    lines.sort_unstable();
+    let sorted = lines.join("\n") + "\n";
+    assert_eq!(sorted, expected_output(&members));
+
+    let via_member = quorate_in(dir.path(), &["defrag", "--endpoints", &members[1]]).unwrap();
+    assert_eq!(via_member, expected_output(&members[1..2]));
 }

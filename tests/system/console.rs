@@ -22,22 +22,22 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::demo::{Demo, PORTS};
+use super::demo::{Demo, PORT_COUNT};
 
 /// Size of the pictures.
-const PICTURE: (u32, u32) = (1280, 1060);
+const SCREENSHOT_SIZE: (u32, u32) = (1280, 1060);
 /// Keys in the test of a large folder, unless `QUORATE_CONSOLE_KEYS` says otherwise. With
 /// 1,000,000, the test takes minutes.
-const KEYS: usize = 5_000;
+const DEFAULT_KEY_COUNT: usize = 5_000;
 /// Operations per transaction.
-const KEYS_AT_A_TIME: usize = 128;
+const KEYS_PER_TXN: usize = 128;
 /// Transactions at a time. One after the other, a million keys would take too long.
 const WRITERS: usize = 8;
 /// How often the page is drawn to measure how long that takes.
 const FRAMES: u32 = 100;
 /// A demo has fewer nodes, so this adds some to each report. It also keeps the function that the
 /// page calls every second to draw itself.
-const SEVEN_NODES: &str = "
+const FAKE_SEVEN_NODES: &str = "
     const [parse, repeat] = [JSON.parse, setInterval];
     JSON.parse = (text) => {
         const value = parse(text);
@@ -54,7 +54,7 @@ const SEVEN_NODES: &str = "
         return repeat(run, ms);
     };";
 /// Draws the page with other figures each time, and returns whether it shows them.
-const DRAW: &str = "return new Promise((done) => setTimeout(() => {
+const DRAW_FRAMES: &str = "return new Promise((done) => setTimeout(() => {
         const shown = () => document.querySelector('.members').textContent;
         const before = shown();
         for (let frame = 0; frame < FRAMES; frame++) {
@@ -70,7 +70,7 @@ const DRAW: &str = "return new Promise((done) => setTimeout(() => {
 
 /// The queues of locks are always empty, as if each lock had been released just before its queue is
 /// loaded. Counts how often that happens.
-const RELEASED: &str = "
+const FAKE_RELEASED_LOCKS: &str = "
     const ask = window.fetch;
     window.released = 0;
     window.fetch = (path, options) => {
@@ -89,39 +89,43 @@ const COUNT_USAGE: &str = "
     };";
 
 /// The names in the tables of a page.
-const NAMES: &str =
+const ROW_NAMES: &str =
     "return [...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.textContent)";
 /// The label or the text of the element with the focus.
-const FOCUSED: &str =
+const FOCUSED_LABEL: &str =
     "return document.activeElement.ariaLabel ?? document.activeElement.textContent";
 /// Keys, as the browser's protocol writes them.
-const UP: &str = "\u{e013}";
+const ARROW_UP: &str = "\u{e013}";
 const ESCAPE: &str = "\u{e00c}";
 
 /// A demo with an open console.
-struct Console {
+struct ConsoleFixture {
     demo: Demo,
     browser: Browser,
     _dir: tempfile::TempDir,
 }
 
-impl Console {
-    /// With the lesson, the load of the demo runs as well.
-    async fn open(with_lesson: bool) -> Console {
-        Console::open_with(with_lesson, &["--ephemeral", "--no-web-apps"]).await
+impl ConsoleFixture {
+    /// With the tour, the load of the demo runs as well.
+    async fn open(with_tour: bool) -> ConsoleFixture {
+        ConsoleFixture::open_with(with_tour, &["--ephemeral", "--no-web-apps"]).await
     }
 
-    async fn open_with(with_lesson: bool, flags: &[&str]) -> Console {
+    async fn open_with(with_tour: bool, flags: &[&str]) -> ConsoleFixture {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORTS), flags);
-        let line = demo.line(&["see the cluster"]).await;
-        demo.line(&["Ctrl-C"]).await;
-        let browser = Browser::open(PICTURE.0, true).await;
+        let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), flags);
+        let line = demo.wait_for_line(&["see the cluster"]).await;
+        demo.wait_for_line(&["Ctrl-C"]).await;
+
+        let browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
         let address = line.split_whitespace().last().unwrap();
-        let plain = address.split('#').next().unwrap();
-        browser.go(if with_lesson { address } else { plain }).await;
+        let plain_address = address.split('#').next().unwrap();
+        browser
+            .go(if with_tour { address } else { plain_address })
+            .await;
         browser.sees("can lose 1 node").await;
-        Console {
+
+        ConsoleFixture {
             demo,
             browser,
             _dir: dir,
@@ -146,12 +150,12 @@ impl Console {
 
     /// Waits until the page shows a leader, and returns its name. On a busy machine, there can be
     /// an election at any time.
-    async fn leader(&self) -> String {
-        self.next_leader("").await
+    async fn wait_for_leader(&self) -> String {
+        self.wait_for_new_leader("").await
     }
 
     /// Waits until the page shows another leader than this one, and returns its name.
-    async fn next_leader(&self, old: &str) -> String {
+    async fn wait_for_new_leader(&self, old: &str) -> String {
         let script = "return document.querySelector('.member.leader h2')?.textContent ?? ''";
         eventually("another leader", || async {
             match self.browser.run(script).await.as_str().unwrap() {
@@ -163,7 +167,7 @@ impl Console {
     }
 
     /// Lets the page note when it first shows another leader than this one.
-    async fn time_next_leader(&self, old: &str) {
+    async fn start_leader_timer(&self, old: &str) {
         let script = "const note = () => {
                 const name = document.querySelector('.member.leader h2')?.textContent;
                 if (name && name !== 'OLD') window.shownAt ??= Date.now();
@@ -174,8 +178,8 @@ impl Console {
     }
 
     /// How many milliseconds after its election the page showed the leader for which
-    /// [`Console::time_next_leader`] has waited.
-    async fn shown_after_ms(&self) -> f64 {
+    /// [`ConsoleFixture::start_leader_timer`] has waited.
+    async fn leader_display_delay_ms(&self) -> f64 {
         let script = "const times = [...document.querySelectorAll('.timeline .election time')].map((time) => Date.parse(time.dateTime));
             const elected = times.findLast((time) => time >= window.timedFrom);
             return elected ? window.shownAt - elected : null";
@@ -187,7 +191,7 @@ impl Console {
     }
 
     /// Waits until a script returns this.
-    async fn shows(&self, script: &str, expected: Value) {
+    async fn wait_for_value(&self, script: &str, expected: Value) {
         eventually("the page", || async {
             match self.browser.run(script).await {
                 shown if shown == expected => Ok(()),
@@ -208,9 +212,9 @@ impl Console {
         log_in(&self.browser, name, password).await;
     }
 
-    async fn end(mut self) {
+    async fn stop(mut self) {
         self.demo.signal(Signal::INT);
-        assert!(self.demo.ended().await.success());
+        assert!(self.demo.wait_for_exit().await.success());
     }
 }
 
@@ -228,7 +232,8 @@ async fn save_screenshot(browser: &Browser, name: &str) {
     let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) else {
         return;
     };
-    browser.resize(PICTURE.0, PICTURE.1).await;
+
+    browser.resize(SCREENSHOT_SIZE.0, SCREENSHOT_SIZE.1).await;
     for (mode, is_dark) in [("light", false), ("dark", true)] {
         browser.set_dark_mode(is_dark).await;
         browser
@@ -237,28 +242,31 @@ async fn save_screenshot(browser: &Browser, name: &str) {
     }
 }
 
-/// Somebody kills the leader with a click, follows the lesson, and cuts a node off.
+/// Somebody kills the leader with a click, follows the tour, and cuts a node off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_and_a_partition_can_be_watched() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(true).await;
+
+    let console = ConsoleFixture::open(true).await;
     let browser = &console.browser;
     browser.press("Next").await;
-    let first = console.leader().await;
-    console.time_next_leader(&first).await;
-    browser.press(&format!("Kill: {first}")).await;
-    let second = console.next_leader(&first).await;
-    let after_ms = console.shown_after_ms().await;
+
+    let old_leader = console.wait_for_leader().await;
+    console.start_leader_timer(&old_leader).await;
+    browser.press(&format!("Kill: {old_leader}")).await;
+    let new_leader = console.wait_for_new_leader(&old_leader).await;
+    let after_ms = console.leader_display_delay_ms().await;
     println!("the page showed the new leader {after_ms} ms after its election");
     browser
-        .sees(&format!("{second} got the votes of a majority"))
+        .sees(&format!("{new_leader} got the votes of a majority"))
         .await;
+
     browser.run("scrollTo(0, document.body.scrollHeight)").await;
     browser.press("Back to the tour ↑").await;
     browser
-        .sees(&format!("{first} has not responded for"))
+        .sees(&format!("{old_leader} has not responded for"))
         .await;
     browser.sees("Press Start on its card").await;
     browser
@@ -266,8 +274,9 @@ async fn an_election_and_a_partition_can_be_watched() {
         .await;
     browser.run("scrollTo(0, 0)").await;
     save_screenshot(browser, "console").await;
+
     browser.press("Next").await;
-    browser.press(&format!("Start: {first}")).await;
+    browser.press(&format!("Start: {old_leader}")).await;
     browser
         .sees("It asked the leader for everything that it had missed")
         .await;
@@ -276,47 +285,70 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.sees("committed by a majority").await;
     // The demo's console is behind its balancer.
     browser.sees("balancer request forwarded").await;
+    assert_partition_is_shown(&console).await;
+    assert_quorum_loss_is_shown(&console).await;
+
+    browser.press("Slow disk: n1").await;
+    browser.sees("Slow disk: each write to it takes").await;
+    browser.press("Stop slowing the disk: n1").await;
+    console.stop().await;
+}
+
+async fn assert_partition_is_shown(console: &ConsoleFixture) {
+    let browser = &console.browser;
 
     // The others elect a new leader, and the old one knows that it does not lead any more.
-    let lost = console.leader().await;
-    browser.press(&format!("Cut off: {lost}")).await;
-    console.next_leader(&lost).await;
-    let number: u16 = lost.trim_start_matches('n').parse().unwrap();
-    let alone = Browser::open(PICTURE.0, true).await;
-    alone
+    let isolated = console.wait_for_leader().await;
+    browser.press(&format!("Cut off: {isolated}")).await;
+    console.wait_for_new_leader(&isolated).await;
+    let number: u16 = isolated.trim_start_matches('n').parse().unwrap();
+    let isolated_browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
+    isolated_browser
         .go(&format!(
             "http://127.0.0.1:{}/",
             console.demo.base_port + 10 * number
         ))
         .await;
-    alone
+    isolated_browser
         .sees("No leader: 1 of 3 voters responds, but 2 are needed")
         .await;
+
     // Only the read that may be outdated gets a response from it.
     browser.press("Compare reads").await;
-    browser.sees(&format!("{lost}no answer")).await;
+    browser.sees(&format!("{isolated}no answer")).await;
     let row = format!(
-        "return [...document.querySelectorAll('.lesson tr')].find((row) => row.textContent.startsWith('{lost}')).textContent"
+        "return [...document.querySelectorAll('.lesson tr')].find((row) => row.textContent.startsWith('{isolated}')).textContent"
     );
     let row = browser.run(&row).await;
     assert!(row.as_str().unwrap().ends_with(" old"), "{row}");
-    browser.press(&format!("Reconnect: {lost}")).await;
-    alone.sees("can lose 1 node").await;
-    alone.press("Write a test key").await;
-    alone.sees("request forwarded to the leader").await;
+
+    browser.press(&format!("Reconnect: {isolated}")).await;
+    isolated_browser.sees("can lose 1 node").await;
+    isolated_browser.press("Write a test key").await;
+    isolated_browser
+        .sees("request forwarded to the leader")
+        .await;
     browser
         .sees("2 faults injected: no lost writes or incorrect reads so far")
         .await;
+}
+
+async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
+    let browser = &console.browser;
 
     // Without a majority, nobody knows whether a value is current.
     for name in ["n1", "n2"] {
         browser.press(&format!("Kill: {name}")).await;
     }
     browser.sees("No leader: 1 of 3 voters responds").await;
-    let words = "return ['.dot .small', '.badge'].map((part) => [...document.querySelectorAll(part)].map((word) => word.textContent).join())";
+    let labels_script = "return ['.dot .small', '.badge'].map((part) => [...document.querySelectorAll(part)].map((word) => word.textContent).join())";
     let expected = "unreachable,unreachable,no leader";
-    assert_eq!(browser.run(words).await, json!([expected, expected]));
+    assert_eq!(
+        browser.run(labels_script).await,
+        json!([expected, expected])
+    );
     browser.sees("No write has been acknowledged for").await;
+
     browser.press("Compare reads").await;
     browser.sees("it is unknown whether").await;
     browser.press("Add a node").await;
@@ -328,6 +360,7 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press("Save a backup").await;
     browser.sees("n3 is not known to be up to date").await;
     browser.press("Cluster").await;
+
     // The balancer's page has the reason, too.
     let stats =
         quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
@@ -336,41 +369,41 @@ async fn an_election_and_a_partition_can_be_watched() {
         page.contains("[-]leader failed").then_some(()).ok_or(page)
     })
     .await;
+
     browser.press("Start: n1").await;
     browser
         .sees("2 of 3 voters respond: cannot lose another node")
         .await;
-
-    browser.press("Slow disk: n1").await;
-    browser.sees("Slow disk: each write to it takes").await;
-    browser.press("Stop slowing the disk: n1").await;
-    console.end().await;
 }
 
 /// A node that hangs closes no connection. If it serves the page, the page must find another one
 /// without help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_page_leaves_a_node_that_hangs() {
+async fn console_fails_over_from_a_hung_node() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(true).await;
+
+    let console = ConsoleFixture::open(true).await;
     let browser = &console.browser;
-    let serving = "return document.querySelector('.state').textContent.match(/as seen by (n.)/)[1]";
-    let first = browser.run(serving).await;
+    let serving_node_script =
+        "return document.querySelector('.state').textContent.match(/as seen by (n.)/)[1]";
+    let first = browser.run(serving_node_script).await;
+
     browser
         .press(&format!("Pause: {}", first.as_str().unwrap()))
         .await;
     let paused = std::time::Instant::now();
+
     eventually("a report from another node", || async {
-        match browser.run(serving).await {
+        match browser.run(serving_node_script).await {
             node if node == first => Err(format!("the page still shows the report of {node}")),
             _ => Ok(()),
         }
     })
     .await;
     println!("the page found another node after {:?}", paused.elapsed());
-    console.end().await;
+    console.stop().await;
 }
 
 /// Somebody takes the whole tour in a small window. The buttons that a step needs are beside its
@@ -380,15 +413,20 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(true).await;
+
+    let console = ConsoleFixture::open(true).await;
     let browser = &console.browser;
     browser.resize(1280, 800).await;
     browser.press("Next").await;
-    let first = console.leader().await;
+    let leader = console.wait_for_leader().await;
+
     for (buttons, expected) in [
-        (vec![format!("Kill {first}")], "got the votes of a majority"),
         (
-            vec![format!("Start {first}")],
+            vec![format!("Kill {leader}")],
+            "got the votes of a majority",
+        ),
+        (
+            vec![format!("Start {leader}")],
             "It asked the leader for everything",
         ),
         (
@@ -402,6 +440,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
         browser.sees(expected).await;
         browser.press("Next").await;
     }
+
     browser.press("Start n1").await;
     browser.press("Start n2").await;
     // Whichever leads now. The buttons on the cards do not contain a name.
@@ -411,6 +450,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     browser.press("Compare reads").await;
     browser.sees("The old leader still runs").await;
     browser.sees("No write was acknowledged for").await;
+
     // The text still explains what the nodes answered.
     let reconnect = "//button[starts-with(., 'Reconnect n')]";
     browser.act(reconnect, "click", json!({})).await;
@@ -437,7 +477,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     browser
         .sees("n4 is a learner: it replicates data but does not vote, so it adds no fault tolerance. Add another node")
         .await;
-    console.end().await;
+    console.stop().await;
 }
 
 /// The page draws the latest figures, and its charts must not invent what was not measured. The
@@ -448,9 +488,10 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
-    browser.add_init_script(SEVEN_NODES).await;
+    browser.add_init_script(FAKE_SEVEN_NODES).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
@@ -461,9 +502,10 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
         }
     })
     .await;
+
     let before_ms = browser.script_ms().await;
     let is_drawn = browser
-        .run(&DRAW.replace("FRAMES", &FRAMES.to_string()))
+        .run(&DRAW_FRAMES.replace("FRAMES", &FRAMES.to_string()))
         .await;
     let frame_ms = (browser.script_ms().await - before_ms) / f64::from(FRAMES);
     println!("drawing seven nodes takes {frame_ms:.2} ms");
@@ -475,25 +517,26 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     let expected =
         "M250.0 70L250.0 35.0L255.0 0.0L255.0 70ZM295.0 70L295.0 35.0L300.0 70.0L300.0 70Z";
     assert_eq!(browser.run(outline).await, json!(expected));
-    console.end().await;
+    console.stop().await;
 }
 
 /// Writes `count` keys below `many/`, each in a folder of its own.
 async fn write_folders(client: &Client, count: usize) {
-    let operation = |number: usize| RequestOp {
-        request: Some(Op::RequestPut(put_request(
-            format!("many/{number:07}/x"),
-            "1",
-        ))),
-    };
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         let client = client.clone();
         writers.spawn(async move {
-            for first in (writer * KEYS_AT_A_TIME..count).step_by(WRITERS * KEYS_AT_A_TIME) {
-                let keys = first..(first + KEYS_AT_A_TIME).min(count);
+            for first in (writer * KEYS_PER_TXN..count).step_by(WRITERS * KEYS_PER_TXN) {
+                let keys = first..(first + KEYS_PER_TXN).min(count);
                 let txn = TxnRequest {
-                    success: keys.map(operation).collect(),
+                    success: keys
+                        .map(|number| RequestOp {
+                            request: Some(Op::RequestPut(put_request(
+                                format!("many/{number:07}/x"),
+                                "1",
+                            ))),
+                        })
+                        .collect(),
                     ..TxnRequest::default()
                 };
                 client.txn(txn).await.unwrap();
@@ -509,17 +552,26 @@ async fn keys_can_be_browsed_and_changed() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
-    let browser = &console.browser;
+
+    let console = ConsoleFixture::open(false).await;
     let client = console.client();
+    check_key_browsing(&console, &client).await;
+    check_key_editing(&console.browser, &client).await;
+    check_key_history(&console, &client).await;
+    console.stop().await;
+}
+
+async fn check_key_browsing(console: &ConsoleFixture, client: &Client) {
+    let browser = &console.browser;
     for number in 0..50 {
         let markup = format!("<img src=x onerror=document.title='{number}'>\"'&lt;");
-        put(&client, format!("markup/{markup}"), markup)
+        put(client, format!("markup/{markup}"), markup)
             .await
             .unwrap();
     }
-    let count = std::env::var("QUORATE_CONSOLE_KEYS").map_or(KEYS, |count| count.parse().unwrap());
-    write_folders(&client, count).await;
+    let count = std::env::var("QUORATE_CONSOLE_KEYS")
+        .map_or(DEFAULT_KEY_COUNT, |count| count.parse().unwrap());
+    write_folders(client, count).await;
 
     browser.go(&console.url("keys")).await;
     browser.press("markup/").await;
@@ -540,12 +592,13 @@ async fn keys_can_be_browsed_and_changed() {
 
     // A key with the name of its folder, and two that are not text.
     for key in [&b"dir/"[..], b"dir/a", b"\xfe", b"\xff"] {
-        put(&client, key, "").await.unwrap();
+        put(client, key, "").await.unwrap();
     }
     browser.go(&console.url("keys/dir/")).await;
     browser.sees("(empty name)").await;
     browser.press("all keys").await;
     browser.sees("markup/").await;
+
     let rows = browser
         .run("return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)")
         .await;
@@ -563,8 +616,10 @@ async fn keys_can_be_browsed_and_changed() {
         );
     }
     browser.press("dir/").await;
+}
 
-    put(&client, "greeting", "hello").await.unwrap();
+async fn check_key_editing(browser: &Browser, client: &Client) {
+    put(client, "greeting", "hello").await.unwrap();
     browser.press("all keys").await;
     browser.press("greeting").await;
     browser.press("Edit").await;
@@ -581,7 +636,7 @@ async fn keys_can_be_browsed_and_changed() {
 
     // Somebody else writes the key while it is being edited.
     browser.press("Edit").await;
-    put(&client, "greeting", "again").await.unwrap();
+    put(client, "greeting", "again").await.unwrap();
     browser.press("Write").await;
     browser.sees("Another client has modified this key").await;
     browser.press("Close").await;
@@ -599,10 +654,11 @@ async fn keys_can_be_browsed_and_changed() {
     browser
         .sees("Waiting for changes to keys that begin with gree")
         .await;
+
     // The page does not say when the node has begun to watch.
     let is_listed = "return /written greeting revision [0-9,]+, seen at [0-9]/.test(document.querySelector('.changes').textContent)";
     eventually("the change", || async {
-        put(&client, "greeting", "once more").await.unwrap();
+        put(client, "greeting", "once more").await.unwrap();
         if browser.run(is_listed).await == json!(true) {
             Ok(())
         } else {
@@ -613,19 +669,24 @@ async fn keys_can_be_browsed_and_changed() {
     browser
         .act("//label[normalize-space()='Live']", "click", json!({}))
         .await;
+}
+
+async fn check_key_history(console: &ConsoleFixture, client: &Client) {
+    let browser = &console.browser;
 
     // The history includes deletions and what was before them.
     for value in ["<b>red</b>", "green"] {
-        put(&client, "color", value).await.unwrap();
+        put(client, "color", value).await.unwrap();
         let request = DeleteRangeRequest {
             key: "color".into(),
             ..DeleteRangeRequest::default()
         };
         client.delete_range(request).await.unwrap();
     }
+
     // Keys that a program has deleted take up one line.
     for number in 0..3 {
-        put(&client, format!("jobs/{number}"), "").await.unwrap();
+        put(client, format!("jobs/{number}"), "").await.unwrap();
     }
     let jobs = DeleteRangeRequest {
         key: "jobs/".into(),
@@ -633,6 +694,7 @@ async fn keys_can_be_browsed_and_changed() {
         ..DeleteRangeRequest::default()
     };
     client.delete_range(jobs).await.unwrap();
+
     browser.go(&console.url("keys/")).await;
     browser.press("Deleted keys").await;
     browser
@@ -647,6 +709,7 @@ async fn keys_can_be_browsed_and_changed() {
             "//summary/following::button[starts-with(normalize-space(), '2 deleted at revision')]",
         )
         .await;
+
     let deleted = "//section//button[starts-with(normalize-space(), 'color deleted')]";
     browser.act(deleted, "click", json!({})).await;
     browser.sees("No earlier revisions.").await;
@@ -665,8 +728,9 @@ async fn keys_can_be_browsed_and_changed() {
         }
     })
     .await;
+
     // The history lasts until it is compacted, which the page reports.
-    let written = put(&client, "color", "blue").await.unwrap();
+    let written = put(client, "color", "blue").await.unwrap();
     let request = CompactionRequest {
         revision: written,
         physical: true,
@@ -680,7 +744,6 @@ async fn keys_can_be_browsed_and_changed() {
         browser.run(history).await,
         json!([["created", "new: blue\n"]])
     );
-    console.end().await;
 }
 
 /// A folder that was deleted by mistake comes back after a preview, and so does an old value.
@@ -689,17 +752,19 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     let client = console.client();
     write_folders(&client, 300).await;
-    let all = DeleteRangeRequest {
+    let delete_all = DeleteRangeRequest {
         key: "many/".into(),
         range_end: "many0".into(),
         ..DeleteRangeRequest::default()
     };
-    let deleted = client.delete_range(all).await.unwrap();
+    let deleted = client.delete_range(delete_all).await.unwrap();
     let before = deleted.header.unwrap().revision - 1;
+
     browser.go(&console.url("keys")).await;
     browser.press("Deleted keys").await;
     browser.press("Restore many/").await;
@@ -719,12 +784,12 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     browser.sees("This changes 1 key.").await;
     browser.act(confirm, "click", json!({})).await;
     browser.finds("//div[@class='viewer']/pre[.='1']").await;
-    console.end().await;
+    console.stop().await;
 }
 
 /// Enables authentication. The administrators get the role root, and all users the password
 /// `secret`.
-async fn enable_users(client: &Client, administrators: &[&str], others: &[&str]) {
+async fn enable_auth(client: &Client, administrators: &[&str], others: &[&str]) {
     for name in administrators.iter().chain(others) {
         let add = AuthUserAddRequest {
             name: (*name).to_owned(),
@@ -733,6 +798,7 @@ async fn enable_users(client: &Client, administrators: &[&str], others: &[&str])
         };
         client.user_add(add).await.unwrap();
     }
+
     for name in administrators {
         let user = (*name).to_owned();
         let role = "root".to_owned();
@@ -741,6 +807,7 @@ async fn enable_users(client: &Client, administrators: &[&str], others: &[&str])
             .await
             .unwrap();
     }
+
     client.auth_enable().await.unwrap();
 }
 
@@ -750,20 +817,22 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     write_folders(&console.client(), 10_000).await;
     // A name is text, whatever it contains.
     let name = "<i>ada";
-    enable_users(&console.client(), &["root", name], &[]).await;
+    enable_auth(&console.client(), &["root", name], &[]).await;
     let ada = console.client_with(Some(Credentials::new(name, Some("secret"))));
-    let all = DeleteRangeRequest {
+
+    let delete_all = DeleteRangeRequest {
         key: "many/".into(),
         range_end: "many0".into(),
         ..DeleteRangeRequest::default()
     };
     let revision = ada
-        .delete_range(all)
+        .delete_range(delete_all)
         .await
         .unwrap()
         .header
@@ -777,6 +846,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
     browser.press("Deleted keys").await;
     browser.press("History of many/").await;
     browser.finds("//h2[.='History of many/']").await;
+
     let newest = "//ol[@class='revisions']/li[1]";
     for text in [
         "deleted 10,000 keys",
@@ -788,6 +858,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
             .finds(&format!("{newest}[contains(., '{text}')]"))
             .await;
     }
+
     let age = "return Date.now() - Date.parse(document.querySelector('.revisions time').dateTime)";
     let age_ms = browser.run(age).await.as_f64().unwrap();
     assert!(age_ms.abs() < 600_000.0, "deleted {age_ms} ms ago");
@@ -812,9 +883,9 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
     browser.press("0000000/x").await;
     let authors = "return [...document.querySelectorAll('.revisions .author')].map((name) => name.textContent)";
     console
-        .shows(authors, json!(["root", name, "anonymous"]))
+        .wait_for_value(authors, json!(["root", name, "anonymous"]))
         .await;
-    console.end().await;
+    console.stop().await;
 }
 
 /// Administrators see who loads the store. For others the page does not ask, because each refusal
@@ -824,11 +895,13 @@ async fn only_administrators_see_who_loads_the_store() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     write_folders(&console.client(), 300).await;
-    enable_users(&console.client(), &["root", "ada"], &["bob"]).await;
+    enable_auth(&console.client(), &["root", "ada"], &["bob"]).await;
     let ada = console.client_with(Some(Credentials::new("ada", Some("secret"))));
+
     browser.add_init_script(COUNT_USAGE).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
@@ -837,6 +910,7 @@ async fn only_administrators_see_who_loads_the_store() {
     browser
         .finds("//ul[@aria-label='Largest prefixes']/li[a='many/'][contains(., '300 keys')]")
         .await;
+
     let is_listed = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
         document.querySelector(`[aria-label='Top ${list}']`).innerText.includes(name))";
     // The lists are about the last second.
@@ -855,9 +929,9 @@ async fn only_administrators_see_who_loads_the_store() {
     browser
         .finds("//ul[starts-with(@data-empty, 'Requires the root role')]")
         .await;
-    let asked = "return [window.askedForUsage, document.querySelector('.usage').hidden]";
-    assert_eq!(browser.run(asked).await, json!([0, true]));
-    console.end().await;
+    let usage_script = "return [window.askedForUsage, document.querySelector('.usage').hidden]";
+    assert_eq!(browser.run(usage_script).await, json!([0, true]));
+    console.stop().await;
 }
 
 /// Tables show a part of what there is, the search finds the rest, and menus need no pointer.
@@ -866,28 +940,35 @@ async fn tables_have_a_search_and_menus() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     let client = console.client();
     for number in 0..120 {
         let name = format!("team-{number:03}");
         client.role_add(AuthRoleAddRequest { name }).await.unwrap();
     }
+
     browser.go(&console.url("users")).await;
     browser.sees("20 more are not shown").await;
     console.search("M-119").await;
-    console.shows(NAMES, json!(["team-119"])).await;
+    console.wait_for_value(ROW_NAMES, json!(["team-119"])).await;
 
     browser.tab_to("Actions for role team-119").await;
     browser.type_keys(quorate_browser::ENTER).await;
-    console.shows(FOCUSED, json!("Add a permission")).await;
+    console
+        .wait_for_value(FOCUSED_LABEL, json!("Add a permission"))
+        .await;
     browser.type_keys(ESCAPE).await;
     console
-        .shows(FOCUSED, json!("Actions for role team-119"))
+        .wait_for_value(FOCUSED_LABEL, json!("Actions for role team-119"))
         .await;
+
     browser.type_keys(quorate_browser::ENTER).await;
-    browser.type_keys(UP).await;
-    console.shows(FOCUSED, json!("Delete the role")).await;
+    browser.type_keys(ARROW_UP).await;
+    console
+        .wait_for_value(FOCUSED_LABEL, json!("Delete the role"))
+        .await;
     browser.type_keys(quorate_browser::ENTER).await;
     browser.press("Allow changes").await;
     browser.sees(" role delete team-119").await;
@@ -897,8 +978,8 @@ async fn tables_have_a_search_and_menus() {
     browser.go(&console.url("members")).await;
     browser.sees("follower").await;
     console.search("n2").await;
-    console.shows(NAMES, json!(["n2"])).await;
-    console.end().await;
+    console.wait_for_value(ROW_NAMES, json!(["n2"])).await;
+    console.stop().await;
 }
 
 /// Everything that a click changes can also be changed from a shell, and the page says how.
@@ -907,7 +988,8 @@ async fn buttons_and_problems_come_with_commands() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     let client = console.client();
     // The second one has no name, like all clients that wait for a lock.
@@ -921,6 +1003,7 @@ async fn buttons_and_problems_come_with_commands() {
         };
         client.put(request).await.unwrap();
     }
+
     let name = "ann's".to_owned();
     let password = "secret".to_owned();
     let add = AuthUserAddRequest {
@@ -934,7 +1017,8 @@ async fn buttons_and_problems_come_with_commands() {
     browser.resize(390, 800).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
-    let outside = "return [...document.querySelectorAll('nav a, main button, code')].filter((it) => \
+
+    let overflow_script = "return [...document.querySelectorAll('nav a, main button, code')].filter((it) => \
         it.getBoundingClientRect().right > innerWidth).map((it) => it.textContent)";
     for (page, entry, command) in [
         ("members", "Remove the member", " member remove "),
@@ -949,20 +1033,23 @@ async fn buttons_and_problems_come_with_commands() {
             .await;
         browser.press(entry).await;
         browser.sees(command).await;
-        assert_eq!(browser.run(outside).await, json!([]), "{page}");
+        assert_eq!(browser.run(overflow_script).await, json!([]), "{page}");
         browser.press("Cancel").await;
     }
+
     browser.press("Disable editing").await;
     browser.go(&console.url("backups")).await;
     browser.sees(" snapshot save ").await;
-    assert_eq!(browser.run(outside).await, json!([]));
+    assert_eq!(browser.run(overflow_script).await, json!([]));
+
     browser.go(&console.url("leases")).await;
     browser.sees("worker-7 has held it for ").await;
     browser
         .finds("//li[starts-with(., 'Lease ')][contains(., ' has waited for ')]")
         .await;
     browser.sees("jobs (lock or election)").await;
-    browser.run(RELEASED).await;
+
+    browser.run(FAKE_RELEASED_LOCKS).await;
     // The second time, the page has drawn the result of the first one.
     eventually("an empty queue", || async {
         match browser.run("return window.released").await {
@@ -971,13 +1058,21 @@ async fn buttons_and_problems_come_with_commands() {
         }
     })
     .await;
-    let is_denied =
+    let has_empty_notice =
         "return [...document.querySelectorAll('.empty')].some((card) => card.checkVisibility())";
     assert_eq!(
-        browser.run(is_denied).await,
+        browser.run(has_empty_notice).await,
         json!(false),
         "a lease is said to hold a lock, but nobody to hold one"
     );
+
+    check_member_roles(&console).await;
+    check_alarm_command(&console, &client).await;
+    console.stop().await;
+}
+
+async fn check_member_roles(console: &ConsoleFixture) {
+    let browser = &console.browser;
 
     // Whether a member votes and whether it leads are two things, and there is no column for plans
     // without a plan.
@@ -996,13 +1091,17 @@ async fn buttons_and_problems_come_with_commands() {
         }
     })
     .await;
+}
 
+async fn check_alarm_command(console: &ConsoleFixture, client: &Client) {
+    let browser = &console.browser;
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: client.member_list(true).await.unwrap().members[0].id,
         alarm: AlarmType::Corrupt.into(),
     };
     client.alarm(alarm).await.unwrap();
+
     browser.go(&console.url("")).await;
     browser.sees("differs from that of the other members").await;
     let commands = "return [...document.querySelectorAll('.problems code')].map((code) => code.textContent).join()";
@@ -1011,6 +1110,7 @@ async fn buttons_and_problems_come_with_commands() {
         commands.as_str().unwrap().contains(" alarm disarm"),
         "{commands}"
     );
+
     browser.press("Disarm all alarms").await;
     browser.press("Allow changes").await;
     browser.press("Disarm").await;
@@ -1022,21 +1122,22 @@ async fn buttons_and_problems_come_with_commands() {
         }
     })
     .await;
-    console.end().await;
 }
 
 /// With users, the page asks for a login, and shows what that user may see.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_is_needed_where_there_are_users() {
+async fn console_requires_login_when_auth_is_enabled() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
-    enable_users(&console.client(), &["root"], &[]).await;
+    enable_auth(&console.client(), &["root"], &[]).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
+
     for (password, expected) in [
         ("wrong", "authentication failed"),
         ("secret", "can lose 1 node"),
@@ -1044,11 +1145,12 @@ async fn a_login_is_needed_where_there_are_users() {
         console.log_in("root", password).await;
         browser.sees(expected).await;
     }
+
     browser.press("Users").await;
     browser.sees("Authentication is enabled").await;
     browser.press("Log out").await;
     browser.sees("This cluster requires a login").await;
-    console.end().await;
+    console.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -1056,14 +1158,15 @@ async fn a_password_user_sees_how_to_recover_without_a_leader() {
     if !quorate_browser::exists() {
         return;
     }
+
     let mut cluster = Launcher::new(2).start().await;
     let url = cluster.urls()[0].clone();
     let mut config = Config::new([url.clone()]);
     config.request_timeout = DEADLINE;
-    enable_users(&Client::new(config).unwrap(), &["root"], &[]).await;
+    enable_auth(&Client::new(config).unwrap(), &["root"], &[]).await;
     cluster.nodes[1].kill();
 
-    let browser = Browser::open(PICTURE.0, true).await;
+    let browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
     browser.go(&format!("{url}/console/")).await;
     log_in(&browser, "root", "secret").await;
     browser.sees("quorate recover --help").await;

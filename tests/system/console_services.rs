@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 /// Each service with its paths and instances. The time of a lease is left out, because it passes.
-const SERVICES: &str = "const texts = (parent, part) => [...parent.querySelectorAll(part)].map((it) => it.textContent.replace(/^\\d+ min/, 'N min'));
+const SERVICE_ROWS: &str = "const texts = (parent, part) => [...parent.querySelectorAll(part)].map((it) => it.textContent.replace(/^\\d+ min/, 'N min'));
     return [...document.querySelectorAll('.services tbody tr')].map((row) => [
         row.querySelector('.service').textContent,
         texts(row, '.paths li'),
@@ -20,7 +20,7 @@ const SERVICES: &str = "const texts = (parent, part) => [...parent.querySelector
     ])";
 
 /// A node, and a browser that shows its page.
-struct Page {
+struct ServicesPage {
     browser: Browser,
     client: Client,
     url: String,
@@ -28,8 +28,8 @@ struct Page {
     _dir: tempfile::TempDir,
 }
 
-impl Page {
-    async fn open() -> Page {
+impl ServicesPage {
+    async fn open() -> ServicesPage {
         let dir = tempfile::tempdir().unwrap();
         let (node, client) = single_node(dir.path()).await;
         let address = eventually("the node's URL", || async {
@@ -40,10 +40,11 @@ impl Page {
                 .ok_or("not published".to_owned())
         })
         .await;
+
         let url = format!("{address}/console/#/services");
         let browser = Browser::open(1280, true).await;
         browser.go(&url).await;
-        Page {
+        ServicesPage {
             browser,
             client,
             url,
@@ -60,7 +61,7 @@ impl Page {
     }
 
     /// Waits until a script returns this.
-    async fn shows(&self, script: &str, expected: Value) {
+    async fn wait_for_value(&self, script: &str, expected: Value) {
         eventually("the page", || async {
             match self.browser.run(script).await {
                 shown if shown == expected => Ok(()),
@@ -85,7 +86,7 @@ fn announcement_request(name: &str, value: impl Into<Vec<u8>>, lease: i64) -> Pu
     }
 }
 
-async fn follows_instances(page: &Page) {
+async fn check_instance_updates(page: &ServicesPage) {
     let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
     let named = r#"{"address": "http://a:1", "name": "web-10", "host": "a", "path": ["/", "/admin/"], "health": "/up"}"#;
     page.put("web/a", named, lease).await;
@@ -96,16 +97,17 @@ async fn follows_instances(page: &Page) {
     page.put("web", r#"{"path": "/admin"}"#, 0).await;
     let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;
-    let by_hand = "web-2 | b:2 | http | default | none, never expires | unknown";
+
+    let without_lease = "web-2 | b:2 | http | default | none, never expires | unknown";
     let search =
         "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left | unknown";
     let web = [
-        by_hand,
+        without_lease,
         "web-10 | http://a:1 | http | /up | N min of 60 min left | unknown",
     ];
     let paths = ["/", "/admin reserved"];
     let expected = json!([["search", [], [search]], ["web", paths, web]]);
-    page.shows(SERVICES, expected).await;
+    page.wait_for_value(SERVICE_ROWS, expected).await;
 
     page.browser.press("web-10").await;
     page.browser.finds("//h2[.='services/web/a']").await;
@@ -116,21 +118,22 @@ async fn follows_instances(page: &Page) {
 
     page.browser.sees("web-10").await;
     page.client.lease_revoke(lease).await.unwrap();
-    page.shows(SERVICES, json!([["web", paths, [by_hand]]]))
+    page.wait_for_value(SERVICE_ROWS, json!([["web", paths, [without_lease]]]))
         .await;
+
     page.put("web/b", r#"{"address": "c:3"}"#, 0).await;
     page.browser.sees("c:3").await;
-    let last = DeleteRangeRequest {
+    let delete_last = DeleteRangeRequest {
         key: "services/web/b".into(),
         ..DeleteRangeRequest::default()
     };
-    page.client.delete_range(last).await.unwrap();
-    page.shows(SERVICES, json!([["web", ["/admin reserved"], []]]))
+    page.client.delete_range(delete_last).await.unwrap();
+    page.wait_for_value(SERVICE_ROWS, json!([["web", ["/admin reserved"], []]]))
         .await;
 }
 
-async fn explains_mistakes(page: &Page) {
-    let mistakes = [
+async fn check_invalid_announcements(page: &ServicesPage) {
+    let cases = [
         (
             "a b/1",
             r#"{"address": "a:1"}"#,
@@ -163,17 +166,22 @@ async fn explains_mistakes(page: &Page) {
         ),
         (MARKUP, "{}", "The key must have the form"),
     ];
-    for (name, value, _) in mistakes {
+
+    for (name, value, _) in cases {
         page.put(name, value, 0).await;
     }
     let long = format!("{MARKUP}{}", "W".repeat(5000));
-    let odd = json!({"address": "javascript:1", "name": long, "health": format!("/{long}")});
-    page.put(&format!("odd/{MARKUP}"), odd.to_string(), 0).await;
-    for (name, _, reason) in mistakes {
+    let with_markup =
+        json!({"address": "javascript:1", "name": long, "health": format!("/{long}")});
+    page.put(&format!("odd/{MARKUP}"), with_markup.to_string(), 0)
+        .await;
+
+    for (name, _, reason) in cases {
         let row = format!("//li[a='services/{name}'][contains(span, '{reason}')]");
         page.browser.finds(&row).await;
     }
     page.browser.sees(&format!("{MARKUP}WWW")).await;
+
     let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz", "paths": "/a"}"#;
     page.put("odd/2", unusable, 0).await;
     page.browser.sees("The field protocol has no effect").await;
@@ -184,11 +192,12 @@ async fn explains_mistakes(page: &Page) {
     page.browser
         .sees("The timeout must be a string with a unit")
         .await;
+
     page.browser.resize(360, 800).await;
-    let harm = "const { scrollWidth, clientWidth } = document.documentElement;
+    let safety_script = "const { scrollWidth, clientWidth } = document.documentElement;
         const foreign = document.querySelectorAll('main img, main a:not([href^=\"#/keys/\"])');
         return [foreign.length, document.body.textContent.includes('secret'), scrollWidth - clientWidth]";
-    assert_eq!(page.browser.run(harm).await, json!([0, false, 0]));
+    assert_eq!(page.browser.run(safety_script).await, json!([0, false, 0]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,16 +205,17 @@ async fn announcements_are_shown_as_they_come_and_go() {
     if !quorate_browser::exists() {
         return;
     }
-    let page = Page::open().await;
-    let begin =
+
+    let page = ServicesPage::open().await;
+    let empty_hint =
         "//*[@class='card'][not(@hidden)]//code[contains(., ' announce NAME --address URL')]";
-    page.browser.finds(begin).await;
-    follows_instances(&page).await;
-    explains_mistakes(&page).await;
+    page.browser.finds(empty_hint).await;
+    check_instance_updates(&page).await;
+    check_invalid_announcements(&page).await;
 }
 
 /// Enables authentication. The user `ann` may only read `services/web/`.
-async fn restrict(client: &Client) {
+async fn enable_auth_with_restricted_user(client: &Client) {
     let role = AuthRoleAddRequest { name: "ann".into() };
     client.role_add(role).await.unwrap();
     let permission = Permission {
@@ -217,6 +227,7 @@ async fn restrict(client: &Client) {
         .role_grant_permission("ann", permission)
         .await
         .unwrap();
+
     for name in ["root", "ann"] {
         let user = AuthUserAddRequest {
             name: name.into(),
@@ -229,6 +240,7 @@ async fn restrict(client: &Client) {
         let grant = AuthUserGrantRoleRequest { user, role };
         client.user_grant_role(grant).await.unwrap();
     }
+
     client.auth_enable().await.unwrap();
 }
 
@@ -239,20 +251,22 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     if !quorate_browser::exists() {
         return;
     }
-    let page = Page::open().await;
+
+    let page = ServicesPage::open().await;
     let browser = &page.browser;
     for service in 0..25 {
-        let instance = |number| {
+        let mut instances = Vec::new();
+        for number in 0..100 {
             let name = format!("many-{service:02}/{number}");
             let value = format!(r#"{{"address": "host-{service}-{number}:80"}}"#);
             let request = Some(Op::RequestPut(announcement_request(&name, value, 0)));
-            RequestOp { request }
-        };
-        let instances = (0..100).map(instance).collect();
+            instances.push(RequestOp { request });
+        }
         page.client.change_if(vec![], instances).await.unwrap();
     }
     let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
     page.put("web/a", r#"{"address": "a:1"}"#, lease).await;
+
     browser.sees("the first 2,000 of 2,501 keys").await;
     browser.press("Show all 100").await;
     browser.sees("host-0-99:80").await;
@@ -262,9 +276,9 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         ["a:1 | a:1 | http | default | N min of 60 min left | unknown"]
     ]]);
     page.search("we").await;
-    page.shows(SERVICES, web.clone()).await;
+    page.wait_for_value(SERVICE_ROWS, web.clone()).await;
 
-    restrict(&page.client).await;
+    enable_auth_with_restricted_user(&page.client).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&page.url).await;
@@ -273,14 +287,16 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         browser.act(&path, "value", json!({ "text": text })).await;
     }
     browser.type_keys(quorate_browser::ENTER).await;
+
     browser.sees("You may not read all of services/").await;
-    page.shows(SERVICES, web.clone()).await;
+    page.wait_for_value(SERVICE_ROWS, web.clone()).await;
     let is_empty = "return document.querySelector('.empty').checkVisibility()";
     assert_eq!(
         browser.run(is_empty).await,
         false,
         "it claims that there are none"
     );
+
     page.search("web/").await;
-    page.shows(SERVICES, web).await;
+    page.wait_for_value(SERVICE_ROWS, web).await;
 }

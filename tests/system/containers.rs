@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Pause between two inspections of the containers. Without it, Docker's processes take a whole
 /// core from the nodes.
-const INSPECT_PAUSE: Duration = Duration::from_millis(500);
+const INSPECT_INTERVAL: Duration = Duration::from_millis(500);
 /// `--reap-after`. The default is ten minutes.
 const REAP_AFTER: &str = "5s";
 /// Clients that write during the test.
@@ -48,8 +48,10 @@ fn docker(args: &[&str]) -> String {
 
 /// The names of the nodes' containers, which their members have too.
 fn sorted_names(nodes: &[(String, String)]) -> Vec<String> {
-    let name = |id: &str| docker(&["inspect", "--format", "{{slice .Name 1}}", id]);
-    let mut names: Vec<String> = nodes.iter().map(|(id, _)| name(id)).collect();
+    let mut names: Vec<String> = nodes
+        .iter()
+        .map(|(id, _)| docker(&["inspect", "--format", "{{slice .Name 1}}", id]))
+        .collect();
     names.sort_unstable();
     names
 }
@@ -60,7 +62,7 @@ fn docker_succeeds(args: &[&str]) -> bool {
 
 /// The tested versions of Compose.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Compose {
+enum ComposeVersion {
     /// Version 2 or later.
     Current,
     /// Version 2, which Debian 13 has.
@@ -69,17 +71,17 @@ enum Compose {
     Legacy,
 }
 
-impl Compose {
-    fn includes(self, version: &[u8]) -> bool {
+impl ComposeVersion {
+    fn matches_version(self, version: &[u8]) -> bool {
         match self {
-            Compose::Current => !version.starts_with(b"1."),
-            Compose::Version2 => version.starts_with(b"2."),
-            Compose::Legacy => version.starts_with(b"1."),
+            ComposeVersion::Current => !version.starts_with(b"1."),
+            ComposeVersion::Version2 => version.starts_with(b"2."),
+            ComposeVersion::Legacy => version.starts_with(b"1."),
         }
     }
 
     /// The command for this version of Compose, if it is installed.
-    fn installed(self) -> Option<Vec<String>> {
+    fn installed_command(self) -> Option<Vec<String>> {
         let fetched = format!("{ROOT}/target/compose/bin/docker-compose");
         let fetched_2 = format!("{ROOT}/target/compose-2/bin/docker-compose");
         let commands: [&[&str]; 4] = [
@@ -88,26 +90,28 @@ impl Compose {
             &[&fetched_2],
             &["docker-compose"],
         ];
-        let is_it = |words: &&[&str]| {
+
+        let words = commands.into_iter().find(|words| {
             let version = Command::new(words[0])
                 .args(&words[1..])
                 .args(["version", "--short"])
                 .output();
-            version.is_ok_and(|it| it.status.success() && self.includes(&it.stdout))
-        };
-        let words = commands.into_iter().find(is_it)?;
+            version
+                .is_ok_and(|output| output.status.success() && self.matches_version(&output.stdout))
+        })?;
         Some(words.iter().map(ToString::to_string).collect())
     }
 
     /// The command for this version of Compose, or else for another one. QUORATE_COMPOSE overrides
     /// both.
-    fn preferred(self) -> Option<Vec<String>> {
+    fn preferred_command(self) -> Option<Vec<String>> {
         if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
             return Some(named.split_whitespace().map(str::to_owned).collect());
         }
-        let command = [self, Compose::Current, Compose::Legacy]
+
+        let command = [self, ComposeVersion::Current, ComposeVersion::Legacy]
             .into_iter()
-            .find_map(Compose::installed)?;
+            .find_map(ComposeVersion::installed_command)?;
         println!("using {}", command.join(" "));
         Some(command)
     }
@@ -115,65 +119,67 @@ impl Compose {
 
 /// A Compose project with a unique name, image and ports. Dropping it removes everything, including
 /// volumes and image.
-struct Project {
-    folder: &'static str,
+struct ComposeProject {
+    dir: &'static str,
     name: String,
     image: String,
     compose: Vec<String>,
     http_port: u16,
     reap_after: &'static str,
     /// Projects take turns, because the end of one removes what the build of another one may use.
-    _turn: File,
+    _lock: File,
 }
 
-impl Project {
+impl ComposeProject {
     /// Builds an image with these binaries, and starts the containers of a folder. None if the test
     /// must be skipped.
     fn up(
-        compose: Compose,
-        folder: &'static str,
+        compose: ComposeVersion,
+        dir: &'static str,
         dockerfile: &str,
         binaries: &[&str],
-    ) -> Option<Project> {
-        let project = Project::built(compose, folder, dockerfile, binaries)?;
+    ) -> Option<ComposeProject> {
+        let project = ComposeProject::build(compose, dir, dockerfile, binaries)?;
         project.compose(&["up", "-d", "--no-build"]);
         Some(project)
     }
 
-    /// Like [`Project::up`], but starts no containers.
-    fn built(
-        compose: Compose,
-        folder: &'static str,
+    /// Like [`ComposeProject::up`], but starts no containers.
+    fn build(
+        compose: ComposeVersion,
+        dir: &'static str,
         dockerfile: &str,
         binaries: &[&str],
-    ) -> Option<Project> {
+    ) -> Option<ComposeProject> {
         let need = Need {
             what: "Docker with Compose",
             cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
         };
         let compose = compose
-            .preferred()
+            .preferred_command()
             .filter(|_| docker_succeeds(&["version"]));
         if !need.is_met(compose.is_some()) {
             return None;
         }
         let compose = compose?;
+
         // The directory itself, because a file in it would belong to the first user who runs the
         // tests.
-        let turn = File::open(std::env::temp_dir()).unwrap();
-        turn.lock().unwrap();
+        let lock_file = File::open(std::env::temp_dir()).unwrap();
+        lock_file.lock().unwrap();
+
         let name = format!("quorate-test-{}", std::process::id());
         let image = format!("{name}:latest");
-        let project = Project {
-            folder,
+        let project = ComposeProject {
+            dir,
             name,
             image,
             compose,
             http_port: free_ports(3),
             reap_after: REAP_AFTER,
-            _turn: turn,
+            _lock: lock_file,
         };
-        build(&project.image, dockerfile, binaries);
+        build_image(&project.image, dockerfile, binaries);
         Some(project)
     }
 
@@ -183,12 +189,13 @@ impl Project {
             .args(&self.compose[1..])
             .args(["-p", &self.name])
             .args(args)
-            .current_dir(Path::new(ROOT).join(self.folder))
+            .current_dir(Path::new(ROOT).join(self.dir))
             .env("QUORATE_REAP_AFTER", self.reap_after)
             .env("QUORATE_HTTP_PORT", self.http_port.to_string())
             .env("SHOP_PORT", self.http_port.to_string())
             .env("LIBRARY_PORT", self.http_port.to_string())
             .env("QUORATE_KV_PORT", (self.http_port + 1).to_string());
+
         for system in ["QUORATE", "SHOP", "LIBRARY"] {
             command.env(format!("{system}_IMAGE"), &self.image).env(
                 format!("{system}_STATS_PORT"),
@@ -216,7 +223,7 @@ impl Project {
     }
 
     /// Waits until a service has `count` containers, all of them healthy.
-    async fn healthy(&self, service: &str, count: usize) {
+    async fn wait_until_healthy(&self, service: &str, count: usize) {
         eventually(
             &format!("{count} healthy containers of {service}"),
             || async {
@@ -228,7 +235,7 @@ impl Project {
                 if states.len() == count && states.iter().all(|state| state == "healthy") {
                     return Ok(());
                 }
-                tokio::time::sleep(INSPECT_PAUSE).await;
+                tokio::time::sleep(INSPECT_INTERVAL).await;
                 Err(format!("{states:?}"))
             },
         )
@@ -237,10 +244,9 @@ impl Project {
 
     /// Container ID and client endpoint of every node. The host can reach the containers directly.
     fn nodes(&self) -> Vec<(String, String)> {
-        let endpoint = |id: String| (id.clone(), format!("http://{}:2379", address(&id)));
         self.containers("kv-node")
             .into_iter()
-            .map(endpoint)
+            .map(|id| (id.clone(), format!("http://{}:2379", container_ip(&id))))
             .collect()
     }
 
@@ -258,7 +264,7 @@ impl Project {
     }
 
     /// Removes a container, and all data directories that no other node has locked.
-    fn lose(&self, id: &str) {
+    fn destroy_node(&self, id: &str) {
         docker(&["rm", "--force", id]);
         let volume = format!("{}_data:/data", self.name);
         let script = "for dir in /data/node-*; do flock -n $dir/LOCK rm -r $dir || true; done";
@@ -275,16 +281,17 @@ impl Project {
     }
 
     /// Waits until these nodes are the voters, and there are no other members.
-    async fn voters_are(&self, nodes: &[(String, String)]) {
-        self.voters_are_named(nodes, &sorted_names(nodes)).await;
+    async fn wait_for_voters(&self, nodes: &[(String, String)]) {
+        self.wait_for_voter_names(nodes, &sorted_names(nodes)).await;
     }
 
-    /// Like [`Project::voters_are`], also for containers that have been removed.
-    async fn voters_are_named(&self, nodes: &[(String, String)], expected: &[String]) {
+    /// Like [`ComposeProject::wait_for_voters`], also for containers that have been removed.
+    async fn wait_for_voter_names(&self, nodes: &[(String, String)], expected: &[String]) {
         let client = Client::new(Config::new(
             nodes.iter().map(|(_, endpoint)| endpoint.clone()),
         ))
         .unwrap();
+
         eventually("the members are the containers", || async {
             let list = client
                 .member_list(true)
@@ -306,14 +313,15 @@ impl Project {
     }
 
     /// Waits until the balancer sends requests to `count` nodes.
-    async fn balancer_has(&self, count: usize) {
+    async fn wait_for_backends(&self, count: usize) {
         let stats = format!("http://127.0.0.1:{}/stats.json", self.http_port + 2);
         eventually(&format!("{count} nodes at the balancer"), || async {
-            let answer = reqwest::get(&stats)
+            let response = reqwest::get(&stats)
                 .await
                 .map_err(|error| error.to_string())?;
             let stats: serde_json::Value =
-                answer.json().await.map_err(|error| error.to_string())?;
+                response.json().await.map_err(|error| error.to_string())?;
+
             let pools = stats["pools"].as_array().ok_or("no pools")?;
             let nodes = pools.iter().find(|pool| pool["kind"] == "node");
             match &nodes.ok_or("no pool of nodes")?["usable"] {
@@ -325,12 +333,13 @@ impl Project {
     }
 
     /// Waits until Compose has told where the form and the console are.
-    async fn prints_its_addresses(&self) {
+    async fn wait_for_printed_addresses(&self) {
         let form = format!("Register a name: http://127.0.0.1:{}/\n", self.http_port);
         let console = format!(
             "See the cluster: http://127.0.0.1:{}/console/",
             self.http_port + 1
         );
+
         eventually("the addresses of the form and the console", || async {
             let logs = self.compose(&["logs", "--no-color", "console"]);
             (logs.contains(&form) && logs.ends_with(&console))
@@ -340,12 +349,13 @@ impl Project {
         .await;
     }
 
-    async fn leader(&self) -> String {
+    async fn wait_for_leader(&self) -> String {
         let nodes = self.nodes();
         let client = Client::new(Config::new(
             nodes.iter().map(|(_, endpoint)| endpoint.clone()),
         ))
         .unwrap();
+
         eventually("a leader", || async {
             for (id, endpoint) in &nodes {
                 if let Ok(status) = client.status(endpoint).await
@@ -368,18 +378,20 @@ impl Project {
             nodes.iter().map(|(_, endpoint)| endpoint.clone()),
         ))
         .unwrap();
+
         eventually("all nodes at one revision", || async {
             let mut hashes = Vec::new();
             for (id, endpoint) in &nodes {
-                let answer = client
+                let response = client
                     .hash_kv(endpoint, 0)
                     .await
                     .map_err(|error| format!("{id}: {error}"))?;
                 hashes.push(StateHash {
-                    revision: answer.header.ok_or("no header")?.revision,
-                    hash: answer.hash,
+                    revision: response.header.ok_or("no header")?.revision,
+                    hash: response.hash,
                 });
             }
+
             if hashes
                 .iter()
                 .all(|hash| hash.revision == hashes[0].revision)
@@ -393,7 +405,7 @@ impl Project {
     }
 }
 
-impl Drop for Project {
+impl Drop for ComposeProject {
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Ok(logs) = self
@@ -402,6 +414,7 @@ impl Drop for Project {
         {
             eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
         }
+
         let mut remove = Command::new("docker");
         remove.args(["image", "rm", "-f", &self.image]);
         let mut prune = Command::new("docker");
@@ -412,6 +425,7 @@ impl Drop for Project {
             "--filter",
             "label=quorate-builder=quorate",
         ]);
+
         for mut command in [
             self.command(&["down", "-v", "--remove-orphans", "-t", "2"]),
             remove,
@@ -426,16 +440,16 @@ impl Drop for Project {
 }
 
 /// The IP address of a container, which has only one network.
-fn address(id: &str) -> String {
+fn container_ip(id: &str) -> String {
     let address = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
     docker(&["inspect", "--format", address, id])
 }
 
 /// Builds the image, from the sources or around the binaries under test.
-fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
-    if std::env::var("QUORATE_CONTAINER_BUILD").is_ok_and(|how| how == "source") {
-        step("base images, and the image from the sources", || {
-            base_images().run().assert_success();
+fn build_image(image: &str, dockerfile: &str, binaries: &[&str]) {
+    if std::env::var("QUORATE_CONTAINER_BUILD").is_ok_and(|mode| mode == "source") {
+        run_timed("base images, and the image from the sources", || {
+            base_images_command().run().assert_success();
             docker(&[
                 "build",
                 "-q",
@@ -447,48 +461,50 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
             ]);
         });
     } else {
-        step("base image, and the image", || {
-            build_around(image, dockerfile, binaries)
+        run_timed("base image, and the image", || {
+            build_image_from_binaries(image, dockerfile, binaries)
         });
     }
+
     let version = docker(&["run", "--rm", image, "kv-client", "--version"]);
     let without_commit = version.split(" (").next().unwrap();
     assert_eq!(
         without_commit,
         concat!("kv-client ", env!("CARGO_PKG_VERSION"))
     );
-    has_ca_certificates(image);
-    has_time_zones(image);
+    assert_has_ca_certificates(image);
+    assert_has_time_zones(image);
 }
 
 /// Without the time zone database, a local time would be read as UTC, and `revert` would choose the
 /// wrong hour.
-fn has_time_zones(image: &str) {
+fn assert_has_time_zones(image: &str) {
     let date = ["run", "--rm", "--env=TZ=Asia/Tokyo", "--entrypoint=date"];
     let offset = docker(&[&date[..], &[image, "+%z"]].concat());
     assert_eq!(offset, "+0900", "the base image lacks tzdata");
 }
 
-fn base_images() -> Command {
+fn base_images_command() -> Command {
     Command::new(Path::new(ROOT).join("scripts/base-images"))
 }
 
 /// Builds the image around the binaries under test, on a Debian whose C library can run them.
 /// The context lacks deploy/docker, as in the command that release 0.1.4 documented.
-fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
+fn build_image_from_binaries(image: &str, dockerfile: &str, binaries: &[&str]) {
     let context = tempfile::tempdir().unwrap();
-    let place = |file: &str| context.path().join(file);
+    let context_path = |file: &str| context.path().join(file);
     for binary in binaries {
         let built = programs::beside(Path::new(quorate_path()), binary);
-        std::fs::copy(built, place(binary)).unwrap();
+        std::fs::copy(built, context_path(binary)).unwrap();
         // Most of the binary is debug information. If strip is not installed, the image is only
         // larger.
         let _ = Command::new("strip")
             .arg("--strip-debug")
-            .arg(place(binary))
+            .arg(context_path(binary))
             .output();
     }
-    std::fs::copy(Path::new(ROOT).join(dockerfile), place("Dockerfile")).unwrap();
+
+    std::fs::copy(Path::new(ROOT).join(dockerfile), context_path("Dockerfile")).unwrap();
     // The image of the examples also contains the library's page.
     Command::new("cp")
         .current_dir(ROOT)
@@ -496,12 +512,14 @@ fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
         .arg(context.path())
         .run()
         .assert_success();
-    let base = base_images()
+
+    let base = base_images_command()
         .arg("for")
-        .args(binaries.iter().copied().map(place))
+        .args(binaries.iter().copied().map(context_path))
         .run()
         .assert_success();
     let base = base.trim();
+
     Command::new("docker")
         .args(["build", "-q", "-t", image, "--build-arg=PREBUILT=quorate"])
         .args(["BUILDER", "RUNTIME"].map(|stage| format!("--build-arg={stage}={base}")))
@@ -511,7 +529,7 @@ fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
 }
 
 /// The servers run under the names that they have in the Debian package.
-fn has_the_links_of_the_package(image: &str) {
+fn assert_has_package_symlinks(image: &str) {
     for (link, flag) in [
         ("kv-node", "--listen-peer-urls"),
         ("loadbalancer", "--listen-stats"),
@@ -524,7 +542,7 @@ fn has_the_links_of_the_package(image: &str) {
 
 /// The program finds the CAs of the system: it only fails afterwards, because no server runs in the
 /// container.
-fn has_ca_certificates(image: &str) {
+fn assert_has_ca_certificates(image: &str) {
     let output = Command::new("docker")
         .args([
             "run",
@@ -537,12 +555,12 @@ fn has_ca_certificates(image: &str) {
         ])
         .args(["health", "https://127.0.0.1:2379/readyz"])
         .run();
-    let problem = String::from_utf8_lossy(&output.stderr).to_lowercase();
-    assert!(problem.contains("refused"), "{problem}");
+    let stderr = String::from_utf8_lossy(&output.stderr).to_lowercase();
+    assert!(stderr.contains("refused"), "{stderr}");
 }
 
 /// The image runs with the commands, variables and probes of manifests that were written for etcd.
-async fn the_image_replaces_that_of_etcd(image: &str) {
+async fn assert_replaces_etcd_image(image: &str) {
     let starts: [&[&str]; 4] = [
         // Kubernetes' `command`.
         &["--entrypoint", "etcd", image],
@@ -551,26 +569,31 @@ async fn the_image_replaces_that_of_etcd(image: &str) {
         &[image, "/usr/local/bin/etcd"],
         &[image],
     ];
+
     for start in starts {
         let run = ["run", "--detach", "--network=none", "--no-healthcheck"];
         let variables = ["--env=ETCD_NAME=e1", "--env=ETCD_DATA_DIR=/tmp/etcd"];
         let container = Container(docker(&[&run[..], &variables, start].concat()));
         let etcdctl = ["exec", &container.0, "/usr/local/bin/etcdctl"];
-        let has_success = |args: &[&str]| docker_succeeds(&[&etcdctl, args].concat());
+        let etcdctl_succeeds = |args: &[&str]| docker_succeeds(&[&etcdctl, args].concat());
         eventually(&format!("{start:?} is healthy"), || async {
-            let is_healthy = has_success(&["endpoint", "health"]);
+            let is_healthy = etcdctl_succeeds(&["endpoint", "health"]);
             is_healthy.then_some(()).ok_or("not healthy".to_owned())
         })
         .await;
-        let patient = [
+
+        let etcdctl_with_timeouts = [
             &etcdctl[..],
             &["--dial-timeout=30s", "--command-timeout=60s"],
         ]
         .concat();
-        let members = docker(&[&patient[..], &["member", "list"]].concat());
+        let members = docker(&[&etcdctl_with_timeouts[..], &["member", "list"]].concat());
         assert!(members.contains(", started, e1, "), "{start:?}: {members}");
-        assert_eq!(docker(&[&patient[..], &["get", "missing"]].concat()), "");
-        assert!(!has_success(&["lease", "revoke", "1"]));
+        assert_eq!(
+            docker(&[&etcdctl_with_timeouts[..], &["get", "missing"]].concat()),
+            ""
+        );
+        assert!(!etcdctl_succeeds(&["lease", "revoke", "1"]));
         docker(&["exec", &container.0, "test", "-d", "/tmp/etcd/wal"]);
     }
 }
@@ -587,36 +610,37 @@ impl Drop for Container {
 }
 
 /// Runs one step and prints how long it took.
-fn step<T>(what: &str, action: impl FnOnce() -> T) -> T {
+fn run_timed<T>(description: &str, action: impl FnOnce() -> T) -> T {
     let started = Instant::now();
     let result = action();
-    println!("{what}: {:.1} s", started.elapsed().as_secs_f64());
+    println!("{description}: {:.1} s", started.elapsed().as_secs_f64());
     result
 }
 
 /// Registers a name like a user who tries again until it works.
-async fn register_in_the_end(browser: &Browser, name: &str) {
+async fn register_with_retries(browser: &Browser, name: &str) {
     let started = Instant::now();
-    let mut unsure = false;
+    let mut has_attempted = false;
     eventually(&format!("registering {name}"), || {
-        let was_unsure = std::mem::replace(&mut unsure, true);
+        let is_retry = std::mem::replace(&mut has_attempted, true);
         async move {
             match browser.register(name).await {
                 Outcome::Registered => Ok(()),
-                Outcome::Taken if was_unsure => Ok(()),
+                Outcome::Taken if is_retry => Ok(()),
                 Outcome::Taken => panic!("{name:?} is already registered before the first attempt"),
-                Outcome::TryAgain(problem) => Err(problem),
+                Outcome::TryAgain(reason) => Err(reason),
             }
         }
     })
     .await;
+
     println!(
         "registered {name} after {:.1} s",
         started.elapsed().as_secs_f64()
     );
 }
 
-fn scaling_web_apps_keeps_the_nodes(project: &Project) {
+fn assert_scaling_web_apps_keeps_nodes(project: &ComposeProject) {
     let nodes = project.containers("kv-node");
     project.compose(&["scale", "webapp=3"]);
     assert_eq!(project.containers("webapp").len(), 3);
@@ -624,7 +648,7 @@ fn scaling_web_apps_keeps_the_nodes(project: &Project) {
 }
 
 /// A compressed backup is unpacked into a temporary file.
-fn commands_have_a_temporary_directory(project: &Project) {
+fn assert_commands_have_temp_dir(project: &ComposeProject) {
     let node = &project.containers("kv-node")[0];
     let save =
         "kv-client snapshot save /tmp/backup.db --command-timeout=60s && gzip /tmp/backup.db";
@@ -639,7 +663,7 @@ fn commands_have_a_temporary_directory(project: &Project) {
         .assert_failure(1, "set TMPDIR to");
 }
 
-async fn statistics_link_to_the_published_console(project: &Project) {
+async fn assert_stats_link_to_console(project: &ComposeProject) {
     let stats = Browser::new(format!("http://127.0.0.1:{}", project.http_port + 2));
     let (_, page) = stats.page("/").await.unwrap();
     let link = format!("http://127.0.0.1:{}/console/", project.http_port + 1);
@@ -648,30 +672,33 @@ async fn statistics_link_to_the_published_console(project: &Project) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_keep_names_through_kill_scale_and_restart() {
-    let Some(mut project) = Project::built(Compose::Version2, "", "Dockerfile", &["quorate"])
+    let Some(mut project) =
+        ComposeProject::build(ComposeVersion::Version2, "", "Dockerfile", &["quorate"])
     else {
         return;
     };
-    the_image_replaces_that_of_etcd(&project.image).await;
-    has_the_links_of_the_package(&project.image);
+
+    assert_replaces_etcd_image(&project.image).await;
+    assert_has_package_symlinks(&project.image);
 
     // README's commands make their own image.
     docker(&["image", "rm", &project.image]);
-    readme::start_five_nodes(&project, Compose::Version2).await;
-    scaling_web_apps_keeps_the_nodes(&project);
-    commands_have_a_temporary_directory(&project);
+    readme::start_five_nodes(&project, ComposeVersion::Version2).await;
+    assert_scaling_web_apps_keeps_nodes(&project);
+    assert_commands_have_temp_dir(&project);
     project.compose(&["down", "-v", "-t", "0"]);
 
-    project.compose = Compose::Current.preferred().unwrap();
-    readme::start_five_nodes(&project, Compose::Current).await;
+    project.compose = ComposeVersion::Current.preferred_command().unwrap();
+    readme::start_five_nodes(&project, ComposeVersion::Current).await;
     project.compose(&["scale", "kv-node=3"]);
-    project.voters_are(&project.nodes()).await;
-    project.healthy("kv-node", 3).await;
-    project.healthy("loadbalancer", 1).await;
-    project.healthy("webapp", 2).await;
-    project.prints_its_addresses().await;
+    project.wait_for_voters(&project.nodes()).await;
+    project.wait_until_healthy("kv-node", 3).await;
+    project.wait_until_healthy("loadbalancer", 1).await;
+    project.wait_until_healthy("webapp", 2).await;
+    project.wait_for_printed_addresses().await;
+
     let browser = Browser::new(format!("http://127.0.0.1:{}", project.http_port));
-    register_in_the_end(&browser, "Ada").await;
+    register_with_retries(&browser, "Ada").await;
     let stored = project.compose(&[
         "exec",
         "-T",
@@ -688,33 +715,33 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
         "{stored}"
     );
 
-    let leader = project.leader().await;
+    let leader = project.wait_for_leader().await;
     docker(&["kill", &leader]);
-    register_in_the_end(&browser, "Grace").await;
+    register_with_retries(&browser, "Grace").await;
 
     let load = Load::start(&format!("127.0.0.1:{}", project.http_port + 1), CLIENTS);
     project.compose(&["scale", "kv-node=5"]);
-    project.healthy("kv-node", 5).await;
-    project.voters_are(&project.nodes()).await;
-    register_in_the_end(&browser, "Barbara").await;
+    project.wait_until_healthy("kv-node", 5).await;
+    project.wait_for_voters(&project.nodes()).await;
+    register_with_retries(&browser, "Barbara").await;
 
     // The two removed nodes have left by then, so that one of the other three can be lost
     // immediately.
     project.scale("kv-node", 3);
-    project.balancer_has(3).await;
-    project.lose(&project.leader().await);
-    register_in_the_end(&browser, "Hedy").await;
+    project.wait_for_backends(3).await;
+    project.destroy_node(&project.wait_for_leader().await);
+    register_with_retries(&browser, "Hedy").await;
     project.scale("kv-node", 3);
-    project.healthy("kv-node", 3).await;
-    project.voters_are(&project.nodes()).await;
+    project.wait_until_healthy("kv-node", 3).await;
+    project.wait_for_voters(&project.nodes()).await;
     load.stop().await;
 
     // Restarts everything. All containers get new names and addresses.
     project.compose(&["down", "-t", "20"]);
-    project.compose = Compose::Legacy.preferred().unwrap();
+    project.compose = ComposeVersion::Legacy.preferred_command().unwrap();
     project.compose(&["up", "-d", "--no-build"]);
-    project.prints_its_addresses().await;
-    project.healthy("kv-node", 3).await;
+    project.wait_for_printed_addresses().await;
+    project.wait_until_healthy("kv-node", 3).await;
     let names = eventually("the names", || browser.names()).await;
     assert_eq!(names, ["Hedy", "Barbara", "Grace", "Ada"], "newest first");
     let hashes = project.hashes().await;
@@ -724,15 +751,15 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
         "the nodes differ: {hashes:?}"
     );
 
-    readme::start_five_nodes(&project, Compose::Legacy).await;
-    statistics_link_to_the_published_console(&project).await;
+    readme::start_five_nodes(&project, ComposeVersion::Legacy).await;
+    assert_stats_link_to_console(&project).await;
 }
 
-const EXAMPLES: &[&str] = &["quorate", "shop", "library"];
+const EXAMPLE_BINARIES: &[&str] = &["quorate", "shop", "library"];
 
 /// Sends a request to the web port, until it has a response with this status.
-async fn answer(
-    project: &Project,
+async fn request_until_status(
+    project: &ComposeProject,
     status: u16,
     path: &str,
     token: &str,
@@ -747,12 +774,13 @@ async fn answer(
         };
         let response = request.bearer_auth(token).send().await;
         let response = response.map_err(|error| error.to_string())?;
-        let found = response.status();
+        let actual = response.status();
         let text = response.text().await.map_err(|error| error.to_string())?;
-        if found == status {
+
+        if actual == status {
             Ok(serde_json::from_str(&text).unwrap_or_default())
         } else {
-            Err(format!("{found}: {text}"))
+            Err(format!("{actual}: {text}"))
         }
     })
     .await
@@ -760,29 +788,31 @@ async fn answer(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_shop_sells_in_containers() {
-    let Some(shop) = Project::up(
-        Compose::Current,
+    let Some(shop) = ComposeProject::up(
+        ComposeVersion::Current,
         "examples/shop",
         "examples/Dockerfile",
-        EXAMPLES,
+        EXAMPLE_BINARIES,
     ) else {
         return;
     };
-    answer(&shop, 200, "/", "", None).await;
-    answer(&shop, 200, "/admin", "", None).await;
+
+    request_until_status(&shop, 200, "/", "", None).await;
+    request_until_status(&shop, 200, "/admin", "", None).await;
     // This route only accepts POST requests.
-    answer(&shop, 405, "/admin/products", "", None).await;
+    request_until_status(&shop, 405, "/admin/products", "", None).await;
 
     let password = shop.compose(&["run", "--rm", "setup", "cat", "/secrets/staff"]);
     let login = json!({"username": "staff", "password": password});
-    let login = answer(&shop, 200, "/login", "", Some(&login)).await;
+    let login = request_until_status(&shop, 200, "/login", "", Some(&login)).await;
     let token = login["access_token"].as_str().unwrap();
     let hat = json!({"product_id": "straw-hat", "quantity": 1});
     let order = json!({"user_id": login["user_id"], "products": [hat]});
-    let order = answer(&shop, 201, "/orders", token, Some(&order)).await;
+    let order = request_until_status(&shop, 201, "/orders", token, Some(&order)).await;
+
     let path = format!("/orders/{}", order["order_id"].as_str().unwrap());
     eventually("the order is shipped", || async {
-        let order = answer(&shop, 200, &path, token, None).await;
+        let order = request_until_status(&shop, 200, &path, token, None).await;
         if order["status"] == "shipped" {
             Ok(())
         } else {
@@ -832,20 +862,22 @@ async fn the_shop_sells_in_containers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_library_lends_in_containers() {
-    let Some(library) = Project::up(
-        Compose::Legacy,
+    let Some(library) = ComposeProject::up(
+        ComposeVersion::Legacy,
         "examples/library",
         "examples/Dockerfile",
-        EXAMPLES,
+        EXAMPLE_BINARIES,
     ) else {
         return;
     };
-    answer(&library, 200, "/", "", None).await;
-    let ada = answer(&library, 201, "/users", "", Some(&json!({"name": "Ada"}))).await;
+
+    request_until_status(&library, 200, "/", "", None).await;
+    let ada =
+        request_until_status(&library, 201, "/users", "", Some(&json!({"name": "Ada"}))).await;
     let book = json!({"title": "Emma", "author": "Jane Austen", "copies": 1});
-    let book = answer(&library, 201, "/books", "", Some(&book)).await;
+    let book = request_until_status(&library, 201, "/books", "", Some(&book)).await;
     let loan = json!({"user_id": ada["user_id"], "book_id": book["book_id"]});
-    answer(&library, 201, "/loans", "", Some(&loan)).await;
+    request_until_status(&library, 201, "/loans", "", Some(&loan)).await;
 
     library.scale("node", 4);
     library.scale("loans", 2);
@@ -865,6 +897,7 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
         dir.path().display(),
         std::env::var("PATH").unwrap()
     );
+
     let program = dir.path().join("program");
     for (minor, suite) in [
         (35, "bookworm"),
@@ -878,7 +911,7 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
             format!("\0GLIBC_2.2.5\0GLIBC_2.{minor}\0GLIBC_2.9\0"),
         )
         .unwrap();
-        let base = base_images()
+        let base = base_images_command()
             .arg("for")
             .arg(&program)
             .env("PATH", &path)
@@ -898,12 +931,13 @@ fn the_builder_stage_gets_every_crate() {
     let context = read(".dockerignore");
     let (_, rest) = workspace.split_once("\nmembers = [\n").unwrap();
     let (members, _) = rest.split_once(']').unwrap();
+
     for member in members.lines() {
         let member = member.trim().trim_end_matches(',').trim_matches('"');
-        let folders = Path::new(member).ancestors();
-        let is_included = folders
-            .map(|folder| format!("!{}", folder.display()))
-            .any(|line| context.lines().any(|it| it == line));
+        let dirs = Path::new(member).ancestors();
+        let is_included = dirs
+            .map(|dir| format!("!{}", dir.display()))
+            .any(|line| context.lines().any(|entry| entry == line));
         assert!(is_included, ".dockerignore lacks {member}");
     }
 }

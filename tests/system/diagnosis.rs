@@ -12,16 +12,16 @@ use quorate_harness::{
 use serde_json::{Value, json};
 
 /// Both outputs of `quorate WORDS`, whatever its exit code.
-async fn output_of(dir: &Path, endpoint: &str, words: &str) -> String {
+async fn run_client(dir: &Path, endpoint: &str, args: &str) -> String {
     let mut command = quorate();
     command
         .args(["--endpoints", endpoint])
-        .args(words.split(' '));
+        .args(args.split(' '));
     command.current_dir(dir).run_async().await.text()
 }
 
 /// Waits until `quorate status --check` exits with a code.
-async fn check_exits_with(code: i32, endpoint: &str) {
+async fn wait_for_check_exit_code(code: i32, endpoint: &str) {
     eventually(&format!("exit code {code}"), || async {
         let mut command = quorate();
         command.args(["--endpoints", endpoint, "status", "--check"]);
@@ -34,7 +34,7 @@ async fn check_exits_with(code: i32, endpoint: &str) {
 }
 
 /// Waits for a text that has all of these parts, and returns it.
-async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
+async fn wait_for_text(parts: &[&str], text: impl AsyncFn() -> String) -> String {
     eventually(&format!("{parts:?}"), || async {
         let text = text().await;
         if parts.iter().all(|part| text.contains(part)) {
@@ -46,87 +46,93 @@ async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
     .await
 }
 
-async fn status_says(cluster: &Cluster, at: usize, parts: &[&str]) -> String {
-    let url = &cluster.members[at].client_url;
-    says(parts, async || {
-        output_of(cluster.dir(), url, "status").await
+async fn wait_for_status(cluster: &Cluster, index: usize, parts: &[&str]) -> String {
+    let url = &cluster.members[index].client_url;
+    wait_for_text(parts, async || {
+        run_client(cluster.dir(), url, "status").await
     })
     .await
 }
 
-fn http() -> reqwest::Client {
+fn http_client() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
 /// The body of a response, or the error.
 async fn get(url: &str) -> String {
-    let text = async { http().get(url).send().await?.text().await };
+    let text = async { http_client().get(url).send().await?.text().await };
     text.await.unwrap_or_else(|error| error.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_without_its_disks_is_no_election() {
+async fn wiped_majority_is_reported_as_lost_data() {
     let mut cluster = Launcher::new(3).joining(3).start().await;
-    status_says(
+    wait_for_status(
         &cluster,
         0,
         &["Reads and writes work. 3 voters: can lose 1 node"],
     )
     .await;
+
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    for at in [1, 2] {
-        cluster.wipe(at);
-        cluster.nodes[at].start_again();
+    for index in [1, 2] {
+        cluster.wipe(index);
+        cluster.nodes[index].start_again();
     }
-    let said = status_says(
+
+    let printed = wait_for_status(
         &cluster,
         0,
         &["1 of 3 voters responds", "[member-lost-data]", "recover"],
     )
     .await;
-    assert!(!said.contains("member remove"), "{said}");
-    status_says(&cluster, 1, &["[not-a-member]"]).await;
-    check_exits_with(2, &cluster.members[0].client_url).await;
+    assert!(!printed.contains("member remove"), "{printed}");
+    wait_for_status(&cluster, 1, &["[not-a-member]"]).await;
+    wait_for_check_exit_code(2, &cluster.members[0].client_url).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data() {
+async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     let mut cluster = Launcher::new(3).prepare();
     cluster.nodes[2].add_flags(["--max-txn-ops=500"]);
     cluster.start_all();
     cluster.ready().await;
     let url = cluster.members[0].client_url.clone();
     let metrics = async || get(&format!("{url}/metrics")).await;
-    status_says(
+
+    wait_for_status(
         &cluster,
         0,
         &["--max-txn-ops differs", "500 on n3 [settings-differ]"],
     )
     .await;
+
     let with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
-    says(&["connection refused [endpoint-fails]"], async || {
-        output_of(cluster.dir(), &with_typo, "status").await
+    wait_for_text(&["connection refused [endpoint-fails]"], async || {
+        run_client(cluster.dir(), &with_typo, "status").await
     })
     .await;
-    let put = async || output_of(cluster.dir(), &url, "put hidden/key hidden-value").await;
-    says(&["OK"], put).await;
+    wait_for_text(&["OK"], async || {
+        run_client(cluster.dir(), &url, "put hidden/key hidden-value").await
+    })
+    .await;
 
     cluster.nodes[2].kill();
-    status_says(&cluster, 0, &["[member-down]", "cannot lose another node"]).await;
-    says(
+    wait_for_status(&cluster, 0, &["[member-down]", "cannot lose another node"]).await;
+    wait_for_text(
         &[r#"quorate_findings{code="member-down",culprit="n3"} 1"#],
         metrics,
     )
     .await;
-    says(&["finding: ", "member-down"], async || {
+    wait_for_text(&["finding: ", "member-down"], async || {
         cluster.nodes[0].log()
     })
     .await;
-    let save = async || output_of(cluster.dir(), &url, "status --report report.json").await;
-    says(
+
+    wait_for_text(
         &["saved diagnostics from 2 members in report.json; none from n3"],
-        save,
+        async || run_client(cluster.dir(), &url, "status --report report.json").await,
     )
     .await;
     let report = std::fs::read_to_string(cluster.dir().join("report.json")).unwrap();
@@ -134,18 +140,20 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         report.contains("member-down") && !report.contains("hidden"),
         "{report}"
     );
-    let printed = output_of(cluster.dir(), &url, "status --report /dev/stdout").await;
+    let printed = run_client(cluster.dir(), &url, "status --report /dev/stdout").await;
     assert!(serde_json::from_str::<Value>(&printed).is_ok(), "{printed}");
-    check_exits_with(1, &url).await;
-    let refused = output_of(cluster.dir(), &url, "status --check -w fields").await;
+
+    wait_for_check_exit_code(1, &url).await;
+    let rejected = run_client(cluster.dir(), &url, "status --check -w fields").await;
     assert!(
-        refused.contains("does not support this output format"),
-        "{refused}"
+        rejected.contains("does not support this output format"),
+        "{rejected}"
     );
-    let dead = &cluster.members[2].client_url;
-    let failed = output_of(
+
+    let dead_url = &cluster.members[2].client_url;
+    let failed = run_client(
         cluster.dir(),
-        dead,
+        dead_url,
         "status --report report.json --command-timeout=1s",
     )
     .await;
@@ -154,30 +162,31 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
 
     cluster.nodes[2].program().arguments.pop();
     cluster.nodes[2].start_again();
-    says(
+    wait_for_text(
         &[r#"quorate_findings{code="member-down",culprit="n3"} 0"#],
         metrics,
     )
     .await;
-    says(&[r#""problems":[]"#], async || {
+    wait_for_text(&[r#""problems":[]"#], async || {
         get(&format!("{url}/v1/cluster")).await
     })
     .await;
-    check_exits_with(0, &url).await;
+    wait_for_check_exit_code(0, &url).await;
 }
 
 /// A node with TLS on both ports, whose certificate for clients expires within a day. Returns its
 /// ports for clients, peers and metrics.
-async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
+async fn start_tls_node(dir: &Path) -> (Process, [u16; 3]) {
     let script = r#""$0" certs . && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=node \
         -addext subjectAltName=IP:127.0.0.1 -CA client-ca.pem -CAkey client-ca-key.pem -addext basicConstraints=CA:false -keyout day-key.pem -out day.pem"#;
     let mut command = Command::new("sh");
     command.args(["-c", script, quorate_path()]);
     command.current_dir(dir).run_async().await.assert_success();
-    let first = free_ports(3);
-    let client = first;
-    let peer = first + 1;
-    let metrics = first + 2;
+
+    let first_port = free_ports(3);
+    let client = first_port;
+    let peer = first_port + 1;
+    let metrics = first_port + 2;
     let flags = format!(
         "node --name=n1 --data-dir=DIR/data --listen-client-urls=https://127.0.0.1:{client} --listen-peer-urls=https://127.0.0.1:{peer} \
          --listen-metrics-urls=http://127.0.0.1:{metrics} --cert-file=DIR/day.pem --key-file=DIR/day-key.pem \
@@ -186,6 +195,7 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
     let flags = flags
         .split(' ')
         .map(|flag| flag.replace("DIR", dir.to_str().unwrap()));
+
     let mut node = Process::start("n1", dir, flags);
     node.until_ok(&format!("http://127.0.0.1:{metrics}/readyz"))
         .await;
@@ -193,21 +203,23 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expiry_is_announced_and_the_peer_port_is_called_that() {
+async fn expiring_certificate_and_client_on_peer_port_are_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, [client, peer, metrics]) = node_with_tls(dir.path()).await;
-    let at = async |port: u16, words: &str| {
-        let words = format!("--cacert client-ca.pem {words}");
-        output_of(dir.path(), &format!("https://127.0.0.1:{port}"), &words).await
+    let (node, [client, peer, metrics]) = start_tls_node(dir.path()).await;
+    let run_on_port = async |port: u16, args: &str| {
+        let args = format!("--cacert client-ca.pem {args}");
+        run_client(dir.path(), &format!("https://127.0.0.1:{port}"), &args).await
     };
-    let said = ["[certificate-expires]", "n1, --cert-file: expires in 2"];
-    says(&said, async || at(client, "status").await).await;
-    says(&["certificate-expires"], async || node.log()).await;
+
+    let expected = ["[certificate-expires]", "n1, --cert-file: expires in 2"];
+    wait_for_text(&expected, async || run_on_port(client, "status").await).await;
+    wait_for_text(&["certificate-expires"], async || node.log()).await;
     let expiry = r#"quorate_certificate_expiry_timestamp_seconds{flag="--cert-file"} 1"#;
     let metrics = format!("http://127.0.0.1:{metrics}/metrics");
-    says(&[expiry], async || get(&metrics).await).await;
-    says(&["this is the peer port; use"], async || {
-        at(peer, "get a").await
+    wait_for_text(&[expiry], async || get(&metrics).await).await;
+
+    wait_for_text(&["this is the peer port; use"], async || {
+        run_on_port(peer, "get a").await
     })
     .await;
 }
@@ -218,9 +230,10 @@ async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
     let url = &cluster.members[0].client_url;
     let unused = free_ports(1);
     let add = format!("member add n2 --learner --peer-urls http://127.0.0.1:{unused},{url}");
-    let added = output_of(cluster.dir(), url, &add).await;
+    let added = run_client(cluster.dir(), url, &add).await;
     assert!(added.contains("added"), "{added}");
-    status_says(
+
+    wait_for_status(
         &cluster,
         0,
         &["unstarted", "[wrong-address]", "a port for clients"],
@@ -229,29 +242,30 @@ async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_joins_at_the_client_port_says_so() {
+async fn joining_via_a_client_port_is_reported() {
     let cluster = Launcher::new(1).start().await;
-    let first = free_ports(2);
-    let url = format!("http://127.0.0.1:{first}");
+    let first_port = free_ports(2);
+    let url = format!("http://127.0.0.1:{first_port}");
     let flags = vec![
         "node".to_owned(),
         "--name=n2".to_owned(),
         format!("--data-dir={}", cluster.dir().join("n2").display()),
         format!("--listen-client-urls={url}"),
-        format!("--listen-peer-urls=http://127.0.0.1:{}", first + 1),
+        format!("--listen-peer-urls=http://127.0.0.1:{}", first_port + 1),
         format!("--join={}", cluster.members[0].client_url),
     ];
     let node = Process::start("n2", cluster.dir(), flags);
+
     let cause = ["this is a port for clients"];
-    says(&cause, async || node.log()).await;
-    says(&cause, async || {
-        output_of(cluster.dir(), &url, "status").await
+    wait_for_text(&cause, async || node.log()).await;
+    wait_for_text(&cause, async || {
+        run_client(cluster.dir(), &url, "status").await
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_permission_error_names_the_right_and_the_command_that_grants_it() {
+async fn permission_error_names_the_permission_and_the_grant_command() {
     let dir = tempfile::tempdir().unwrap();
     let (_node, client) = single_node(dir.path()).await;
     let url = eventually("the node's URL", || async {
@@ -262,10 +276,11 @@ async fn a_permission_error_names_the_right_and_the_command_that_grants_it() {
             .ok_or("not published".to_owned())
     })
     .await;
-    let run = async |words: &str| {
-        output_of(dir.path(), &url, &format!("--command-timeout 60s {words}")).await
+
+    let run = async |args: &str| {
+        run_client(dir.path(), &url, &format!("--command-timeout 60s {args}")).await
     };
-    for words in [
+    for args in [
         "user add root:secret",
         "user grant-role root root",
         "role add shop",
@@ -274,39 +289,44 @@ async fn a_permission_error_names_the_right_and_the_command_that_grants_it() {
         "user grant-role ann shop",
         "auth enable",
     ] {
-        run(words).await;
+        run(args).await;
     }
-    for (words, right) in [
+
+    for (args, permission) in [
         ("put shop/a 1", r#"write permission for the key "shop/a""#),
         (
             "get other/ --prefix",
             r#"read permission for the prefix "other/""#,
         ),
     ] {
-        let as_ann = format!("--user ann:secret {words}");
-        let said = run(&as_ann).await;
-        assert!(said.contains(&format!("this needs {right};")), "{said}");
-        let advice = said
+        let as_ann = format!("--user ann:secret {args}");
+        let printed = run(&as_ann).await;
+        assert!(
+            printed.contains(&format!("this needs {permission};")),
+            "{printed}"
+        );
+
+        let advice = printed
             .split_once("as root: ")
             .unwrap()
             .1
             .trim()
             .replace("ROLE", "shop");
         run(&format!("--user root:secret {advice}")).await;
-        let said = run(&as_ann).await;
-        assert!(!said.contains("error"), "{said}");
+        let printed = run(&as_ann).await;
+        assert!(!printed.contains("error"), "{printed}");
     }
 }
 
 /// Replaces the faults of a node that runs with `--demo`.
-async fn inject(cluster: &Cluster, at: usize, faults: Value) {
-    let url = format!("{}/quorate/faults", cluster.members[at].peer_url);
-    let response = http().put(url).json(&faults).send().await.unwrap();
+async fn inject_faults(cluster: &Cluster, index: usize, faults: Value) {
+    let url = format!("{}/quorate/faults", cluster.members[index].peer_url);
+    let response = http_client().put(url).json(&faults).send().await.unwrap();
     assert!(response.status().is_success(), "{response:?}");
 }
 
 /// Waits until the labels of faults in the picture are these.
-async fn draws(browser: &Browser, labels: Value) {
+async fn wait_for_fault_labels(browser: &Browser, labels: Value) {
     let script = "return [...document.querySelectorAll('svg .fault text')].map((label) => label.textContent)";
     eventually("the picture", || async {
         match browser.run(script).await {
@@ -322,10 +342,11 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     if !quorate_browser::exists() {
         return;
     }
+
     let cluster = Launcher::new(3).flags(["--demo"]).start().await;
     let leader = cluster.agreed_leader().await;
-    let one = (leader + 1) % 3;
-    let other = (leader + 2) % 3;
+    let first_follower = (leader + 1) % 3;
+    let second_follower = (leader + 2) % 3;
     let browser = Browser::open(1280, true).await;
     browser
         .go(&format!("{}/console/", cluster.members[leader].client_url))
@@ -333,19 +354,22 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     browser.sees("can lose 1 node").await;
 
     // The leader reaches both, but neither could follow it.
-    for (from, to) in [(one, other), (other, one)] {
+    for (from, to) in [
+        (first_follower, second_follower),
+        (second_follower, first_follower),
+    ] {
         let address = cluster.members[to].peer_url.replace("http://", "");
-        inject(&cluster, from, json!({ "unreachable": [address] })).await;
+        inject_faults(&cluster, from, json!({ "unreachable": [address] })).await;
     }
-    draws(&browser, json!(["cut"])).await;
+    wait_for_fault_labels(&browser, json!(["cut"])).await;
     browser.sees("cannot lose a node").await;
 
     let load = Load::start(cluster.members[leader].address(), 1);
-    inject(&cluster, one, json!({ "sync_delay_ms": 400 })).await;
-    inject(&cluster, other, json!({})).await;
-    draws(&browser, json!(["disk slow"])).await;
-    inject(&cluster, one, json!({})).await;
-    draws(&browser, json!([])).await;
+    inject_faults(&cluster, first_follower, json!({ "sync_delay_ms": 400 })).await;
+    inject_faults(&cluster, second_follower, json!({})).await;
+    wait_for_fault_labels(&browser, json!(["disk slow"])).await;
+    inject_faults(&cluster, first_follower, json!({})).await;
+    wait_for_fault_labels(&browser, json!([])).await;
     load.stop().await;
 }
 
@@ -354,22 +378,24 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     if !quorate_browser::exists() {
         return;
     }
+
     let system = System::start(1).await;
     let announcement = format!(
         r#"put services/webapp/gone {{"address":"127.0.0.1:{}"}}"#,
         free_ports(1)
     );
     let endpoint = system.kv_address();
-    says(&["OK"], async || {
-        output_of(system.cluster.dir(), &endpoint, &announcement).await
+    wait_for_text(&["OK"], async || {
+        run_client(system.cluster.dir(), &endpoint, &announcement).await
     })
     .await;
+
     let browser = Browser::open(1280, true).await;
     browser
         .go(&format!("http://{endpoint}/console/#/services"))
         .await;
     let script = "return [...document.querySelectorAll('[data-tag]')].map((cell) => cell.textContent).sort().join()";
-    says(&["down,up,up"], async || {
+    wait_for_text(&["down,up,up"], async || {
         browser.run(script).await.to_string()
     })
     .await;

@@ -25,29 +25,30 @@ fn names(documents: &[Document<Product>]) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn documents_change_only_as_they_were_read() {
+async fn stale_document_updates_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (_node, client) = single_node(dir.path()).await;
     let products: Documents<Product> = Documents::new(&client, "products/");
+
     assert!(products.get("hat").await.unwrap().is_none());
     let hat = products.create("hat", product("Hat", 3)).await.unwrap();
     assert_eq!(products.get("hat").await.unwrap().as_ref(), Some(&hat));
-    let again = products.create("hat", product("Other hat", 1)).await;
-    assert!(matches!(again, Err(DocumentError::Exists(name)) if name == "hat"));
+    let duplicate = products.create("hat", product("Other hat", 1)).await;
+    assert!(matches!(duplicate, Err(DocumentError::Exists(name)) if name == "hat"));
 
     // Two people read the same document and both write it: the second gets an error.
-    let sold = |hat: &Document<Product>| Document {
+    let sell_one = |hat: &Document<Product>| Document {
         value: product("Hat", hat.value.quantity - 1),
         ..hat.clone()
     };
-    let once_sold = products.update(sold(&hat)).await.unwrap();
-    for late in [
-        products.update(sold(&hat)).await.map(drop),
+    let once_sold = products.update(sell_one(&hat)).await.unwrap();
+    for stale_result in [
+        products.update(sell_one(&hat)).await.map(drop),
         products.delete(hat.clone()).await,
     ] {
-        assert!(matches!(late, Err(DocumentError::Changed(name)) if name == "hat"));
+        assert!(matches!(stale_result, Err(DocumentError::Changed(name)) if name == "hat"));
     }
-    let twice_sold = products.update(sold(&once_sold)).await.unwrap();
+    let twice_sold = products.update(sell_one(&once_sold)).await.unwrap();
     assert_eq!(
         products.get("hat").await.unwrap().unwrap().value.quantity,
         1
@@ -63,8 +64,11 @@ async fn documents_change_only_as_they_were_read() {
     assert_eq!(replace(None).await, None);
     assert_eq!(replace(Some(&hat)).await, None);
     let revision = replace(Some(&twice_sold)).await.unwrap();
-    let left = products.list(None, 10).await.unwrap();
-    assert_eq!((names(&left), left[0].revision), (vec!["tie"], revision));
+    let remaining = products.list(None, 10).await.unwrap();
+    assert_eq!(
+        (names(&remaining), remaining[0].revision),
+        (vec!["tie"], revision)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,6 +82,7 @@ async fn documents_are_listed_in_pages() {
     for key in ["products", "products0"] {
         put(&client, key, "").await.unwrap();
     }
+
     let first = products.list(None, 2).await.unwrap();
     assert_eq!(names(&first), ["a", "a/1"]);
     let rest = products.list(Some("a/1"), 10).await.unwrap();

@@ -8,45 +8,56 @@ use quorate_harness::{Cluster, Execute, Launcher, Process, eventually_within, pu
 use rustix::process::Signal;
 
 /// Timeout for a leader to be elected.
-const LED_WITHIN: Duration = Duration::from_secs(30);
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a node logs when it considers the leader dead before the election timeout.
-const DEAD: &str = "lost the connection to the leader";
+const LEADER_LOST_MESSAGE: &str = "lost the connection to the leader";
 
 /// How often nodes have considered the leader of this term dead.
-fn declared_dead(cluster: &Cluster, term: u64) -> usize {
+fn count_leader_lost_messages(cluster: &Cluster, term: u64) -> usize {
     let term = format!("term={term}");
-    let is_of_term = |line: &&str| line.contains(DEAD) && line.split(' ').any(|word| word == term);
     let logs = cluster.nodes.iter().map(Process::log);
-    logs.map(|log| log.lines().filter(is_of_term).count()).sum()
+    logs.map(|log| {
+        log.lines()
+            .filter(|line| {
+                line.contains(LEADER_LOST_MESSAGE) && line.split(' ').any(|word| word == term)
+            })
+            .count()
+    })
+    .sum()
 }
 
 /// Applies `fault` to the leader, and waits until another one accepts writes. Returns the index of
 /// the old leader, and whether a node has considered it dead.
-async fn replace(cluster: &mut Cluster, fault: impl FnOnce(&mut Process)) -> (usize, bool) {
+async fn force_failover(cluster: &mut Cluster, fault: impl FnOnce(&mut Process)) -> (usize, bool) {
     let leader = cluster.agreed_leader().await;
     let client = cluster.client_of((0..3).filter(|i| *i != leader));
     let status = client
         .status(&cluster.members[leader].client_url)
         .await
         .unwrap();
-    let before = declared_dead(cluster, status.raft_term);
+    let before = count_leader_lost_messages(cluster, status.raft_term);
+
     fault(&mut cluster.nodes[leader]);
-    eventually_within("a write", LED_WITHIN, async || {
+    eventually_within("a write", NEW_LEADER_TIMEOUT, async || {
         put(&client, "k", "")
             .await
             .map_err(|error| error.to_string())
     })
     .await;
-    (leader, declared_dead(cluster, status.raft_term) > before)
+    (
+        leader,
+        count_leader_lost_messages(cluster, status.raft_term) > before,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_dies_is_not_given_as_much_time_as_one_that_is_silent() {
+async fn killed_leader_is_detected_before_the_election_timeout_but_paused_one_is_not() {
     let mut cluster = Launcher::new(3).start().await;
-    let (killed, is_dead) = replace(&mut cluster, Process::kill).await;
+    let (killed, is_dead) = force_failover(&mut cluster, Process::kill).await;
     assert!(is_dead, "the others waited for the election timeout");
+
     cluster.nodes[killed].start_again();
-    let (_, is_dead) = replace(&mut cluster, |leader| leader.signal(Signal::STOP)).await;
+    let (_, is_dead) = force_failover(&mut cluster, |leader| leader.signal(Signal::STOP)).await;
     assert!(!is_dead, "the others did not wait for the election timeout");
 }
 
@@ -58,11 +69,12 @@ async fn every_node_can_move_the_leader() {
     let endpoint = &cluster.members[next].client_url;
     let status = cluster.client_of([next]).status(endpoint).await.unwrap();
     let id = format!("{:x}", status.header.unwrap().member_id);
+
     // The leader may not know yet that the node has caught up.
-    eventually_within("another leader", LED_WITHIN, async || {
-        let mut moving = quorate();
-        moving.args(["move-leader", &id, "--endpoints", endpoint]);
-        moving.run_async().await.into_result()
+    eventually_within("another leader", NEW_LEADER_TIMEOUT, async || {
+        let mut command = quorate();
+        command.args(["move-leader", &id, "--endpoints", endpoint]);
+        command.run_async().await.into_result()
     })
     .await;
     assert_eq!(cluster.agreed_leader().await, next);

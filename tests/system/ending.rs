@@ -15,18 +15,18 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 /// `quorate ARGS`, with its output in a pipe.
-fn piped(args: &[&str]) -> Command {
+fn piped_command(args: &[&str]) -> Command {
     let mut command = Command::new(quorate_path());
     command.args(args).stdout(Stdio::piped()).kill_on_drop(true);
     command
 }
 
-async fn ends_well(what: &str, mut child: Child) {
-    let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
-    let status = ended
-        .unwrap_or_else(|_| panic!("{what} keeps running"))
+async fn assert_exits_successfully(description: &str, mut child: Child) {
+    let result = tokio::time::timeout(DEADLINE, child.wait()).await;
+    let status = result
+        .unwrap_or_else(|_| panic!("{description} keeps running"))
         .unwrap();
-    assert!(status.success(), "{what}: {status}");
+    assert!(status.success(), "{description}: {status}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,7 +35,7 @@ async fn commands_end_when_their_output_is_closed() {
     let kv = system.kv_address();
     let run = |args: &str| {
         let args: Vec<&str> = args.split(' ').chain(["--endpoints", &kv]).collect();
-        piped(&args)
+        piped_command(&args)
     };
     let granted = client_command(&kv, "lease grant 600")
         .run_async()
@@ -60,8 +60,9 @@ async fn commands_end_when_their_output_is_closed() {
             "{args} prints nothing"
         );
         drop(lines);
-        ends_well(args, child).await;
+        assert_exits_successfully(args, child).await;
     }
+
     // As with `| true`, and without anything to print.
     for args in ["watch key", "watch -i", "elect --listen nobody", "repl"] {
         let mut child = run(args).stdin(Stdio::piped()).spawn().unwrap();
@@ -72,19 +73,19 @@ async fn commands_end_when_their_output_is_closed() {
             tokio::io::AsyncWriteExt::write_all(&mut input, b"put key value\n")
                 .await
                 .unwrap();
-            ends_well(args, child).await;
+            assert_exits_successfully(args, child).await;
         } else {
-            ends_well(args, child).await;
+            assert_exits_successfully(args, child).await;
             drop(input);
         }
     }
 }
 
 #[tokio::test]
-async fn what_is_printed_once_may_have_no_reader() {
+async fn help_and_completion_succeed_with_closed_stdout() {
     for args in ["completion bash", "--help", "get --help", "node --help"] {
         let args: Vec<&str> = args.split(' ').collect();
-        let mut child = piped(&args).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = piped_command(&args).stderr(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
         let output = child.wait_with_output().await.unwrap();
         assert!(
@@ -98,8 +99,8 @@ async fn what_is_printed_once_may_have_no_reader() {
 async fn servers_keep_running_when_their_log_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let first = free_ports(6);
-    let [client, peer, kv, http, stats, page] =
-        [0, 1, 2, 3, 4, 5].map(|place| format!("127.0.0.1:{}", first + place));
+    let [client, peer, kv, http, stats, web] =
+        [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first + offset));
     let data = dir.path().join("data").display().to_string();
     let servers = [
         (
@@ -114,16 +115,14 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
                 "balancer --seed {client} --listen-client {kv} --listen-http {http} --listen-stats {stats}"
             ),
         ),
-        (
-            &page,
-            format!("web --endpoints http://{kv} --listen {page}"),
-        ),
+        (&web, format!("web --endpoints http://{kv} --listen {web}")),
     ];
+
     let mut running = Vec::new();
     for (address, command) in servers {
         let args: Vec<&str> = command.split(' ').chain(["--log-level", "debug"]).collect();
         let full_disk = File::options().write(true).open("/dev/full").unwrap();
-        let server = piped(&args).stderr(full_disk).spawn().unwrap();
+        let server = piped_command(&args).stderr(full_disk).spawn().unwrap();
         let url = format!("http://{address}/readyz");
         eventually(&command, || async {
             quorate()
@@ -135,6 +134,7 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
         .await;
         running.push((command, server));
     }
+
     for (command, mut server) in running {
         kill_process(
             Pid::from_raw(server.id().expect(&command).cast_signed()).unwrap(),
@@ -152,7 +152,7 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
 /// Without file descriptors the store cannot write. The node must exit, so that it is restarted.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
+async fn node_exits_with_an_error_when_its_store_cannot_write() {
     use rustix::process::{Resource, Rlimit, prlimit};
 
     let mut system = System::start(1).await;
@@ -168,13 +168,15 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
             .await
     };
     put(Vec::new()).await.unwrap();
+
     let node = &mut system.cluster.nodes[0];
     let pid = Pid::from_raw(node.pid().cast_signed());
-    let none = Rlimit {
+    let no_files = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
-    prlimit(pid, Resource::Nofile, none).unwrap();
+    prlimit(pid, Resource::Nofile, no_files).unwrap();
+
     // The large values fill a file of the store, but no segment of the log. The next value needs
     // another file.
     let writes = async {
@@ -188,6 +190,7 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
         }
     };
     tokio::time::timeout(DEADLINE, writes).await.unwrap();
+
     let status = node.wait_for_exit(DEADLINE).await;
     assert_eq!(status.code(), Some(1), "{}", node.log_tail());
     assert!(
@@ -214,6 +217,7 @@ async fn nodes_that_stop_under_load_log_no_error() {
         readers.spawn(keep_reading(url));
     }
     let load = Load::start(&system.kv_address(), 2);
+
     let stop = async |node: &mut Process| {
         let logged_before = node.log().len();
         assert!(
@@ -227,16 +231,18 @@ async fn nodes_that_stop_under_load_log_no_error() {
             "{logged}"
         );
     };
-    for after_leader in [0, 1, 0, 2] {
-        let at = (system.cluster.leader().await + after_leader) % 3;
-        stop(&mut system.cluster.nodes[at]).await;
-        system.cluster.nodes[at].start_again();
+
+    for offset_from_leader in [0, 1, 0, 2] {
+        let index = (system.cluster.leader().await + offset_from_leader) % 3;
+        stop(&mut system.cluster.nodes[index]).await;
+        system.cluster.nodes[index].start_again();
         system.ready().await;
     }
     load.stop().await;
+
     // The leader is the last one. It has nobody to hand over to, and reads wait for a quorum.
     let leader = system.cluster.leader().await;
-    for after_leader in [1, 2, 0] {
-        stop(&mut system.cluster.nodes[(leader + after_leader) % 3]).await;
+    for offset_from_leader in [1, 2, 0] {
+        stop(&mut system.cluster.nodes[(leader + offset_from_leader) % 3]).await;
     }
 }

@@ -6,14 +6,14 @@ use std::{fs, hash::BuildHasher, path::Path};
 use quorate_harness::{Cluster, Execute, Launcher, client_command, eventually, put};
 use regex::bytes::Regex;
 
-const PASSWORD: &str = "pw-[0-9a-f]{16}";
+const PASSWORD_PATTERN: &str = "pw-[0-9a-f]{16}";
 /// zstd's magic number.
-const DICTIONARY: &str = r"(?-u)\x37\xa4\x30\xec";
+const DICTIONARY_PATTERN: &str = r"(?-u)\x37\xa4\x30\xec";
 
 /// A file that a running node deletes meanwhile contains nothing.
-fn contains(path: &Path, pattern: &str) -> bool {
+fn any_file_matches(path: &Path, pattern: &str) -> bool {
     match fs::read_dir(path) {
-        Ok(mut entries) => entries.any(|entry| contains(&entry.unwrap().path(), pattern)),
+        Ok(mut entries) => entries.any(|entry| any_file_matches(&entry.unwrap().path(), pattern)),
         Err(_) => fs::read(path).is_ok_and(|bytes| Regex::new(pattern).unwrap().is_match(&bytes)),
     }
 }
@@ -26,7 +26,7 @@ fn random_hex(words: usize) -> String {
     words.concat()
 }
 
-async fn on_first(cluster: &Cluster, line: &str) {
+async fn run_on_first_node(cluster: &Cluster, line: &str) {
     client_command(&cluster.members[0].client_url, line)
         .run_async()
         .await
@@ -43,17 +43,20 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     cluster.ready().await;
     let client = cluster.client_of([0]);
     let store = cluster.members[0].data_dir.join("store");
+
     let issuer = random_hex(300);
     for number in 0..300 {
         let password = format!("pw-{} {issuer}", random_hex(1));
         put(&client, format!("s/{number}"), password).await.unwrap();
     }
     eventually("a dictionary with passwords", || async {
-        let is_there = contains(&store, DICTIONARY) && contains(&store, PASSWORD);
-        is_there.then_some(()).ok_or_else(|| "none yet".to_owned())
+        let is_stored = any_file_matches(&store, DICTIONARY_PATTERN)
+            && any_file_matches(&store, PASSWORD_PATTERN);
+        is_stored.then_some(()).ok_or_else(|| "none yet".to_owned())
     })
     .await;
-    on_first(&cluster, "del s/ --prefix").await;
+
+    run_on_first_node(&cluster, "del s/ --prefix").await;
     // The next writes use the dictionary, and displace the secrets from the log entries that a new
     // member can receive.
     let mut revision = 0;
@@ -62,13 +65,17 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
             .await
             .unwrap();
     }
-    on_first(&cluster, &format!("compact {revision}")).await;
-    on_first(&cluster, "defrag").await;
-    assert!(!contains(&store, PASSWORD));
+
+    run_on_first_node(&cluster, &format!("compact {revision}")).await;
+    run_on_first_node(&cluster, "defrag").await;
+    assert!(!any_file_matches(&store, PASSWORD_PATTERN));
 
     cluster.nodes[1].start_again();
     cluster.ready().await;
     assert_eq!(cluster.keys_on(1, "settings/").await.len(), 200);
     cluster.kill_all();
-    assert!(!contains(&cluster.members[1].data_dir, PASSWORD));
+    assert!(!any_file_matches(
+        &cluster.members[1].data_dir,
+        PASSWORD_PATTERN
+    ));
 }

@@ -10,7 +10,7 @@ use quorate_harness::{System, put_request};
 const WRITES: usize = 60;
 const KILL_AFTER: [usize; 2] = [20, 40];
 /// Timeout for the next event.
-const SEEN_WITHIN: Duration = Duration::from_secs(30);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// TTL of the lease in seconds. Longer than an election takes in this test.
 const TTL_S: i64 = 15;
 
@@ -25,13 +25,13 @@ async fn watch_from(client: &Client, start_revision: i64) -> Watch {
 }
 
 /// Receives events up to the last write, and returns their revisions and values.
-async fn follow(mut watch: Watch) -> Vec<(i64, String)> {
-    let mut seen = Vec::new();
+async fn collect_events(mut watch: Watch) -> Vec<(i64, String)> {
+    let mut received = Vec::new();
     let last = format!("{}", WRITES - 1);
-    while seen.last().is_none_or(|(_, value)| *value != last) {
-        let item = tokio::time::timeout(SEEN_WITHIN, watch.next()).await;
+    while received.last().is_none_or(|(_, value)| *value != last) {
+        let item = tokio::time::timeout(EVENT_TIMEOUT, watch.next()).await;
         match item.expect("the watch is silent").unwrap().unwrap() {
-            WatchItem::Events { events, .. } => seen.extend(events.into_iter().map(|event| {
+            WatchItem::Events { events, .. } => received.extend(events.into_iter().map(|event| {
                 let kv = event.kv.unwrap();
                 (
                     kv.mod_revision,
@@ -41,11 +41,11 @@ async fn follow(mut watch: Watch) -> Vec<(i64, String)> {
             other => println!("{other:?}"),
         }
     }
-    seen
+    received
 }
 
 /// Repeats a write until it is acknowledged.
-async fn write(client: &Client, value: usize) {
+async fn write_with_retries(client: &Client, value: usize) {
     let request = put_request("follow/k", value.to_string());
     loop {
         match client.put(request.clone()).await {
@@ -66,22 +66,27 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     let lock = client.lock(&lease, b"only-one").await.unwrap();
 
     let watch = watch_from(&client, 0).await;
-    let begin = watch.next_revision();
-    let following = tokio::spawn(follow(watch));
+    let start_revision = watch.next_revision();
+    let watcher = tokio::spawn(collect_events(watch));
     for value in 0..WRITES {
-        write(&client, value).await;
+        write_with_retries(&client, value).await;
         if KILL_AFTER.contains(&(value + 1)) {
             let leader = system.cluster.leader().await;
             system.cluster.nodes[leader].kill();
-            write(&client, value).await;
+            write_with_retries(&client, value).await;
             system.cluster.nodes[leader].start_again();
             system.ready().await;
         }
     }
-    let seen = following.await.unwrap();
-    let history = follow(watch_from(&client, begin).await).await;
-    assert_eq!(seen, history, "every event must arrive once and in order");
-    let mut values: Vec<usize> = seen
+
+    let received = watcher.await.unwrap();
+    let history = collect_events(watch_from(&client, start_revision).await).await;
+    assert_eq!(
+        received, history,
+        "every event must arrive once and in order"
+    );
+
+    let mut values: Vec<usize> = received
         .iter()
         .map(|(_, value)| value.parse().unwrap())
         .collect();
@@ -104,6 +109,7 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
         lock.revision(),
         "the lock was never lost"
     );
+
     lock.unlock().await.unwrap();
     lease.revoke().await.unwrap();
 }

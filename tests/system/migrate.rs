@@ -9,7 +9,7 @@ use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest
 use quorate_harness::{DEADLINE, Execute, Process, eventually, put, quorate};
 use quorate_oracle as oracle;
 
-use crate::etcdctl::{fill, target::Target};
+use crate::etcdctl::{populate, target::Target};
 
 /// etcd's errors once it rejects writes.
 const STOPPED: [&str; 2] = [
@@ -71,8 +71,8 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     if !oracle::is_installed() {
         return;
     }
-    let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(3));
-    let etcd = fill(etcd).await;
+    let (etcd, new) = tokio::join!(Target::start_etcd(1), Target::start_nodes(3));
+    let etcd = populate(etcd).await;
     let old_client = client(&etcd, "root:secret");
     let new_client = client(&new, "root:secret");
     let filled = old_client
@@ -170,7 +170,7 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     if !oracle::is_installed() {
         return;
     }
-    let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(1));
+    let (etcd, new) = tokio::join!(Target::start_etcd(1), Target::start_nodes(1));
     let old_client = client(&etcd, "root:secret");
     let new_client = client(&new, "root:secret");
     put(&old_client, "deleted", "").await.unwrap();

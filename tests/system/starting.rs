@@ -46,7 +46,7 @@ assert alone.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=60)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_call_of_a_client_that_never_repeats_one_fails() {
-    let Some(library) = crate::clients::library() else {
+    let Some(library) = crate::clients::install_python_client() else {
         return;
     };
     let cluster = with_a_starting_member().await;

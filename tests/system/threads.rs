@@ -8,7 +8,7 @@ use quorate_harness::{
     runtime_threads,
 };
 
-use crate::demo::PORTS;
+use crate::demo::PORT_COUNT;
 
 const VARIABLE: &str = "TOKIO_WORKER_THREADS";
 const COMPLAINT: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";
@@ -104,7 +104,7 @@ async fn the_demo_passes_the_variable_to_its_servers() {
     let dir = tempfile::tempdir().unwrap();
     let mut demo = Process::prepared("demo", dir.path(), vec!["demo".to_owned()]);
     demo.add_flags(["--nodes=1", "--no-web-apps", "--ephemeral"]);
-    demo.add_flags([format!("--base-port={}", free_ports(PORTS))]);
+    demo.add_flags([format!("--base-port={}", free_ports(PORT_COUNT))]);
     let temporary = ("TMPDIR".to_owned(), dir.path().display().to_string());
     demo.program().environment = [environment(&MANY.to_string()), vec![temporary]].concat();
     demo.start_again();

@@ -10,7 +10,7 @@ const NOTE: &str = "this build is not optimized";
 fn demo_node_and_bench_say_it_once() {
     let dir = tempfile::tempdir().unwrap();
     // Each command ends soon, because this port is taken and does not respond.
-    let port = free_ports(crate::demo::PORTS);
+    let port = free_ports(crate::demo::PORT_COUNT);
     let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let url = |port| format!("http://127.0.0.1:{port}");
     let client = format!("--endpoints {} --dial-timeout 10ms", url(port));

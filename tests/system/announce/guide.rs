@@ -5,12 +5,12 @@ use kv_process::child::Signal;
 use quorate_harness::free_ports;
 use serde_json::json;
 
-use super::rig::{Rig, all_answer, url};
+use super::rig::{AnnounceFixture, url, wait_for_all_instances};
 
 const GUIDE: &str = include_str!("../../../docs/how-to/announce.md");
 
 /// The blocks of code in the section about announcing.
-fn blocks() -> impl Iterator<Item = &'static str> {
+fn code_blocks() -> impl Iterator<Item = &'static str> {
     let (_, section) = GUIDE
         .split_once("# Announcing a service to the balancer")
         .unwrap();
@@ -19,60 +19,67 @@ fn blocks() -> impl Iterator<Item = &'static str> {
 }
 
 /// The cells of the rows of tables.
-fn rows(text: &str) -> Vec<Vec<&str>> {
+fn table_rows(text: &str) -> Vec<Vec<&str>> {
     let rows = text.lines().filter(|line| line.starts_with("| "));
     rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
         .collect()
 }
 
+/// Replaces the ports that the guide prints with those of this test.
+fn replace_ports(block: &str, instance_ports: [u16; 3], web_port: u16) -> String {
+    let replacements = [
+        ("8001", instance_ports[0]),
+        ("8002", instance_ports[1]),
+        ("8003", instance_ports[2]),
+        ("8080", web_port),
+    ];
+
+    let mut result = String::new();
+    for part in block.split_inclusive(|c: char| !c.is_ascii_digit()) {
+        match replacements
+            .iter()
+            .find(|(printed, _)| part.starts_with(printed))
+        {
+            Some((printed, port)) => result.push_str(&part.replace(printed, &port.to_string())),
+            None => result.push_str(part),
+        }
+    }
+    result
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_service_of_the_guide_is_scaled_to_three() {
-    let Some(rig) = Rig::start(1).await else {
+async fn guide_example_scales_to_three_instances() {
+    let Some(fixture) = AnnounceFixture::start(1).await else {
         return;
     };
-    let (_balancer, web) = rig.balancer();
-    let first = free_ports(3);
-    let ports = [first, first + 1, first + 2];
-    let with_ports = |block: &str| {
-        let numbers = block.split_inclusive(|c: char| !c.is_ascii_digit());
-        let replace = |part: &str| {
-            let replaced = [
-                ("8001", ports[0]),
-                ("8002", ports[1]),
-                ("8003", ports[2]),
-                ("8080", web),
-            ];
-            let found = replaced
-                .iter()
-                .find(|(printed, _)| part.starts_with(printed));
-            found.map_or(part.to_owned(), |(printed, port)| {
-                part.replace(printed, &port.to_string())
-            })
-        };
-        numbers.map(replace).collect::<String>()
-    };
-    let [service, start, inspect] = blocks()
+
+    let (_balancer, web_port) = fixture.start_balancer();
+    let first_port = free_ports(3);
+    let ports = [first_port, first_port + 1, first_port + 2];
+
+    let [service, start, inspect] = code_blocks()
         .take(3)
-        .map(with_ports)
+        .map(|block| replace_ports(block, ports, web_port))
         .collect::<Vec<_>>()
         .try_into()
         .unwrap();
     assert!(service.lines().count() <= 10);
-    std::fs::write(rig.dir().join("hello.py"), service).unwrap();
+    std::fs::write(fixture.dir().join("hello.py"), service).unwrap();
+
     // With job control, as at a prompt. A signal to the shell stands for the moment at which the
     // reader types `kill %1`.
     let script =
         format!("set -m; trap 'kill %1' USR1\n{start}\nwait; wait %1; echo \"exit code $?\"; wait");
-    let shell = rig.script("shell", &script);
-    all_answer(web, "/hello", &ports).await;
+    let shell = fixture.spawn_script("shell", &script);
+    wait_for_all_instances(web_port, "/hello", &ports).await;
 
-    let seen = rig.output(&inspect).await;
-    let rows = rows(&seen);
-    assert_eq!(rows.len(), 4, "{seen}");
+    let output = fixture.run_script(&inspect).await;
+    let rows = table_rows(&output);
+    assert_eq!(rows.len(), 4, "{output}");
     for port in ports {
         assert!(
-            seen.contains(&format!("Hello from port {port}\n")),
-            "{seen}"
+            output.contains(&format!("Hello from port {port}\n")),
+            "{output}"
         );
         let expected = [
             "hello",
@@ -81,59 +88,61 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
             "/hello",
             "up",
         ];
-        assert!(rows.iter().any(|row| row[..5] == expected), "{seen}");
+        assert!(rows.iter().any(|row| row[..5] == expected), "{output}");
     }
 
     assert!(GUIDE.contains("`kill %1`"));
     shell.signal(Signal::USR1);
     shell.until_logged("exit code 143").await;
-    rig.announced(2).await;
-    all_answer(web, "/hello", &ports[1..]).await;
+    fixture.wait_for_announcements(2).await;
+    wait_for_all_instances(web_port, "/hello", &ports[1..]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_list_says_what_is_wrong() {
-    let Some(rig) = Rig::start(1).await else {
+async fn services_command_reports_unhealthy_and_invalid_announcements() {
+    let Some(fixture) = AnnounceFixture::start(1).await else {
         return;
     };
     assert_eq!(
-        rig.output("quorate services").await,
+        fixture.run_script("quorate services").await,
         "no services are announced\n"
     );
-    let (_app, port) = rig.announce("--name app-1 --path /a,/b -- python -m server $port");
-    rig.announced(1).await;
-    let nobody = url(free_ports(1));
-    rig.output(&format!(
-        r#"set -e
+
+    let (_app, port) = fixture.announce("--name app-1 --path /a,/b -- python -m server $port");
+    fixture.wait_for_announcements(1).await;
+    let unused_url = url(free_ports(1));
+    fixture
+        .run_script(&format!(
+            r#"set -e
         quorate put services/app '{{"path": "/a"}}'
-        quorate put services/app/2 '{{"address": "{nobody}", "name": "app-2", "timout": "5s"}}'
+        quorate put services/app/2 '{{"address": "{unused_url}", "name": "app-2", "timout": "5s"}}'
         quorate put services/other '{{"path": "/b"}}'
         quorate put $'services/app/\e[2J' '{{"path": "/a"}}'"#
-    ))
-    .await;
+        ))
+        .await;
 
-    let listing = rig.services().await;
+    let listing = fixture.list_services().await;
     let app = &listing["services"][0];
     let instances = &listing["services"][0]["instances"];
     assert_eq!(
         (&app["name"], &app["reserved"]),
         (&json!("app"), &json!(["/a"]))
     );
-    let summary = |at: usize| {
-        ["name", "address", "paths", "healthy"].map(|field| instances[at][field].clone())
+    let summary = |index: usize| {
+        ["name", "address", "paths", "healthy"].map(|field| instances[index][field].clone())
     };
     assert_eq!(
         json!(summary(0)),
         json!(["app-1", url(port), ["/a", "/b"], true])
     );
-    assert_eq!(json!(summary(1)), json!(["app-2", nobody, [], false]));
+    assert_eq!(json!(summary(1)), json!(["app-2", unused_url, [], false]));
     let rejected = json!([{"key": "services/app/\u{1b}[2J", "reason": "the address is missing"}]);
     assert_eq!(listing["rejected"], rejected);
 
-    let tables = rig.output("quorate services").await;
-    let rows = rows(&tables);
+    let tables = fixture.run_script("quorate services").await;
+    let rows = table_rows(&tables);
     assert_eq!(rows[1], ["app", "(reserved)", "", "/a", "", ""]);
-    assert_eq!(rows[3][..5], ["app", "app-2", &nobody, "", "down"]);
+    assert_eq!(rows[3][..5], ["app", "app-2", &unused_url, "", "down"]);
     assert!(rows[3][5].contains("connection refused"), "{tables}");
     assert_eq!(
         rows[6],

@@ -5,127 +5,144 @@ use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use quorate_harness::{DEADLINE, eventually, free_ports};
 
-use super::rig::{Rig, exit_code, get, is_listening, url};
+use super::rig::{AnnounceFixture, get, is_listening, url, wait_for_exit_code};
 
 /// Waits until the key has been written again.
-async fn restored(rig: &Rig, lost: &KeyValue) -> KeyValue {
-    let is_new = |kvs: &[KeyValue]| matches!(kvs, [kv] if kv.mod_revision > lost.mod_revision);
-    let kv = rig.keys_when("a new announcement", is_new).await.remove(0);
+async fn wait_for_reannouncement(fixture: &AnnounceFixture, lost: &KeyValue) -> KeyValue {
+    let kv = fixture
+        .wait_for_keys(
+            "a new announcement",
+            |kvs| matches!(kvs, [kv] if kv.mod_revision > lost.mod_revision),
+        )
+        .await
+        .remove(0);
     assert_eq!((&kv.key, &kv.value), (&lost.key, &lost.value));
     kv
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_server_is_announced_again_after_every_loss() {
-    let Some(rig) = Rig::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(1).await else {
         return;
     };
-    let (mut announce, port) = rig.announce("");
-    let _server = rig.script("server", &format!("exec python -m server {port}"));
-    let kv = rig.announced(1).await.remove(0);
+
+    let (mut announce, port) = fixture.announce("");
+    let _server = fixture.spawn_script("server", &format!("exec python -m server {port}"));
+    let kv = fixture.wait_for_announcements(1).await.remove(0);
 
     let delete = DeleteRangeRequest {
         key: kv.key.clone(),
         ..DeleteRangeRequest::default()
     };
-    rig.client.delete_range(delete).await.unwrap();
-    let kv = restored(&rig, &kv).await;
+    fixture.client.delete_range(delete).await.unwrap();
+    let kv = wait_for_reannouncement(&fixture, &kv).await;
 
-    rig.client.lease_revoke(kv.lease).await.unwrap();
-    let kv = restored(&rig, &kv).await;
+    fixture.client.lease_revoke(kv.lease).await.unwrap();
+    let kv = wait_for_reannouncement(&fixture, &kv).await;
 
     announce.signal(Signal::STOP);
-    rig.announced(0).await;
+    fixture.wait_for_announcements(0).await;
     announce.signal(Signal::CONT);
-    restored(&rig, &kv).await;
+    wait_for_reannouncement(&fixture, &kv).await;
 
     assert!(announce.terminate(DEADLINE).await.success());
-    rig.announced(0).await;
+    fixture.wait_for_announcements(0).await;
     get(port, "/").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_outage_of_the_store_ends_only_locks() {
-    let Some(mut rig) = Rig::start(1).await else {
+async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
+    let Some(mut fixture) = AnnounceFixture::start(1).await else {
         return;
     };
-    let (before, _) = rig.announce("-- python -m server $port");
-    let (mut leaving, _) = rig.announce("-- python -m server $port");
-    let mut keeper = rig.script(
+
+    let (started_before_outage, _) = fixture.announce("-- python -m server $port");
+    let (mut leaving, _) = fixture.announce("-- python -m server $port");
+    let mut keep_alive = fixture.spawn_script(
         "keeper",
         "quorate lease grant 6 --id 77 && exec quorate lease keep-alive 77",
     );
-    let mut holder = rig.script("holder", "exec quorate lock name --ttl 6");
-    rig.announced(2).await;
-    keeper.until_logged("keepalived").await;
-    holder.until_logged("name/").await;
+    let mut lock_holder = fixture.spawn_script("holder", "exec quorate lock name --ttl 6");
+    fixture.wait_for_announcements(2).await;
+    keep_alive.until_logged("keepalived").await;
+    lock_holder.until_logged("name/").await;
 
-    rig.cluster.nodes[0].kill();
-    let (during, port) = rig.announce("-- python -m server $port");
+    fixture.cluster.nodes[0].kill();
+    let (started_during_outage, port) = fixture.announce("-- python -m server $port");
     assert_eq!(leaving.terminate(DEADLINE).await.code(), Some(143));
     assert!(leaving.log().contains("cannot withdraw"));
-    during
+    started_during_outage
         .until_logged("cannot announce this instance yet")
         .await;
     get(port, "/").await.unwrap();
-    before.until_logged("could not be renewed").await;
-    keeper.until_logged("still trying").await;
-    assert_eq!(exit_code(&mut holder).await, Some(1));
+    started_before_outage
+        .until_logged("could not be renewed")
+        .await;
+    keep_alive.until_logged("still trying").await;
+    assert_eq!(wait_for_exit_code(&mut lock_holder).await, Some(1));
 
-    let renewals = || keeper.log().matches("keepalived").count();
-    let renewed = renewals();
-    rig.cluster.nodes[0].start_again();
+    let count_renewals = || keep_alive.log().matches("keepalived").count();
+    let renewals_before = count_renewals();
+    fixture.cluster.nodes[0].start_again();
     eventually("a renewal", || async {
-        (renewals() > renewed)
+        (count_renewals() > renewals_before)
             .then_some(())
-            .ok_or_else(|| keeper.log())
+            .ok_or_else(|| keep_alive.log())
     })
     .await;
-    during.until_logged("announced key=").await;
-    before.until_logged("renewed the lease").await;
-    let is_left = |kvs: &[KeyValue]| kvs.len() == 2;
-    rig.keys_when("the two that still run", is_left).await;
+    started_during_outage.until_logged("announced key=").await;
+    started_before_outage
+        .until_logged("renewed the lease")
+        .await;
+    fixture
+        .wait_for_keys("the two that still run", |kvs| kvs.len() == 2)
+        .await;
 
-    rig.client.lease_revoke(0x77).await.unwrap();
-    assert_eq!(exit_code(&mut keeper).await, Some(3));
+    fixture.client.lease_revoke(0x77).await.unwrap();
+    assert_eq!(wait_for_exit_code(&mut keep_alive).await, Some(3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_is_an_error_and_the_password_stays_secret() {
-    let Some(rig) = Rig::start(1).await else {
+async fn rejected_announcement_fails_without_logging_the_password() {
+    let Some(fixture) = AnnounceFixture::start(1).await else {
         return;
     };
-    rig.output(
-        "set -e
+
+    fixture
+        .run_script(
+            "set -e
         quorate user add root:secret; quorate role add root; quorate user grant-role root root
         quorate user add app:hunter2; quorate role add app; quorate user grant-role app app
         quorate role grant-permission app readwrite services/app/ --prefix
         quorate auth enable",
-    )
-    .await;
+        )
+        .await;
+
     let start = |service: &str, variables: &str| {
         let port = free_ports(1);
         let script = format!(
             "{variables} exec quorate announce {service} --address {} -- sh -c 'env; exec python -m server {port}'",
             url(port)
         );
-        (rig.script(&format!("app-{port}"), &script), port)
+        (fixture.spawn_script(&format!("app-{port}"), &script), port)
     };
     for (service, variables, cause) in [
         ("other", "ETCDCTL_USER=app:hunter2", "permission denied"),
         ("app", "ETCDCTL_USER=app:hunter3", "authentication failed"),
         ("app", "", "use --user"),
     ] {
-        let (mut refused, port) = start(service, variables);
-        assert_eq!(exit_code(&mut refused).await, Some(1));
-        assert!(refused.log().contains(cause) && !refused.log().contains("hunter"));
+        let (mut rejected, port) = start(service, variables);
+        assert_eq!(wait_for_exit_code(&mut rejected).await, Some(1));
+        assert!(rejected.log().contains(cause) && !rejected.log().contains("hunter"));
         assert!(!is_listening(port).await);
     }
 
     let (mut app, _) = start("app", "ETCDCTL_USER=app ETCDCTL_PASSWORD=hunter2");
     app.until_logged("announced key=").await;
     assert!(app.log().contains("ETCDCTL_ENDPOINTS=") && !app.log().contains("hunter"));
-    rig.output("quorate user revoke-role app app --user root:secret")
+
+    fixture
+        .run_script("quorate user revoke-role app app --user root:secret")
         .await;
     app.until_logged("cannot announce this instance yet").await;
     assert!(app.log().contains("permission denied") && app.check());

@@ -25,7 +25,7 @@ struct Balancer {
 impl Balancer {
     fn start(dir: &Path, flags: &str) -> Balancer {
         let port = free_ports(3);
-        let [http, client, stats] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));
+        let [http, client, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
         let line = format!(
             "balancer {flags} --check-timeout 10s --listen-http {http} --listen-client {client} --listen-stats {stats}"
         );
@@ -33,10 +33,10 @@ impl Balancer {
         Balancer { process, port }
     }
 
-    async fn until_status(&self, path: &str, status: u16) {
+    async fn wait_for_status(&self, path: &str, status: u16) {
         eventually(path, || async {
             match Browser::new(url(self.port)).page(path).await? {
-                (found, _) if found == status => Ok(()),
+                (actual, _) if actual == status => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
@@ -51,6 +51,7 @@ async fn announce(client: &Client, name: &'static str, lease: i64) {
         lease,
         ..put_request(format!("services/{name}/1"), value.to_string())
     };
+
     eventually("the announcement", || async {
         client
             .put(request.clone())
@@ -65,6 +66,7 @@ async fn withdraw(client: &Client, name: &str) {
         key: format!("services/{name}/1").into(),
         ..DeleteRangeRequest::default()
     };
+
     eventually("the withdrawal", || async {
         client
             .delete_range(request.clone())
@@ -74,14 +76,14 @@ async fn withdraw(client: &Client, name: &str) {
     .await;
 }
 
-async fn long_lease(client: &Client) -> i64 {
+async fn grant_long_lease(client: &Client) -> i64 {
     client.lease_grant(LONG_TTL_S, 0).await.unwrap().id
 }
 
-async fn until_last_node_has(cluster: &Cluster, announcements: usize) {
+async fn wait_for_announcements_on_last_node(cluster: &Cluster, count: usize) {
     eventually("the announcements", || async {
         let keys = cluster.keys_on(cluster.nodes.len() - 1, "services/").await;
-        (keys.len() == announcements)
+        (keys.len() == count)
             .then_some(())
             .ok_or(format!("{keys:?}"))
     })
@@ -95,9 +97,10 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     announce(&client, "site", 0).await;
     let lease = client.lease(5).await.unwrap();
     announce(&client, "expired", lease.id()).await;
-    until_last_node_has(&cluster, 2).await;
+    wait_for_announcements_on_last_node(&cluster, 2).await;
     drop(lease);
-    until_last_node_has(&cluster, 1).await;
+    wait_for_announcements_on_last_node(&cluster, 1).await;
+
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
 
@@ -105,30 +108,31 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     let balancers = ["--web-routes", "--web-service site --user not:needed"]
         .map(|flags| Balancer::start(cluster.dir(), &format!("--seed {seeds} {flags}")));
     for balancer in &balancers {
-        balancer.until_status("/site", 200).await;
+        balancer.wait_for_status("/site", 200).await;
     }
-    balancers[0].until_status("/expired", 200).await;
+    balancers[0].wait_for_status("/expired", 200).await;
 
     cluster.nodes[0].start_again();
     withdraw(&client, "site").await;
     for balancer in &balancers {
-        balancer.until_status("/site", 503).await;
+        balancer.wait_for_status("/site", 503).await;
     }
     assert_eq!(get(balancers[0].port, "/expired").await.unwrap(), "expired");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_space_only_withdrawn_instances_lose_their_routes() {
+async fn nospace_alarm_keeps_routes_of_expired_but_not_of_withdrawn_instances() {
     let cluster = Launcher::new(1).start().await;
     let client = cluster.client();
     let flags = format!("--seed {} --web-routes", cluster.addresses());
     let running = Balancer::start(cluster.dir(), &flags);
+
     let expiring = client.lease(5).await.unwrap();
-    let revoked = long_lease(&client).await;
+    let revoked = grant_long_lease(&client).await;
     announce(&client, "deleted", expiring.id()).await;
     announce(&client, "revoked", revoked).await;
     announce(&client, "expired", expiring.id()).await;
-    running.until_status("/expired", 200).await;
+    running.wait_for_status("/expired", 200).await;
 
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
@@ -145,10 +149,10 @@ async fn without_space_only_withdrawn_instances_lose_their_routes() {
     client.lease_revoke(revoked).await.unwrap();
 
     let started_later = Balancer::start(cluster.dir(), &flags);
-    for (balancer, withdrawn) in [(running, 503), (started_later, 404)] {
-        balancer.until_status("/expired", 200).await;
-        balancer.until_status("/deleted", withdrawn).await;
-        balancer.until_status("/revoked", withdrawn).await;
+    for (balancer, withdrawn_status) in [(running, 503), (started_later, 404)] {
+        balancer.wait_for_status("/expired", 200).await;
+        balancer.wait_for_status("/deleted", withdrawn_status).await;
+        balancer.wait_for_status("/revoked", withdrawn_status).await;
     }
 }
 
@@ -167,8 +171,8 @@ async fn a_balancer_follows_a_restore_and_retains_what_the_backup_lacks() {
         cluster.dir(),
         &format!("--seed {} --web-routes", cluster.addresses()),
     );
-    announce(&client, "before", long_lease(&client).await).await;
-    balancer.until_status("/before", 200).await;
+    announce(&client, "before", grant_long_lease(&client).await).await;
+    balancer.wait_for_status("/before", 200).await;
 
     cluster.kill_all();
     cluster.wipe(0);
@@ -179,40 +183,40 @@ async fn a_balancer_follows_a_restore_and_retains_what_the_backup_lacks() {
     cluster.start_all();
 
     announce(&client, "after", 0).await;
-    balancer.until_status("/after", 200).await;
+    balancer.wait_for_status("/after", 200).await;
     assert_eq!(get(balancer.port, "/before").await.unwrap(), "before");
 
     announce(&client, "before", 0).await;
     withdraw(&client, "before").await;
-    balancer.until_status("/before", 503).await;
+    balancer.wait_for_status("/before", 503).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announcements_of_another_cluster_are_not_used() {
-    let mut ours = Launcher::new(1).start().await;
-    let mut theirs = Launcher::new(1).prepare();
+    let mut cluster = Launcher::new(1).start().await;
+    let mut foreign_cluster = Launcher::new(1).prepare();
     let flags = format!(
         "--seed {},{} --web-routes",
-        theirs.addresses(),
-        ours.addresses()
+        foreign_cluster.addresses(),
+        cluster.addresses()
     );
-    let balancer = Balancer::start(ours.dir(), &flags);
-    announce(&ours.client(), "first", 0).await;
-    balancer.until_status("/first", 200).await;
+    let balancer = Balancer::start(cluster.dir(), &flags);
+    announce(&cluster.client(), "first", 0).await;
+    balancer.wait_for_status("/first", 200).await;
 
-    ours.kill_all();
-    theirs.start_all();
-    announce(&theirs.client(), "foreign", 0).await;
+    cluster.kill_all();
+    foreign_cluster.start_all();
+    announce(&foreign_cluster.client(), "foreign", 0).await;
     balancer
         .process
         .until_logged("belongs to another cluster")
         .await;
 
-    ours.start_all();
-    announce(&ours.client(), "second", 0).await;
-    balancer.until_status("/second", 200).await;
+    cluster.start_all();
+    announce(&cluster.client(), "second", 0).await;
+    balancer.wait_for_status("/second", 200).await;
     // A path that has ever had a route would return 503.
-    balancer.until_status("/foreign", 404).await;
+    balancer.wait_for_status("/foreign", 404).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,6 +228,7 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
         .run_async()
         .await
         .assert_success();
+
     let ca = format!("{certs}/client-ca.pem");
     let flags = format!(
         "--cert-file={certs}/server.pem --key-file={certs}/server-key.pem --peer-cert-file={certs}/peer.pem \
@@ -242,8 +247,9 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
         dir.path(),
         &format!("--seed {seed} --backend-cacert {ca} --web-routes"),
     );
+
     announce(&client, "site", 0).await;
-    balancer.until_status("/site", 200).await;
+    balancer.wait_for_status("/site", 200).await;
     for member in &cluster.members {
         balancer
             .process
@@ -253,5 +259,5 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
 
     cluster.nodes[0].kill();
     withdraw(&client, "site").await;
-    balancer.until_status("/site", 503).await;
+    balancer.wait_for_status("/site", 503).await;
 }

@@ -11,31 +11,32 @@ use quorate_harness::{
 use serde_json::Value;
 
 /// The folder with the Python programs.
-pub(super) const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/announce");
+pub(super) const PROGRAMS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/announce");
 
-pub(super) struct Rig {
+pub(super) struct AnnounceFixture {
     pub(super) cluster: Cluster,
     pub(super) client: Client,
     /// The folder with `python` and `gunicorn`.
-    pub(super) bin: PathBuf,
+    pub(super) python_bin_dir: PathBuf,
 }
 
 pub(super) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-impl Rig {
+impl AnnounceFixture {
     /// Starts a store. `None` if the test is skipped.
-    pub(super) async fn start(nodes: usize) -> Option<Rig> {
-        let bin = peers()?;
-        let cluster = Launcher::new(nodes).start().await;
-        let rig = Rig {
+    pub(super) async fn start(node_count: usize) -> Option<AnnounceFixture> {
+        let python_bin_dir = peers()?;
+        let cluster = Launcher::new(node_count).start().await;
+        let fixture = AnnounceFixture {
             client: cluster.client(),
             cluster,
-            bin,
+            python_bin_dir,
         };
-        rig.announced(0).await;
-        Some(rig)
+
+        fixture.wait_for_announcements(0).await;
+        Some(fixture)
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -44,17 +45,18 @@ impl Rig {
 
     /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the
     /// store.
-    pub(super) fn script(&self, name: &str, script: &str) -> Process {
+    pub(super) fn spawn_script(&self, name: &str, script: &str) -> Process {
         let quoted = |path: &Path| kv_process::shell::word(path);
         let script = format!(
             "cd {}\nexport PATH={}:{}:$PATH PYTHONPATH={} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1\n\
              export HOME=$PWD ETCDCTL_ENDPOINTS={} no_proxy='*'\n{script}",
             quoted(self.dir()),
             quoted(quorate_dir()),
-            quoted(&self.bin),
-            quoted(Path::new(PROGRAMS)),
+            quoted(&self.python_bin_dir),
+            quoted(Path::new(PROGRAMS_DIR)),
             self.cluster.endpoints(),
         );
+
         Process::start_program(
             Path::new("bash"),
             name,
@@ -64,49 +66,53 @@ impl Rig {
     }
 
     /// The output of a script that must succeed.
-    pub(super) async fn output(&self, script: &str) -> String {
-        let mut process = self.script(&format!("script-{:x}", rand::random::<u64>()), script);
+    pub(super) async fn run_script(&self, script: &str) -> String {
+        let mut process = self.spawn_script(&format!("script-{:x}", rand::random::<u64>()), script);
         assert!(process.wait_for_exit(DEADLINE).await.success(), "{script}");
         process.log()
     }
 
-    /// Runs `quorate announce` for the service `app` on a new port, which `rest` knows as `$port`.
-    pub(super) fn announce(&self, rest: &str) -> (Process, u16) {
-        self.announce_as("app", rest)
+    /// Runs `quorate announce` for the service `app` on a new port, which `extra_args` knows as
+    /// `$port`.
+    pub(super) fn announce(&self, extra_args: &str) -> (Process, u16) {
+        self.announce_as("app", extra_args)
     }
 
-    pub(super) fn announce_as(&self, service: &str, rest: &str) -> (Process, u16) {
+    pub(super) fn announce_as(&self, service: &str, extra_args: &str) -> (Process, u16) {
         let port = free_ports(1);
         let script = format!(
-            "port={port}; exec quorate announce {service} --address {} {rest}",
+            "port={port}; exec quorate announce {service} --address {} {extra_args}",
             url(port)
         );
-        (self.script(&format!("{service}-{port}"), &script), port)
+        (
+            self.spawn_script(&format!("{service}-{port}"), &script),
+            port,
+        )
     }
 
     /// Starts a balancer, and returns it with its port for HTTP.
-    pub(super) fn balancer(&self) -> (Process, u16) {
+    pub(super) fn start_balancer(&self) -> (Process, u16) {
         let port = free_ports(3);
-        let [http, client, stats] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));
+        let [http, client, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
         let script = format!(
             "exec quorate balancer --seed $ETCDCTL_ENDPOINTS --web-routes --check-timeout 30s \
              --listen-http {http} --listen-client {client} --listen-stats {stats}"
         );
-        (self.script("balancer", &script), port)
+        (self.spawn_script("balancer", &script), port)
     }
 
     /// Waits until there are so many keys below `services/`, and returns them.
-    pub(super) async fn announced(&self, count: usize) -> Vec<KeyValue> {
-        self.keys_when(&format!("{count} announcements"), |kvs| kvs.len() == count)
+    pub(super) async fn wait_for_announcements(&self, count: usize) -> Vec<KeyValue> {
+        self.wait_for_keys(&format!("{count} announcements"), |kvs| kvs.len() == count)
             .await
     }
 
-    pub(super) async fn keys_when(
+    pub(super) async fn wait_for_keys(
         &self,
-        what: &str,
-        is_right: impl Fn(&[KeyValue]) -> bool,
+        description: &str,
+        predicate: impl Fn(&[KeyValue]) -> bool,
     ) -> Vec<KeyValue> {
-        eventually(what, || async {
+        eventually(description, || async {
             let request = RangeRequest {
                 key: "services/".into(),
                 range_end: prefix_end(b"services/"),
@@ -118,7 +124,8 @@ impl Rig {
                 .await
                 .map_err(|error| error.to_string())?
                 .kvs;
-            if is_right(&kvs) {
+
+            if predicate(&kvs) {
                 Ok(kvs)
             } else {
                 Err(format!("{kvs:?}"))
@@ -128,17 +135,17 @@ impl Rig {
     }
 
     /// The output of `quorate services -w json`.
-    pub(super) async fn services(&self) -> Value {
+    pub(super) async fn list_services(&self) -> Value {
         serde_json::from_str(
             &self
-                .output("quorate -w json services --check-timeout 60s")
+                .run_script("quorate -w json services --check-timeout 60s")
                 .await,
         )
         .unwrap()
     }
 }
 
-pub(super) async fn exit_code(process: &mut Process) -> Option<i32> {
+pub(super) async fn wait_for_exit_code(process: &mut Process) -> Option<i32> {
     process.wait_for_exit(DEADLINE).await.code()
 }
 
@@ -152,16 +159,16 @@ pub(super) async fn get(port: u16, path: &str) -> Result<String, String> {
 
 /// Waits until each of these instances has answered through the balancer. Their responses contain
 /// their ports.
-pub(super) async fn all_answer(balancer: u16, path: &str, ports: &[u16]) {
-    let waiting = parking_lot::Mutex::new(ports.to_vec());
+pub(super) async fn wait_for_all_instances(balancer_port: u16, path: &str, ports: &[u16]) {
+    let pending_ports = parking_lot::Mutex::new(ports.to_vec());
     eventually("responses from all instances", || async {
-        let body = get(balancer, path).await?;
-        let mut waiting = waiting.lock();
-        waiting.retain(|port| !body.contains(&port.to_string()));
-        if waiting.is_empty() {
+        let body = get(balancer_port, path).await?;
+        let mut pending_ports = pending_ports.lock();
+        pending_ports.retain(|port| !body.contains(&port.to_string()));
+        if pending_ports.is_empty() {
             Ok(())
         } else {
-            Err(format!("none from {waiting:?}"))
+            Err(format!("none from {pending_ports:?}"))
         }
     })
     .await;

@@ -9,56 +9,58 @@ use parking_lot::Mutex;
 use quorate_harness::{DEADLINE, Process, eventually};
 use tokio::task::JoinSet;
 
-use super::rig::{Rig, all_answer, exit_code, url};
+use super::rig::{AnnounceFixture, url, wait_for_all_instances, wait_for_exit_code};
 
 /// Each `quorate announce` writes the ID of the process group of its command to a file that is
 /// named after the port.
-const SITE: &str = r#"--path /site -- sh -c "echo \$\$ >$port; exec gunicorn --threads 4 --bind 127.0.0.1:$port site_in_flask:app""#;
-const CHAT: &str = r#"--path /chat -- sh -c "echo \$\$ >$port; exec python -m chat $port""#;
+const SITE_ARGS: &str = r#"--path /site -- sh -c "echo \$\$ >$port; exec gunicorn --threads 4 --bind 127.0.0.1:$port site_in_flask:app""#;
+const CHAT_ARGS: &str = r#"--path /chat -- sh -c "echo \$\$ >$port; exec python -m chat $port""#;
 
 /// Clients that send requests to the site until they are dropped.
-struct Visitors {
-    answered: Arc<AtomicUsize>,
+struct SiteLoad {
+    response_count: Arc<AtomicUsize>,
     failures: Arc<Mutex<Vec<String>>>,
     _tasks: JoinSet<()>,
 }
 
-impl Visitors {
-    fn start(web: u16, method: &reqwest::Method) -> Visitors {
-        let answered = Arc::new(AtomicUsize::new(0));
+impl SiteLoad {
+    fn start(web_port: u16, method: &reqwest::Method) -> SiteLoad {
+        let response_count = Arc::new(AtomicUsize::new(0));
         let failures = Arc::new(Mutex::new(Vec::new()));
         let http = reqwest::Client::builder()
             .no_proxy()
             .timeout(DEADLINE)
             .build()
             .unwrap();
-        let visit = |_| {
-            let request = http.request(method.clone(), format!("{}/site", url(web)));
-            let answered = answered.clone();
+
+        let mut tasks = JoinSet::new();
+        for _ in 0..3 {
+            let request = http.request(method.clone(), format!("{}/site", url(web_port)));
+            let response_count = response_count.clone();
             let failures = failures.clone();
-            async move {
+            tasks.spawn(async move {
                 loop {
                     match request.try_clone().unwrap().send().await {
                         Ok(response) if response.status() == 200 => {}
                         other => failures.lock().push(format!("{other:?}")),
                     }
-                    answered.fetch_add(1, Relaxed);
+                    response_count.fetch_add(1, Relaxed);
                 }
-            }
-        };
-        let _tasks = (0..3).map(visit).collect();
-        Visitors {
-            answered,
+            });
+        }
+
+        SiteLoad {
+            response_count,
             failures,
-            _tasks,
+            _tasks: tasks,
         }
     }
 
     /// Waits for further responses, and checks that no request has failed.
-    async fn are_served(&self) {
-        let enough = self.answered.load(Relaxed) + 30;
+    async fn assert_no_failures(&self) {
+        let target_count = self.response_count.load(Relaxed) + 30;
         eventually("responses", || async {
-            (self.answered.load(Relaxed) >= enough)
+            (self.response_count.load(Relaxed) >= target_count)
                 .then_some(())
                 .ok_or(String::new())
         })
@@ -68,52 +70,58 @@ impl Visitors {
 }
 
 /// Kills the server of an instance, with its workers.
-async fn crash(rig: &Rig, (announce, port): &mut (Process, u16)) {
-    rig.output(&format!("kill -KILL -- -$(cat {port})")).await;
-    assert_eq!(exit_code(announce).await, Some(137));
+async fn crash_instance(fixture: &AnnounceFixture, announce: &mut Process, port: u16) {
+    fixture
+        .run_script(&format!("kill -KILL -- -$(cat {port})"))
+        .await;
+    assert_eq!(wait_for_exit_code(announce).await, Some(137));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_and_a_chat_outlive_their_instances_and_the_leader() {
-    let Some(mut rig) = Rig::start(3).await else {
+async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
+    let Some(mut fixture) = AnnounceFixture::start(3).await else {
         return;
     };
-    let (_balancer, web) = rig.balancer();
-    let mut sites = [(); 3].map(|()| rig.announce_as("site", SITE));
-    let mut chats = [(); 3].map(|()| rig.announce_as("chat", CHAT));
-    let ports = [0, 1, 2].map(|at| sites[at].1);
-    all_answer(web, "/site", &ports).await;
-    let guests = rig.script(
+
+    let (_balancer, web_port) = fixture.start_balancer();
+    let mut sites = [(); 3].map(|()| fixture.announce_as("site", SITE_ARGS));
+    let mut chats = [(); 3].map(|()| fixture.announce_as("chat", CHAT_ARGS));
+    let ports = [0, 1, 2].map(|index| sites[index].1);
+    wait_for_all_instances(web_port, "/site", &ports).await;
+
+    let chat_clients = fixture.spawn_script(
         "guests",
-        &format!("exec python -m guests ws://127.0.0.1:{web}/chat"),
+        &format!("exec python -m guests ws://127.0.0.1:{web_port}/chat"),
     );
-    guests.until_logged("all are here").await;
-    let talk = async |expected: &str| {
-        guests.signal(Signal::USR1);
-        guests.until_logged(expected).await;
+    chat_clients.until_logged("all are here").await;
+    let run_chat_round = async |expected: &str| {
+        chat_clients.signal(Signal::USR1);
+        chat_clients.until_logged(expected).await;
     };
-    let readers = Visitors::start(web, &reqwest::Method::GET);
+    let readers = SiteLoad::start(web_port, &reqwest::Method::GET);
 
     // A balancer cannot repeat a POST, so these show that an orderly stop interrupts no request.
-    let writers = Visitors::start(web, &reqwest::Method::POST);
-    writers.are_served().await;
+    let writers = SiteLoad::start(web_port, &reqwest::Method::POST);
+    writers.assert_no_failures().await;
     assert!(sites[0].0.terminate(DEADLINE).await.success());
     sites[0].0.start_again();
-    let leader = rig.cluster.leader().await;
-    rig.cluster.nodes[leader].kill();
-    all_answer(web, "/site", &ports).await;
-    writers.are_served().await;
+
+    let leader = fixture.cluster.leader().await;
+    fixture.cluster.nodes[leader].kill();
+    wait_for_all_instances(web_port, "/site", &ports).await;
+    writers.assert_no_failures().await;
     drop(writers);
-    talk("round 1: 0 had to reconnect").await;
+    run_chat_round("round 1: 0 had to reconnect").await;
 
-    crash(&rig, &mut sites[1]).await;
-    crash(&rig, &mut chats[1]).await;
-    readers.are_served().await;
-    talk("round 2: 2 had to reconnect").await;
+    for (announce, port) in [&mut sites[1], &mut chats[1]] {
+        crash_instance(&fixture, announce, *port).await;
+    }
+    readers.assert_no_failures().await;
+    run_chat_round("round 2: 2 had to reconnect").await;
 
-    rig.announced(4).await;
+    fixture.wait_for_announcements(4).await;
     sites[1].0.start_again();
-    all_answer(web, "/site", &ports).await;
-    readers.are_served().await;
-    talk("round 3: 0 had to reconnect").await;
+    wait_for_all_instances(web_port, "/site", &ports).await;
+    readers.assert_no_failures().await;
+    run_chat_round("round 3: 0 had to reconnect").await;
 }

@@ -23,10 +23,11 @@ fn has_namespaces() -> bool {
 }
 
 #[test]
-fn a_leader_behind_a_faulty_link_gives_way() {
+fn leader_behind_a_faulty_link_is_replaced() {
     if !has_namespaces() {
         return;
     }
+
     let out = tempfile::tempdir().unwrap();
     let output = Command::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -37,6 +38,7 @@ fn a_leader_behind_a_faulty_link_gives_way() {
     .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
     .arg(out.path())
     .run();
+
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0));

@@ -26,7 +26,7 @@ fn can_cut_power() -> bool {
 }
 
 /// Returns the verdict of a run that must exit with `code`.
-fn power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
+fn run_power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
     let output = Command::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/scripts/chaos/power-cut"
@@ -36,6 +36,7 @@ fn power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
     .args(["--seed", "900", "--rounds", rounds, "--out"])
     .arg(out)
     .run();
+
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(code));
@@ -47,11 +48,13 @@ fn power_cuts_lose_nothing_on_one_node_and_on_three() {
     if !can_cut_power() {
         return;
     }
+
     let mut out = tempfile::tempdir().unwrap();
     // The evidence of a failure may be hard to get again.
     out.disable_cleanup(true);
-    let verdict = power_cut(Path::new(quorate_path()), out.path(), "9", 0);
+    let verdict = run_power_cut(Path::new(quorate_path()), out.path(), "9", 0);
     out.disable_cleanup(false);
+
     assert_eq!(verdict["cuts"], 9);
     assert_eq!(verdict["cuts_of_single_nodes"], 6);
     assert!(verdict["cuts_during_starts"].as_u64().unwrap() > 0);
@@ -62,8 +65,9 @@ fn a_node_that_comes_back_empty_fails_the_run() {
     if !can_cut_power() {
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
-    let forgetful = dir.path().join("forgetful");
+    let wiping_wrapper = dir.path().join("forgetful");
     let script = format!(
         r#"#!/bin/sh
 for flag; do case $flag in --data-dir=*) rm -rf "${{flag#*=}}" ;; esac; done
@@ -71,10 +75,11 @@ exec "{quorate}" "$@"
 "#,
         quorate = quorate_path()
     );
-    fs::write(&forgetful, script).unwrap();
-    fs::set_permissions(&forgetful, PermissionsExt::from_mode(0o755)).unwrap();
+    fs::write(&wiping_wrapper, script).unwrap();
+    fs::set_permissions(&wiping_wrapper, PermissionsExt::from_mode(0o755)).unwrap();
+
     let out = dir.path().join("out");
-    let verdict = power_cut(&forgetful, &out, "1", 1);
+    let verdict = run_power_cut(&wiping_wrapper, &out, "1", 1);
     assert!(
         verdict["reason"]
             .as_str()

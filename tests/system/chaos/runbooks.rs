@@ -14,6 +14,7 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
     if !need.is_met(Command::new("python3").arg("-V").output().is_ok()) {
         return;
     }
+
     let out = tempfile::tempdir().unwrap();
     let output = Command::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -27,6 +28,7 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
     ])
     .arg(out.path())
     .run();
+
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0));

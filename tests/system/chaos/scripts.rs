@@ -13,7 +13,7 @@ use quorate_harness::{Execute, quorate_path};
 const SOURCE: &str = "crates/chaos/src/lib.rs";
 
 /// Writes an executable file that was last changed at this time.
-fn write(path: &Path, text: &str, unix_s: u64) {
+fn write_executable(path: &Path, text: &str, unix_s: u64) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
     fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
@@ -23,12 +23,12 @@ fn write(path: &Path, text: &str, unix_s: u64) {
         .unwrap();
 }
 
-fn build(root: &Path, dir: &str, unix_s: u64) {
+fn write_fake_build(root: &Path, dir: &str, unix_s: u64) {
     let program = root.join(dir).join("quorate");
-    write(&program, &format!("#!/bin/sh\necho {dir} \"$@\""), unix_s);
+    write_executable(&program, &format!("#!/bin/sh\necho {dir} \"$@\""), unix_s);
     let escaped = |path: &Path| path.to_str().unwrap().replace(' ', "\\ ");
     let rule = format!("{}: {}\n", escaped(&program), escaped(&root.join(SOURCE)));
-    write(&program.with_extension("d"), &rule, unix_s);
+    write_executable(&program.with_extension("d"), &rule, unix_s);
 }
 
 #[test]
@@ -36,15 +36,16 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let root = &dir.path().canonicalize().unwrap().join("Ada's tree");
     let script = root.join("scripts/chaos/run");
-    write(&script, include_str!("../../../scripts/chaos/run"), 1);
-    write(
+    write_executable(&script, include_str!("../../../scripts/chaos/run"), 1);
+    write_executable(
         &root.join("scripts/build"),
         "#!/bin/sh\necho new/quorate",
         1,
     );
     for file in [SOURCE, "Cargo.toml", "Cargo.lock"] {
-        write(&root.join(file), "", 1);
+        write_executable(&root.join(file), "", 1);
     }
+
     let run = |variables: &[(&str, &str)]| {
         let mut command = Command::new(&script);
         command
@@ -56,7 +57,7 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
             .arg("pause")
             .run()
     };
-    let chooses = |dir: &str, variables: &[(&str, &str)]| {
+    let assert_chooses = |dir: &str, variables: &[(&str, &str)]| {
         let output = run(variables);
         assert_eq!(
             output.stdout,
@@ -64,26 +65,30 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
             "{dir}: {output:?}"
         );
     };
+
     for (dir, unix_s) in [
         ("new", 50),
         ("target/debug", 40),
         ("target/dist", 30),
         ("target/release", 20),
     ] {
-        build(root, dir, unix_s);
-        chooses(dir, &[]);
+        write_fake_build(root, dir, unix_s);
+        assert_chooses(dir, &[]);
     }
-    build(root, "other/debug", 20);
-    chooses("other/debug", &[("CARGO_TARGET_DIR", "other")]);
-    chooses("other/debug", &[("QUORATE_BINARY", "other/debug/quorate")]);
-    chooses("other/debug", &[("QUORATE", "other/debug/quorate")]);
-    write(&root.join(SOURCE), "", 25);
-    chooses("target/dist", &[]);
-    write(&root.join("Cargo.lock"), "", 35);
-    chooses("target/debug", &[]);
+
+    write_fake_build(root, "other/debug", 20);
+    assert_chooses("other/debug", &[("CARGO_TARGET_DIR", "other")]);
+    assert_chooses("other/debug", &[("QUORATE_BINARY", "other/debug/quorate")]);
+    assert_chooses("other/debug", &[("QUORATE", "other/debug/quorate")]);
+
+    write_executable(&root.join(SOURCE), "", 25);
+    assert_chooses("target/dist", &[]);
+    write_executable(&root.join("Cargo.lock"), "", 35);
+    assert_chooses("target/debug", &[]);
     fs::remove_file(root.join(SOURCE)).unwrap();
-    chooses("new", &[]);
-    write(&root.join("scripts/build"), "#!/bin/sh\nexit 1", 1);
+    assert_chooses("new", &[]);
+
+    write_executable(&root.join("scripts/build"), "#!/bin/sh\nexit 1", 1);
     assert_eq!(run(&[]).status.code(), Some(2));
 }
 
@@ -116,6 +121,7 @@ fn the_help_of_each_script_describes_its_own_fault() {
             "{help}"
         );
     }
+
     assert!(
         descriptions.contains("Kill a web app with SIGKILL, and restart it"),
         "{descriptions:?}"

@@ -1,4 +1,4 @@
-//! The visitors of a chaos run find planted mistakes, and leave the names of other visitors alone.
+//! The visitors of a chaos run find planted bugs, and leave the names of other visitors alone.
 
 mod faulty_site;
 
@@ -11,19 +11,19 @@ use quorate_harness::{Browser, DEADLINE, Execute, free_ports, quorate, quorate_p
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
-use super::{Run, chaos, folder};
-use crate::demo::{Demo, PORTS};
-use faulty_site::Mistake;
+use super::{ChaosRun, output_dir, run_chaos};
+use crate::demo::{Demo, PORT_COUNT};
+use faulty_site::SiteBug;
 
 /// Runs on a site with these mistakes. Exactly one check must fail for each of the explanations,
 /// also with `--again`.
-fn finds(mistakes: &'static [Mistake], explanations: &[&str]) -> Run {
+fn assert_chaos_detects(mistakes: &'static [SiteBug], explanations: &[&str]) -> ChaosRun {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _context = runtime.enter();
     let dir = tempfile::tempdir().unwrap();
     let binary = format!(
         "--binary={}",
-        faulty_site::plant(dir.path(), mistakes).display()
+        faulty_site::plant_bugs(dir.path(), mistakes).display()
     );
 
     let args = [
@@ -33,13 +33,16 @@ fn finds(mistakes: &'static [Mistake], explanations: &[&str]) -> Run {
         "--pause=0",
         &binary,
     ];
-    let run = chaos(dir.path(), &args);
-    let again = quorate()
+    let run = run_chaos(dir.path(), &args);
+    let recheck = quorate()
         .args(["chaos", "--again"])
-        .arg(folder(dir.path(), &args))
+        .arg(output_dir(dir.path(), &args))
         .run();
 
-    for (code, output) in [(run.code, &run.said), (again.status.code(), &again.text())] {
+    for (code, output) in [
+        (run.exit_code, &run.output),
+        (recheck.status.code(), &recheck.text()),
+    ] {
         assert_eq!(code, Some(1), "{output}");
         assert_eq!(
             output.matches("VIOLATION ").count(),
@@ -55,29 +58,30 @@ fn finds(mistakes: &'static [Mistake], explanations: &[&str]) -> Run {
 }
 
 #[test]
-fn lost_names_and_unequal_shares_are_found() {
-    let run = finds(
-        &[Mistake::ConfirmsBeforeStoring, Mistake::PrefersOneInstance],
+fn lost_names_and_uneven_balancing_are_detected() {
+    let run = assert_chaos_detects(
+        &[SiteBug::ConfirmsBeforeStoring, SiteBug::PrefersOneInstance],
         &[
             "was confirmed, but is not stored",
             "was confirmed to 2 visitors",
             "served 0",
         ],
     );
-    let figures = &run.verdict["summary"]["visitors"];
+
+    let stats = &run.verdict["summary"]["visitors"];
     assert!(
-        figures["lost"].as_u64() > Some(0) && figures["lost"] == figures["confirmed"],
-        "{figures}"
+        stats["lost"].as_u64() > Some(0) && stats["lost"] == stats["confirmed"],
+        "{stats}"
     );
 }
 
 #[test]
 fn wrong_confirmations_and_incomplete_lists_are_found() {
-    finds(
+    assert_chaos_detects(
         &[
-            Mistake::ConfirmsTakenName,
-            Mistake::ConfirmsWrongTime,
-            Mistake::SendsEmptyEvents,
+            SiteBug::ConfirmsTakenName,
+            SiteBug::ConfirmsWrongTime,
+            SiteBug::SendsEmptyEvents,
         ],
         &[
             "was confirmed to 2 visitors",
@@ -88,20 +92,24 @@ fn wrong_confirmations_and_incomplete_lists_are_found() {
 }
 
 #[test]
-fn a_dead_form_does_not_pass() {
-    let run = finds(&[Mistake::DeadForm], &["opening the form returned 500"]);
-    assert!(run.said.contains("\n0 names confirmed, "), "{}", run.said);
+fn broken_form_fails_the_run() {
+    let run = assert_chaos_detects(&[SiteBug::DeadForm], &["opening the form returned 500"]);
+    assert!(
+        run.output.contains("\n0 names confirmed, "),
+        "{}",
+        run.output
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_run_removes_only_its_own_names() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path(), free_ports(PORTS), &[]);
-    demo.line(&["Ctrl-C"]).await;
+    let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), &[]);
+    demo.wait_for_line(&["Ctrl-C"]).await;
     let browser = Browser::new(format!("http://127.0.0.1:{}", demo.base_port + 1));
     let similar_name = "chaos-0123456789abcdef";
 
-    let output = interrupted_run(dir.path(), browser.register(similar_name)).await;
+    let output = run_and_interrupt(dir.path(), browser.register(similar_name)).await;
     for expected in [
         " names confirmed, 0 lost, 0 duplicated, 0 error pages; longest wait ",
         " answered through the balancer",
@@ -113,25 +121,30 @@ async fn an_interrupted_run_removes_only_its_own_names() {
     assert_eq!(browser.names().await.unwrap(), [similar_name]);
     let mut config = Config::new([format!("127.0.0.1:{}", demo.base_port)]);
     config.request_timeout = DEADLINE;
-    let all = RangeRequest {
+    let request = RangeRequest {
         key: "names/".into(),
         range_end: "names0".into(),
         ..RangeRequest::default()
     };
-    let left = Client::new(config).unwrap().range(all).await.unwrap().kvs;
+    let remaining = Client::new(config)
+        .unwrap()
+        .range(request)
+        .await
+        .unwrap()
+        .kvs;
     assert_eq!(
-        left.len(),
+        remaining.len(),
         3,
-        "one entry and its rows in two indexes: {left:?}"
+        "one entry and its rows in two indexes: {remaining:?}"
     );
 
     demo.signal(Signal::INT);
-    assert!(demo.ended().await.success());
+    assert!(demo.wait_for_exit().await.success());
 }
 
 /// Starts a run on the demo, does something during its first fault, and presses Ctrl-C. Returns the
 /// output.
-async fn interrupted_run(dir: &Path, meanwhile: impl Future) -> String {
+async fn run_and_interrupt(dir: &Path, during_fault: impl Future) -> String {
     let mut run = tokio::process::Command::new(quorate_path())
         .args([
             "chaos",
@@ -145,13 +158,14 @@ async fn interrupted_run(dir: &Path, meanwhile: impl Future) -> String {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
+
     let mut stdout = BufReader::new(run.stdout.take().unwrap());
     let mut output = String::new();
     while !output.contains(" added") {
         assert_ne!(stdout.read_line(&mut output).await.unwrap(), 0, "{output}");
     }
 
-    meanwhile.await;
+    during_fault.await;
     kill_process(
         Pid::from_raw(run.id().unwrap().cast_signed()).unwrap(),
         Signal::INT,

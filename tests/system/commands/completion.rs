@@ -4,7 +4,7 @@ use std::process::Command;
 
 use quorate_harness::Execute;
 
-use super::called_as;
+use super::command_with_arg0;
 
 /// Calls the registered function as bash does for a Tab after the last argument.
 const PRESS_TAB: &str = r#"
@@ -18,7 +18,9 @@ echo "${COMPREPLY[*]}"
 
 #[test]
 fn value_names_are_escaped_for_zsh() {
-    let script = called_as("kv-client completion zsh").run().assert_success();
+    let script = command_with_arg0("kv-client completion zsh")
+        .run()
+        .assert_success();
     assert!(script.contains(r"]:HOST\:PORT,...:"));
     assert!(!script.contains("]:HOST:PORT"));
 }
@@ -39,7 +41,7 @@ fn bash_completes_commands_flags_and_values() {
         ("loadbalancer", "--listen-st", "--listen-stats"),
         ("webapp", "--host-n", "--host-name"),
     ] {
-        let script = called_as(&format!("{program} completion bash"))
+        let script = command_with_arg0(&format!("{program} completion bash"))
             .run()
             .assert_success();
 

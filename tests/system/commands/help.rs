@@ -2,15 +2,18 @@
 
 use quorate_harness::{Execute, Launcher};
 
-use super::called_as;
+use super::command_with_arg0;
 
 fn help(line: &str) -> String {
-    called_as(line).env("COLUMNS", "80").run().assert_success()
+    command_with_arg0(line)
+        .env("COLUMNS", "80")
+        .run()
+        .assert_success()
 }
 
 #[test]
 fn the_help_has_one_line_per_option() {
-    let wide = called_as("kv-client --help")
+    let wide = command_with_arg0("kv-client --help")
         .env("COLUMNS", "100")
         .run()
         .assert_success();
@@ -55,10 +58,10 @@ fn commands_refer_to_the_global_options() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_examples_work() {
+async fn help_examples_succeed() {
     let cluster = Launcher::new(1).start().await;
     let client = |line: &str| {
-        let mut command = called_as(line);
+        let mut command = command_with_arg0(line);
         command.args(["--endpoints", &cluster.endpoints(), "--command-timeout=90s"]);
         command
     };
@@ -99,7 +102,7 @@ fn every_parser_makes_safe_suggestions() {
             "--force-new-cluster",
         ),
     ] {
-        let output = called_as(line).run();
+        let output = command_with_arg0(line).run();
         output.assert_failure(2, expected);
         assert!(!output.text().contains(dangerous), "{output:?}");
     }

@@ -5,9 +5,9 @@ use quorate_browser::{ENTER, TAB};
 use quorate_harness::{eventually, put};
 use serde_json::json;
 
-use super::{Console, FOCUSED, UP, write_folders};
+use super::{ARROW_UP, ConsoleFixture, FOCUSED_LABEL, write_folders};
 
-const END: &str = "\u{e010}";
+const END_KEY: &str = "\u{e010}";
 
 /// The browser's clock is a day ahead, and gains another hour whenever it is read.
 const WRONG_CLOCK: &str = "
@@ -36,7 +36,7 @@ const LONG_HISTORY: &str = "
 
 /// Whether any term is labelled, and the visible labels of terms and nodes that are wider than
 /// their shapes.
-const CUT_LABELS: &str = "
+const CLIPPED_LABELS: &str = "
     const box = (element) => element.getBoundingClientRect();
     const shape = (label) => box(label.parentNode.querySelector('circle') ?? label.parentNode);
     const terms = [...document.querySelectorAll('.terms small')].filter((label) => box(label).top < shape(label).bottom - 1);
@@ -44,27 +44,33 @@ const CUT_LABELS: &str = "
     const cut = labels.filter((label) => box(label).left < shape(label).left || box(label).right > shape(label).right);
     return [terms.length > 0, cut.map((label) => label.textContent)]";
 
-const AXES: &str = "return [...document.querySelectorAll('.chart:first-child .axis span')].map((label) => label.textContent).join('|')";
+const AXIS_LABELS: &str = "return [...document.querySelectorAll('.chart:first-child .axis span')].map((label) => label.textContent).join('|')";
 
 /// Whether screen readers announce changes to the cluster's health, and to the checker's running
 /// count.
-const ANNOUNCED: &str = "return ['h1', '.verdict'].map((part) => document.querySelector(part).closest('[aria-live], [role=status]') !== null)";
+const LIVE_REGIONS: &str = "return ['h1', '.verdict'].map((part) => document.querySelector(part).closest('[aria-live], [role=status]') !== null)";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_history_is_readable_despite_a_wrong_clock() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(true).await;
+
+    let console = ConsoleFixture::open(true).await;
     let browser = &console.browser;
-    assert_eq!(browser.run(ANNOUNCED).await, json!([true, false]));
+    assert_eq!(browser.run(LIVE_REGIONS).await, json!([true, false]));
+
     browser.add_init_script(WRONG_CLOCK).await;
     browser.add_init_script(LONG_HISTORY).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
+
     console
-        .shows(AXES, json!("4,000/s|2,000/s|0|60 min ago|30 min ago|now"))
+        .wait_for_value(
+            AXIS_LABELS,
+            json!("4,000/s|2,000/s|0|60 min ago|30 min ago|now"),
+        )
         .await;
     for text in [
         ", just now",
@@ -74,13 +80,17 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
     ] {
         browser.sees(text).await;
     }
+
     for width in [1280, 390] {
         browser.resize(width, 800).await;
-        console.shows(CUT_LABELS, json!([true, []])).await;
+        console
+            .wait_for_value(CLIPPED_LABELS, json!([true, []]))
+            .await;
     }
+
     browser.press("Backups").await;
     browser.sees("last full backup 10 min ago").await;
-    console.end().await;
+    console.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,12 +98,14 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     let client = console.client();
     write_folders(&client, 150).await;
     let key = "many/0000148a";
     put(&client, key, "").await.unwrap();
+
     browser.go(&console.url("keys/many/")).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
@@ -105,14 +117,18 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
 
     browser.tab_to("0000000/").await;
     browser.type_keys(TAB).await;
-    assert_eq!(browser.run(FOCUSED).await, "Live changes");
+    assert_eq!(browser.run(FOCUSED_LABEL).await, "Live changes");
     browser
         .run("document.querySelector('.tree a').focus()")
         .await;
-    browser.type_keys(&format!("{END}{UP}{ENTER}")).await;
-    console.shows(FOCUSED, json!("many/0000148a")).await;
+    browser
+        .type_keys(&format!("{END_KEY}{ARROW_UP}{ENTER}"))
+        .await;
+    console
+        .wait_for_value(FOCUSED_LABEL, json!("many/0000148a"))
+        .await;
     browser.type_keys(&TAB.repeat(2)).await;
-    assert_eq!(browser.run(FOCUSED).await, "Delete");
+    assert_eq!(browser.run(FOCUSED_LABEL).await, "Delete");
 
     // A change replaces the button. The page does not say when its watch has begun, so the write is
     // repeated.
@@ -125,7 +141,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
             .ok_or_else(|| "the page does not show it".to_owned())
     })
     .await;
-    assert_eq!(browser.run(FOCUSED).await, "Delete");
+    assert_eq!(browser.run(FOCUSED_LABEL).await, "Delete");
     put(&client, key, "final").await.unwrap();
     browser.finds("//div[@class='viewer']/pre[.='final']").await;
 
@@ -133,6 +149,8 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     browser.finds("//dialog[@open]//button[.='Delete']").await;
     browser.type_keys(ENTER).await;
     browser.sees("This key no longer exists").await;
-    console.shows(FOCUSED, json!("Details")).await;
-    console.end().await;
+    console
+        .wait_for_value(FOCUSED_LABEL, json!("Details"))
+        .await;
+    console.stop().await;
 }

@@ -6,11 +6,11 @@ use kv_proto::etcdserverpb::{AuthRoleAddRequest, AuthUserGrantRoleRequest, PutRe
 use quorate_harness::put_request;
 use serde_json::json;
 
-use super::{Console, NAMES, enable_users};
+use super::{ConsoleFixture, ROW_NAMES, enable_auth};
 
 const ROWS: &str =
     "return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)";
-const ERRORS: &str = "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
+const VISIBLE_ERROR_COUNT: &str = "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
 /// Too large for a number in JavaScript.
 const LEASE: i64 = 0x7fff_ffff_ffff_fff1;
 
@@ -18,6 +18,7 @@ async fn write_keys(root: &Client) {
     for id in [LEASE, 2] {
         root.lease_grant(3600, id).await.unwrap();
     }
+
     for (key, lease) in [
         ("app/web/lock/7ffffffffffffff1", LEASE),
         ("app/secret", LEASE),
@@ -40,6 +41,7 @@ async fn grant_permissions(root: &Client) {
     root.role_add(AuthRoleAddRequest { name: "web".into() })
         .await
         .unwrap();
+
     for (kind, key, end) in [
         (Type::Readwrite, "app/web/", "app/web0"),
         (Type::Write, "inbox", ""),
@@ -67,10 +69,11 @@ async fn pages_show_what_a_restricted_user_may_read() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     browser.go("about:blank").await;
-    enable_users(&console.client(), &["root"], &["bob"]).await;
+    enable_auth(&console.client(), &["root"], &["bob"]).await;
     let root = console.client_with(Some(Credentials::new("root", Some("secret"))));
     write_keys(&root).await;
     grant_permissions(&root).await;
@@ -78,21 +81,26 @@ async fn pages_show_what_a_restricted_user_may_read() {
     browser.go(&console.url("keys")).await;
     console.log_in("bob", "secret").await;
     console
-        .shows(ROWS, json!(["app/", "motd", "x/", "z"]))
+        .wait_for_value(ROWS, json!(["app/", "motd", "x/", "z"]))
         .await;
-    assert_eq!(browser.run(ERRORS).await, 0);
+    assert_eq!(browser.run(VISIBLE_ERROR_COUNT).await, 0);
+
     browser.press("app/").await;
-    console.shows(ROWS, json!(["web/"])).await;
+    console.wait_for_value(ROWS, json!(["web/"])).await;
     browser.press("web/").await;
     browser.press("lock/7ffffffffffffff1").await;
     browser.sees("lease 7ffffffffffffff1: ").await;
 
     browser.press("Leases & locks").await;
-    console.shows(NAMES, json!(["7ffffffffffffff1"])).await;
+    console
+        .wait_for_value(ROW_NAMES, json!(["7ffffffffffffff1"]))
+        .await;
     browser.sees("worker has held it for").await;
-    assert_eq!(browser.run(ERRORS).await, 0);
+    assert_eq!(browser.run(VISIBLE_ERROR_COUNT).await, 0);
 
     browser.press("Users").await;
-    console.shows(NAMES, json!(["bob", "web"])).await;
-    console.end().await;
+    console
+        .wait_for_value(ROW_NAMES, json!(["bob", "web"]))
+        .await;
+    console.stop().await;
 }

@@ -3,7 +3,7 @@
 use quorate_harness::put;
 use serde_json::json;
 
-use super::Console;
+use super::ConsoleFixture;
 
 /// The address, the highlighted row and the value.
 const SELECTION: &str = "const text = (part) => document.querySelector(part)?.textContent;
@@ -28,7 +28,8 @@ async fn a_selection_survives_a_reload_and_follows_the_back_button() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     for (key, _, row, _) in KEYS {
         put(&console.client(), key, row).await.unwrap();
@@ -44,16 +45,16 @@ async fn a_selection_survives_a_reload_and_follows_the_back_button() {
                 json!({}),
             )
             .await;
-        console.shows(SELECTION, selected.clone()).await;
+        console.wait_for_value(SELECTION, selected.clone()).await;
 
         browser.run("history.back()").await;
         console
-            .shows(SELECTION, json!([format!("#/keys/{folder}"), null, null]))
+            .wait_for_value(SELECTION, json!([format!("#/keys/{folder}"), null, null]))
             .await;
 
         browser.go("about:blank").await;
         browser.go(&console.url(&format!("keys/{address}"))).await;
-        console.shows(SELECTION, selected).await;
+        console.wait_for_value(SELECTION, selected).await;
     }
-    console.end().await;
+    console.stop().await;
 }

@@ -3,13 +3,13 @@
 use quorate_browser::{Browser, ENTER, TAB};
 use serde_json::json;
 
-use super::{Console, FOCUSED};
+use super::{ConsoleFixture, FOCUSED_LABEL};
 
 /// What a browser leaves of a screen of 1366×768 pixels.
-const LAPTOP: (u32, u32) = (1366, 650);
+const LAPTOP_VIEWPORT: (u32, u32) = (1366, 650);
 /// The parts of the nodes' cards that are below the fold, or not level with those of the other
 /// cards.
-const MISPLACED: &str = "
+const MISPLACED_PARTS: &str = "
     return ['header', '.faults', '.strip', '.indexes', 'dl > :last-child'].filter((part) => {
         const shown = [...document.querySelectorAll(`.member ${part}`)].filter((it) => it.checkVisibility());
         const boxes = shown.map((it) => it.getBoundingClientRect());
@@ -18,15 +18,16 @@ const MISPLACED: &str = "
 
 /// Presses the button of the tour that begins with a text. The focus must be in the tour before,
 /// and never leave it.
-async fn press(browser: &Browser, text: &str) {
+async fn press_tour_button(browser: &Browser, text: &str) {
     let tour = "//section[contains(@class, 'lesson')]/div[1]";
     browser
         .finds(&format!(
             "{tour}//button[starts-with(., '{text}')][not(@disabled)]"
         ))
         .await;
+
     loop {
-        let focused = browser.run(FOCUSED).await;
+        let focused = browser.run(FOCUSED_LABEL).await;
         let is_inside = browser
             .run("return document.activeElement.matches('.lesson *')")
             .await;
@@ -35,6 +36,7 @@ async fn press(browser: &Browser, text: &str) {
             json!(true),
             "on the way to {text}, the focus is on {focused}"
         );
+
         if focused.as_str().unwrap().starts_with(text) {
             return browser.type_keys(ENTER).await;
         }
@@ -47,18 +49,21 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open_with(true, &["--ephemeral"]).await;
+
+    let console = ConsoleFixture::open_with(true, &["--ephemeral"]).await;
     let browser = &console.browser;
-    browser.resize(LAPTOP.0, LAPTOP.1).await;
+    browser.resize(LAPTOP_VIEWPORT.0, LAPTOP_VIEWPORT.1).await;
     browser
         .finds("//form[@class='register'][not(@hidden)]")
         .await;
+
     browser.tab_to("Name").await;
-    for answer in ["sent “<i>Ada” to the web app web", "The name is taken."] {
+    for message in ["sent “<i>Ada” to the web app web", "The name is taken."] {
         browser.type_keys(&format!("<i>Ada{ENTER}")).await;
-        browser.sees(answer).await;
-        console.shows(MISPLACED, json!([])).await;
+        browser.sees(message).await;
+        console.wait_for_value(MISPLACED_PARTS, json!([])).await;
     }
+
     for (buttons, result) in [
         (&["Next", "Kill n"][..], "got the votes of a majority"),
         (&["Next", "Start n"], "It asked the leader for everything"),
@@ -72,27 +77,29 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
         (&["Finish"], "Tour complete"),
     ] {
         for button in buttons {
-            press(browser, button).await;
+            press_tour_button(browser, button).await;
         }
         browser.sees(result).await;
-        console.shows(MISPLACED, json!([])).await;
+        console.wait_for_value(MISPLACED_PARTS, json!([])).await;
         // Each of these buttons goes away.
         console
-            .shows(
+            .wait_for_value(
                 "return document.activeElement.matches('.lesson h2 + p')",
                 json!(true),
             )
             .await;
     }
+
     let link = browser
         .run("return document.querySelector('.lesson a').href")
         .await;
-    press(browser, "Start over").await;
-    press(browser, "Next").await;
+    press_tour_button(browser, "Start over").await;
+    press_tour_button(browser, "Next").await;
     browser.go(link.as_str().unwrap()).await;
     browser.sees("<i>Ada").await;
+
     let site =
         quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
     assert_eq!(site.names().await.unwrap(), ["<i>Ada"]);
-    console.end().await;
+    console.stop().await;
 }

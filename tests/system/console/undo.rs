@@ -4,11 +4,11 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_harness::put;
 use serde_json::json;
 
-use super::{Console, write_folders};
+use super::{ConsoleFixture, write_folders};
 
 /// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened.
 /// A real timeout would leave that to chance.
-const TIME_OUT: &str = "
+const FAKE_TIMEOUT: &str = "
     const send = window.fetch;
     window.fetch = async (path, options) => {
         if (!path.includes('previewed=')) return send(path, options);
@@ -16,24 +16,27 @@ const TIME_OUT: &str = "
         MEANWHILE;
         return Response.json({ message: 'etcdserver: request timed out', outcome: 'unknown' }, { status: 504 });
     };";
-const APPLIED: &str = "await send(path, options)";
-const OVERTAKEN: &str = "await send('/v1/kv/many/0000000/x', { method: 'PUT', body: 'other' })";
+const APPLY_REQUEST: &str = "await send(path, options)";
+const CONCURRENT_WRITE: &str =
+    "await send('/v1/kv/many/0000000/x', { method: 'PUT', body: 'other' })";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     let client = console.client();
     let key = "many/0000000/x";
     write_folders(&client, 1).await;
-    for (meanwhile, shown, value) in [
-        (APPLIED, "//a[.='many/']", "1"),
+
+    for (meanwhile, expected_element, value) in [
+        (APPLY_REQUEST, "//a[.='many/']", "1"),
         ("", "//a[.='many/']", "1"),
         (
-            OVERTAKEN,
+            CONCURRENT_WRITE,
             "//dialog//h2[.='The outcome is unknown']",
             "other",
         ),
@@ -49,17 +52,21 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
             .header
             .unwrap()
             .revision;
+
         // Another page, so that the console is loaded again.
         browser.go("about:blank").await;
         browser.go(&console.url("keys")).await;
-        browser.run(&TIME_OUT.replace("MEANWHILE", meanwhile)).await;
-        let newest = "//ol[@class='revisions']/li[1]//button[.='Undo']";
-        browser.act(newest, "click", json!({})).await;
+        browser
+            .run(&FAKE_TIMEOUT.replace("MEANWHILE", meanwhile))
+            .await;
+        let undo_button = "//ol[@class='revisions']/li[1]//button[.='Undo']";
+        browser.act(undo_button, "click", json!({})).await;
         browser.press("Allow changes").await;
         browser
             .act("//dialog//button[.='Undo']", "click", json!({}))
             .await;
-        browser.finds(shown).await;
+        browser.finds(expected_element).await;
+
         let read = RangeRequest {
             key: key.into(),
             ..RangeRequest::default()
@@ -67,27 +74,29 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
         let kv = client.range(read).await.unwrap().kvs.remove(0);
         assert_eq!((kv.value, kv.mod_revision), (value.into(), deleted_at + 1));
     }
-    console.end().await;
+    console.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
+async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     let browser = &console.browser;
     let client = console.client();
     let pod = include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin");
     put(&client, "pod", pod.as_slice()).await.unwrap();
     put(&client, "port", "80").await.unwrap();
-    let all = DeleteRangeRequest {
+    let delete_both = DeleteRangeRequest {
         key: "po".into(),
         range_end: "pp".into(),
         prev_kv: false,
     };
-    client.delete_range(all).await.unwrap();
+    client.delete_range(delete_both).await.unwrap();
     put(&client, "port", "81").await.unwrap();
+
     browser.go("about:blank").await;
     browser.go(&console.url("keys")).await;
     browser
@@ -105,6 +114,7 @@ async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
     browser
         .act("//dialog//button[.='Undo']", "click", json!({}))
         .await;
+
     browser
         .act("//button[@class='key'][.='pod']", "click", json!({}))
         .await;
@@ -114,6 +124,7 @@ async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
     browser
         .finds("//ol[@class='revisions']//p[contains(., 'undo of revision')]")
         .await;
+
     let port = client
         .range(RangeRequest {
             key: "port".into(),
@@ -121,5 +132,5 @@ async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
         })
         .await;
     assert_eq!(port.unwrap().kvs[0].value, "81");
-    console.end().await;
+    console.stop().await;
 }

@@ -4,19 +4,20 @@ use kv_proto::etcdserverpb::RangeRequest;
 use quorate_harness::put;
 use serde_json::json;
 
-use super::Console;
+use super::ConsoleFixture;
 
 const VIEW: &str = "return document.querySelector('.viewer pre')?.textContent";
 const DIFF: &str = "return document.querySelector('.revisions .diff')?.textContent";
 const PREVIEW: &str = "return document.querySelector('dialog .diff')?.textContent";
 
 /// Writes the values one after the other, and opens their key.
-async fn open_key(console: &Console, key: &str, values: &[&[u8]]) {
+async fn open_key(console: &ConsoleFixture, key: &str, values: &[&[u8]]) {
     for value in values {
         put(&console.client(), key.to_owned(), value.to_vec())
             .await
             .unwrap();
     }
+
     console
         .browser
         .go(&console.url(&format!("keys/{key}")))
@@ -24,7 +25,7 @@ async fn open_key(console: &Console, key: &str, values: &[&[u8]]) {
     console.browser.finds(&format!("//h2[.='{key}']")).await;
 }
 
-async fn check_views(console: &Console) {
+async fn check_views(console: &ConsoleFixture) {
     let stored = br#"{"id":9007199254740993,"2":1.0,"1":[1e3,-0,{}],"id":"\u00e9\/\", \\"}"#;
     let formatted = r#"{
   "id": 9007199254740993,
@@ -37,7 +38,7 @@ async fn check_views(console: &Console) {
   "id": "\u00e9\/\", \\"
 }"#;
     open_key(console, "json", &[stored]).await;
-    console.shows(VIEW, json!(formatted)).await;
+    console.wait_for_value(VIEW, json!(formatted)).await;
 
     open_key(
         console,
@@ -46,18 +47,18 @@ async fn check_views(console: &Console) {
     )
     .await;
     console
-        .shows(VIEW, json!("\\ufeffa\\r\\u0000\\u202e\u{fffd}"))
+        .wait_for_value(VIEW, json!("\\ufeffa\\r\\u0000\\u202e\u{fffd}"))
         .await;
 
     open_key(console, "invalid", &[b"\xc3\xa9\xe9"]).await;
     console.browser.press("Text").await;
-    console.shows(VIEW, json!("é\\xe9")).await;
+    console.wait_for_value(VIEW, json!("é\\xe9")).await;
 }
 
-async fn check_diffs(console: &Console) {
+async fn check_diffs(console: &ConsoleFixture) {
     open_key(console, "spaces", &[b"[1]", b"[ 1]"]).await;
     console
-        .shows(
+        .wait_for_value(
             DIFF,
             json!("old: [1]\nnew: [ 1]\n     (only white space differs)\n"),
         )
@@ -71,18 +72,18 @@ async fn check_diffs(console: &Console) {
     )
     .await;
     console
-        .shows(DIFF, diff("9007199254740992", "9007199254740993"))
+        .wait_for_value(DIFF, diff("9007199254740992", "9007199254740993"))
         .await;
 
     console.browser.press("Restore").await;
     console.browser.press("Allow changes").await;
     console
-        .shows(PREVIEW, diff("9007199254740993", "9007199254740992"))
+        .wait_for_value(PREVIEW, diff("9007199254740993", "9007199254740992"))
         .await;
     console.browser.press("Cancel").await;
 }
 
-async fn check_editor(console: &Console) {
+async fn check_editor(console: &ConsoleFixture) {
     let browser = &console.browser;
     for (key, value, added) in [
         ("windows", "\u{feff}a\r\nb", "\r\nc"),
@@ -119,9 +120,10 @@ async fn values_are_shown_and_edited_exactly() {
     if !quorate_browser::exists() {
         return;
     }
-    let console = Console::open(false).await;
+
+    let console = ConsoleFixture::open(false).await;
     check_views(&console).await;
     check_diffs(&console).await;
     check_editor(&console).await;
-    console.end().await;
+    console.stop().await;
 }

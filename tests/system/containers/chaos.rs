@@ -5,12 +5,13 @@ use std::path::Path;
 
 use quorate_harness::{Execute, quorate};
 
-use super::{Compose, Project, ROOT, docker, sorted_names};
+use super::{ComposeProject, ComposeVersion, ROOT, docker, sorted_names};
 
 /// Injects a fault once, and checks the exit code and the output.
-fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
+fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expected_text: &str) {
     let out = tempfile::tempdir().unwrap();
     let compose = project.command(&[]);
+
     // `quorate chaos` must find the same Compose as the test.
     let mut path = std::env::var("PATH").unwrap();
     if let Some(dir) = Path::new(compose.get_program())
@@ -19,6 +20,7 @@ fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
     {
         path = format!("{}:{path}", dir.display());
     }
+
     let output = quorate()
         .args([
             "chaos",
@@ -40,52 +42,60 @@ fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
         .env("COMPOSE_PROJECT_NAME", &project.name)
         .env("PATH", path)
         .run();
-    let said = output.text();
+
+    let printed = output.text();
     assert!(
-        output.status.code() == Some(code) && said.contains(words),
-        "{said}"
+        output.status.code() == Some(exit_code) && printed.contains(expected_text),
+        "{printed}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_members_even_if_one_is_stopped() {
-    let Some(project) = Project::up(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+    let Some(project) = ComposeProject::up(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
+    else {
         return;
     };
-    project.healthy("kv-node", 3).await;
+
+    project.wait_until_healthy("kv-node", 3).await;
     let nodes = project.nodes();
     let names = sorted_names(&nodes);
     let containers = project.containers("kv-node");
-    chaos(&project, "add-node", 0, "3 voters, then 5, then 3");
-    chaos(&project, "remove-node", 0, "PASSED");
+
+    assert_chaos_run(&project, "add-node", 0, "3 voters, then 5, then 3");
+    assert_chaos_run(&project, "remove-node", 0, "PASSED");
+
     docker(&["kill", &containers[0]]);
     docker(&["wait", &containers[0]]);
-    chaos(&project, "add-node", 2, "run `docker start ");
+    assert_chaos_run(&project, "add-node", 2, "run `docker start ");
     assert_eq!(project.containers("kv-node"), containers);
+
     // A new container would now continue as the removed container's member.
     docker(&["rm", &containers[0]]);
-    chaos(&project, "add-node", 2, "is not among the running nodes");
-    project.voters_are_named(&nodes, &names).await;
+    assert_chaos_run(&project, "add-node", 2, "is not among the running nodes");
+    project.wait_for_voter_names(&nodes, &names).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_web_apps_and_never_passes_without_them() {
-    let Some(project) = Project::up(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+    let Some(project) = ComposeProject::up(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
+    else {
         return;
     };
-    project.healthy("kv-node", 3).await;
+
+    project.wait_until_healthy("kv-node", 3).await;
     let web_apps = project.containers("webapp");
 
     for fault in ["kill-webapp", "pause-webapp", "add-webapp", "remove-webapp"] {
-        chaos(&project, fault, 0, "PASSED");
+        assert_chaos_run(&project, fault, 0, "PASSED");
     }
     for fault in ["kill-balancer", "restart-balancer"] {
-        chaos(&project, fault, 0, "site closed for ");
+        assert_chaos_run(&project, fault, 0, "site closed for ");
     }
     assert_eq!(project.containers("webapp"), web_apps);
 
     docker(&["rm", "-f", &web_apps[0], &web_apps[1]]);
-    chaos(&project, "kill-leader", 2, "no webapp is running");
+    assert_chaos_run(&project, "kill-leader", 2, "no webapp is running");
     docker(&["stop", &project.containers("loadbalancer")[0]]);
-    chaos(&project, "kill-leader", 2, "run `docker start ");
+    assert_chaos_run(&project, "kill-leader", 2, "run `docker start ");
 }

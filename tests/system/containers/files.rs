@@ -7,15 +7,15 @@ use quorate_harness::Execute;
 use quorate_needs::Need;
 use serde_json::{Value, json};
 
-use super::{Compose, ROOT};
+use super::{ComposeVersion, ROOT};
 
-const FOLDERS: [&str; 3] = ["", "examples/shop", "examples/library"];
+const PROJECT_DIRS: [&str; 3] = ["", "examples/shop", "examples/library"];
 
-fn config(compose: &[String], folder: &str, flag: &str) -> String {
+fn compose_config(compose: &[String], dir: &str, flag: &str) -> String {
     Command::new(&compose[0])
         .args(&compose[1..])
         .args(["config", flag])
-        .current_dir(Path::new(ROOT).join(folder))
+        .current_dir(Path::new(ROOT).join(dir))
         .run()
         .assert_success()
 }
@@ -28,7 +28,8 @@ fn each_compose_accepts_every_file() {
         what: "a current Compose and a 2.x",
         cure: "run `scripts/compose` and `scripts/compose 2`",
     };
-    let versions = [Compose::Current, Compose::Version2].map(Compose::installed);
+    let versions =
+        [ComposeVersion::Current, ComposeVersion::Version2].map(ComposeVersion::installed_command);
     if !need.is_met(versions.iter().all(Option::is_some)) {
         return;
     }
@@ -36,13 +37,13 @@ fn each_compose_accepts_every_file() {
     for compose in versions
         .into_iter()
         .flatten()
-        .chain(Compose::Legacy.installed())
+        .chain(ComposeVersion::Legacy.installed_command())
     {
-        for folder in FOLDERS {
-            let services = config(&compose, folder, "--services");
+        for dir in PROJECT_DIRS {
+            let services = compose_config(&compose, dir, "--services");
             assert!(
                 services.contains("balancer"),
-                "{compose:?} in {folder:?}: {services}"
+                "{compose:?} in {dir:?}: {services}"
             );
         }
     }
@@ -50,10 +51,10 @@ fn each_compose_accepts_every_file() {
 
 #[test]
 fn the_main_files_omit_the_pull_policy_that_swarm_rejects() {
-    for folder in FOLDERS {
-        let file = std::fs::read_to_string(Path::new(ROOT).join(folder).join("docker-compose.yml"))
-            .unwrap();
-        assert!(!file.contains("pull_policy:"), "{folder}");
+    for dir in PROJECT_DIRS {
+        let file =
+            std::fs::read_to_string(Path::new(ROOT).join(dir).join("docker-compose.yml")).unwrap();
+        assert!(!file.contains("pull_policy:"), "{dir}");
     }
 }
 
@@ -63,15 +64,15 @@ fn services_share_one_build_and_are_otherwise_independent() {
         what: "Compose 2 or later",
         cure: "install Docker's Compose plugin, or run scripts/compose",
     };
-    let compose = Compose::Current.installed();
+    let compose = ComposeVersion::Current.installed_command();
     if !need.is_met(compose.is_some()) {
         return;
     }
     let compose = compose.unwrap();
 
-    for folder in FOLDERS {
+    for dir in PROJECT_DIRS {
         let project: Value =
-            serde_json::from_str(&config(&compose, folder, "--format=json")).unwrap();
+            serde_json::from_str(&compose_config(&compose, dir, "--format=json")).unwrap();
         let mut services = project["services"].as_object().unwrap().clone();
         let image = services.remove("image").unwrap();
         assert!(image["build"].is_object());
@@ -81,7 +82,7 @@ fn services_share_one_build_and_are_otherwise_independent() {
         );
 
         for (name, service) in services {
-            println!("checking {name} in {folder:?}");
+            println!("checking {name} in {dir:?}");
             check_service(&service);
         }
     }

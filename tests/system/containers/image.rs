@@ -43,7 +43,7 @@ const WORKSPACE: [(&str, &str); 7] = [
 ];
 
 /// Writes an executable file that looks older than any build.
-fn write(path: &Path, text: &str) {
+fn write_old_executable(path: &Path, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
     fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
@@ -51,7 +51,7 @@ fn write(path: &Path, text: &str) {
 }
 
 /// Runs a command with the Cargo settings of the builder stage, and returns all of its output.
-fn shell(dir: &Path, line: &str) -> String {
+fn run_shell(dir: &Path, line: &str) -> String {
     Command::new("sh")
         .args(["-ec", &format!("exec 2>&1; {line}")])
         .current_dir(dir)
@@ -72,27 +72,27 @@ fn an_edit_keeps_the_dependencies_and_old_sources_replace_the_skeleton() {
         include_str!("../../../deploy/docker/build"),
     );
     for (file, text) in WORKSPACE.into_iter().chain([script]) {
-        write(&sources.join(file), text);
+        write_old_executable(&sources.join(file), text);
     }
-    shell(
+    run_shell(
         &sources,
         "cargo generate-lockfile; sh deploy/docker/build skeleton ../layer",
     );
 
-    write(&sources.join("member/src/lib.rs"), "mod b; pub use b::B;");
-    write(&sources.join("member/src/b.rs"), "pub const B: u8 = 7;");
-    shell(
+    write_old_executable(&sources.join("member/src/lib.rs"), "mod b; pub use b::B;");
+    write_old_executable(&sources.join("member/src/b.rs"), "pub const B: u8 = 7;");
+    run_shell(
         &sources,
         "sh deploy/docker/build skeleton ../next; diff -r ../layer ../next",
     );
 
-    let log = shell(&layer, "sh deploy/docker/build release");
+    let log = run_shell(&layer, "sh deploy/docker/build release");
     assert!(log.contains("Compiling patched"), "{log}");
 
-    shell(&layer, "cp -a ../sources/. .; touch patched/src/lib.rs");
-    let log = shell(&layer, "sh deploy/docker/build release");
+    run_shell(&layer, "cp -a ../sources/. .; touch patched/src/lib.rs");
+    let log = run_shell(&layer, "sh deploy/docker/build release");
     assert!(!log.contains("Compiling patched"), "{log}");
-    assert_eq!(shell(&layer, "target/release/quorate"), "1 7 3");
+    assert_eq!(run_shell(&layer, "target/release/quorate"), "1 7 3");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn the_skeleton_has_the_dependencies_and_features_of_the_workspace() {
 
     let tree = |root: &Path| {
         let root = root.canonicalize().unwrap();
-        let tree = shell(
+        let tree = run_shell(
             &root,
             "cargo tree --quiet --locked --edges no-dev --format '{p} {f}'",
         );
@@ -117,10 +117,10 @@ fn the_skeleton_has_the_dependencies_and_features_of_the_workspace() {
 }
 
 /// Runs scripts/image as on macOS, with a Docker that only prints its arguments.
-fn image_on_macos(binary: &str) -> Finished {
+fn run_image_script_as_macos(binary: &str) -> Finished {
     let dir = tempfile::tempdir().unwrap();
-    write(&dir.path().join("uname"), "#!/bin/sh\necho Darwin");
-    write(&dir.path().join("docker"), "#!/bin/sh\necho \"$@\" >&2");
+    write_old_executable(&dir.path().join("uname"), "#!/bin/sh\necho Darwin");
+    write_old_executable(&dir.path().join("docker"), "#!/bin/sh\necho \"$@\" >&2");
 
     let path = format!(
         "{}:{}",
@@ -136,12 +136,13 @@ fn image_on_macos(binary: &str) -> Finished {
 #[test]
 fn only_a_linux_binary_is_packaged_and_never_under_the_name_of_the_release() {
     for (binary, is_packaged) in [("", false), (quorate_path(), true)] {
-        let finished = image_on_macos(binary);
+        let finished = run_image_script_as_macos(binary);
         let calls = finished.stderr_text();
         finished.assert_success();
         assert!(calls.contains("--tag quorate:demo "), "{calls}");
         assert_eq!(calls.contains("PREBUILT"), is_packaged, "{calls}");
     }
 
-    image_on_macos(&format!("{ROOT}/Dockerfile")).assert_failure(1, "is not a Linux binary");
+    run_image_script_as_macos(&format!("{ROOT}/Dockerfile"))
+        .assert_failure(1, "is not a Linux binary");
 }

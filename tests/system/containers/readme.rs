@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_harness::{Execute, Finished, eventually, quorate_path};
 
-use super::{Compose, INSPECT_PAUSE, Project, ROOT};
+use super::{ComposeProject, ComposeVersion, INSPECT_INTERVAL, ROOT};
 
 const README: &str = include_str!("../../../README.md");
 
@@ -19,7 +19,7 @@ sleep() { :; }
 "#;
 
 /// README's commands that start and scale a cluster.
-struct Example {
+struct ReadmeExample {
     exports: &'static str,
     start: &'static str,
     status: &'static str,
@@ -27,8 +27,8 @@ struct Example {
     output: &'static str,
 }
 
-impl Example {
-    fn read(compose: Compose) -> Example {
+impl ReadmeExample {
+    fn read(compose: ComposeVersion) -> ReadmeExample {
         let mut blocks = README.split("```").skip(1).step_by(2);
         let block = blocks
             .find(|block| block.contains("docker compose up"))
@@ -38,13 +38,13 @@ impl Example {
             panic!("README's commands for Compose have changed: {lines:?}");
         };
 
-        let (start, status) = if compose == Compose::Legacy {
+        let (start, status) = if compose == ComposeVersion::Legacy {
             let commands = legacy.strip_prefix("# With 1.29: ").unwrap();
             commands.rsplit_once(" && ").unwrap()
         } else {
             (start, status)
         };
-        Example {
+        ReadmeExample {
             exports,
             start,
             status,
@@ -52,14 +52,14 @@ impl Example {
         }
     }
 
-    fn run(&self, project: &Project, line: &str) -> Finished {
+    fn run(&self, project: &ComposeProject, line: &str) -> Finished {
         assert!(self.exports.contains("QUORATE_IMAGE=quorate:demo "));
         let mut exports = self.exports.replace("quorate:demo", &project.image);
-        for (written, free) in ["=9080", "=9379", "=9404"]
+        for (documented_port, free_port) in ["=9080", "=9379", "=9404"]
             .into_iter()
             .zip(project.http_port..)
         {
-            exports = exports.replace(written, &format!("={free}"));
+            exports = exports.replace(documented_port, &format!("={free_port}"));
         }
 
         Command::new("bash")
@@ -78,10 +78,10 @@ impl Example {
 }
 
 /// Runs README's commands for this version of Compose, and waits for the output that it shows.
-pub(super) async fn start_five_nodes(project: &Project, compose: Compose) {
-    let example = Example::read(compose);
+pub(super) async fn start_five_nodes(project: &ComposeProject, compose: ComposeVersion) {
+    let example = ReadmeExample::read(compose);
     example.run(project, example.start).assert_success();
-    project.voters_are(&project.nodes()).await;
+    project.wait_for_voters(&project.nodes()).await;
 
     eventually(example.output, || async {
         let status = example.run(project, example.status).into_result()?;
@@ -92,7 +92,7 @@ pub(super) async fn start_five_nodes(project: &Project, compose: Compose) {
         {
             return Ok(());
         }
-        tokio::time::sleep(INSPECT_PAUSE).await;
+        tokio::time::sleep(INSPECT_INTERVAL).await;
         Err(status)
     })
     .await;

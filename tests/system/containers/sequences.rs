@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use super::{Compose, Project, REAP_AFTER, register_in_the_end};
+use super::{ComposeProject, ComposeVersion, REAP_AFTER, register_with_retries};
 
 const ROUNDS: usize = 5;
 /// The number of nodes in docker-compose.yml.
@@ -30,18 +30,19 @@ const INTERRUPTIONS: [&[&str]; 6] = [
 ];
 
 /// Runs a Compose command, and prints it for the log of a failed test.
-fn compose(project: &Project, line: &str) {
+fn run_compose(project: &ComposeProject, line: &str) {
     println!("docker compose {line}");
     project.compose(&line.split(' ').collect::<Vec<_>>());
 }
 
 /// Interrupts the system or not, and starts it with any number of nodes. Returns that number.
-fn change(project: &Project, random: &mut StdRng) -> usize {
-    let interruption = INTERRUPTIONS[random.random_range(0..INTERRUPTIONS.len())];
+fn restart_or_scale_randomly(project: &ComposeProject, rng: &mut StdRng) -> usize {
+    let interruption = INTERRUPTIONS[rng.random_range(0..INTERRUPTIONS.len())];
     for command in interruption {
-        compose(project, command);
+        run_compose(project, command);
     }
-    let count = random.random_range(REPLICAS..=REPLICAS_MAX);
+
+    let count = rng.random_range(REPLICAS..=REPLICAS_MAX);
     let start = if interruption.is_empty() {
         format!("scale kv-node={count}")
     } else if count == REPLICAS {
@@ -49,13 +50,13 @@ fn change(project: &Project, random: &mut StdRng) -> usize {
     } else {
         format!("up -d --no-build --scale kv-node={count}")
     };
-    compose(project, &start);
+    run_compose(project, &start);
     count
 }
 
 /// Checks the members and the findings. All nodes must be healthy, which means that they have
 /// announced their names.
-async fn check_members(project: &Project) {
+async fn check_members(project: &ComposeProject) {
     let endpoints: Vec<String> = project.nodes().into_iter().map(|(_, url)| url).collect();
     let client = Client::new(Config::new(endpoints.clone())).unwrap();
     let list = eventually("the members", || async {
@@ -65,6 +66,7 @@ async fn check_members(project: &Project) {
             .map_err(|error| error.to_string())
     })
     .await;
+
     let names: BTreeSet<&str> = list
         .members
         .iter()
@@ -83,39 +85,45 @@ async fn check_members(project: &Project) {
         let report: Value = serde_json::from_slice(&status.run().stdout).unwrap_or_default();
         let mut problems = report["problems"].as_array().into_iter().flatten();
         let has_alarm = problems.any(|problem| problem["code"] == "member-lost-data");
-        let is_right = report["members"].is_array() && !has_alarm;
-        is_right.then_some(()).ok_or(report.to_string())
+        let is_healthy = report["members"].is_array() && !has_alarm;
+        is_healthy.then_some(()).ok_or(report.to_string())
     })
     .await;
 }
 
 async fn run_sequence(reap_after: &'static str) {
-    let Some(mut project) = Project::built(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+    let Some(mut project) =
+        ComposeProject::build(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
+    else {
         return;
     };
     project.reap_after = reap_after;
+
     let seed: u64 = match std::env::var("QUORATE_COMPOSE_SEED") {
         Ok(seed) => seed.parse().unwrap(),
         Err(_) => rand::random(),
     };
     println!("QUORATE_COMPOSE_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
+
     let browser = Browser::new(format!("http://127.0.0.1:{}", project.http_port));
     let mut registered: Vec<String> = Vec::new();
     for round in 0..=ROUNDS {
         let count = if round == 0 {
-            compose(
+            run_compose(
                 &project,
                 &format!("up -d --no-build --scale kv-node={REPLICAS_MAX}"),
             );
             REPLICAS_MAX
         } else {
-            change(&project, &mut random)
+            restart_or_scale_randomly(&project, &mut rng)
         };
-        project.healthy("kv-node", count).await;
+        project.wait_until_healthy("kv-node", count).await;
+
         let name = format!("Visitor {round}");
-        register_in_the_end(&browser, &name).await;
+        register_with_retries(&browser, &name).await;
         registered.insert(0, name);
+
         check_members(&project).await;
         eventually("all names, newest first", || async {
             let listed = browser.names().await?;
@@ -128,11 +136,11 @@ async fn run_sequence(reap_after: &'static str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_members_that_are_down_stay() {
+async fn random_sequence_loses_no_names_without_reaping() {
     run_sequence("1h").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_members_that_are_down_are_removed() {
+async fn random_sequence_loses_no_names_with_reaping() {
     run_sequence(REAP_AFTER).await;
 }

@@ -4,22 +4,26 @@ use std::process::Command;
 
 use quorate_harness::Execute;
 
-use super::{Compose, Project};
-use crate::clients::installed;
+use super::{ComposeProject, ComposeVersion};
+use crate::clients::install_pypi_package;
 
 const PAGE: &str = include_str!("../../../docs/operating/docker.md");
 
 #[test]
-fn testcontainers_waits_for_etcds_line() {
-    let Some(library) = installed("testcontainers==4.15.0") else {
+fn testcontainers_example_detects_readiness() {
+    let Some(library) = install_pypi_package("testcontainers==4.15.0") else {
         return;
     };
-    let Some(project) = Project::built(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+    let Some(project) =
+        ComposeProject::build(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
+    else {
         return;
     };
+
     let (_, rest) = PAGE.split_once("```python\n").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     let code = code.replace(r#""quorate""#, &format!("{:?}", project.image));
+
     let printed = Command::new("python3")
         .args(["-c", &code])
         .env("PYTHONPATH", library)

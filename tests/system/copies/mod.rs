@@ -18,7 +18,7 @@ use quorate_needs::Need;
 use tempfile::TempDir;
 
 /// The program of MinIO. Without it, the test counts as skipped, and should return.
-pub(crate) fn minio() -> Option<&'static str> {
+pub(crate) fn minio_binary() -> Option<&'static str> {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
     let need = Need {
         what: "MinIO",
@@ -27,30 +27,30 @@ pub(crate) fn minio() -> Option<&'static str> {
     need.is_met(Path::new(program).exists()).then_some(program)
 }
 
-/// Where clusters and their archive are.
-struct World {
+/// The temporary directory and optional S3 server that the clusters of a test share.
+struct TestEnvironment {
     s3: Option<Minio>,
     dir: TempDir,
 }
 
-impl World {
-    fn without_s3() -> World {
-        World {
+impl TestEnvironment {
+    fn without_s3() -> TestEnvironment {
+        TestEnvironment {
             s3: None,
             dir: tempfile::tempdir().unwrap(),
         }
     }
 
-    async fn with_s3() -> Option<World> {
-        let mut world = World::without_s3();
+    async fn with_s3() -> Option<TestEnvironment> {
+        let mut env = TestEnvironment::without_s3();
         let server = Minio::start(
-            minio()?.as_ref(),
-            world.path("minio").as_ref(),
-            world.path("minio.log").as_ref(),
+            minio_binary()?.as_ref(),
+            env.path("minio").as_ref(),
+            env.path("minio.log").as_ref(),
         )
         .await;
-        world.s3 = Some(server.unwrap());
-        Some(world)
+        env.s3 = Some(server.unwrap());
+        Some(env)
     }
 
     fn path(&self, name: &str) -> String {
@@ -58,34 +58,34 @@ impl World {
     }
 
     fn url(&self, name: &str) -> String {
-        self.s3.as_ref().map_or_else(
-            || format!("file://{}", self.path(name)),
-            |server| server.url(name),
-        )
+        match &self.s3 {
+            Some(server) => server.url(name),
+            None => format!("file://{}", self.path(name)),
+        }
     }
 
-    fn variables(&self) -> Vec<(String, String)> {
+    fn s3_variables(&self) -> Vec<(String, String)> {
         self.s3.iter().flat_map(Minio::variables).collect()
     }
 
-    fn freeze_s3(&self, is_frozen: bool) {
-        self.s3.as_ref().unwrap().set_paused(is_frozen).unwrap();
+    fn set_s3_paused(&self, is_paused: bool) {
+        self.s3.as_ref().unwrap().set_paused(is_paused).unwrap();
     }
 
     /// The file of a new private key, and its public key.
     #[expect(deprecated, reason = "age-keygen makes such keys by default")]
-    fn keys(&self, name: &str) -> (String, String) {
+    fn generate_key_pair(&self, name: &str) -> (String, String) {
         let identity = age::x25519::Identity::generate();
         let file = self.path(name);
         std::fs::write(&file, identity.to_string().expose_secret()).unwrap();
         (file, identity.to_public().to_string())
     }
 
-    fn output(&self, line: &str) -> Finished {
-        self.output_with(line, self.variables())
+    fn run_unchecked(&self, line: &str) -> Finished {
+        self.run_with_variables(line, self.s3_variables())
     }
 
-    fn output_with(&self, line: &str, variables: Vec<(String, String)>) -> Finished {
+    fn run_with_variables(&self, line: &str, variables: Vec<(String, String)>) -> Finished {
         let mut command = quorate();
         command
             .args(line.split(' '))
@@ -94,35 +94,40 @@ impl World {
     }
 
     fn run(&self, line: &str) -> String {
-        self.output(line).assert_success()
+        self.run_unchecked(line).assert_success()
     }
 
     #[track_caller]
-    fn fails(&self, line: &str, words: &[&str]) {
-        let output = self.output(line);
-        let said = String::from_utf8_lossy(&output.stderr);
+    fn assert_fails(&self, line: &str, words: &[&str]) {
+        let output = self.run_unchecked(line);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            !output.status.success() && words.iter().all(|words| said.contains(words)),
-            "{line}: {words:?} in {said}"
+            !output.status.success() && words.iter().all(|words| stderr.contains(words)),
+            "{line}: {words:?} in {stderr}"
         );
     }
 
     #[track_caller]
-    fn warns(&self, line: &str, words: &str) {
-        let output = self.output(line);
-        let said = String::from_utf8_lossy(&output.stderr);
+    fn assert_warns(&self, line: &str, words: &str) {
+        let output = self.run_unchecked(line);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            output.status.success() && said.contains(words),
-            "{line}: {words:?} in {said}"
+            output.status.success() && stderr.contains(words),
+            "{line}: {words:?} in {stderr}"
         );
     }
 
     /// A cluster that is not started yet.
-    fn site(&self, name: &str, size: usize) -> Site<'_> {
-        self.site_with(name, size, self.variables())
+    fn prepare_site(&self, name: &str, size: usize) -> Site<'_> {
+        self.prepare_site_with_variables(name, size, self.s3_variables())
     }
 
-    fn site_with(&self, name: &str, size: usize, variables: Vec<(String, String)>) -> Site<'_> {
+    fn prepare_site_with_variables(
+        &self,
+        name: &str,
+        size: usize,
+        variables: Vec<(String, String)>,
+    ) -> Site<'_> {
         let cluster = Launcher::new(size)
             .named(name)
             .in_dir(self.dir.path())
@@ -130,19 +135,20 @@ impl World {
             // Commands that meet an election fail, and a busy machine must not cause one.
             .flags(["--election-timeout=3000"])
             .prepare();
+
         let mut config = Config::new(cluster.urls());
         config.request_timeout = Duration::from_secs(30);
         Site {
-            world: self,
+            env: self,
             cluster,
             client: Client::new(config).unwrap(),
         }
     }
 }
 
-/// A cluster.
+/// The cluster of one site, such as a primary or its standby, with a client.
 struct Site<'a> {
-    world: &'a World,
+    env: &'a TestEnvironment,
     cluster: Cluster,
     client: Client,
 }
@@ -167,66 +173,72 @@ impl Site<'_> {
 
     fn destroy(&mut self) {
         self.kill();
-        (0..self.cluster.nodes.len()).for_each(|at| self.cluster.wipe(at));
+        for index in 0..self.cluster.nodes.len() {
+            self.cluster.wipe(index);
+        }
     }
 
-    async fn kill_leader(&mut self) {
+    async fn restart_leader(&mut self) {
         let leader = self.cluster.agreed_leader().await;
         self.cluster.nodes[leader].kill();
         self.cluster.nodes[leader].start_again();
         self.cluster.agreed_leader().await;
     }
 
-    fn line(&self, line: &str) -> String {
+    fn with_endpoints(&self, line: &str) -> String {
         format!("{line} --endpoints {}", self.endpoints())
     }
 
     fn run(&self, line: &str) -> String {
-        self.world.run(&self.line(line))
+        self.env.run(&self.with_endpoints(line))
     }
 
     /// Writes keys, and returns the last revision. A busy machine can cause an election.
-    async fn write(&self, prefix: &str, keys: usize) -> i64 {
+    async fn write_keys(&self, prefix: &str, count: usize) -> i64 {
         let mut revision = 0;
-        for number in 0..keys {
+        for number in 0..count {
             let key = format!("{prefix}{number}");
-            revision = put_eventually(&self.client, &key, &value_of(&key)).await;
+            revision = put_eventually(&self.client, &key, &value_for_key(&key)).await;
         }
         revision
     }
 
     /// All keys at a revision; the current ones for 0.
     async fn keys_at(&self, revision: i64) -> Vec<KeyValue> {
-        let all = RangeRequest {
+        let request = RangeRequest {
             key: "\0".into(),
             range_end: "\0".into(),
             serializable: revision != 0,
             revision,
             ..RangeRequest::default()
         };
-        let read = || async {
+
+        eventually("all keys", || async {
             self.client
-                .range(all.clone())
+                .range(request.clone())
                 .await
                 .map_err(|error| error.to_string())
-        };
-        eventually("all keys", read).await.kvs
+        })
+        .await
+        .kvs
     }
 
-    async fn reports(&self, what: &str, is_true: impl Fn(&Copies) -> bool) {
-        eventually(what, || async {
+    async fn wait_for_status(&self, description: &str, predicate: impl Fn(&Copies) -> bool) {
+        eventually(description, || async {
             let (_, copies) = self
                 .client
                 .cluster_with_copies()
                 .await
                 .map_err(|error| error.to_string())?;
-            is_true(&copies).then_some(()).ok_or(format!("{copies:?}"))
+            predicate(&copies)
+                .then_some(())
+                .ok_or(format!("{copies:?}"))
         })
         .await;
     }
 
-    async fn has_archived(&self, revision: i64) {
-        self.reports("a complete archive", |copies| {
+    async fn wait_until_archived(&self, revision: i64) {
+        self.wait_for_status("a complete archive", |copies| {
             let archive = copies.archive.as_ref();
             archive.is_some_and(|archive| {
                 archive.revision >= Some(revision) && archive.backup_unix_ms.is_some()
@@ -235,8 +247,8 @@ impl Site<'_> {
         .await;
     }
 
-    async fn is_standby(&self, state: &str, revision: i64) {
-        self.reports(state, |copies| {
+    async fn wait_for_standby_state(&self, state: &str, revision: i64) {
+        self.wait_for_status(state, |copies| {
             copies
                 .standby
                 .as_ref()
@@ -246,6 +258,6 @@ impl Site<'_> {
     }
 }
 
-fn value_of(key: &str) -> String {
+fn value_for_key(key: &str) -> String {
     format!("the value of {key}")
 }

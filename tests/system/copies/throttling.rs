@@ -12,10 +12,10 @@ use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use super::World;
+use super::TestEnvironment;
 
 /// The number of attempts that a request gets with the brief retries of a leader.
-const BRIEF_ATTEMPTS: usize = 4;
+const LEADER_ATTEMPTS: usize = 4;
 const SLOW_DOWN: &str =
     "<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>";
 const REQUEST_TIMEOUT: &str = "<Error><Code>RequestTimeout</Code><Message>Idle.</Message></Error>";
@@ -24,9 +24,9 @@ const REQUEST_TIMEOUT: &str = "<Error><Code>RequestTimeout</Code><Message>Idle.<
 #[derive(Default)]
 struct Fault {
     method: Method,
-    text: &'static str,
+    url_part: &'static str,
     status: StatusCode,
-    left: usize,
+    remaining: usize,
 }
 
 /// A proxy in front of MinIO.
@@ -39,10 +39,11 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn start(world: &World) -> Proxy {
+    async fn start(env: &TestEnvironment) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let mut variables = world.variables();
+
+        let mut variables = env.s3_variables();
         let mut upstream = String::new();
         for (_, value) in variables
             .iter_mut()
@@ -50,6 +51,7 @@ impl Proxy {
         {
             upstream = std::mem::replace(value, endpoint.clone());
         }
+
         let proxy = Proxy {
             upstream,
             client: reqwest::Client::builder().no_proxy().build().unwrap(),
@@ -61,46 +63,47 @@ impl Proxy {
         proxy
     }
 
-    fn reject(&self, method: Method, text: &'static str, status: StatusCode, count: usize) {
+    fn reject(&self, method: Method, url_part: &'static str, status: StatusCode, count: usize) {
         *self.fault.lock() = Fault {
             method,
-            text,
+            url_part,
             status,
-            left: count,
+            remaining: count,
         };
     }
 
-    fn throttle(&self, method: Method, text: &'static str) {
+    fn throttle(&self, method: Method, url_part: &'static str) {
         self.reject(
             method,
-            text,
+            url_part,
             StatusCode::SERVICE_UNAVAILABLE,
-            BRIEF_ATTEMPTS,
+            LEADER_ATTEMPTS,
         );
     }
 
     /// Runs a command that must outlast the fault, and returns its standard error.
-    fn outlasts(&self, world: &World, line: &str) -> String {
-        let output = world.output_with(line, self.variables.clone());
+    fn run_through_fault(&self, env: &TestEnvironment, line: &str) -> String {
+        let output = env.run_with_variables(line, self.variables.clone());
         assert!(output.status.success(), "{line}: {output:?}");
-        assert_eq!(self.fault.lock().left, 0, "{line}");
+        assert_eq!(self.fault.lock().remaining, 0, "{line}");
         output.stderr_text()
     }
 
-    fn rejection(&self, request: &Request) -> Option<StatusCode> {
+    fn take_rejection(&self, request: &Request) -> Option<StatusCode> {
         let mut fault = self.fault.lock();
-        if request.method() != fault.method || !request.uri().to_string().contains(fault.text) {
+        if request.method() != fault.method || !request.uri().to_string().contains(fault.url_part) {
             return None;
         }
-        fault.left = fault.left.checked_sub(1)?;
+        fault.remaining = fault.remaining.checked_sub(1)?;
         Some(fault.status)
     }
 }
 
 async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
-    let rejection = proxy.rejection(&request);
+    let rejection = proxy.take_rejection(&request);
     let (head, body) = request.into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap();
+
     match rejection {
         Some(status @ StatusCode::SERVICE_UNAVAILABLE) => {
             return (status, SLOW_DOWN).into_response();
@@ -111,46 +114,57 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
         Some(status) => return status.into_response(),
         None => {}
     }
-    let sent = proxy
+
+    let upstream_request = proxy
         .client
         .request(head.method, format!("{}{}", proxy.upstream, head.uri));
-    let answer = sent.headers(head.headers).body(body).send().await.unwrap();
-    let status = answer.status();
-    let mut headers = answer.headers().clone();
+    let response = upstream_request
+        .headers(head.headers)
+        .body(body)
+        .send()
+        .await
+        .unwrap();
+
+    let status = response.status();
+    let mut headers = response.headers().clone();
     headers.remove(http::header::TRANSFER_ENCODING);
-    (status, headers, Body::from(answer.bytes().await.unwrap())).into_response()
+    (status, headers, Body::from(response.bytes().await.unwrap())).into_response()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_outlast_throttling_but_not_wrong_settings() {
-    let Some(world) = World::with_s3().await else {
+async fn commands_retry_throttling_but_not_configuration_errors() {
+    let Some(env) = TestEnvironment::with_s3().await else {
         return;
     };
-    let url = world.url("archive");
-    let proxy = Proxy::start(&world).await;
-    let mut site = world.site("n", 1);
+
+    let url = env.url("archive");
+    let proxy = Proxy::start(&env).await;
+    let mut site = env.prepare_site("n", 1);
     site.start(&format!("--archive={url}")).await;
-    site.has_archived(site.write("a", 1).await).await;
+    site.wait_until_archived(site.write_keys("a", 1).await)
+        .await;
 
     proxy.throttle(Method::GET, ".db");
-    let said = proxy.outlasts(
-        &world,
-        &format!("snapshot restore {url} --data-dir {}", world.path("new")),
+    let stderr = proxy.run_through_fault(
+        &env,
+        &format!("snapshot restore {url} --data-dir {}", env.path("new")),
     );
     assert!(
-        said.contains("answers 503 Service Unavailable; retrying"),
-        "{said}"
+        stderr.contains("answers 503 Service Unavailable; retrying"),
+        "{stderr}"
     );
+
     // This request completes the upload.
     proxy.throttle(Method::POST, "uploadId");
-    proxy.outlasts(
-        &world,
-        &site.line(&format!("snapshot save {}", world.url("one.db"))),
+    proxy.run_through_fault(
+        &env,
+        &site.with_endpoints(&format!("snapshot save {}", env.url("one.db"))),
     );
+
     proxy.reject(Method::PUT, "", StatusCode::BAD_REQUEST, 1);
-    proxy.outlasts(
-        &world,
-        &site.line(&format!("snapshot save {}", world.url("two.db"))),
+    proxy.run_through_fault(
+        &env,
+        &site.with_endpoints(&format!("snapshot save {}", env.url("two.db"))),
     );
 
     let list = format!("archive list {url}");
@@ -162,37 +176,44 @@ async fn commands_outlast_throttling_but_not_wrong_settings() {
         (StatusCode::BAD_GATEWAY, 3),
     ] {
         proxy.reject(Method::GET, "", status, usize::MAX);
-        let said = world
-            .output_with(&list, proxy.variables.clone())
+        let stderr = env
+            .run_with_variables(&list, proxy.variables.clone())
             .stderr_text();
         assert!(
-            said.contains(&status.to_string()) && said.contains("check the URL"),
-            "{said}"
+            stderr.contains(&status.to_string()) && stderr.contains("check the URL"),
+            "{stderr}"
         );
-        assert_eq!(usize::MAX - proxy.fault.lock().left, attempts, "{status}");
+        assert_eq!(
+            usize::MAX - proxy.fault.lock().remaining,
+            attempts,
+            "{status}"
+        );
     }
-    let closed = format!(
+
+    let closed_endpoint = format!(
         "http://127.0.0.1:{}",
         kv_process::ports::reserve(1).unwrap()
     );
-    let mut variables = world.variables();
-    variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), closed.clone()));
-    variables.push(("AWS_ENDPOINT_URL".to_owned(), closed));
-    let said = world.output_with(&list, variables).stderr_text();
+    let mut variables = env.s3_variables();
+    variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), closed_endpoint.clone()));
+    variables.push(("AWS_ENDPOINT_URL".to_owned(), closed_endpoint));
+    let stderr = env.run_with_variables(&list, variables).stderr_text();
     assert!(
-        said.contains("check the URL") && !said.contains("retrying"),
-        "{said}"
+        stderr.contains("check the URL") && !stderr.contains("retrying"),
+        "{stderr}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_reports_throttling() {
-    let Some(world) = World::with_s3().await else {
+    let Some(env) = TestEnvironment::with_s3().await else {
         return;
     };
-    let url = world.url("archive");
-    let proxy = Proxy::start(&world).await;
-    let mut site = world.site_with("n", 1, proxy.variables.clone());
+
+    let url = env.url("archive");
+    let proxy = Proxy::start(&env).await;
+    let mut site = env.prepare_site_with_variables("n", 1, proxy.variables.clone());
+
     // This request begins the upload of a full backup.
     proxy.reject(
         Method::POST,
@@ -201,7 +222,8 @@ async fn the_leader_reports_throttling() {
         usize::MAX,
     );
     site.start(&format!("--archive={url}")).await;
-    site.reports("the throttling", |copies| {
+
+    site.wait_for_status("the throttling", |copies| {
         let error = copies
             .archive
             .as_ref()

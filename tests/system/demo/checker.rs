@@ -8,48 +8,48 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Demo, PORTS};
+use super::{Demo, PORT_COUNT};
 
 /// A demo with one node, whose checker runs because its events are being read.
-struct Visit {
+struct CheckerFixture {
     demo: Demo,
     /// Connected to the balancer.
     client: Client,
     events: reqwest::Response,
-    unread: String,
+    event_buffer: String,
     /// The prefixes of the rounds that the test has picked.
     rounds: Vec<Vec<u8>>,
     _dir: TempDir,
 }
 
-impl Visit {
-    async fn start() -> Visit {
+impl CheckerFixture {
+    async fn start() -> CheckerFixture {
         let dir = tempfile::tempdir().unwrap();
         let mut demo = Demo::start(
             dir.path(),
-            free_ports(PORTS),
+            free_ports(PORT_COUNT),
             &["--no-web-apps", "--nodes=1"],
         );
-        let address = demo.line(&["#demo="]).await;
+        let address = demo.wait_for_line(&["#demo="]).await;
         let (_, control) = address.split_once("#demo=").unwrap();
         let (port, token) = control.split_once('.').unwrap();
 
         let origin = format!("http://127.0.0.1:{}", demo.base_port);
-        let request = http().get(format!("http://127.0.0.1:{port}/events"));
+        let request = http_client().get(format!("http://127.0.0.1:{port}/events"));
         let request = request.bearer_auth(token).header("origin", &origin);
-        Visit {
+        CheckerFixture {
             events: request.send().await.unwrap(),
             client: client_at(demo.base_port),
             demo,
-            unread: String::new(),
+            event_buffer: String::new(),
             rounds: Vec::new(),
             _dir: dir,
         }
     }
 
     /// Waits for a key in this folder of a round that has not been picked before.
-    async fn key_of_new_round(&mut self, folder: &str) -> KeyValue {
-        let round_of = |kv: &KeyValue| kv.key[.."chaos/demo/01234567/".len()].to_vec();
+    async fn wait_for_key_of_new_round(&mut self, folder: &str) -> KeyValue {
+        let round_prefix = |kv: &KeyValue| kv.key[.."chaos/demo/01234567/".len()].to_vec();
         let found = eventually("a new round", || async {
             let request = RangeRequest {
                 key: "chaos/demo/".into(),
@@ -59,30 +59,30 @@ impl Visit {
             let kvs = self.client.range(request).await.unwrap().kvs;
             kvs.into_iter()
                 .filter(|kv| String::from_utf8_lossy(&kv.key).contains(folder))
-                .filter(|kv| !self.rounds.contains(&round_of(kv)))
+                .filter(|kv| !self.rounds.contains(&round_prefix(kv)))
                 .max_by_key(|kv| kv.mod_revision)
                 .ok_or(format!("no new key in {folder}"))
         })
         .await;
 
-        self.rounds.push(round_of(&found));
+        self.rounds.push(round_prefix(&found));
         found
     }
 
     async fn next_report(&mut self) -> Value {
-        while !self.unread.contains("\n\n") {
+        while !self.event_buffer.contains("\n\n") {
             let chunk = self.events.chunk().await.unwrap().unwrap();
-            self.unread.push_str(&String::from_utf8_lossy(&chunk));
+            self.event_buffer.push_str(&String::from_utf8_lossy(&chunk));
         }
 
-        let (event, rest) = self.unread.split_once("\n\n").unwrap();
+        let (event, rest) = self.event_buffer.split_once("\n\n").unwrap();
         let report = serde_json::from_str(event.strip_prefix("data:").unwrap()).unwrap();
-        self.unread = rest.to_owned();
+        self.event_buffer = rest.to_owned();
         report
     }
 
     /// Waits until a field of the report contains these words. Any other violation fails the test.
-    async fn reports(&mut self, field: &str, words: &str) {
+    async fn wait_for_report(&mut self, field: &str, expected: &str) {
         let wait = async {
             loop {
                 let report = self.next_report().await;
@@ -92,23 +92,24 @@ impl Visit {
                 );
                 if report[field]
                     .as_str()
-                    .is_some_and(|text| text.contains(words))
+                    .is_some_and(|text| text.contains(expected))
                 {
                     return;
                 }
             }
         };
-        let ended = tokio::time::timeout(DEADLINE, wait).await;
-        assert!(ended.is_ok(), "no report with {field}: {words}");
+
+        let result = tokio::time::timeout(DEADLINE, wait).await;
+        assert!(result.is_ok(), "no report with {field}: {expected}");
     }
 
     async fn stop(mut self) {
         self.demo.signal(Signal::INT);
-        assert!(self.demo.ended().await.success());
+        assert!(self.demo.wait_for_exit().await.success());
     }
 }
 
-fn http() -> reqwest::Client {
+fn http_client() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
@@ -134,51 +135,58 @@ async fn delete(client: &Client, key: &[u8]) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_by_the_visitor_are_named_instead_of_blamed_on_the_store() {
-    let mut visit = Visit::start().await;
-    let leased = visit.key_of_new_round("/leased/").await;
-    let revoked = visit.client.lease_revoke(leased.lease).await.unwrap();
+async fn external_changes_are_reported_but_are_not_violations() {
+    let mut fixture = CheckerFixture::start().await;
+    let leased = fixture.wait_for_key_of_new_round("/leased/").await;
+    let revoked = fixture.client.lease_revoke(leased.lease).await.unwrap();
 
-    let element = visit.key_of_new_round("/set/").await;
+    let element = fixture.wait_for_key_of_new_round("/set/").await;
     let undo = Rewrite::undo(element.mod_revision, false);
-    let undone = visit.client.rewrite(&undo, None).await.unwrap();
+    let undone = fixture.client.rewrite(&undo, None).await.unwrap();
 
     for revision in [revoked.header.unwrap().revision, undone.revision] {
-        let words = format!("another client changed its keys at revision {revision}.");
-        visit.reports("disturbed", &words).await;
+        let expected = format!("another client changed its keys at revision {revision}.");
+        fixture.wait_for_report("disturbed", &expected).await;
     }
-    visit.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_compaction_excuses_its_own_round_but_no_later_loss() {
-    let mut visit = Visit::start().await;
-    let element = visit.key_of_new_round("/set/").await;
-    let revision = delete(&visit.client, &element.key).await + 1;
-    put(&visit.client, "greeting", "hello").await.unwrap();
+async fn compaction_invalidates_one_round_and_later_loss_is_still_detected() {
+    let mut fixture = CheckerFixture::start().await;
+    let element = fixture.wait_for_key_of_new_round("/set/").await;
+    let revision = delete(&fixture.client, &element.key).await + 1;
+    put(&fixture.client, "greeting", "hello").await.unwrap();
     let compaction = CompactionRequest {
         revision,
         physical: true,
     };
-    visit.client.compact(compaction).await.unwrap();
+    fixture.client.compact(compaction).await.unwrap();
 
     // With the checker's own address as its author, a deletion is a loss that no other client
     // accounts for.
-    let as_checker = client_at(visit.demo.base_port + 10);
+    let as_checker = client_at(fixture.demo.base_port + 10);
     kv_client::internals::set_forwarded_for(&as_checker, "127.0.0.99");
-    let element = visit.key_of_new_round("/set/").await;
+    let element = fixture.wait_for_key_of_new_round("/set/").await;
     delete(&as_checker, &element.key).await;
-    let own_change = delete(&visit.client, b"greeting").await;
+    let visitor_revision = delete(&fixture.client, b"greeting").await;
 
-    visit
-        .reports("disturbed", "the history was compacted")
+    fixture
+        .wait_for_report("disturbed", "the history was compacted")
         .await;
-    visit.reports("violation", "").await;
+    fixture.wait_for_report("violation", "").await;
 
     // The console finds the visitor's change behind hundreds of the checker's.
-    let port = visit.demo.base_port;
+    let port = fixture.demo.base_port;
     let url = format!("http://127.0.0.1:{port}/v1/history?prefix=&exclude=chaos/demo/&limit=1");
-    let history: Value = http().get(url).send().await.unwrap().json().await.unwrap();
-    assert_eq!(history["revisions"][0]["revision"], own_change);
-    visit.stop().await;
+    let history: Value = http_client()
+        .get(url)
+        .send()
+        .await
+        .unwrap()
+        .json()
+        .await
+        .unwrap();
+    assert_eq!(history["revisions"][0]["revision"], visitor_revision);
+    fixture.stop().await;
 }

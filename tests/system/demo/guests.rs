@@ -10,26 +10,27 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Demo, PORTS, kill};
+use super::{Demo, PORT_COUNT, send_signal};
 
-struct Host {
+struct DemoFixture {
     demo: Demo,
     client: Client,
     dir: TempDir,
 }
 
-impl Host {
-    async fn start(args: &[&str]) -> Host {
+impl DemoFixture {
+    async fn start(args: &[&str]) -> DemoFixture {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORTS), args);
-        demo.ready().await;
+        let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), args);
+        demo.wait_until_ready().await;
+
         let mut config = Config::new([format!("127.0.0.1:{}", demo.base_port + 10)]);
         config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
-        Host { demo, client, dir }
+        DemoFixture { demo, client, dir }
     }
 
-    fn chaos(&self, fault: &str, rounds: &str) -> Child {
+    fn spawn_chaos(&self, fault: &str, rounds: &str) -> Child {
         Command::new(quorate_path())
             .args([
                 "chaos",
@@ -58,17 +59,18 @@ impl Host {
             .collect()
     }
 
-    async fn has_voters(&self, count: usize) {
+    async fn wait_for_voters(&self, count: usize) {
         eventually("the voters", || async {
             let members = self.members().await;
-            let is_so = members.len() == count && members.iter().all(|(_, is_learner)| !is_learner);
-            is_so.then_some(()).ok_or(format!("{members:?}"))
+            let are_all_voters =
+                members.len() == count && members.iter().all(|(_, is_learner)| !is_learner);
+            are_all_voters.then_some(()).ok_or(format!("{members:?}"))
         })
         .await;
     }
 
     /// Waits until the web app with this name runs, and returns its process ID.
-    async fn web_app(&self, name: &str) -> u32 {
+    async fn wait_for_web_app(&self, name: &str) -> u32 {
         eventually("the web app", || async {
             let mut processes = self.processes().into_iter();
             let found = processes.find(|pid| {
@@ -82,118 +84,146 @@ impl Host {
     }
 
     fn processes(&self) -> Vec<u32> {
-        super::children_of(self.dir.path(), self.demo.base_port)
+        super::demo_pids(self.dir.path(), self.demo.base_port)
     }
 
     async fn stop(&mut self) {
         self.demo.signal(Signal::INT);
-        assert!(self.demo.ended().await.success());
+        assert!(self.demo.wait_for_exit().await.success());
     }
 }
 
-async fn ends(run: Child, code: i32, words: &str) {
+async fn assert_exits_with(run: Child, code: i32, expected: &str) {
     let output = run.wait_with_output().await.unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(
-        output.status.code() == Some(code) && said.contains(words),
-        "{said}"
+        output.status.code() == Some(code) && printed.contains(expected),
+        "{printed}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_members_and_keys_of_a_demo() {
-    let mut host = Host::start(&["--no-web-apps"]).await;
-    let before = host.members().await;
-    put(&host.client, "chaos/theory", "").await.unwrap();
-    ends(host.chaos("add-node", "1"), 0, "3 voters, then 5, then 3").await;
-    ends(
-        host.chaos("kill-webapp", "1"),
+    let mut fixture = DemoFixture::start(&["--no-web-apps"]).await;
+    let before = fixture.members().await;
+    put(&fixture.client, "chaos/theory", "").await.unwrap();
+
+    assert_exits_with(
+        fixture.spawn_chaos("add-node", "1"),
+        0,
+        "3 voters, then 5, then 3",
+    )
+    .await;
+    assert_exits_with(
+        fixture.spawn_chaos("kill-webapp", "1"),
         2,
         "the cluster has no web apps",
     )
     .await;
-    ends(host.chaos("remove-node", "2"), 0, "made the leader").await;
-    assert_eq!(host.members().await, before);
-    let all = RangeRequest {
+    assert_exits_with(
+        fixture.spawn_chaos("remove-node", "2"),
+        0,
+        "made the leader",
+    )
+    .await;
+
+    assert_eq!(fixture.members().await, before);
+    let request = RangeRequest {
         key: "chaos/".into(),
         range_end: "chaos0".into(),
         ..RangeRequest::default()
     };
-    let left = host.client.range(all).await.unwrap().kvs;
+    let remaining = fixture.client.range(request).await.unwrap().kvs;
     assert_eq!(
-        Vec::from_iter(left.iter().map(|kv| &kv.key)),
+        Vec::from_iter(remaining.iter().map(|kv| &kv.key)),
         ["chaos/theory"]
     );
 
-    let absent = MemberAddRequest {
+    let add_unstarted = MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_ports(1))],
         is_learner: true,
     };
-    host.client.member_add(absent).await.unwrap();
-    ends(
-        host.chaos("kill-leader", "1"),
+    fixture.client.member_add(add_unstarted).await.unwrap();
+    assert_exits_with(
+        fixture.spawn_chaos("kill-leader", "1"),
         2,
         "is not among the running nodes",
     )
     .await;
-    host.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_guest_stays_after_an_interruption() {
-    let mut host = Host::start(&["--no-web-apps"]).await;
-    let before = host.members().await;
+async fn interrupted_chaos_run_leaves_no_added_members() {
+    let mut fixture = DemoFixture::start(&["--no-web-apps"]).await;
+    let before = fixture.members().await;
 
-    let run = host.chaos("remove-node", "100");
-    host.has_voters(4).await;
-    kill(run.id().unwrap(), Signal::INT);
-    ends(run, 0, "PASSED").await;
-    assert_eq!(host.members().await, before);
+    let run = fixture.spawn_chaos("remove-node", "100");
+    fixture.wait_for_voters(4).await;
+    send_signal(run.id().unwrap(), Signal::INT);
+    assert_exits_with(run, 0, "PASSED").await;
+    assert_eq!(fixture.members().await, before);
 
-    let mut run = host.chaos("add-node", "100");
-    host.has_voters(5).await;
+    let mut run = fixture.spawn_chaos("add-node", "100");
+    fixture.wait_for_voters(5).await;
     run.kill().await.unwrap();
-    host.has_voters(3).await;
-    assert_eq!(host.members().await, before);
+    fixture.wait_for_voters(3).await;
+    assert_eq!(fixture.members().await, before);
 
-    // Frozen, the run cannot remove its guests before the demo has stopped.
-    let run = host.chaos("add-node", "100");
-    host.has_voters(5).await;
-    kill(run.id().unwrap(), Signal::STOP);
-    host.stop().await;
-    kill(run.id().unwrap(), Signal::CONT);
-    ends(run, 2, "the demo was stopped").await;
-    super::all_gone(host.dir.path(), host.demo.base_port).await;
-    host.demo = Demo::start(host.dir.path(), host.demo.base_port, &["--no-web-apps"]);
-    host.demo.ready().await;
-    assert_eq!(host.members().await, before);
-    host.stop().await;
+    // Frozen, the run cannot remove the nodes that it added before the demo has stopped.
+    let run = fixture.spawn_chaos("add-node", "100");
+    fixture.wait_for_voters(5).await;
+    send_signal(run.id().unwrap(), Signal::STOP);
+    fixture.stop().await;
+    send_signal(run.id().unwrap(), Signal::CONT);
+    assert_exits_with(run, 2, "the demo was stopped").await;
+    super::wait_for_all_to_exit(fixture.dir.path(), fixture.demo.base_port).await;
+
+    fixture.demo = Demo::start(
+        fixture.dir.path(),
+        fixture.demo.base_port,
+        &["--no-web-apps"],
+    );
+    fixture.demo.wait_until_ready().await;
+    assert_eq!(fixture.members().await, before);
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_includes_the_balancer_and_the_web_apps_of_a_demo() {
-    let mut host = Host::start(&[]).await;
-    ends(host.chaos("restart-balancer", "1"), 0, "site closed for ").await;
-    host.demo
-        .line(&["balancer", "was stopped; restarting it."])
+    let mut fixture = DemoFixture::start(&[]).await;
+    assert_exits_with(
+        fixture.spawn_chaos("restart-balancer", "1"),
+        0,
+        "site closed for ",
+    )
+    .await;
+    fixture
+        .demo
+        .wait_for_line(&["balancer", "was stopped; restarting it."])
         .await;
 
-    let run = host.chaos("add-webapp", "100");
-    let added = host.web_app("web-added").await;
-    kill(run.id().unwrap(), Signal::INT);
-    ends(run, 0, "PASSED").await;
-    assert!(!host.processes().contains(&added));
+    let run = fixture.spawn_chaos("add-webapp", "100");
+    let added = fixture.wait_for_web_app("web-added").await;
+    send_signal(run.id().unwrap(), Signal::INT);
+    assert_exits_with(run, 0, "PASSED").await;
+    assert!(!fixture.processes().contains(&added));
 
     // Frozen, the demo cannot restart its web app.
-    host.demo.signal(Signal::STOP);
-    let killed = host.web_app("web2").await;
-    kill(killed, Signal::KILL);
+    fixture.demo.signal(Signal::STOP);
+    let killed = fixture.wait_for_web_app("web2").await;
+    send_signal(killed, Signal::KILL);
     eventually("the end of web2", || async {
-        let is_gone = !host.processes().contains(&killed);
+        let is_gone = !fixture.processes().contains(&killed);
         is_gone.then_some(()).ok_or("it still runs".to_owned())
     })
     .await;
-    ends(host.chaos("kill-leader", "1"), 2, "web2 is not running").await;
-    host.demo.signal(Signal::CONT);
-    host.stop().await;
+    assert_exits_with(
+        fixture.spawn_chaos("kill-leader", "1"),
+        2,
+        "web2 is not running",
+    )
+    .await;
+    fixture.demo.signal(Signal::CONT);
+    fixture.stop().await;
 }

@@ -4,213 +4,253 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::harm::{Harm, damaged_keys, stored_keys};
-use super::image::{kind_of, value_files};
+use super::harm::{Corruption, damaged_keys, stored_keys};
+use super::image::{file_kind, read_value_files};
 use super::ledger::{Item, read_keys, read_leases_and_users};
-use super::prepared::{Base, Bench};
-use super::rig::{Rig, text};
-use super::{Outcome, Verdict, draw, salvage};
+use super::prepared::{BaseState, SweepFixture};
+use super::rig::{SweepCluster, error_text};
+use super::{CaseResult, Outcome, salvage, seeded_random};
 
-pub(super) const VALUES: &str = "store/generation-N/values/N.values";
-pub(super) const LOG: &str = "wal/N.wal";
+pub(super) const VALUE_FILE: &str = "store/generation-N/values/N.values";
+pub(super) const LOG_FILE: &str = "wal/N.wal";
 
 /// The state of the nodes when the damage happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum When {
+pub(super) enum NodeState {
     Stopped,
     Killed,
     Running,
 }
 
-pub(super) struct Damage {
-    pub(super) when: When,
+pub(super) struct CorruptionCase {
+    pub(super) node_state: NodeState,
     /// For the first members, a kind of file and what happens to it.
-    pub(super) harms: Vec<(String, Harm)>,
+    pub(super) corruptions: Vec<(String, Corruption)>,
 }
 
-impl Damage {
-    pub(super) fn new(when: When, harms: &[(&str, Harm)]) -> Damage {
-        let harms = harms.iter().map(|(kind, harm)| ((*kind).to_owned(), *harm));
-        Damage {
-            when,
-            harms: harms.collect(),
+impl CorruptionCase {
+    pub(super) fn new(node_state: NodeState, corruptions: &[(&str, Corruption)]) -> CorruptionCase {
+        let corruptions = corruptions
+            .iter()
+            .map(|(kind, corruption)| ((*kind).to_owned(), *corruption));
+        CorruptionCase {
+            node_state,
+            corruptions: corruptions.collect(),
         }
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for CorruptionCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let harms: Vec<_> = self
-            .harms
+        let corruptions: Vec<_> = self
+            .corruptions
             .iter()
-            .map(|(kind, harm)| format!("{kind} {harm:?}"))
+            .map(|(kind, corruption)| format!("{kind} {corruption:?}"))
             .collect();
-        f.write_str(&harms.join(", "))
+        f.write_str(&corruptions.join(", "))
     }
 }
 
 /// Whether the loss of a file or directory is one of values. Everything else in the store has a
 /// second copy.
 fn has_values(kind: &str) -> bool {
-    VALUES.starts_with(kind)
+    VALUE_FILE.starts_with(kind)
 }
 
-/// Each harm for each kind of file and directory that the nodes have.
-pub(super) async fn cases(bench: &mut Bench, when: When) -> Verdict<Vec<Damage>> {
-    let prepared = bench.prepared(Base::Stopped).await?;
+/// Each corruption for each kind of file and directory that the nodes have.
+pub(super) async fn list_cases(
+    fixture: &mut SweepFixture,
+    node_state: NodeState,
+) -> CaseResult<Vec<CorruptionCase>> {
+    let prepared = fixture.get_or_prepare(BaseState::Stopped).await?;
     let image = &prepared.images[0];
-    let is_single = prepared.images.len() == 1;
+    let is_single_node = prepared.images.len() == 1;
     let kinds: BTreeMap<_, _> = image
         .paths()
         .iter()
-        .map(|path| (kind_of(path), image.is_directory(path)))
+        .map(|path| (file_kind(path), image.is_directory(path)))
         .collect();
+
     let mut singles = Vec::new();
     for (kind, is_directory) in &kinds {
         // After a kill, a single node's log has the only copy of the last writes, and
         // `damaged_keys` cannot name those.
-        let is_swept = match when {
-            When::Stopped => true,
-            When::Killed => !is_single || kind.starts_with("store"),
-            When::Running => kind.starts_with("store"),
+        let is_swept = match node_state {
+            NodeState::Stopped => true,
+            NodeState::Killed => !is_single_node || kind.starts_with("store"),
+            NodeState::Running => kind.starts_with("store"),
         };
-        let leaves_nothing = is_single && "store/generation-N".starts_with(kind);
-        if is_swept && !leaves_nothing {
+        let destroys_whole_store = is_single_node && "store/generation-N".starts_with(kind);
+        if is_swept && !destroys_whole_store {
             singles.extend(
-                harms(kind, *is_directory, when)
+                applicable_corruptions(kind, *is_directory, node_state)
                     .into_iter()
-                    .map(|harm| (kind.as_str(), harm)),
+                    .map(|corruption| (kind.as_str(), corruption)),
             );
         }
     }
+
     let mut cases: Vec<_> = singles
         .iter()
-        .map(|one| Damage::new(when, &[*one]))
+        .map(|single| CorruptionCase::new(node_state, &[*single]))
         .collect();
-    if !is_single {
-        for (kind, harm) in singles
+    if !is_single_node {
+        for (kind, corruption) in singles
             .into_iter()
             .filter(|(kind, _)| kind.starts_with("store"))
         {
             // Whatever the first member loses, the other two have a good copy between them.
-            let number = draw((kind, format!("{harm:?}"))) % 6;
-            cases.push(Damage::new(
-                when,
+            let number = seeded_random((kind, format!("{corruption:?}"))) % 6;
+            cases.push(CorruptionCase::new(
+                node_state,
                 &[
-                    (kind, harm),
-                    (VALUES, Harm::Value(6 + number)),
-                    (VALUES, Harm::Value(9 + number)),
+                    (kind, corruption),
+                    (VALUE_FILE, Corruption::Value(6 + number)),
+                    (VALUE_FILE, Corruption::Value(9 + number)),
                 ],
             ));
             if !has_values(kind) {
-                cases.push(Damage::new(when, &[(kind, harm); 3]));
+                cases.push(CorruptionCase::new(node_state, &[(kind, corruption); 3]));
             }
         }
     }
     Ok(cases)
 }
 
-fn harms(kind: &str, is_directory: bool, when: When) -> Vec<Harm> {
-    let mut harms = Vec::new();
-    let is_mark = kind.ends_with("LOCK") || kind.ends_with("COMPLETE");
-    if when != When::Running {
-        harms.push(Harm::Missing);
-        if !is_mark {
-            harms.extend([Harm::Empty, Harm::Older]);
+fn applicable_corruptions(
+    kind: &str,
+    is_directory: bool,
+    node_state: NodeState,
+) -> Vec<Corruption> {
+    let mut corruptions = Vec::new();
+    let is_marker = kind.ends_with("LOCK") || kind.ends_with("COMPLETE");
+    if node_state != NodeState::Running {
+        corruptions.push(Corruption::Missing);
+        if !is_marker {
+            corruptions.extend([Corruption::Empty, Corruption::Older]);
         }
     }
-    if !is_directory && !is_mark {
-        harms.extend([
-            Harm::Truncated(500),
-            Harm::Truncated(999),
-            Harm::Bit(0),
-            Harm::Bit(999),
+
+    if !is_directory && !is_marker {
+        corruptions.extend([
+            Corruption::Truncated(500),
+            Corruption::Truncated(999),
+            Corruption::Bit(0),
+            Corruption::Bit(999),
         ]);
-        harms.extend((0..4).map(|quarter| Harm::Bit(250 * quarter + draw((kind, quarter)) % 250)));
+        corruptions.extend(
+            (0..4).map(|quarter| {
+                Corruption::Bit(250 * quarter + seeded_random((kind, quarter)) % 250)
+            }),
+        );
     }
-    if [VALUES, LOG].contains(&kind) {
-        harms.push(Harm::Value(12));
+
+    if [VALUE_FILE, LOG_FILE].contains(&kind) {
+        corruptions.push(Corruption::Value(12));
     }
-    harms
+    corruptions
 }
 
-pub(super) async fn run(bench: &mut Bench, damage: &Damage) -> Verdict<Outcome> {
-    let older = bench.prepared(Base::Older).await?;
-    bench
-        .reset(if damage.when == When::Killed {
-            Base::Killed
-        } else {
-            Base::Stopped
-        })
-        .await?;
-    let rig = &mut bench.rig;
-    let before = value_files(&rig.data_dir(0));
-    if damage.when == When::Running {
-        rig.start(&rig.all());
-        rig.ready().await?;
+pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> CaseResult<Outcome> {
+    let older = fixture.get_or_prepare(BaseState::Older).await?;
+    let base = if case.node_state == NodeState::Killed {
+        BaseState::Killed
+    } else {
+        BaseState::Stopped
+    };
+    fixture.reset(base).await?;
+
+    let sweep_cluster = &mut fixture.sweep_cluster;
+    let before = read_value_files(&sweep_cluster.data_dir(0));
+    if case.node_state == NodeState::Running {
+        sweep_cluster.start(&sweep_cluster.all_nodes());
+        sweep_cluster.wait_until_ready().await?;
     }
-    for (at, (kind, harm)) in damage.harms.iter().enumerate() {
-        if !harm.apply(&rig.data_dir(at), kind, &older.images[at], &rig.ledger) {
+
+    for (index, (kind, corruption)) in case.corruptions.iter().enumerate() {
+        if !corruption.apply(
+            &sweep_cluster.data_dir(index),
+            kind,
+            &older.images[index],
+            &sweep_cluster.ledger,
+        ) {
             return Ok(Outcome::NotReached);
         }
     }
-    let kind = &damage.harms[0].0;
-    if rig.all().len() > 1 {
-        return Box::pin(heals(rig, kind)).await;
+
+    let kind = &case.corruptions[0].0;
+    if sweep_cluster.all_nodes().len() > 1 {
+        return Box::pin(check_cluster_repair(sweep_cluster, kind)).await;
     }
-    let after = value_files(&rig.data_dir(0));
+
+    let after = read_value_files(&sweep_cluster.data_dir(0));
     let mut damaged = BTreeSet::new();
     if has_values(kind) {
-        damaged = damaged_keys(&rig.ledger, &before, &after);
+        damaged = damaged_keys(&sweep_cluster.ledger, &before, &after);
     }
-    let stored = stored_keys(&rig.ledger, &after);
-    Box::pin(keeps_the_rest(rig, kind, &damaged, &stored)).await
+    let stored = stored_keys(&sweep_cluster.ledger, &after);
+    Box::pin(check_single_node_recovery(
+        sweep_cluster,
+        kind,
+        &damaged,
+        &stored,
+    ))
+    .await
 }
 
 /// The second start shows that the repair lasts.
-async fn heals(rig: &mut Rig, kind: &str) -> Verdict<Outcome> {
+async fn check_cluster_repair(sweep_cluster: &mut SweepCluster, kind: &str) -> CaseResult<Outcome> {
     for _ in 0..2 {
-        rig.start(&rig.all());
-        let verdict = rig.verify().await;
+        sweep_cluster.start(&sweep_cluster.all_nodes());
+        let result = sweep_cluster.verify().await;
         // A member without its log or identity may refuse to run: it could contradict votes and
         // acknowledgements that it lost.
-        if !kind.starts_with("store") && rig.cluster.running() == [1, 2] {
-            return rig.verify().await.map(|()| Outcome::MemberRefuses);
+        if !kind.starts_with("store") && sweep_cluster.cluster.running() == [1, 2] {
+            return sweep_cluster
+                .verify()
+                .await
+                .map(|()| Outcome::MemberRefuses);
         }
-        verdict?;
-        rig.kill(&rig.all());
+        result?;
+        sweep_cluster.kill(&sweep_cluster.all_nodes());
     }
     Ok(Outcome::Whole)
 }
 
-async fn keeps_the_rest(
-    rig: &mut Rig,
+async fn check_single_node_recovery(
+    sweep_cluster: &mut SweepCluster,
     kind: &str,
     damaged: &BTreeSet<Item>,
     stored: &BTreeSet<String>,
-) -> Verdict<Outcome> {
+) -> CaseResult<Outcome> {
     let mut served = None;
     // A supervisor starts it again, whatever has happened.
     for _ in 0..2 {
-        rig.start(&[0]);
-        served = serves(rig, damaged).await?;
-        rig.kill(&[0]);
+        sweep_cluster.start(&[0]);
+        served = check_served_keys(sweep_cluster, damaged).await?;
+        sweep_cluster.kill(&[0]);
     }
+
     if served == Some(Outcome::Whole) {
-        rig.start(&[0]);
-        rig.ready().await?;
-        return rig.write(1).await.map(|()| Outcome::Whole);
+        sweep_cluster.start(&[0]);
+        sweep_cluster.wait_until_ready().await?;
+        return sweep_cluster.write(1).await.map(|()| Outcome::Whole);
     }
-    let left = stored_keys(&rig.ledger, &value_files(&rig.data_dir(0)));
-    if !left.is_superset(stored) {
+
+    let remaining = stored_keys(
+        &sweep_cluster.ledger,
+        &read_value_files(&sweep_cluster.data_dir(0)),
+    );
+    if !remaining.is_superset(stored) {
         return Err(format!(
             "DESTROYED {} of {} values",
-            stored.difference(&left).count(),
+            stored.difference(&remaining).count(),
             stored.len()
         ));
     }
+
     if served.is_none() {
-        let log = rig.cluster.nodes[0].log();
+        let log = sweep_cluster.cluster.nodes[0].log();
         let reason = log.lines().last().unwrap_or_default();
         if kind.starts_with("store") && !has_values(kind) {
             return Err(format!("refuses although there is a second copy: {reason}"));
@@ -219,37 +259,45 @@ async fn keeps_the_rest(
             return Err(format!("refuses without naming salvage: {reason}"));
         }
     }
-    let salvaged = salvage::check(rig, damaged).await?;
+
+    let salvaged = salvage::salvage_and_verify(sweep_cluster, damaged).await?;
     Ok(served.unwrap_or(salvaged))
 }
 
 /// Reads key by key from a single node. `None` if it exits.
-async fn serves(rig: &mut Rig, damaged: &BTreeSet<Item>) -> Verdict<Option<Outcome>> {
-    let client = rig.cluster.client();
-    let read = async |rig: &mut Rig| {
-        let mut seen = read_leases_and_users(&client).await.map_err(text)?;
+async fn check_served_keys(
+    sweep_cluster: &mut SweepCluster,
+    damaged: &BTreeSet<Item>,
+) -> CaseResult<Option<Outcome>> {
+    let client = sweep_cluster.cluster.client();
+    let read_intact_keys = async |sweep_cluster: &mut SweepCluster| {
+        let mut actual = read_leases_and_users(&client).await.map_err(error_text)?;
         let mut unreadable = BTreeSet::new();
-        for (key, _) in rig.ledger.keys() {
+        for (key, _) in sweep_cluster.ledger.keys() {
             let item = Item::Key(key.to_owned());
             match read_keys(&client, key, "").await {
-                Ok(found) => seen.extend(found),
+                Ok(found) => actual.extend(found),
                 Err(_) if damaged.contains(&item) => unreadable.extend([item]),
                 Err(error) => return Err(format!("{key}: {error}")),
             }
         }
-        Ok((seen, unreadable))
+        Ok((actual, unreadable))
     };
-    let answers = async {
-        rig.ready().await?;
-        rig.until("the intact keys", read).await
+
+    let result = async {
+        sweep_cluster.wait_until_ready().await?;
+        sweep_cluster
+            .retry("the intact keys", read_intact_keys)
+            .await
     };
-    let (seen, unreadable) = match Box::pin(answers).await {
-        Err(_) if !rig.is_alive(0) => return Ok(None),
-        answers => answers?,
+    let (actual, unreadable) = match Box::pin(result).await {
+        Err(_) if !sweep_cluster.is_alive(0) => return Ok(None),
+        result => result?,
     };
-    let wrong = &rig.ledger.differences(&seen) - &unreadable;
-    if !wrong.is_empty() {
-        return Err(format!("WRONG ANSWER for {wrong:?}"));
+
+    let mismatches = &sweep_cluster.ledger.differences(&actual) - &unreadable;
+    if !mismatches.is_empty() {
+        return Err(format!("WRONG ANSWER for {mismatches:?}"));
     }
     Ok(Some(if unreadable.is_empty() {
         Outcome::Whole

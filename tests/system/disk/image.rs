@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 #[derive(PartialEq, Eq)]
 enum Entry {
@@ -18,19 +18,19 @@ enum Entry {
 }
 
 #[derive(Default, PartialEq, Eq)]
-pub(super) struct Image(BTreeMap<PathBuf, Entry>);
+pub(super) struct DirImage(BTreeMap<PathBuf, Entry>);
 
-impl Image {
-    pub(super) fn of(dir: &Path) -> Image {
-        let entry = |path: PathBuf| {
-            let entry = read(&dir.join(&path));
-            (path, entry)
-        };
+impl DirImage {
+    pub(super) fn capture(dir: &Path) -> DirImage {
         // A node with little space keeps this large file without contents.
-        let paths = paths_in(dir)
+        let paths = list_recursively(dir)
             .into_iter()
             .filter(|path| !path.ends_with("store.reserve"));
-        Image(paths.map(entry).collect())
+        let entries = paths.map(|path| {
+            let entry = read_entry(&dir.join(&path));
+            (path, entry)
+        });
+        DirImage(entries.collect())
     }
 
     pub(super) fn paths(&self) -> Vec<PathBuf> {
@@ -43,18 +43,18 @@ impl Image {
 
     /// Replaces a directory by the copy.
     pub(super) fn restore(&self, dir: &Path) {
-        remove(dir);
+        remove_path(dir);
         fs::create_dir(dir).unwrap();
         self.restore_part(Path::new(""), dir);
     }
 
     /// Writes a file or directory of the copy to a place that is free.
-    pub(super) fn restore_part(&self, part: &Path, to: &Path) {
+    pub(super) fn restore_part(&self, part: &Path, destination: &Path) {
         for (path, entry) in &self.0 {
-            let Ok(below) = path.strip_prefix(part) else {
+            let Ok(relative) = path.strip_prefix(part) else {
                 continue;
             };
-            let path: PathBuf = to.iter().chain(below).collect();
+            let path: PathBuf = destination.iter().chain(relative).collect();
             match entry {
                 Entry::Directory => fs::create_dir(path).unwrap(),
                 Entry::File { length, pages } => {
@@ -69,13 +69,14 @@ impl Image {
     }
 }
 
-fn read(path: &Path) -> Entry {
+fn read_entry(path: &Path) -> Entry {
     if path.is_dir() {
         return Entry::Directory;
     }
+
     let bytes = fs::read(path).unwrap();
-    let pages = (0..).step_by(PAGE).zip(bytes.chunks(PAGE));
-    let pages = pages.filter(|(_, page)| *page != [0; PAGE]);
+    let pages = (0..).step_by(PAGE_BYTES).zip(bytes.chunks(PAGE_BYTES));
+    let pages = pages.filter(|(_, page)| *page != [0; PAGE_BYTES]);
     Entry::File {
         length: bytes.len() as u64,
         pages: pages
@@ -85,21 +86,25 @@ fn read(path: &Path) -> Entry {
 }
 
 /// A file without the zeros at its end. It is empty if it is missing.
-pub(super) fn used_bytes(path: &Path) -> Vec<u8> {
+pub(super) fn read_used_bytes(path: &Path) -> Vec<u8> {
     let mut bytes = fs::read(path).unwrap_or_default();
-    while bytes.ends_with(&[0; PAGE]) {
-        bytes.truncate(bytes.len() - PAGE);
+    while bytes.ends_with(&[0; PAGE_BYTES]) {
+        bytes.truncate(bytes.len() - PAGE_BYTES);
     }
     while bytes.pop_if(|byte| *byte == 0).is_some() {}
     bytes
 }
 
 /// Everything below a directory, which a node may be changing, relative to it and in order.
-pub(super) fn paths_in(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn list_recursively(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = PathBuf::from(entry.file_name());
-        paths.extend(paths_in(&entry.path()).iter().map(|below| name.join(below)));
+        paths.extend(
+            list_recursively(&entry.path())
+                .iter()
+                .map(|relative| name.join(relative)),
+        );
         paths.push(name);
     }
     paths.sort();
@@ -107,29 +112,29 @@ pub(super) fn paths_in(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The contents of all value files, also of stores that were set aside.
-pub(super) fn value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = paths_in(dir).into_iter();
+pub(super) fn read_value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = list_recursively(dir).into_iter();
     let paths = paths.filter(|path| path.to_string_lossy().contains(".values"));
     paths
-        .map(|path| (path.clone(), used_bytes(&dir.join(path))))
+        .map(|path| (path.clone(), read_used_bytes(&dir.join(path))))
         .collect()
 }
 
 /// The path with N in place of each number, as in a [`Point`](quorate_harness::Point).
-pub(super) fn kind_of(path: &Path) -> String {
+pub(super) fn file_kind(path: &Path) -> String {
     let mut kind = String::new();
     let mut is_number = false;
-    for letter in path.to_string_lossy().chars() {
-        if is_number && matches!(letter, '0'..='9' | 'A'..='F') {
+    for character in path.to_string_lossy().chars() {
+        if is_number && matches!(character, '0'..='9' | 'A'..='F') {
             continue;
         }
-        is_number = letter.is_ascii_digit();
-        kind.push(if is_number { 'N' } else { letter });
+        is_number = character.is_ascii_digit();
+        kind.push(if is_number { 'N' } else { character });
     }
     kind
 }
 
-pub(super) fn remove(path: &Path) {
+pub(super) fn remove_path(path: &Path) {
     if path.is_dir() {
         fs::remove_dir_all(path).unwrap();
     } else if path.exists() {

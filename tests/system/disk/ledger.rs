@@ -10,11 +10,11 @@ use kv_proto::etcdserverpb::{
 };
 
 /// Each value begins with this byte, which makes it quick to find in a file.
-const MARK: u8 = 0xa5;
+const VALUE_MARKER: u8 = 0xa5;
 /// The number of leading bytes that identify a value.
-pub(super) const HEAD_BYTES: usize = 16;
+pub(super) const VALUE_PREFIX_BYTES: usize = 16;
 /// A value of this size has a block to itself.
-pub(super) const LARGE_BYTES: usize = 9000;
+pub(super) const LARGE_VALUE_BYTES: usize = 9000;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
@@ -25,27 +25,28 @@ pub(super) enum Item {
 
 /// For leases and users, this is the default.
 #[derive(Clone, Default)]
-pub(super) struct State {
+pub(super) struct ItemState {
     value: Bytes,
     lease: i64,
     /// Unknown for a write without an answer.
     revision: Option<i64>,
 }
 
-impl State {
-    fn allows(&self, seen: &State) -> bool {
-        self.value == seen.value
-            && self.lease == seen.lease
-            && (self.revision.is_none() || self.revision == seen.revision)
+impl ItemState {
+    fn allows(&self, actual: &ItemState) -> bool {
+        self.value == actual.value
+            && self.lease == actual.lease
+            && (self.revision.is_none() || self.revision == actual.revision)
     }
 }
 
-pub(super) type Contents = BTreeMap<Item, State>;
+pub(super) type Contents = BTreeMap<Item, ItemState>;
 
+/// The expected contents of the store, according to the writes so far.
 #[derive(Clone, Default)]
 pub(super) struct Ledger {
     /// One state after an acknowledged write, and two after any other. `None` stands for absence.
-    allowed: BTreeMap<Item, Vec<Option<State>>>,
+    allowed: BTreeMap<Item, Vec<Option<ItemState>>>,
     steps: i64,
 }
 
@@ -55,22 +56,25 @@ impl Ledger {
         for _ in 0..count {
             self.steps += 1;
             let step = self.steps;
-            let key = |back: i64| format!("key-{:04}", step - back);
+            let key = |steps_back: i64| format!("key-{:04}", step - steps_back);
             // A write without an answer may still happen, so nothing builds on it.
-            let is_there =
+            let exists =
                 |item| matches!(self.allowed.get(&item).map(Vec::as_slice), Some([Some(_)]));
+
             match step % 10 {
-                1 => self.grant(client, step).await?,
-                2 if is_there(Item::Lease(step - 1)) => {
-                    self.put(client, key(0), noise(step, 40), step - 1).await?
+                1 => self.grant_lease(client, step).await?,
+                2 if exists(Item::Lease(step - 1)) => {
+                    self.put(client, key(0), random_value(step, 40), step - 1)
+                        .await?
                 }
                 4 => self.add_user(client, format!("user-{step}")).await?,
-                6 if is_there(Item::Key(key(13))) => {
-                    self.put(client, key(13), noise(step, 700), 0).await?
+                6 if exists(Item::Key(key(13))) => {
+                    self.put(client, key(13), random_value(step, 700), 0)
+                        .await?
                 }
-                8 if is_there(Item::Key(key(13))) => self.delete(client, key(13)).await?,
+                8 if exists(Item::Key(key(13))) => self.delete(client, key(13)).await?,
                 _ => {
-                    self.put(client, key(0), noise(step, LARGE_BYTES), 0)
+                    self.put(client, key(0), random_value(step, LARGE_VALUE_BYTES), 0)
                         .await?
                 }
             }
@@ -85,12 +89,13 @@ impl Ledger {
         value: Bytes,
         lease: i64,
     ) -> Result<(), Error> {
-        let mut state = State {
+        let mut state = ItemState {
             value: value.clone(),
             lease,
             revision: None,
         };
-        let allowed = self.begin(Item::Key(key.clone()), Some(state.clone()));
+        let allowed = self.record_pending_write(Item::Key(key.clone()), Some(state.clone()));
+
         let request = PutRequest {
             key: key.into(),
             value,
@@ -103,7 +108,7 @@ impl Ledger {
     }
 
     pub(super) async fn delete(&mut self, client: &Client, key: String) -> Result<(), Error> {
-        let allowed = self.begin(Item::Key(key.clone()), None);
+        let allowed = self.record_pending_write(Item::Key(key.clone()), None);
         client
             .delete_range(DeleteRangeRequest {
                 key: key.into(),
@@ -114,15 +119,16 @@ impl Ledger {
         Ok(())
     }
 
-    async fn grant(&mut self, client: &Client, id: i64) -> Result<(), Error> {
-        let allowed = self.begin(Item::Lease(id), Some(State::default()));
+    async fn grant_lease(&mut self, client: &Client, id: i64) -> Result<(), Error> {
+        let allowed = self.record_pending_write(Item::Lease(id), Some(ItemState::default()));
         client.lease_grant(1_000_000, id).await?;
         allowed.retain(Option::is_some);
         Ok(())
     }
 
     async fn add_user(&mut self, client: &Client, name: String) -> Result<(), Error> {
-        let allowed = self.begin(Item::User(name.clone()), Some(State::default()));
+        let allowed =
+            self.record_pending_write(Item::User(name.clone()), Some(ItemState::default()));
         let options = Some(UserAddOptions { no_password: true });
         client
             .user_add(AuthUserAddRequest {
@@ -135,23 +141,31 @@ impl Ledger {
         Ok(())
     }
 
-    fn begin(&mut self, item: Item, state: Option<State>) -> &mut Vec<Option<State>> {
+    fn record_pending_write(
+        &mut self,
+        item: Item,
+        state: Option<ItemState>,
+    ) -> &mut Vec<Option<ItemState>> {
         let allowed = self.allowed.entry(item).or_insert_with(|| vec![None]);
         allowed.push(state);
         allowed
     }
 
     /// The items that are missing, have another state, or should not exist.
-    pub(super) fn differences(&self, seen: &Contents) -> BTreeSet<Item> {
-        let is_right = |item: &Item| {
-            let mut allowed = self.allowed.get(item).into_iter().flatten();
-            allowed.any(|state| match (state, seen.get(item)) {
-                (Some(state), Some(seen)) => state.allows(seen),
-                (state, seen) => state.is_none() && seen.is_none(),
-            })
-        };
-        let items = self.allowed.keys().chain(seen.keys());
-        items.filter(|item| !is_right(item)).cloned().collect()
+    pub(super) fn differences(&self, actual: &Contents) -> BTreeSet<Item> {
+        let items = self.allowed.keys().chain(actual.keys());
+        items
+            .filter(|item| !self.is_allowed(item, actual.get(*item)))
+            .cloned()
+            .collect()
+    }
+
+    fn is_allowed(&self, item: &Item, actual: Option<&ItemState>) -> bool {
+        let mut allowed = self.allowed.get(item).into_iter().flatten();
+        allowed.any(|state| match (state, actual) {
+            (Some(state), Some(actual)) => state.allows(actual),
+            (state, actual) => state.is_none() && actual.is_none(),
+        })
     }
 
     pub(super) fn forget_revisions(&mut self) {
@@ -165,7 +179,7 @@ impl Ledger {
         self.allowed
             .values()
             .filter_map(|allowed| match allowed.as_slice() {
-                [Some(state)] if state.value.len() == LARGE_BYTES => Some(&*state.value),
+                [Some(state)] if state.value.len() == LARGE_VALUE_BYTES => Some(&*state.value),
                 _ => None,
             })
     }
@@ -197,9 +211,10 @@ pub(super) async fn read_keys(client: &Client, key: &str, end: &str) -> Result<C
         range_end: end.to_owned().into(),
         ..Default::default()
     };
+
     let mut contents = Contents::new();
     for kv in client.range(request).await?.kvs {
-        let state = State {
+        let state = ItemState {
             value: kv.value,
             lease: kv.lease,
             revision: Some(kv.mod_revision),
@@ -217,20 +232,20 @@ pub(super) async fn read_leases_and_users(client: &Client) -> Result<Contents, E
     let leases = client.lease_leases().await?.leases;
     let leases = leases.iter().map(|lease| Item::Lease(lease.id));
     let items = leases.chain(users.into_iter().map(Item::User));
-    Ok(items.map(|item| (item, State::default())).collect())
+    Ok(items.map(|item| (item, ItemState::default())).collect())
 }
 
 /// Bytes that cannot be compressed, and so are stored as they are.
-pub(super) fn noise(seed: i64, length: usize) -> Bytes {
+pub(super) fn random_value(seed: i64, length: usize) -> Bytes {
     use rand::{Rng, SeedableRng, rngs::SmallRng};
-    let mut bytes = vec![MARK; length];
+    let mut bytes = vec![VALUE_MARKER; length];
     SmallRng::seed_from_u64(seed.cast_unsigned()).fill_bytes(&mut bytes[1..]);
     bytes.into()
 }
 
-/// All places in a file at which [`noise`] may begin, with the bytes there.
-pub(super) fn heads(file: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
-    file.windows(HEAD_BYTES)
+/// All places in a file at which [`random_value`] may begin, with the bytes there.
+pub(super) fn find_value_prefixes(file: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
+    file.windows(VALUE_PREFIX_BYTES)
         .zip(0..)
-        .filter(|(head, _)| head[0] == MARK)
+        .filter(|(head, _)| head[0] == VALUE_MARKER)
 }

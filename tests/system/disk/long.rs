@@ -7,87 +7,94 @@ use std::time::{Duration, Instant};
 use quorate_harness::{Fault, Point};
 use regex::Regex;
 
-use super::damage::{self, Damage, When};
+use super::damage::{self, CorruptionCase, NodeState};
 use super::phase::Phase;
-use super::prepared::Bench;
+use super::prepared::SweepFixture;
 use super::summary::Summary;
-use super::{Outcome, Verdict, draw, operations, setting};
+use super::{CaseResult, Outcome, operations, seeded_random, sweep_setting};
 
-enum Work {
+enum CaseKind {
     Operation(Phase, Point),
-    Damage(Damage),
+    Damage(CorruptionCase),
 }
 
 struct Case {
-    size: usize,
+    cluster_size: usize,
     /// Such as `3/Start`: a row of the summary.
     group: String,
-    work: Work,
+    kind: CaseKind,
 }
 
 impl Case {
     fn name(&self) -> String {
-        match &self.work {
-            Work::Operation(_, point) => format!("{} {point}", self.group),
-            Work::Damage(damage) => format!("{} {damage}", self.group),
+        match &self.kind {
+            CaseKind::Operation(_, point) => format!("{} {point}", self.group),
+            CaseKind::Damage(damage) => format!("{} {damage}", self.group),
         }
     }
 
     /// Repetitions come last, above all those of reads, so that a sweep that is cut short has seen
     /// as many kinds as it could.
-    fn rank(&self) -> (usize, usize) {
-        let nth = match &self.work {
-            Work::Operation(_, point) if Fault::Kill.applies_to(&point.operation) => point.nth,
-            Work::Operation(_, point) => point.nth.pow(3),
-            Work::Damage(_) => 1,
+    fn sort_key(&self) -> (usize, usize) {
+        let nth = match &self.kind {
+            CaseKind::Operation(_, point) if Fault::Kill.applies_to(&point.operation) => point.nth,
+            CaseKind::Operation(_, point) => point.nth.pow(3),
+            CaseKind::Damage(_) => 1,
         };
-        (nth, draw(self.name()))
+        (nth, seeded_random(self.name()))
     }
 
-    async fn run(&self, bench: &mut Bench) -> Verdict<Outcome> {
-        match &self.work {
-            Work::Operation(phase, point) => {
+    async fn run(&self, fixture: &mut SweepFixture) -> CaseResult<Outcome> {
+        match &self.kind {
+            CaseKind::Operation(phase, point) => {
                 // About as many as a start has.
                 let operations = if point.fault == Fault::Io { 200 } else { 30 };
-                let again = Point::new(point.fault, "*", "*", 1 + draw(self.name()) % operations);
-                Box::pin(operations::run(bench, *phase, point, &again, None)).await
+                let second_fault = Point::new(
+                    point.fault,
+                    "*",
+                    "*",
+                    1 + seeded_random(self.name()) % operations,
+                );
+                Box::pin(operations::run(fixture, *phase, point, &second_fault, None)).await
             }
-            Work::Damage(damage) => Box::pin(damage::run(bench, damage)).await,
+            CaseKind::Damage(damage) => Box::pin(damage::run(fixture, damage)).await,
         }
     }
 }
 
-fn pattern(name: &str) -> Regex {
-    setting(name).unwrap_or_else(|| Regex::new("").unwrap())
+fn filter_pattern(name: &str) -> Regex {
+    sweep_setting(name).unwrap_or_else(|| Regex::new("").unwrap())
 }
 
-async fn cases(bench: &mut Bench) -> Vec<Case> {
-    let size = bench.rig.all().len();
-    let groups = pattern("GROUPS");
+async fn list_cases(fixture: &mut SweepFixture) -> Vec<Case> {
+    let cluster_size = fixture.sweep_cluster.all_nodes().len();
+    let groups = filter_pattern("GROUPS");
     let mut cases = Vec::new();
-    for phase in Phase::all(size) {
-        let group = format!("{size}/{phase:?}");
+
+    for phase in Phase::all(cluster_size) {
+        let group = format!("{cluster_size}/{phase:?}");
         if groups.is_match(&group) {
-            let points = Box::pin(operations::points(bench, phase))
+            let points = Box::pin(operations::discover_fault_points(fixture, phase))
                 .await
                 .expect(&group);
             assert!(!points.is_empty(), "{group} has no file operation");
             println!("{group} has {} points", points.len());
             cases.extend(points.into_iter().map(|point| Case {
-                size,
+                cluster_size,
                 group: group.clone(),
-                work: Work::Operation(phase, point),
+                kind: CaseKind::Operation(phase, point),
             }));
         }
     }
-    for when in [When::Stopped, When::Killed, When::Running] {
-        let group = format!("{size}/Damage{when:?}");
+
+    for node_state in [NodeState::Stopped, NodeState::Killed, NodeState::Running] {
+        let group = format!("{cluster_size}/Damage{node_state:?}");
         if groups.is_match(&group) {
-            let damages = damage::cases(bench, when).await.expect(&group);
+            let damages = damage::list_cases(fixture, node_state).await.expect(&group);
             cases.extend(damages.into_iter().map(|damage| Case {
-                size,
+                cluster_size,
                 group: group.clone(),
-                work: Work::Damage(damage),
+                kind: CaseKind::Damage(damage),
             }));
         }
     }
@@ -97,41 +104,53 @@ async fn cases(bench: &mut Bench) -> Vec<Case> {
 /// What the jobs share.
 struct Sweep {
     /// The cases that have not run yet. The next one is at the end.
-    waiting: RefCell<Vec<Case>>,
+    pending: RefCell<Vec<Case>>,
     summary: RefCell<Summary>,
-    end: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Sweep {
-    async fn work(&self, mut benches: [Bench; 2]) {
-        while self.end.is_none_or(|end| Instant::now() < end) {
-            let Some(case) = self.waiting.borrow_mut().pop() else {
+    async fn run_cases(&self, mut fixtures: [SweepFixture; 2]) {
+        while self
+            .deadline
+            .is_none_or(|deadline| Instant::now() < deadline)
+        {
+            let Some(case) = self.pending.borrow_mut().pop() else {
                 return;
             };
-            let bench = &mut benches[usize::from(case.size > 1)];
-            let verdict = case.run(bench).await;
-            bench.rig.kill(&bench.rig.all());
-            let outcome = verdict
+            let [single_node, three_nodes] = &mut fixtures;
+            let fixture = if case.cluster_size > 1 {
+                three_nodes
+            } else {
+                single_node
+            };
+            let result = case.run(fixture).await;
+            fixture
+                .sweep_cluster
+                .kill(&fixture.sweep_cluster.all_nodes());
+
+            let outcome = result
                 .as_ref()
                 .map_or("FAILED".to_owned(), |outcome| format!("{outcome:?}"));
             println!(
                 "[{} left] {}: {outcome}",
-                self.waiting.borrow().len(),
+                self.pending.borrow().len(),
                 case.name()
             );
-            if let Err(finding) = &verdict {
-                let logs = Path::new(env!("CARGO_TARGET_TMPDIR"))
-                    .join(format!("sweep-{:x}.log", draw(case.name())));
+            if let Err(error) = &result {
+                let log_path = Path::new(env!("CARGO_TARGET_TMPDIR"))
+                    .join(format!("sweep-{:x}.log", seeded_random(case.name())));
                 std::fs::write(
-                    &logs,
-                    format!("{}: {finding}\n{}", case.name(), bench.rig.logs()),
+                    &log_path,
+                    format!("{}: {error}\n{}", case.name(), fixture.sweep_cluster.logs()),
                 )
                 .unwrap();
-                println!("    {finding}\n    {}", logs.display());
+                println!("    {error}\n    {}", log_path.display());
             }
+
             self.summary
                 .borrow_mut()
-                .add(&case.group, case.name(), verdict.ok());
+                .add(&case.group, case.name(), result.ok());
         }
     }
 }
@@ -139,24 +158,28 @@ impl Sweep {
 #[tokio::test]
 #[ignore = "takes hours"]
 async fn every_case() {
-    let mut jobs: Vec<_> = (0..setting("JOBS").unwrap_or(4))
-        .map(|_| [1, 3].map(Bench::new))
+    let mut jobs: Vec<_> = (0..sweep_setting("JOBS").unwrap_or(4))
+        .map(|_| [1, 3].map(SweepFixture::new))
         .collect();
-    let mut waiting = Vec::new();
-    for bench in &mut jobs[0] {
-        waiting.extend(cases(bench).await);
+
+    let mut pending = Vec::new();
+    for fixture in &mut jobs[0] {
+        pending.extend(list_cases(fixture).await);
     }
-    let wanted = pattern("CASES");
-    waiting.retain(|case| wanted.is_match(&case.name()));
-    waiting.sort_by_cached_key(|case| std::cmp::Reverse(case.rank()));
-    assert!(!waiting.is_empty(), "no case matches");
+    let case_filter = filter_pattern("CASES");
+    pending.retain(|case| case_filter.is_match(&case.name()));
+    pending.sort_by_cached_key(|case| std::cmp::Reverse(case.sort_key()));
+    assert!(!pending.is_empty(), "no case matches");
+
     let sweep = Sweep {
-        waiting: waiting.into(),
+        pending: pending.into(),
         summary: RefCell::default(),
-        end: setting("SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds)),
+        deadline: sweep_setting("SECONDS")
+            .map(|seconds| Instant::now() + Duration::from_secs(seconds)),
     };
-    futures::future::join_all(jobs.into_iter().map(|benches| sweep.work(benches))).await;
+    futures::future::join_all(jobs.into_iter().map(|fixtures| sweep.run_cases(fixtures))).await;
+
     let summary = sweep.summary.take();
-    println!("{summary}; {} not run", sweep.waiting.take().len());
+    println!("{summary}; {} not run", sweep.pending.take().len());
     assert_eq!(summary.failures(), [""; 0]);
 }

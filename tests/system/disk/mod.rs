@@ -1,10 +1,11 @@
 //! Sweeps over faults of the disk, with real processes, the real sled and real files.
 //! tests/README.md has the method.
 //!
-//! `operations` makes each file operation of a `phase` fail, and `damage` does each `harm` to each
-//! kind of file. Both run on a `rig`, which starts from an `image` of prepared directories, and
-//! compare the answers with a `ledger`. `short` has a few fixed cases, and `long` all, whose
-//! `summary` decides whether they have proved enough.
+//! `operations` makes each file operation of a node's activity (`phase`) fail, and `damage` applies
+//! each kind of corruption (`harm`) to each kind of file. Both run on a test cluster (`rig`) that
+//! starts from copies of prepared directories (`image`), and compare its responses with the
+//! expected state (`ledger`). `short` runs a few fixed cases and `long` runs all. `summary` decides
+//! whether enough of them were conclusive.
 
 mod damage;
 mod harm;
@@ -41,10 +42,10 @@ enum Outcome {
 }
 
 /// The error says which promise was broken.
-type Verdict<T = ()> = Result<T, String>;
+type CaseResult<T = ()> = Result<T, String>;
 
 /// The variable `QUORATE_SWEEP_NAME`.
-fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+fn sweep_setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(format!("QUORATE_SWEEP_{name}")).ok()?;
     Some(
         text.parse()
@@ -53,8 +54,8 @@ fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
 }
 
 /// A random number that depends only on the subject and the seed.
-fn draw(subject: impl std::hash::Hash) -> usize {
+fn seeded_random(subject: impl std::hash::Hash) -> usize {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-    BuildHasherDefault::<DefaultHasher>::default().hash_one((setting::<u64>("SEED"), subject))
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((sweep_setting::<u64>("SEED"), subject))
         as usize
 }

@@ -7,27 +7,32 @@ use quorate_harness::{Fault, FaultyDisk, Point};
 use tokio::time::{sleep, timeout};
 
 use super::phase::Phase;
-use super::prepared::Bench;
-use super::rig::Rig;
-use super::{Outcome, Verdict};
+use super::prepared::SweepFixture;
+use super::rig::SweepCluster;
+use super::{CaseResult, Outcome};
 
 /// A phase includes the next commit of the store, which comes within a second.
-const TAIL: Duration = Duration::from_millis(1200);
+const GRACE_PERIOD: Duration = Duration::from_millis(1200);
 /// How long a fault lasts, during which the other members can reach it too. No verdict depends on
 /// it.
-const LASTS: Duration = Duration::from_millis(400);
+const FAULT_DURATION: Duration = Duration::from_millis(400);
 /// How often a running case checks whether its fault has occurred.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs a phase without a fault, and returns all points that it has passed.
-pub(super) async fn points(bench: &mut Bench, phase: Phase) -> Verdict<Vec<Point>> {
-    phase.approach(bench).await?;
-    let rig = &mut bench.rig;
-    let disk = rig.disks[phase.victims(rig)[0]].clone();
+pub(super) async fn discover_fault_points(
+    fixture: &mut SweepFixture,
+    phase: Phase,
+) -> CaseResult<Vec<Point>> {
+    phase.prepare(fixture).await?;
+    let sweep_cluster = &mut fixture.sweep_cluster;
+    let disk = sweep_cluster.disks[phase.faulty_nodes(sweep_cluster)[0]].clone();
+
     disk.fail_at(&Point::new(Fault::Io, "*", "*", 0));
-    phase.run(rig).await?;
-    sleep(TAIL).await;
-    rig.kill(&rig.all());
+    phase.run(sweep_cluster).await?;
+    sleep(GRACE_PERIOD).await;
+    sweep_cluster.kill(&sweep_cluster.all_nodes());
+
     let mut points = Vec::new();
     for ((operation, file), count) in disk.operations() {
         // The log clears a segment page by page.
@@ -46,44 +51,63 @@ pub(super) async fn points(bench: &mut Bench, phase: Phase) -> Verdict<Vec<Point
     Ok(points)
 }
 
-/// `again` is a point of the next start. Each point may come up to `tail` after the end of its
-/// phase.
+/// `recovery_point` is a point of the next start. Each point may come up to `grace_period` after
+/// the end of its phase.
 pub(super) async fn run(
-    bench: &mut Bench,
+    fixture: &mut SweepFixture,
     phase: Phase,
     point: &Point,
-    again: &Point,
-    tail: Option<Duration>,
-) -> Verdict<Outcome> {
-    phase.approach(bench).await?;
-    let rig = &mut bench.rig;
-    let victims = phase.victims(rig);
-    let disks: Vec<_> = victims.iter().map(|at| rig.disks[*at].clone()).collect();
-    let first = run_with_fault(&disks, point, tail.unwrap_or(TAIL), phase.run(rig)).await?;
+    recovery_point: &Point,
+    grace_period: Option<Duration>,
+) -> CaseResult<Outcome> {
+    phase.prepare(fixture).await?;
+    let sweep_cluster = &mut fixture.sweep_cluster;
+    let faulty_nodes = phase.faulty_nodes(sweep_cluster);
+    let disks: Vec<_> = faulty_nodes
+        .iter()
+        .map(|index| sweep_cluster.disks[*index].clone())
+        .collect();
+
+    let first_fault = run_with_fault(
+        &disks,
+        point,
+        grace_period.unwrap_or(GRACE_PERIOD),
+        phase.run(sweep_cluster),
+    )
+    .await?;
     if point.fault != Fault::Kill && phase != Phase::Stop {
-        check_after_error(rig)
+        check_after_error(sweep_cluster)
             .await
             .map_err(|error| format!("without a restart, {error}"))?;
     }
-    let is_absorbed = first.is_some() && point.fault == Fault::Io && phase != Phase::Stop;
-    let is_unreported = is_absorbed
-        && timeout(tail.unwrap_or(TAIL), until_reported(rig))
-            .await
-            .is_err();
-    rig.kill(&victims);
-    let second = run_with_fault(
+
+    let should_be_reported =
+        first_fault.is_some() && point.fault == Fault::Io && phase != Phase::Stop;
+    let is_unreported = should_be_reported
+        && timeout(
+            grace_period.unwrap_or(GRACE_PERIOD),
+            wait_until_reported(sweep_cluster),
+        )
+        .await
+        .is_err();
+
+    sweep_cluster.kill(&faulty_nodes);
+    let second_fault = run_with_fault(
         &disks,
-        again,
-        tail.unwrap_or_default(),
-        Phase::Start.run(rig),
+        recovery_point,
+        grace_period.unwrap_or_default(),
+        Phase::Start.run(sweep_cluster),
     )
     .await?;
-    rig.kill(&victims);
-    rig.start(&victims);
-    rig.verify()
+
+    sweep_cluster.kill(&faulty_nodes);
+    sweep_cluster.start(&faulty_nodes);
+    sweep_cluster
+        .verify()
         .await
-        .map_err(|error| format!("{error} (second fault: {second:?})"))?;
-    Ok(match (first, second) {
+        .map_err(|error| format!("{error} (second fault: {second_fault:?})"))?;
+
+    Ok(match (first_fault, second_fault) {
         (None, _) => Outcome::NotReached,
         _ if is_unreported => Outcome::WholeUnreported,
         (Some(_), None) => Outcome::Whole,
@@ -96,58 +120,67 @@ pub(super) async fn run(
 async fn run_with_fault(
     disks: &[FaultyDisk],
     point: &Point,
-    tail: Duration,
-    work: impl Future<Output = Verdict>,
-) -> Verdict<Option<String>> {
+    grace_period: Duration,
+    work: impl Future<Output = CaseResult>,
+) -> CaseResult<Option<String>> {
     for disk in disks {
         disk.fail_at(point);
     }
-    let hit = || disks.iter().find_map(FaultyDisk::hit);
-    let until_hit = async || {
-        while hit().is_none() {
-            sleep(POLL).await;
+
+    let failed_operation = || disks.iter().find_map(FaultyDisk::hit);
+    let wait_for_fault = async || {
+        while failed_operation().is_none() {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let done = tokio::select! {
+
+    let result = tokio::select! {
         biased;
-        done = Box::pin(work) => done,
-        () = async { until_hit().await; sleep(LASTS).await } => Ok(()),
+        result = Box::pin(work) => result,
+        () = async { wait_for_fault().await; sleep(FAULT_DURATION).await } => Ok(()),
     };
-    if timeout(tail, until_hit()).await.is_err() {
-        done?;
+    if timeout(grace_period, wait_for_fault()).await.is_err() {
+        result?;
     } else if disks.iter().any(|disk| disk.hit().is_none()) {
-        sleep(LASTS).await;
+        sleep(FAULT_DURATION).await;
     }
+
     disks.iter().for_each(FaultyDisk::clear_fault);
-    Ok(hit())
+    Ok(failed_operation())
 }
 
 /// After an error, a node may exit. If none does, they must work again, and what they acknowledge
 /// must last although the log is purged.
-async fn check_after_error(rig: &mut Rig) -> Verdict {
-    if rig.cluster.running() != rig.all() {
+async fn check_after_error(sweep_cluster: &mut SweepCluster) -> CaseResult {
+    if sweep_cluster.cluster.running() != sweep_cluster.all_nodes() {
         return Ok(());
     }
-    let answer = async {
-        rig.ready().await?;
-        rig.write(22).await?;
-        rig.wrong_answer().await
+
+    let check = async {
+        sweep_cluster.wait_until_ready().await?;
+        sweep_cluster.write(22).await?;
+        sweep_cluster.find_mismatch().await
     };
-    match Box::pin(answer).await {
-        Ok(Some(wrong)) => Err(wrong),
-        Err(error) if rig.cluster.running() == rig.all() => Err(error),
+    match Box::pin(check).await {
+        Ok(Some(mismatch)) => Err(mismatch),
+        Err(error) if sweep_cluster.cluster.running() == sweep_cluster.all_nodes() => Err(error),
         _ => Ok(()),
     }
 }
 
 /// Waits until a node has exited, or shows an error of its disk.
-async fn until_reported(rig: &mut Rig) {
+async fn wait_until_reported(sweep_cluster: &mut SweepCluster) {
     loop {
-        for at in rig.all() {
-            if !rig.is_alive(at) || rig.has_noted_error(at).await.unwrap_or(false) {
+        for index in sweep_cluster.all_nodes() {
+            if !sweep_cluster.is_alive(index)
+                || sweep_cluster
+                    .has_reported_disk_error(index)
+                    .await
+                    .unwrap_or(false)
+            {
                 return;
             }
         }
-        sleep(10 * POLL).await;
+        sleep(10 * POLL_INTERVAL).await;
     }
 }

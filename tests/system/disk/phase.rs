@@ -3,11 +3,11 @@
 
 use kv_proto::etcdserverpb::CompactionRequest;
 
-use super::Verdict;
-use super::image::{paths_in, remove, value_files};
-use super::ledger::heads;
-use super::prepared::{Base, Bench, beacon, write_ballast};
-use super::rig::{Rig, text};
+use super::CaseResult;
+use super::image::{list_recursively, read_value_files, remove_path};
+use super::ledger::find_value_prefixes;
+use super::prepared::{BaseState, SweepFixture, index_marker_key, write_padding};
+use super::rig::{SweepCluster, error_text};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -30,93 +30,107 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    pub(super) fn all(size: usize) -> Vec<Phase> {
+    pub(super) fn all(cluster_size: usize) -> Vec<Phase> {
         use Phase::*;
-        let mut all = vec![
+        let mut phases = vec![
             Start, Flush, Compact, Recompress, SaveIndex, Format, NoManifest, Stop,
         ];
-        all.extend((size > 1).then_some(Install));
-        all
+        if cluster_size > 1 {
+            phases.push(Install);
+        }
+        phases
     }
 
     /// The nodes whose disks fail: all at once, so that no intact member can hide a loss.
-    pub(super) fn victims(self, rig: &Rig) -> Vec<usize> {
+    pub(super) fn faulty_nodes(self, sweep_cluster: &SweepCluster) -> Vec<usize> {
         if self == Phase::Install {
             vec![2]
         } else {
-            rig.all()
+            sweep_cluster.all_nodes()
         }
     }
 
     /// Does what comes before the phase.
-    pub(super) async fn approach(self, bench: &mut Bench) -> Verdict {
+    pub(super) async fn prepare(self, fixture: &mut SweepFixture) -> CaseResult {
         let base = match self {
-            Phase::Start | Phase::Flush | Phase::Compact | Phase::Stop => Base::Killed,
-            Phase::NoManifest => Base::Stopped,
-            Phase::Recompress => Base::Compressed,
-            Phase::SaveIndex => Base::Large,
-            Phase::Format => Base::Format3,
-            Phase::Install => Base::Behind,
+            Phase::Start | Phase::Flush | Phase::Compact | Phase::Stop => BaseState::Killed,
+            Phase::NoManifest => BaseState::Stopped,
+            Phase::Recompress => BaseState::Compressed,
+            Phase::SaveIndex => BaseState::Large,
+            Phase::Format => BaseState::Format3,
+            Phase::Install => BaseState::Behind,
         };
-        bench.reset(base).await?;
-        let rig = &mut bench.rig;
+        fixture.reset(base).await?;
+
+        let sweep_cluster = &mut fixture.sweep_cluster;
         match self {
             // The format changes by itself, so the test could be too late for it after the start.
             Phase::Start | Phase::Format => {}
             Phase::NoManifest => {
-                let dir = rig.cluster.dir();
-                for path in paths_in(dir)
+                let dir = sweep_cluster.cluster.dir();
+                for path in list_recursively(dir)
                     .iter()
                     .filter(|path| path.ends_with("MANIFEST"))
                 {
-                    remove(&dir.join(path));
+                    remove_path(&dir.join(path));
                 }
             }
-            Phase::Install => rig.start(&[0, 1]),
-            _ => rig.start(&rig.all()),
+            Phase::Install => sweep_cluster.start(&[0, 1]),
+            _ => sweep_cluster.start(&sweep_cluster.all_nodes()),
         }
-        rig.ready().await
+        sweep_cluster.wait_until_ready().await
     }
 
     /// Does the work, and fails unless it is seen to be done. It may be cancelled.
-    pub(super) async fn run(self, rig: &mut Rig) -> Verdict {
-        let victims = self.victims(rig);
+    pub(super) async fn run(self, sweep_cluster: &mut SweepCluster) -> CaseResult {
+        let faulty_nodes = self.faulty_nodes(sweep_cluster);
         match self {
             Phase::Start | Phase::NoManifest => {
-                rig.start(&victims);
-                rig.ready().await
+                sweep_cluster.start(&faulty_nodes);
+                sweep_cluster.wait_until_ready().await
             }
-            Phase::Format => start_until(rig, &victims, "has changed its format").await,
-            Phase::Install => start_until(rig, &victims, "snapshot installed").await,
-            Phase::Flush => rig.write(12).await,
-            Phase::Compact | Phase::Recompress => compact(rig).await,
-            Phase::SaveIndex => save_index(rig).await,
+            Phase::Format => {
+                start_and_wait_for_log(sweep_cluster, &faulty_nodes, "has changed its format").await
+            }
+            Phase::Install => {
+                start_and_wait_for_log(sweep_cluster, &faulty_nodes, "snapshot installed").await
+            }
+            Phase::Flush => sweep_cluster.write(12).await,
+            Phase::Compact | Phase::Recompress => compact(sweep_cluster).await,
+            Phase::SaveIndex => save_index(sweep_cluster).await,
             Phase::Stop => {
-                rig.stop().await;
+                sweep_cluster.stop().await;
                 Ok(())
             }
         }
     }
 }
 
-async fn start_until(rig: &mut Rig, nodes: &[usize], line: &str) -> Verdict {
-    rig.start(nodes);
-    let is_logged = async |rig: &mut Rig| {
-        let silent = nodes
-            .iter()
-            .find(|at| !rig.cluster.nodes[**at].log().contains(line));
-        silent.map_or(Ok(()), |at| Err(format!("n{} has not logged it", at + 1)))
-    };
-    rig.until(line, is_logged).await?;
-    rig.ready().await
+async fn start_and_wait_for_log(
+    sweep_cluster: &mut SweepCluster,
+    nodes: &[usize],
+    line: &str,
+) -> CaseResult {
+    sweep_cluster.start(nodes);
+    sweep_cluster
+        .retry(line, async |sweep_cluster: &mut SweepCluster| {
+            for &index in nodes {
+                if !sweep_cluster.cluster.nodes[index].log().contains(line) {
+                    return Err(format!("n{} has not logged it", index + 1));
+                }
+            }
+            Ok(())
+        })
+        .await?;
+    sweep_cluster.wait_until_ready().await
 }
 
-async fn compact(rig: &mut Rig) -> Verdict {
-    let client = rig.long_timeout_client();
+async fn compact(sweep_cluster: &mut SweepCluster) -> CaseResult {
+    let client = sweep_cluster.long_timeout_client();
     let revision = client
-        .status(rig.url(0))
+        .status(sweep_cluster.url(0))
         .await
-        .map_err(text)?
+        .map_err(error_text)?
         .header
         .unwrap()
         .revision;
@@ -126,30 +140,39 @@ async fn compact(rig: &mut Rig) -> Verdict {
             physical: true,
         })
         .await
-        .map_err(text)?;
-    let calls = rig
-        .all()
+        .map_err(error_text)?;
+
+    let calls = sweep_cluster
+        .all_nodes()
         .into_iter()
-        .map(|at| client.defragment(rig.url(at)));
-    let answers = futures::future::join_all(calls).await;
-    answers
+        .map(|index| client.defragment(sweep_cluster.url(index)));
+    let responses = futures::future::join_all(calls).await;
+    responses
         .into_iter()
-        .try_for_each(|answer| answer.map(drop).map_err(text))
+        .try_for_each(|response| response.map(drop).map_err(error_text))
 }
 
-async fn save_index(rig: &mut Rig) -> Verdict {
-    let beacon = beacon();
-    let copies = |rig: &Rig| {
-        let files = value_files(rig.cluster.dir());
-        let heads = files.values().flat_map(|file| heads(file));
-        heads.filter(|(head, _)| beacon.starts_with(head)).count()
+async fn save_index(sweep_cluster: &mut SweepCluster) -> CaseResult {
+    let marker = index_marker_key();
+    let count_markers = |sweep_cluster: &SweepCluster| {
+        let files = read_value_files(sweep_cluster.cluster.dir());
+        let prefixes = files.values().flat_map(|file| find_value_prefixes(file));
+        prefixes
+            .filter(|(prefix, _)| marker.starts_with(prefix))
+            .count()
     };
-    let wanted = copies(rig) + rig.all().len();
-    write_ballast(rig, 4).await?;
-    let is_saved = async |rig: &mut Rig| {
-        (copies(rig) >= wanted)
-            .then_some(())
-            .ok_or_else(|| text("it is in no file"))
-    };
-    rig.until("the saved index", is_saved).await
+    let expected_count = count_markers(sweep_cluster) + sweep_cluster.all_nodes().len();
+
+    write_padding(sweep_cluster, 4).await?;
+    sweep_cluster
+        .retry(
+            "the saved index",
+            async |sweep_cluster: &mut SweepCluster| {
+                if count_markers(sweep_cluster) < expected_count {
+                    return Err(error_text("it is in no file"));
+                }
+                Ok(())
+            },
+        )
+        .await
 }

@@ -1,5 +1,5 @@
-//! The data directories from which cases start. They contain the ports of their rig, so each rig
-//! makes its own.
+//! The data directories from which cases start. They contain the ports of their cluster, so each
+//! cluster makes its own.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -8,15 +8,15 @@ use bytes::Bytes;
 use quorate_harness::put_request;
 use regex::Regex;
 
-use super::Verdict;
-use super::image::Image;
-use super::ledger::{Ledger, noise};
-use super::rig::{Rig, text};
+use super::CaseResult;
+use super::image::DirImage;
+use super::ledger::{Ledger, random_value};
+use super::rig::{SweepCluster, error_text};
 
-const FORMAT_3: &str = "--compatible-with=0.1.1";
+const FORMAT_3_FLAG: &str = "--compatible-with=0.1.1";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Base {
+pub(super) enum BaseState {
     Empty,
     /// An earlier state, from which the next two bases are derived.
     Older,
@@ -32,68 +32,74 @@ pub(super) enum Base {
     Large,
 }
 
-pub(super) struct Prepared {
-    pub(super) images: Vec<Image>,
+pub(super) struct PreparedState {
+    pub(super) images: Vec<DirImage>,
     ledger: Ledger,
 }
 
-/// A rig, and what it has prepared so far.
-pub(super) struct Bench {
-    pub(super) rig: Rig,
-    prepared: BTreeMap<Base, Rc<Prepared>>,
+/// A cluster, and the base states that it has prepared so far.
+pub(super) struct SweepFixture {
+    pub(super) sweep_cluster: SweepCluster,
+    prepared: BTreeMap<BaseState, Rc<PreparedState>>,
 }
 
-impl Bench {
-    pub(super) fn new(size: usize) -> Bench {
-        let empty = Prepared {
-            images: (0..size).map(|_| Image::default()).collect(),
+impl SweepFixture {
+    pub(super) fn new(size: usize) -> SweepFixture {
+        let empty = PreparedState {
+            images: (0..size).map(|_| DirImage::default()).collect(),
             ledger: Ledger::default(),
         };
-        Bench {
-            rig: Rig::new(size),
-            prepared: [(Base::Empty, Rc::new(empty))].into(),
+        SweepFixture {
+            sweep_cluster: SweepCluster::new(size),
+            prepared: [(BaseState::Empty, Rc::new(empty))].into(),
         }
     }
 
     /// Ends the nodes, and gives them these directories.
-    pub(super) async fn reset(&mut self, base: Base) -> Verdict {
-        let prepared = self.prepared(base).await?;
-        let rig = &mut self.rig;
-        rig.kill(&rig.all());
-        for (at, image) in prepared.images.iter().enumerate() {
-            rig.disks[at].clear_fault();
-            image.restore(&rig.data_dir(at));
-            std::fs::write(rig.data_dir(at).with_extension("log"), "").unwrap();
+    pub(super) async fn reset(&mut self, base: BaseState) -> CaseResult {
+        let prepared = self.get_or_prepare(base).await?;
+        let sweep_cluster = &mut self.sweep_cluster;
+        sweep_cluster.kill(&sweep_cluster.all_nodes());
+
+        for (index, image) in prepared.images.iter().enumerate() {
+            sweep_cluster.disks[index].clear_fault();
+            image.restore(&sweep_cluster.data_dir(index));
+            std::fs::write(sweep_cluster.data_dir(index).with_extension("log"), "").unwrap();
         }
-        rig.ledger = prepared.ledger.clone();
-        rig.compares_hashes = base != Base::Large;
-        rig.set_flag("--initial-corrupt-check=false", base == Base::Large);
-        rig.set_flag(FORMAT_3, false);
+
+        sweep_cluster.ledger = prepared.ledger.clone();
+        sweep_cluster.compares_hashes = base != BaseState::Large;
+        sweep_cluster.set_flag("--initial-corrupt-check=false", base == BaseState::Large);
+        sweep_cluster.set_flag(FORMAT_3_FLAG, false);
         Ok(())
     }
 
-    pub(super) async fn prepared(&mut self, base: Base) -> Verdict<Rc<Prepared>> {
+    pub(super) async fn get_or_prepare(
+        &mut self,
+        base: BaseState,
+    ) -> CaseResult<Rc<PreparedState>> {
         if !self.prepared.contains_key(&base) {
-            let past = if matches!(base, Base::Older | Base::Format3) {
-                Base::Empty
+            let parent = if matches!(base, BaseState::Older | BaseState::Format3) {
+                BaseState::Empty
             } else {
-                Base::Older
+                BaseState::Older
             };
-            Box::pin(self.reset(past)).await?;
-            let rig = &mut self.rig;
-            Box::pin(fill(rig, base))
+            Box::pin(self.reset(parent)).await?;
+            let sweep_cluster = &mut self.sweep_cluster;
+            Box::pin(populate(sweep_cluster, base))
                 .await
                 .map_err(|error| format!("cannot prepare {base:?}: {error}"))?;
-            let images = rig
-                .all()
+
+            let images = sweep_cluster
+                .all_nodes()
                 .into_iter()
-                .map(|at| Image::of(&rig.data_dir(at)))
+                .map(|index| DirImage::capture(&sweep_cluster.data_dir(index)))
                 .collect();
             self.prepared.insert(
                 base,
-                Rc::new(Prepared {
+                Rc::new(PreparedState {
                     images,
-                    ledger: rig.ledger.clone(),
+                    ledger: sweep_cluster.ledger.clone(),
                 }),
             );
         }
@@ -101,56 +107,63 @@ impl Bench {
     }
 }
 
-async fn fill(rig: &mut Rig, base: Base) -> Verdict {
-    rig.set_flag(FORMAT_3, base == Base::Format3);
-    rig.start(&if base == Base::Behind {
+async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResult {
+    sweep_cluster.set_flag(FORMAT_3_FLAG, base == BaseState::Format3);
+    let nodes = if base == BaseState::Behind {
         vec![0, 1]
     } else {
-        rig.all()
-    });
-    rig.ready().await?;
+        sweep_cluster.all_nodes()
+    };
+    sweep_cluster.start(&nodes);
+    sweep_cluster.wait_until_ready().await?;
+
     match base {
         // sled has a snapshot only after a second start.
-        Base::Older => {
-            rig.write(5).await?;
-            rig.stop().await;
-            rig.start(&rig.all());
-            rig.ready().await?;
+        BaseState::Older => {
+            sweep_cluster.write(5).await?;
+            sweep_cluster.stop().await;
+            sweep_cluster.start(&sweep_cluster.all_nodes());
+            sweep_cluster.wait_until_ready().await?;
         }
-        Base::Compressed => write_text(rig).await?,
-        Base::Large => {
-            put_unchecked(rig, beacon(), Bytes::new()).await?;
-            write_ballast(rig, 235).await?;
+        BaseState::Compressed => write_compressible_values(sweep_cluster).await?,
+        BaseState::Large => {
+            put_unchecked(sweep_cluster, index_marker_key(), Bytes::new()).await?;
+            write_padding(sweep_cluster, 235).await?;
         }
         _ => {}
     }
-    rig.write(if base == Base::Older { 10 } else { 35 }).await?;
+
+    sweep_cluster
+        .write(if base == BaseState::Older { 10 } else { 35 })
+        .await?;
     // Afterwards, all members have applied everything.
-    if let Some(wrong) = rig.wrong_answer().await? {
-        return Err(wrong);
+    if let Some(mismatch) = sweep_cluster.find_mismatch().await? {
+        return Err(mismatch);
     }
-    if base == Base::Behind {
-        purge_logs(rig).await?;
+
+    if base == BaseState::Behind {
+        purge_logs(sweep_cluster).await?;
     }
     // A stop would save the index of keys.
-    if matches!(base, Base::Killed | Base::Large) {
-        rig.kill(&rig.all());
+    if matches!(base, BaseState::Killed | BaseState::Large) {
+        sweep_cluster.kill(&sweep_cluster.all_nodes());
     }
-    rig.stop().await;
+    sweep_cluster.stop().await;
     Ok(())
 }
 
 /// A leader puts off a purge while it tries to send those entries, so the first writes do not
 /// always make the last member need a snapshot.
-async fn purge_logs(rig: &mut Rig) -> Verdict {
-    let opened = Regex::new(r"log opened .*entries=(\d+)").unwrap();
-    let are_short = async |rig: &mut Rig| {
-        rig.stop().await;
-        rig.start(&[0, 1]);
-        rig.ready().await?;
-        let is_short = |at: usize| {
-            let log = rig.cluster.nodes[at].log();
-            opened.captures_iter(&log).last().unwrap()[1]
+async fn purge_logs(sweep_cluster: &mut SweepCluster) -> CaseResult {
+    let log_opened_pattern = Regex::new(r"log opened .*entries=(\d+)").unwrap();
+    let check_logs_purged = async |sweep_cluster: &mut SweepCluster| {
+        sweep_cluster.stop().await;
+        sweep_cluster.start(&[0, 1]);
+        sweep_cluster.wait_until_ready().await?;
+
+        let is_short = |index: usize| {
+            let log = sweep_cluster.cluster.nodes[index].log();
+            log_opened_pattern.captures_iter(&log).last().unwrap()[1]
                 .parse::<usize>()
                 .unwrap()
                 < 30
@@ -158,50 +171,62 @@ async fn purge_logs(rig: &mut Rig) -> Verdict {
         if is_short(0) && is_short(1) {
             return Ok(());
         }
-        rig.write(10).await?;
-        Err(text("a log is still long"))
+
+        sweep_cluster.write(10).await?;
+        Err(error_text("a log is still long"))
     };
-    rig.until("purged logs", are_short).await
+    sweep_cluster.retry("purged logs", check_logs_purged).await
 }
 
-async fn write_text(rig: &mut Rig) -> Verdict {
-    let client = rig.long_timeout_client();
+async fn write_compressible_values(sweep_cluster: &mut SweepCluster) -> CaseResult {
+    let client = sweep_cluster.long_timeout_client();
     let key = |number| format!("key-text-{number}");
     for number in 0..400 {
-        let value = [noise(-2, 3000), noise(1000 + number, 50)].concat();
-        rig.ledger
+        let value = [random_value(-2, 3000), random_value(1000 + number, 50)].concat();
+        sweep_cluster
+            .ledger
             .put(&client, key(number), value.into(), 0)
             .await
-            .map_err(text)?;
+            .map_err(error_text)?;
     }
+
     for number in (0..400).step_by(8) {
-        rig.ledger
+        sweep_cluster
+            .ledger
             .delete(&client, key(number))
             .await
-            .map_err(text)?;
+            .map_err(error_text)?;
     }
     Ok(())
 }
 
-/// A key of [`Base::Large`]. Another copy of it in the value files shows that the index of keys was
-/// saved.
-pub(super) fn beacon() -> Bytes {
-    noise(-1, 30_000)
+/// A key of [`BaseState::Large`]. Another copy of it in the value files shows that the index of
+/// keys was saved.
+pub(super) fn index_marker_key() -> Bytes {
+    random_value(-1, 30_000)
 }
 
 /// Writes zeros, which take next to no space.
-pub(super) async fn write_ballast(rig: &mut Rig, mebibytes: usize) -> Verdict {
+pub(super) async fn write_padding(
+    sweep_cluster: &mut SweepCluster,
+    mebibytes: usize,
+) -> CaseResult {
     for _ in 0..mebibytes {
-        put_unchecked(rig, "ballast".into(), vec![0; 1 << 20].into()).await?;
+        put_unchecked(sweep_cluster, "ballast".into(), vec![0; 1 << 20].into()).await?;
     }
     Ok(())
 }
 
-async fn put_unchecked(rig: &mut Rig, key: Bytes, value: Bytes) -> Verdict {
+async fn put_unchecked(sweep_cluster: &mut SweepCluster, key: Bytes, value: Bytes) -> CaseResult {
     let request = put_request(key, value);
-    let client = rig.long_timeout_client();
-    rig.until("a write", async |_| {
-        client.put(request.clone()).await.map(drop).map_err(text)
-    })
-    .await
+    let client = sweep_cluster.long_timeout_client();
+    sweep_cluster
+        .retry("a write", async |_| {
+            client
+                .put(request.clone())
+                .await
+                .map(drop)
+                .map_err(error_text)
+        })
+        .await
 }

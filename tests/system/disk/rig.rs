@@ -8,19 +8,19 @@ use kv_client::{Client, Config};
 use quorate_harness::{Cluster, FaultyDisk, Launcher, Wait, quorate_path};
 
 use super::ledger::{Ledger, read_all};
-use super::{Verdict, setting};
+use super::{CaseResult, sweep_setting};
 
 /// The program under test.
 pub(super) fn binary() -> PathBuf {
-    setting("BINARY").unwrap_or_else(|| quorate_path().into())
+    sweep_setting("BINARY").unwrap_or_else(|| quorate_path().into())
 }
 
 /// Timeout for each step of a case.
 pub(super) fn step_timeout() -> Duration {
-    Duration::from_secs(setting("PATIENCE").unwrap_or(60))
+    Duration::from_secs(sweep_setting("PATIENCE").unwrap_or(60))
 }
 
-pub(super) struct Rig {
+pub(super) struct SweepCluster {
     pub(super) cluster: Cluster,
     pub(super) disks: Vec<FaultyDisk>,
     pub(super) ledger: Ledger,
@@ -30,12 +30,13 @@ pub(super) struct Rig {
     _dir: tempfile::TempDir,
 }
 
-impl Rig {
-    pub(super) fn new(size: usize) -> Rig {
+impl SweepCluster {
+    pub(super) fn new(size: usize) -> SweepCluster {
         let dir = tempfile::Builder::new()
             .prefix("sweep-")
-            .tempdir_in(fast_directory())
+            .tempdir_in(fast_temp_dir())
             .unwrap();
+
         let flags = ["--snapshot-count=10"];
         let mut cluster = Launcher::new(size)
             .in_dir(dir.path())
@@ -44,7 +45,8 @@ impl Rig {
         for node in &mut cluster.nodes {
             node.program().binary = binary();
         }
-        Rig {
+
+        SweepCluster {
             disks: FaultyDisk::attach(&mut cluster),
             cluster,
             ledger: Ledger::default(),
@@ -58,21 +60,26 @@ impl Rig {
         }
     }
 
-    pub(super) fn all(&self) -> Vec<usize> {
+    pub(super) fn all_nodes(&self) -> Vec<usize> {
         (0..self.disks.len()).collect()
     }
 
-    pub(super) fn data_dir(&self, at: usize) -> PathBuf {
-        self.cluster.members[at].data_dir.clone()
+    pub(super) fn data_dir(&self, index: usize) -> PathBuf {
+        self.cluster.members[index].data_dir.clone()
     }
 
-    pub(super) fn url(&self, at: usize) -> &str {
-        &self.cluster.members[at].client_url
+    pub(super) fn url(&self, index: usize) -> &str {
+        &self.cluster.members[index].client_url
     }
 
     /// A client of the running nodes that waits up to [`step_timeout`].
     pub(super) fn long_timeout_client(&self) -> Client {
-        let mut config = Config::new(self.cluster.running().into_iter().map(|at| self.url(at)));
+        let mut config = Config::new(
+            self.cluster
+                .running()
+                .into_iter()
+                .map(|index| self.url(index)),
+        );
         config.request_timeout = step_timeout();
         config.dial_timeout = step_timeout();
         Client::new(config).unwrap()
@@ -86,23 +93,23 @@ impl Rig {
         }
     }
 
-    pub(super) fn is_alive(&mut self, at: usize) -> bool {
-        self.cluster.nodes[at].is_alive()
+    pub(super) fn is_alive(&mut self, index: usize) -> bool {
+        self.cluster.nodes[index].is_alive()
     }
 
     /// Starts those of the nodes that do not run.
     pub(super) fn start(&mut self, nodes: &[usize]) {
-        for &at in nodes {
-            if !self.is_alive(at) {
-                self.cluster.nodes[at].start_again();
+        for &index in nodes {
+            if !self.is_alive(index) {
+                self.cluster.nodes[index].start_again();
             }
         }
     }
 
     pub(super) fn kill(&mut self, nodes: &[usize]) {
-        for &at in nodes {
-            if self.is_alive(at) {
-                self.cluster.nodes[at].kill();
+        for &index in nodes {
+            if self.is_alive(index) {
+                self.cluster.nodes[index].kill();
             }
         }
     }
@@ -117,13 +124,13 @@ impl Rig {
     }
 
     /// Fails if a node that was started has ended.
-    pub(super) fn check(&mut self) -> Verdict {
-        for at in self.cluster.running() {
-            if !self.is_alive(at) {
-                let log = self.cluster.nodes[at].log();
+    pub(super) fn check_alive(&mut self) -> CaseResult {
+        for index in self.cluster.running() {
+            if !self.is_alive(index) {
+                let log = self.cluster.nodes[index].log();
                 return Err(format!(
                     "n{} has exited: {}",
-                    at + 1,
+                    index + 1,
                     log.lines().last().unwrap_or_default()
                 ));
             }
@@ -132,14 +139,14 @@ impl Rig {
     }
 
     /// Repeats an attempt until it succeeds, a node ends, or the time is up.
-    pub(super) async fn until<T>(
+    pub(super) async fn retry<T>(
         &mut self,
-        what: &str,
-        mut attempt: impl AsyncFnMut(&mut Rig) -> Verdict<T>,
-    ) -> Verdict<T> {
-        let wait = Wait::new(what, step_timeout());
+        description: &str,
+        mut attempt: impl AsyncFnMut(&mut SweepCluster) -> CaseResult<T>,
+    ) -> CaseResult<T> {
+        let wait = Wait::new(description, step_timeout());
         loop {
-            self.check()?;
+            self.check_alive()?;
             match attempt(self).await {
                 Ok(result) => return Ok(result),
                 Err(error) => wait.pause(error).await?,
@@ -148,33 +155,34 @@ impl Rig {
     }
 
     /// Waits until the nodes that were started are ready.
-    pub(super) async fn ready(&mut self) -> Verdict {
-        for at in self.cluster.running() {
-            let probe = async |rig: &mut Rig| {
-                let answer = rig
+    pub(super) async fn wait_until_ready(&mut self) -> CaseResult {
+        for index in self.cluster.running() {
+            self.retry("readiness", async |sweep_cluster: &mut SweepCluster| {
+                let response = sweep_cluster
                     .http
-                    .get(format!("{}/readyz", rig.url(at)))
+                    .get(format!("{}/readyz", sweep_cluster.url(index)))
                     .send()
                     .await
-                    .map_err(text)?;
-                if answer.status().is_success() {
+                    .map_err(error_text)?;
+                if response.status().is_success() {
                     return Ok(());
                 }
-                Err(format!("n{}: {:?}", at + 1, answer.text().await))
-            };
-            self.until("readiness", probe).await?;
+                Err(format!("n{}: {:?}", index + 1, response.text().await))
+            })
+            .await?;
         }
         Ok(())
     }
 
-    pub(super) async fn has_noted_error(&self, at: usize) -> reqwest::Result<bool> {
+    pub(super) async fn has_reported_disk_error(&self, index: usize) -> reqwest::Result<bool> {
         let page = self
             .http
-            .get(format!("{}/metrics", self.url(at)))
+            .get(format!("{}/metrics", self.url(index)))
             .send()
             .await?
             .text()
             .await?;
+
         let mut times = page
             .lines()
             .filter_map(|line| line.strip_prefix("quorate_disk_last_error_timestamp_seconds "));
@@ -182,11 +190,15 @@ impl Rig {
     }
 
     /// Writes until so many writes are acknowledged. An election may leave some without an answer.
-    pub(super) async fn write(&mut self, count: usize) -> Verdict {
+    pub(super) async fn write(&mut self, count: usize) -> CaseResult {
         let client = self.cluster.client_of(self.cluster.running());
         for _ in 0..count {
-            self.until("a write", async |rig| {
-                rig.ledger.write(&client, 1).await.map_err(text)
+            self.retry("a write", async |sweep_cluster| {
+                sweep_cluster
+                    .ledger
+                    .write(&client, 1)
+                    .await
+                    .map_err(error_text)
             })
             .await?;
         }
@@ -194,16 +206,21 @@ impl Rig {
     }
 
     /// Waits until each node that was started answers, and returns the first wrong answer.
-    pub(super) async fn wrong_answer(&mut self) -> Verdict<Option<String>> {
-        self.ready().await?;
-        for at in self.cluster.running() {
-            let client = self.cluster.client_of([at]);
-            let seen = self
-                .until("all data", async |_| read_all(&client).await.map_err(text))
+    pub(super) async fn find_mismatch(&mut self) -> CaseResult<Option<String>> {
+        self.wait_until_ready().await?;
+        for index in self.cluster.running() {
+            let client = self.cluster.client_of([index]);
+            let actual = self
+                .retry("all data", async |_| {
+                    read_all(&client).await.map_err(error_text)
+                })
                 .await?;
-            let wrong = self.ledger.differences(&seen);
-            if !wrong.is_empty() {
-                return Ok(Some(format!("WRONG ANSWER of n{} for {wrong:?}", at + 1)));
+            let mismatch = self.ledger.differences(&actual);
+            if !mismatch.is_empty() {
+                return Ok(Some(format!(
+                    "WRONG ANSWER of n{} for {mismatch:?}",
+                    index + 1
+                )));
             }
         }
         Ok(None)
@@ -211,27 +228,40 @@ impl Rig {
 
     /// The nodes that were started have everything, accept a write, report no error, and can read
     /// the same history.
-    pub(super) async fn verify(&mut self) -> Verdict {
-        if let Some(wrong) = self.wrong_answer().await? {
-            return Err(wrong);
+    pub(super) async fn verify(&mut self) -> CaseResult {
+        if let Some(mismatch) = self.find_mismatch().await? {
+            return Err(mismatch);
         }
         self.write(1).await?;
-        self.until("healthy nodes", async |rig| rig.health().await)
-            .await
+        self.retry("healthy nodes", async |sweep_cluster| {
+            sweep_cluster.check_health().await
+        })
+        .await
     }
 
-    async fn health(&self) -> Verdict {
+    async fn check_health(&self) -> CaseResult {
         let client = self.cluster.client();
         let mut hashes = Vec::new();
-        for at in self.cluster.running() {
+        for index in self.cluster.running() {
             if self.compares_hashes {
-                hashes.push(client.hash_kv(self.url(at), 0).await.map_err(text)?.hash);
+                hashes.push(
+                    client
+                        .hash_kv(self.url(index), 0)
+                        .await
+                        .map_err(error_text)?
+                        .hash,
+                );
             }
-            let errors = client.status(self.url(at)).await.map_err(text)?.errors;
+            let errors = client
+                .status(self.url(index))
+                .await
+                .map_err(error_text)?
+                .errors;
             if !errors.is_empty() {
-                return Err(format!("n{} reports {errors:?}", at + 1));
+                return Err(format!("n{} reports {errors:?}", index + 1));
             }
         }
+
         if hashes.iter().any(|hash| *hash != hashes[0]) {
             return Err(format!("the hashes are {hashes:?}"));
         }
@@ -250,14 +280,14 @@ impl Rig {
 
 /// Syncs cost nothing in memory, and no fault here depends on them. In containers, there is often
 /// little room.
-fn fast_directory() -> PathBuf {
+fn fast_temp_dir() -> PathBuf {
     let memory = Path::new("/dev/shm");
-    if rustix::fs::statvfs(memory).is_ok_and(|room| room.f_bavail * room.f_frsize > 4 << 30) {
+    if rustix::fs::statvfs(memory).is_ok_and(|stats| stats.f_bavail * stats.f_frsize > 4 << 30) {
         return memory.canonicalize().unwrap();
     }
     std::env::temp_dir().canonicalize().unwrap()
 }
 
-pub(super) fn text(error: impl std::fmt::Display) -> String {
+pub(super) fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }

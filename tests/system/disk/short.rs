@@ -2,10 +2,10 @@
 
 use quorate_harness::{Fault, Point};
 
-use super::damage::{self, Damage, LOG, VALUES, When};
-use super::harm::Harm;
+use super::damage::{self, CorruptionCase, LOG_FILE, NodeState, VALUE_FILE};
+use super::harm::Corruption;
 use super::phase::Phase;
-use super::prepared::Bench;
+use super::prepared::SweepFixture;
 use super::rig::step_timeout;
 use super::{Outcome, operations};
 
@@ -15,34 +15,37 @@ const COMPLETE: &str = "store/generation-N/index-N/COMPLETE";
 const MANIFEST: &str = "store/generation-N/MANIFEST";
 const CURRENT: &str = "store/CURRENT";
 
-async fn survives(size: usize, cases: &[(Phase, Fault, &str, &str)]) {
-    let mut bench = Bench::new(size);
+async fn assert_survives_faults(cluster_size: usize, cases: &[(Phase, Fault, &str, &str)]) {
+    let mut fixture = SweepFixture::new(cluster_size);
     for &(phase, fault, operation, file) in cases {
         let point = Point::new(fault, operation, file, 1);
-        let again = Point::new(fault, "*", "*", 10);
-        let verdict = Box::pin(operations::run(
-            &mut bench,
+        let second_fault = Point::new(fault, "*", "*", 10);
+        let result = Box::pin(operations::run(
+            &mut fixture,
             phase,
             &point,
-            &again,
+            &second_fault,
             Some(step_timeout()),
         ))
         .await;
-        assert_eq!(verdict, Ok(Outcome::WholeAfterTwo), "{phase:?} {point}");
+        assert_eq!(result, Ok(Outcome::WholeAfterTwo), "{phase:?} {point}");
     }
 }
 
 /// `damage::run` knows which outcomes each case may have.
-async fn withstands(size: usize, cases: &[(When, &[(&str, Harm)])]) {
-    let mut bench = Bench::new(size);
-    for (when, harms) in cases {
-        let damage = Damage::new(*when, harms);
-        let verdict = Box::pin(damage::run(&mut bench, &damage)).await;
+async fn assert_survives_corruption(
+    cluster_size: usize,
+    cases: &[(NodeState, &[(&str, Corruption)])],
+) {
+    let mut fixture = SweepFixture::new(cluster_size);
+    for (node_state, corruptions) in cases {
+        let damage = CorruptionCase::new(*node_state, corruptions);
+        let result = Box::pin(damage::run(&mut fixture, &damage)).await;
         assert!(
-            verdict
+            result
                 .as_ref()
                 .is_ok_and(|outcome| *outcome != Outcome::NotReached),
-            "{when:?} {damage}: {verdict:?}"
+            "{node_state:?} {damage}: {result:?}"
         );
     }
 }
@@ -52,16 +55,16 @@ async fn a_single_node_loses_nothing_to_failed_operations() {
     let cases = [
         (Phase::Start, Fault::Kill, "write", SLED_SNAPSHOT),
         (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT),
-        (Phase::Start, Fault::Io, "stat", VALUES),
+        (Phase::Start, Fault::Io, "stat", VALUE_FILE),
         (Phase::Start, Fault::Io, "read", "identity.copy"),
         (Phase::Flush, Fault::Io, "stat", "store.reserve"),
-        (Phase::Flush, Fault::Full, "write", VALUES),
+        (Phase::Flush, Fault::Full, "write", VALUE_FILE),
         (Phase::Flush, Fault::Io, "sync", MANIFEST),
-        (Phase::Compact, Fault::Kill, "remove", VALUES),
+        (Phase::Compact, Fault::Kill, "remove", VALUE_FILE),
         (Phase::Format, Fault::Kill, "rename", CURRENT),
         (Phase::NoManifest, Fault::Kill, "rename", MANIFEST),
     ];
-    survives(1, &cases).await;
+    assert_survives_faults(1, &cases).await;
 }
 
 #[tokio::test]
@@ -70,18 +73,18 @@ async fn three_nodes_lose_nothing_to_failed_operations() {
         (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT),
         (Phase::Install, Fault::Kill, "rename", CURRENT),
     ];
-    survives(3, &cases).await;
+    assert_survives_faults(3, &cases).await;
 }
 
 #[tokio::test]
-async fn a_single_node_rebuilds_what_has_a_second_copy() {
-    withstands(
+async fn single_node_rebuilds_redundant_files() {
+    assert_survives_corruption(
         1,
         &[
-            (When::Stopped, &[(COMPLETE, Harm::Missing)]),
-            (When::Stopped, &[(SLED, Harm::Bit(0))]),
-            (When::Killed, &[(MANIFEST, Harm::Older)]),
-            (When::Killed, &[(CURRENT, Harm::Empty)]),
+            (NodeState::Stopped, &[(COMPLETE, Corruption::Missing)]),
+            (NodeState::Stopped, &[(SLED, Corruption::Bit(0))]),
+            (NodeState::Killed, &[(MANIFEST, Corruption::Older)]),
+            (NodeState::Killed, &[(CURRENT, Corruption::Empty)]),
         ],
     )
     .await;
@@ -89,19 +92,29 @@ async fn a_single_node_rebuilds_what_has_a_second_copy() {
 
 #[tokio::test]
 async fn a_single_node_loses_at_most_the_damaged_records() {
-    withstands(
+    assert_survives_corruption(
         1,
         &[
-            (When::Stopped, &[(VALUES, Harm::Value(12))]),
-            (When::Stopped, &[(VALUES, Harm::Truncated(500))]),
-            (When::Stopped, &[(LOG, Harm::Value(12))]),
+            (NodeState::Stopped, &[(VALUE_FILE, Corruption::Value(12))]),
+            (
+                NodeState::Stopped,
+                &[(VALUE_FILE, Corruption::Truncated(500))],
+            ),
+            (NodeState::Stopped, &[(LOG_FILE, Corruption::Value(12))]),
         ],
     )
     .await;
 }
 
 #[tokio::test]
-async fn three_nodes_heal_while_each_value_has_a_good_copy() {
-    let harms = [7, 10, 13].map(|number| (VALUES, Harm::Value(number)));
-    withstands(3, &[(When::Running, &harms), (When::Stopped, &harms)]).await;
+async fn three_nodes_repair_values_that_have_an_intact_copy() {
+    let corruptions = [7, 10, 13].map(|number| (VALUE_FILE, Corruption::Value(number)));
+    assert_survives_corruption(
+        3,
+        &[
+            (NodeState::Running, &corruptions),
+            (NodeState::Stopped, &corruptions),
+        ],
+    )
+    .await;
 }

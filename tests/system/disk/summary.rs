@@ -14,12 +14,12 @@ use super::Outcome;
 const GROUP_CASES_MIN: usize = 10;
 
 #[derive(Default)]
-struct Counts {
+struct OutcomeCounts {
     passed: BTreeMap<Outcome, usize>,
     failed: usize,
 }
 
-impl Counts {
+impl OutcomeCounts {
     fn add(&mut self, outcome: Option<Outcome>) {
         match outcome {
             Some(outcome) => *self.passed.entry(outcome).or_default() += 1,
@@ -46,8 +46,8 @@ impl Counts {
 
 #[derive(Default)]
 pub(super) struct Summary {
-    total: Counts,
-    groups: BTreeMap<String, Counts>,
+    total: OutcomeCounts,
+    groups: BTreeMap<String, OutcomeCounts>,
     /// The names of the cases with the outcome `WholeUnreported`.
     unreported: Vec<String>,
 }
@@ -70,18 +70,18 @@ impl Summary {
         if self.total.cases() == 0 {
             return vec!["no case has run".to_owned()];
         }
-        let failed =
-            (self.total.failed > 0).then(|| format!("failed cases: {}", self.total.failed));
-        let groups = self
-            .groups
-            .iter()
-            .filter(|(_, counts)| counts.cases() >= GROUP_CASES_MIN)
-            .filter_map(|(group, counts)| counts.check_conclusive(group));
-        failed
-            .into_iter()
-            .chain(self.total.check_conclusive("all groups"))
-            .chain(groups)
-            .collect()
+
+        let mut failures = Vec::new();
+        if self.total.failed > 0 {
+            failures.push(format!("failed cases: {}", self.total.failed));
+        }
+        failures.extend(self.total.check_conclusive("all groups"));
+        for (group, counts) in &self.groups {
+            if counts.cases() >= GROUP_CASES_MIN {
+                failures.extend(counts.check_conclusive(group));
+            }
+        }
+        failures
     }
 }
 
@@ -91,14 +91,16 @@ impl fmt::Display for Summary {
         for case in &self.unreported {
             writeln!(f, "no node reported the error: {case}")?;
         }
+
         for (group, counts) in &self.groups {
-            let Counts { passed, failed } = counts;
+            let OutcomeCounts { passed, failed } = counts;
             writeln!(
                 f,
                 "{group:16} {:5} cases, {failed} failed {passed:?}",
                 counts.cases()
             )?;
         }
+
         write!(
             f,
             "{} cases, {} failed",
@@ -120,7 +122,7 @@ fn failures_of(rows: &[(&str, Option<Outcome>, usize)]) -> Vec<String> {
 }
 
 #[test]
-fn a_sweep_that_proves_nothing_fails() {
+fn inconclusive_sweep_fails() {
     assert_eq!(failures_of(&[]), ["no case has run"]);
     for outcome in [Outcome::NotReached, Outcome::WholeUnreported] {
         assert_eq!(
@@ -131,7 +133,7 @@ fn a_sweep_that_proves_nothing_fails() {
 }
 
 #[test]
-fn other_groups_do_not_hide_one_that_proves_nothing() {
+fn one_inconclusive_group_fails_the_sweep() {
     let conclusive = ("1/Start", Some(Outcome::Whole), 100);
     assert_eq!(
         failures_of(&[conclusive, ("3/Stop", Some(Outcome::NotReached), 10)]),

@@ -18,7 +18,7 @@ use super::target::Target;
 
 /// What `quorate snapshot save` of release 0.1.1 wrote for 124 leaves: the second branch has only
 /// one child.
-const LONE_CHILD: &str = concat!(
+const SINGLE_CHILD_BACKUP: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/system/etcdctl/lone-child.db.gz"
 );
@@ -38,7 +38,7 @@ async fn put_of_size(client: &Client, key: &str, bytes: usize) {
     put(client, key, vec![b'x'; bytes]).await.unwrap();
 }
 
-async fn everything(client: &Client) -> RangeResponse {
+async fn read_all_keys(client: &Client) -> RangeResponse {
     let request = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -51,15 +51,15 @@ async fn everything(client: &Client) -> RangeResponse {
 /// left.
 async fn compact(client: &Client) -> Vec<KeyValue> {
     let request = CompactionRequest {
-        revision: everything(client).await.header.unwrap().revision,
+        revision: read_all_keys(client).await.header.unwrap().revision,
         physical: true,
     };
     client.compact(request).await.unwrap();
-    everything(client).await.kvs
+    read_all_keys(client).await.kvs
 }
 
 /// Calls a method of the JSON gateway.
-async fn call(target: &Target, path: &str, body: String) {
+async fn call_gateway(target: &Target, path: &str, body: String) {
     let http = reqwest::Client::builder()
         .no_proxy()
         .timeout(DEADLINE)
@@ -71,12 +71,12 @@ async fn call(target: &Target, path: &str, body: String) {
     request.send().await.unwrap().error_for_status().unwrap();
 }
 
-fn role(number: usize) -> String {
+fn role_name(number: usize) -> String {
     format!("{number:0>1024}")
 }
 
 /// Saves a backup, and checks it. Returns the number of leaves in its bucket of keys.
-fn save(target: &Target, backup: &Path) -> usize {
+fn save_and_count_leaves(target: &Target, backup: &Path) -> usize {
     let mut command = Command::new(oracle::dir().join("etcdctl"));
     command.args([
         "--dial-timeout=60s",
@@ -86,43 +86,55 @@ fn save(target: &Target, backup: &Path) -> usize {
         "save",
     ]);
     command.arg(backup).run().assert_success();
+
     let file = fs::read(backup).unwrap();
     assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
-    // Only in that bucket does the first key of a leaf have 17 bytes with an underscore in the
-    // middle.
-    let starts_with_revision = |leaf: &&[u8]| {
-        let field = |at: usize| u32::from_le_bytes(leaf[at..at + 4].try_into().unwrap()) as usize;
-        field(24) == 17 && leaf.get(16 + field(20) + 8) == Some(&b'_')
-    };
+
+    // A bbolt page has its flags at offset 8, and 2 marks a leaf.
     let leaves = file.chunks_exact(4096).filter(|page| page[8..10] == [2, 0]);
-    leaves.filter(starts_with_revision).count()
+    leaves.filter(|leaf| starts_with_revision(leaf)).count()
+}
+
+/// Whether a leaf belongs to the bucket of keys. Only there does the first key have 17 bytes with
+/// an underscore in the middle.
+fn starts_with_revision(leaf: &[u8]) -> bool {
+    const PAGE_HEADER_BYTES: usize = 16;
+    let read_u32 =
+        |offset: usize| u32::from_le_bytes(leaf[offset..offset + 4].try_into().unwrap()) as usize;
+
+    let key_offset = PAGE_HEADER_BYTES + read_u32(20);
+    let key_bytes = read_u32(24);
+    key_bytes == 17 && leaf.get(key_offset + 8) == Some(&b'_')
 }
 
 /// Lets etcd rewrite every page of the keys.
-async fn works_with(etcd: &Target, expected: &[KeyValue], work: &Path) {
+async fn assert_etcd_can_rewrite(etcd: &Target, expected: &[KeyValue], work_dir: &Path) {
     let client = client(etcd);
     assert!(
         compact(&client).await == expected,
         "the keys differ after a compaction"
     );
+
     for kv in expected.iter().step_by(40) {
         put_of_size(&client, str::from_utf8(&kv.key).unwrap(), 3 * LEAF_BYTES).await;
     }
     let written = compact(&client).await;
     assert_eq!(written.len(), expected.len());
+
     // This also shows that the checker asks for no more than bbolt itself keeps.
-    save(etcd, &work.join("of-etcd"));
-    call(etcd, "maintenance/defragment", String::new()).await;
+    save_and_count_leaves(etcd, &work_dir.join("of-etcd"));
+    call_gateway(etcd, "maintenance/defragment", String::new()).await;
     assert!(
-        everything(&client).await.kvs == written,
+        read_all_keys(&client).await.kvs == written,
         "the keys differ after defragmenting"
     );
-    let all = DeleteRangeRequest {
+
+    let delete_all = DeleteRangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
         prev_kv: false,
     };
-    client.delete_range(all).await.unwrap();
+    client.delete_range(delete_all).await.unwrap();
     put_of_size(&client, "last", 1).await;
     assert_eq!(compact(&client).await.len(), 1);
 }
@@ -132,17 +144,19 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
     if !oracle::is_installed() {
         return;
     }
-    let work = tempfile::tempdir().unwrap();
-    let node = Target::nodes(1).await;
+
+    let work_dir = tempfile::tempdir().unwrap();
+    let node = Target::start_nodes(1).await;
     let client = client(&node);
     for number in 0..ROLES {
-        call(
+        call_gateway(
             &node,
             "auth/role/add",
-            format!(r#"{{"name":"{}"}}"#, role(number)),
+            format!(r#"{{"name":"{}"}}"#, role_name(number)),
         )
         .await;
     }
+
     let mut written = 0;
     // A branch holds 123 leaves.
     for leaves in [1, 123, 124, 125, 247] {
@@ -154,18 +168,20 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
         put_of_size(&client, "k", LEAF_BYTES - 60).await;
         put_of_size(&client, "k", 1).await;
         written = leaves;
-        let backup = work.path().join(format!("{leaves}-leaves"));
-        assert_eq!(save(&node, &backup), leaves);
-        let etcd = Target::etcd_from(&backup).await;
+
+        let backup = work_dir.path().join(format!("{leaves}-leaves"));
+        assert_eq!(save_and_count_leaves(&node, &backup), leaves);
+
+        let etcd = Target::restore_etcd(&backup).await;
         for number in (0..ROLES).rev().step_by(3) {
-            call(
+            call_gateway(
                 &etcd,
                 "auth/role/delete",
-                format!(r#"{{"role":"{}"}}"#, role(number)),
+                format!(r#"{{"role":"{}"}}"#, role_name(number)),
             )
             .await;
         }
-        works_with(&etcd, &everything(&client).await.kvs, work.path()).await;
+        assert_etcd_can_rewrite(&etcd, &read_all_keys(&client).await.kvs, work_dir.path()).await;
     }
 }
 
@@ -175,18 +191,20 @@ async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
     if !oracle::is_installed() {
         return;
     }
-    let work = tempfile::tempdir().unwrap();
-    let node = Target::nodes(1).await;
+
+    let work_dir = tempfile::tempdir().unwrap();
+    let node = Target::start_nodes(1).await;
     let client = client(&node);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number:04}")).collect();
     for keys in keys.chunks(64) {
         futures::future::join_all(keys.iter().map(|key| put_of_size(&client, key, 2100))).await;
     }
-    let backup = work.path().join("backup");
+
+    let backup = work_dir.path().join("backup");
     // No two of these values fit a page.
-    assert!(save(&node, &backup) < KEYS);
-    let etcd = Target::etcd_from(&backup).await;
-    works_with(&etcd, &everything(&client).await.kvs, work.path()).await;
+    assert!(save_and_count_leaves(&node, &backup) < KEYS);
+    let etcd = Target::restore_etcd(&backup).await;
+    assert_etcd_can_rewrite(&etcd, &read_all_keys(&client).await.kvs, work_dir.path()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,25 +212,34 @@ async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_et
     if !oracle::is_installed() {
         return;
     }
-    let work = tempfile::tempdir().unwrap();
-    let [old, new] = ["old", "new"].map(|name| work.path().join(name));
-    let file = Command::new("gzip").args(["-dc", LONE_CHILD]).run().stdout;
+
+    let work_dir = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| work_dir.path().join(name));
+    let file = Command::new("gzip")
+        .args(["-dc", SINGLE_CHILD_BACKUP])
+        .run()
+        .stdout;
     let finding = invariants::check(&file).err().unwrap_or_default();
     assert!(finding.contains("fewer than two children"), "{finding}");
     fs::write(&old, file).unwrap();
 
-    let node = Target::node_from(&old).await;
-    let restored = everything(&client(&node)).await.kvs;
+    let node = Target::restore_node(&old).await;
+    let restored = read_all_keys(&client(&node)).await.kvs;
     let (last, big) = restored.split_last().unwrap();
     assert_eq!(
         big.iter().filter(|kv| kv.value.len() == LEAF_BYTES).count(),
         123
     );
     assert_eq!((&last.value[..], last.mod_revision), (&b"new"[..], 126));
-    save(&node, &new);
-    works_with(&Target::etcd_from(&new).await, &restored, work.path()).await;
+    save_and_count_leaves(&node, &new);
+    assert_etcd_can_rewrite(
+        &Target::restore_etcd(&new).await,
+        &restored,
+        work_dir.path(),
+    )
+    .await;
 
-    let etcd = Target::etcd_from(&old).await;
-    call(&etcd, "maintenance/defragment", String::new()).await;
-    works_with(&etcd, &restored, work.path()).await;
+    let etcd = Target::restore_etcd(&old).await;
+    call_gateway(&etcd, "maintenance/defragment", String::new()).await;
+    assert_etcd_can_rewrite(&etcd, &restored, work_dir.path()).await;
 }

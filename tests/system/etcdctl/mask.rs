@@ -76,23 +76,24 @@ const MASKS: [(&str, &str); 31] = [
     (r"\| 3\.[0-9]+\.[0-9]+ \|", "| <version> |"),
 ];
 
-static COMPILED: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+static COMPILED_MASKS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     MASKS
         .iter()
-        .map(|(pattern, with)| (Regex::new(pattern).unwrap(), *with))
+        .map(|(pattern, replacement)| (Regex::new(pattern).unwrap(), *replacement))
         .collect()
 });
 
-/// Masks output that can differ. `endpoint` is the address of the system, `work` the script's
+/// Masks output that can differ. `endpoint` is the address of the system, `work_dir` the script's
 /// working directory.
-pub(crate) fn mask(printed: &str, endpoint: &str, work: &str) -> String {
+pub(crate) fn mask(printed: &str, endpoint: &str, work_dir: &str) -> String {
     let address = endpoint.trim_start_matches("http://");
     let mut text = printed
         .replace(endpoint, "<url>")
         .replace(address, "<url>")
-        .replace(work, "<work>");
-    for (pattern, with) in COMPILED.iter() {
-        text = pattern.replace_all(&text, *with).into_owned();
+        .replace(work_dir, "<work>");
+
+    for (pattern, replacement) in COMPILED_MASKS.iter() {
+        text = pattern.replace_all(&text, *replacement).into_owned();
     }
     text
 }

@@ -16,49 +16,56 @@ use quorate_oracle as oracle;
 use target::Target;
 
 /// The directory of the scripts.
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
+const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 
 /// What `lib.sh` prints if a script waits for other output than etcdctl produces.
-const WRONG_WAITS: [&str; 3] = ["never printed", ": fewer than ", ": more than "];
+const WAIT_FAILURE_MESSAGES: [&str; 3] = ["never printed", ": fewer than ", ": more than "];
 
 /// Runs a script and returns its masked output.
-fn transcript(script: &str, target: &Target) -> String {
-    transcript_with(script, target, &[])
+fn run_script(script: &str, target: &Target) -> String {
+    run_script_with_variables(script, target, &[])
 }
 
-fn transcript_with(script: &str, target: &Target, variables: &[(&str, &OsStr)]) -> String {
-    let work = tempfile::tempdir().unwrap();
+fn run_script_with_variables(
+    script: &str,
+    target: &Target,
+    variables: &[(&str, &OsStr)],
+) -> String {
+    let work_dir = tempfile::tempdir().unwrap();
     let path = format!(
         "{}:{}",
         oracle::dir().display(),
         std::env::var("PATH").unwrap()
     );
+
     let output = Command::new("bash")
         .arg(format!("{script}.sh"))
-        .current_dir(SCRIPTS)
+        .current_dir(SCRIPTS_DIR)
         .env("PATH", path)
-        .env("WORK", work.path())
+        .env("WORK", work_dir.path())
         .env("QUORATE", quorate_path())
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", target.endpoint())
         .envs(variables.iter().copied())
         .run();
+
     let printed = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
     mask::mask(
         &printed,
         &target.endpoint(),
-        &work.path().display().to_string(),
+        &work_dir.path().display().to_string(),
     )
 }
 
 /// The diff of two transcripts; `None` if they are equal.
-fn difference(dir: &Path, expected: &str, found: &str) -> Option<String> {
-    if expected == found {
+fn diff_transcripts(dir: &Path, expected: &str, actual: &str) -> Option<String> {
+    if expected == actual {
         return None;
     }
+
     std::fs::write(dir.join("etcd"), expected).unwrap();
-    std::fs::write(dir.join("quorate"), found).unwrap();
+    std::fs::write(dir.join("quorate"), actual).unwrap();
     let diff = Command::new("diff")
         .args(["-U3", "etcd", "quorate"])
         .current_dir(dir)
@@ -66,18 +73,19 @@ fn difference(dir: &Path, expected: &str, found: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&diff.stdout).into_owned())
 }
 
-async fn same_as_etcd(script: &'static str, members: usize) {
+async fn assert_same_as_etcd(script: &'static str, members: usize) {
     if !oracle::is_installed() {
         return;
     }
+
     let targets = [
-        ("etcd", Target::etcd(members).await),
-        ("a node", Target::nodes(members).await),
-        ("the balancer", Target::balanced(members).await),
+        ("etcd", Target::start_etcd(members).await),
+        ("a node", Target::start_nodes(members).await),
+        ("the balancer", Target::start_with_balancer(members).await),
     ];
     let runs = targets.map(|(name, target)| {
         let run = tokio::task::spawn_blocking(move || {
-            let text = transcript(script, &target);
+            let text = run_script(script, &target);
             (text, target)
         });
         (name, run)
@@ -87,19 +95,23 @@ async fn same_as_etcd(script: &'static str, members: usize) {
         let (text, _target) = run.await.unwrap();
         transcripts.push((name, text));
     }
+
     let (_, expected) = &transcripts[0];
     assert!(
         expected.contains("$ etcdctl"),
         "the script must run etcdctl:\n{expected}"
     );
-    let is_wrong_wait = |line: &&str| WRONG_WAITS.iter().any(|text| line.contains(text));
-    let wrong_waits: Vec<&str> = expected.lines().filter(is_wrong_wait).collect();
-    assert!(wrong_waits.is_empty(), "{wrong_waits:?} in\n{expected}");
+    let wait_failures: Vec<&str> = expected
+        .lines()
+        .filter(|line| WAIT_FAILURE_MESSAGES.iter().any(|text| line.contains(text)))
+        .collect();
+    assert!(wait_failures.is_empty(), "{wait_failures:?} in\n{expected}");
+
     let dir = tempfile::tempdir().unwrap();
     let differences: Vec<String> = transcripts[1..]
         .iter()
-        .filter_map(|(name, found)| {
-            difference(dir.path(), expected, found)
+        .filter_map(|(name, actual)| {
+            diff_transcripts(dir.path(), expected, actual)
                 .map(|diff| format!("{script}.sh against {name}:\n{diff}"))
         })
         .collect();
@@ -107,9 +119,11 @@ async fn same_as_etcd(script: &'static str, members: usize) {
 }
 
 /// Creates keys with a history, leases, users and roles.
-pub(crate) async fn fill(target: Target) -> Target {
-    let fill = move || (transcript("fill", &target), target);
-    let (filled, target) = tokio::task::spawn_blocking(fill).await.unwrap();
+pub(crate) async fn populate(target: Target) -> Target {
+    let (filled, target) =
+        tokio::task::spawn_blocking(move || (run_script("fill", &target), target))
+            .await
+            .unwrap();
     assert_eq!(filled, "filled\n");
     target
 }
@@ -121,30 +135,38 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
     if !oracle::is_installed() {
         return;
     }
-    let work = tempfile::tempdir().unwrap();
-    let contents = async |target: Target, backup: &Path| {
+
+    let work_dir = tempfile::tempdir().unwrap();
+    let dump_and_back_up = async |target: Target, backup: &Path| {
         let backup = backup.to_owned();
-        let run = move || transcript_with("contents", &target, &[("BACKUP", backup.as_os_str())]);
-        tokio::task::spawn_blocking(run).await.unwrap()
+        tokio::task::spawn_blocking(move || {
+            run_script_with_variables("contents", &target, &[("BACKUP", backup.as_os_str())])
+        })
+        .await
+        .unwrap()
     };
-    let [first, second, third] = ["first", "second", "third"].map(|name| work.path().join(name));
-    let etcd = Target::etcd(1).await;
+    let [first, second, third] =
+        ["first", "second", "third"].map(|name| work_dir.path().join(name));
+
+    let etcd = Target::start_etcd(1).await;
     quorate()
         .args(["status", "--endpoints", &etcd.endpoint()])
         .run()
         .assert_success();
-    let etcd = fill(etcd).await;
-    let expected = contents(etcd, &first).await;
+    let etcd = populate(etcd).await;
+    let expected = dump_and_back_up(etcd, &first).await;
     assert!(
         expected.contains("revision 9\n") && !expected.contains("no backup"),
         "{expected}"
     );
-    let found = contents(Target::node_from(&first).await, &second).await;
-    let moved = difference(work.path(), &expected, &found);
-    assert!(moved.is_none(), "{}", moved.unwrap());
-    let found = contents(Target::etcd_from(&second).await, &third).await;
-    let returned = difference(work.path(), &expected, &found);
-    assert!(returned.is_none(), "{}", returned.unwrap());
+
+    let actual = dump_and_back_up(Target::restore_node(&first).await, &second).await;
+    let quorate_diff = diff_transcripts(work_dir.path(), &expected, &actual);
+    assert!(quorate_diff.is_none(), "{}", quorate_diff.unwrap());
+
+    let actual = dump_and_back_up(Target::restore_etcd(&second).await, &third).await;
+    let round_trip_diff = diff_transcripts(work_dir.path(), &expected, &actual);
+    assert!(round_trip_diff.is_none(), "{}", round_trip_diff.unwrap());
 
     let status = |program: &Path, file: &Path| {
         let mut command = Command::new(program);
@@ -159,15 +181,15 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
             expected.contains(", 9, ") || expected.contains(", 10, "),
             "{expected}"
         );
-        let found = status(Path::new(quorate_path()), file);
+        let actual = status(Path::new(quorate_path()), file);
         // Later releases count only current keys, and add their version.
         let columns = if oracle::is_at_least(6) {
             2
         } else {
             usize::MAX
         };
-        let compared = |line: &str| line.split(", ").take(columns).collect::<String>();
-        assert_eq!(compared(&found), compared(&expected));
+        let compared_columns = |line: &str| line.split(", ").take(columns).collect::<String>();
+        assert_eq!(compared_columns(&actual), compared_columns(&expected));
     }
 }
 
@@ -178,6 +200,7 @@ async fn only_a_complete_data_directory_of_etcd_is_restored() {
     if !oracle::is_installed() {
         return;
     }
+
     for is_killed in [false, true] {
         let etcd = Target::stopped_etcd(is_killed).await;
         let restored = quorate()
@@ -186,12 +209,13 @@ async fn only_a_complete_data_directory_of_etcd_is_restored() {
             .arg("--data-dir")
             .arg(etcd.dir().join("new"))
             .run();
-        let said = String::from_utf8_lossy(&restored.stderr);
-        assert_eq!(restored.status.success(), !is_killed, "{said}");
+
+        let stderr = String::from_utf8_lossy(&restored.stderr);
+        assert_eq!(restored.status.success(), !is_killed, "{stderr}");
         assert_eq!(
-            said.contains("its last writes are only in the log"),
+            stderr.contains("its last writes are only in the log"),
             is_killed,
-            "{said}"
+            "{stderr}"
         );
     }
 }
@@ -201,7 +225,7 @@ macro_rules! scripts {
     ($($script:ident: $members:literal),*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $script() {
-            same_as_etcd(stringify!($script), $members).await;
+            assert_same_as_etcd(stringify!($script), $members).await;
         }
     )*};
 }

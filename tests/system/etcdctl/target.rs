@@ -8,7 +8,7 @@ use quorate_oracle as oracle;
 
 /// Users keep their passwords on the way from etcd to a node and back. The cost is low because
 /// etcdctl logs in for every command, and gives up after two seconds.
-const HASHES: &str = "--bcrypt-cost=4";
+const BCRYPT_COST_FLAG: &str = "--bcrypt-cost=4";
 
 /// A running system. Dropping it ends its processes.
 pub(crate) struct Target {
@@ -19,12 +19,12 @@ pub(crate) struct Target {
 }
 
 fn launcher(members: usize) -> Launcher {
-    Launcher::new(members).named("m").flags([HASHES])
+    Launcher::new(members).named("m").flags([BCRYPT_COST_FLAG])
 }
 
 impl Target {
     /// Starts an etcd cluster.
-    pub(crate) async fn etcd(members: usize) -> Target {
+    pub(crate) async fn start_etcd(members: usize) -> Target {
         Target::start(launcher(members).etcd().prepare()).await
     }
 
@@ -35,11 +35,13 @@ impl Target {
             .flags(["--backend-batch-interval=1h"])
             .start()
             .await;
+
         let put = ["put", "a", "1", "--endpoints", &etcd.endpoints()];
         Command::new(oracle::dir().join("etcdctl"))
             .args(put)
             .run()
             .assert_success();
+
         if is_killed {
             etcd.nodes[0].kill();
         } else {
@@ -49,7 +51,7 @@ impl Target {
     }
 
     /// Starts an etcd with the data of a backup.
-    pub(crate) async fn etcd_from(backup: &Path) -> Target {
+    pub(crate) async fn restore_etcd(backup: &Path) -> Target {
         let cluster = launcher(1).etcd().prepare();
         let member = &cluster.members[0];
         Command::new(oracle::dir().join("etcdutl"))
@@ -65,11 +67,12 @@ impl Target {
             .arg(&member.data_dir)
             .run()
             .assert_success();
+
         Target::start(cluster).await
     }
 
     /// Starts a node with the data of a backup.
-    pub(crate) async fn node_from(backup: &Path) -> Target {
+    pub(crate) async fn restore_node(backup: &Path) -> Target {
         let cluster = launcher(1).prepare();
         quorate()
             .args(["snapshot", "restore"])
@@ -82,13 +85,14 @@ impl Target {
     }
 
     /// Starts a cluster of Quorate.
-    pub(crate) async fn nodes(members: usize) -> Target {
+    pub(crate) async fn start_nodes(members: usize) -> Target {
         Target::start(launcher(members).prepare()).await
     }
 
     /// Starts a cluster of Quorate behind a balancer.
-    pub(crate) async fn balanced(members: usize) -> Target {
+    pub(crate) async fn start_with_balancer(members: usize) -> Target {
         let cluster = launcher(members).start().await;
+
         let port = free_ports(3);
         let args = [
             "balancer".to_owned(),
@@ -100,6 +104,7 @@ impl Target {
             // machine.
             "--check-timeout=60s".to_owned(),
         ];
+
         let mut balancer = Process::start("balancer", cluster.dir(), args);
         let endpoint = format!("http://127.0.0.1:{port}");
         balancer.until_ok(&format!("{endpoint}/readyz")).await;

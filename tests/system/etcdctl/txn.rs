@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 /// Characters that mean something to a shell, to Go, to JSON or to Unicode.
-const TEXT: &str =
+const SPECIAL_CHARS: &str =
     "abn07=-#$(){}[]:,<>!%`\"'\\é名🦀\u{a0}\u{85}\u{b}\u{2003}\u{3000}\u{200b}\u{201c}";
 const ESCAPES: [&str; 14] = [
     r"\a",
@@ -43,35 +43,37 @@ const ESCAPES: [&str; 14] = [
 const SPACES: [&str; 6] = [" ", " ", " ", "  ", "\t", "\u{c}"];
 const LINE_ENDS: [&str; 5] = ["\n", "\n", "\r\n", " \n", "\u{3000}\n"];
 
-fn variable(name: &str, default: u64) -> u64 {
+fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect(name))
 }
 
 /// Runs both programs, and records what they send.
-struct Programs {
+struct RequestRecorder {
     endpoint: String,
     requests: mpsc::UnboundedReceiver<TxnRequest>,
 }
 
-impl Programs {
-    async fn start() -> Programs {
+impl RequestRecorder {
+    async fn start() -> RequestRecorder {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let (sender, requests) = mpsc::unbounded_channel();
+
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 stream.set_nodelay(true).unwrap();
-                tokio::spawn(record(stream, sender.clone()));
+                tokio::spawn(record_requests(stream, sender.clone()));
             }
         });
-        Programs { endpoint, requests }
+        RequestRecorder { endpoint, requests }
     }
 
     async fn run(&mut self, program: PathBuf, script: &str) -> Result<TxnRequest, Finished> {
         let mut input = tempfile::tempfile().unwrap();
         input.write_all(script.as_bytes()).unwrap();
         input.rewind().unwrap();
+
         let mut command = Command::new(program);
         command.args(["txn", "--dial-timeout=60s", "--command-timeout=60s"]);
         command
@@ -82,27 +84,28 @@ impl Programs {
         self.requests.try_recv().or(Err(output))
     }
 
-    async fn theirs(&mut self, script: &str) -> Result<TxnRequest, Finished> {
+    async fn run_etcdctl(&mut self, script: &str) -> Result<TxnRequest, Finished> {
         self.run(oracle::dir().join("etcdctl"), script).await
     }
 
-    async fn ours(&mut self, script: &str) -> Result<TxnRequest, Finished> {
+    async fn run_quorate(&mut self, script: &str) -> Result<TxnRequest, Finished> {
         self.run(quorate_path().into(), script).await
     }
 
     /// Early releases of etcdctl 3.5 cut a word in single quotes at the wrong place, or panic.
-    async fn scripts(&mut self) -> Scripts {
-        let plain = self.theirs("\nput key value\n\n\n").await.unwrap();
-        Scripts {
-            random: StdRng::seed_from_u64(variable("QUORATE_SEED", 1)),
-            has_single_quotes: self.theirs("\nput key 'value'\n\n\n").await.ok() == Some(plain),
+    async fn script_generator(&mut self) -> ScriptGenerator {
+        let plain = self.run_etcdctl("\nput key value\n\n\n").await.unwrap();
+        ScriptGenerator {
+            rng: StdRng::seed_from_u64(env_or("QUORATE_SEED", 1)),
+            has_single_quotes: self.run_etcdctl("\nput key 'value'\n\n\n").await.ok()
+                == Some(plain),
         }
     }
 }
 
 /// Serves one connection. A request is recorded before the response, and so before its program
 /// ends.
-async fn record(
+async fn record_requests(
     stream: TcpStream,
     requests: mpsc::UnboundedSender<TxnRequest>,
 ) -> Result<(), h2::Error> {
@@ -116,20 +119,23 @@ async fn record(
             while let Some(data) = body.data().await {
                 bytes.extend(data.unwrap());
             }
+            // Skip the five bytes of gRPC's message header.
             let request = TxnRequest::decode(Bytes::from(bytes).split_off(5));
             requests
                 .send(without_default_order(request.unwrap()))
                 .unwrap();
+
             let head = Response::builder().header("content-type", "application/grpc");
             let mut response = respond
                 .send_response(head.body(()).unwrap(), false)
                 .unwrap();
-            let answer = TxnResponse {
+            let txn_response = TxnResponse {
                 header: Some(ResponseHeader::default()),
                 succeeded: true,
                 responses: Vec::new(),
             };
-            response.send_data(framed(&answer), false).unwrap();
+            response.send_data(framed(&txn_response), false).unwrap();
+
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", HeaderValue::from(0));
             response.send_trailers(trailers).unwrap();
@@ -151,28 +157,30 @@ fn without_default_order(mut request: TxnRequest) -> TxnRequest {
 }
 
 /// Generates scripts.
-struct Scripts {
-    random: StdRng,
+struct ScriptGenerator {
+    rng: StdRng,
     has_single_quotes: bool,
 }
 
-impl Scripts {
+impl ScriptGenerator {
     fn one_of(&mut self, choices: &[&'static str]) -> &'static str {
-        choices.choose(&mut self.random).unwrap()
+        choices.choose(&mut self.rng).unwrap()
     }
 
-    /// Up to six characters of [`TEXT`] that are not in `without`, or pieces of `with`.
-    fn text(&mut self, without: &str, with: &[&str]) -> String {
-        let chars = TEXT
+    /// Up to six characters of [`SPECIAL_CHARS`] that are not in `excluded`, or pieces of
+    /// `extra_pieces`.
+    fn text(&mut self, excluded: &str, extra_pieces: &[&str]) -> String {
+        let chars = SPECIAL_CHARS
             .chars()
-            .filter(|c| !without.contains(*c))
+            .filter(|c| !excluded.contains(*c))
             .map(String::from);
         let pieces: Vec<String> = chars
-            .chain(with.iter().map(|piece| (*piece).to_owned()))
+            .chain(extra_pieces.iter().map(|piece| (*piece).to_owned()))
             .collect();
-        let length = self.random.random_range(0..=6);
+
+        let length = self.rng.random_range(0..=6);
         (0..length)
-            .map(|_| pieces.choose(&mut self.random).unwrap().as_str())
+            .map(|_| pieces.choose(&mut self.rng).unwrap().as_str())
             .collect()
     }
 
@@ -184,15 +192,15 @@ impl Scripts {
         )
     }
 
-    fn word(&mut self, without: &str) -> String {
-        match self.random.random_range(0..4) {
+    fn word(&mut self, excluded: &str) -> String {
+        match self.rng.random_range(0..4) {
             0 => self.double_quoted("k"),
             1 if self.has_single_quotes => format!("'k{}'", self.text("'", &SPACES)),
             _ => {
                 let first = self.one_of(&["k", "{", "`", "\\", "#", "é", "\u{3000}k"]);
                 format!(
                     "{first}{}",
-                    self.text(without, &["\"", "'"][..2 - without.len()])
+                    self.text(excluded, &["\"", "'"][..2 - excluded.len()])
                 )
             }
         }
@@ -200,7 +208,7 @@ impl Scripts {
 
     fn compare(&mut self) -> String {
         let mut string = || {
-            if self.random.random() {
+            if self.rng.random() {
                 self.double_quoted("")
             } else {
                 format!("`{}`", self.text("`", &SPACES))
@@ -208,6 +216,7 @@ impl Scripts {
         };
         let key = string();
         let text = string();
+
         let target = self.one_of(&[
             "val", "value", "value", "ver", "version", "c", "create", "m", "mod",
         ]);
@@ -223,6 +232,7 @@ impl Scripts {
         } else {
             number
         };
+
         let before = self.one_of(&SPACES);
         let after = self.one_of(&["\u{a0}", " ", " ", "\t "]);
         let operator = self.one_of(&["=", "!=", "<", ">"]);
@@ -230,7 +240,7 @@ impl Scripts {
     }
 
     fn request(&mut self) -> String {
-        let (name, arguments, flags): (_, _, &[&str]) = match self.random.random_range(0..8) {
+        let (name, argument_count, flags): (_, _, &[&str]) = match self.rng.random_range(0..8) {
             0 => (
                 "get",
                 1,
@@ -268,17 +278,20 @@ impl Scripts {
             5 => ("put", 1, &["--lease=1f", "--lease \"A\""]),
             _ => ("put", 2, &["--prev-kv", "--ignore-lease"]),
         };
+
         // A range such as `a"b c"` is refused on purpose.
-        let second_without = if name == "put" { "" } else { "\"'" };
-        let mut words = vec![self.word(""), self.word(second_without)];
-        words.truncate(arguments);
-        if (name, arguments) == ("put", 1) {
+        let excluded_from_second = if name == "put" { "" } else { "\"'" };
+        let mut words = vec![self.word(""), self.word(excluded_from_second)];
+        words.truncate(argument_count);
+        if (name, argument_count) == ("put", 1) {
             words.push("--ignore-value".to_owned());
         }
-        for _ in 0..self.random.random_range(0..3) {
-            let place = self.random.random_range(0..=words.len());
-            words.insert(place, self.one_of(flags).to_owned());
+
+        for _ in 0..self.rng.random_range(0..3) {
+            let position = self.rng.random_range(0..=words.len());
+            words.insert(position, self.one_of(flags).to_owned());
         }
+
         let words = words.iter().flat_map(|word| [self.one_of(&SPACES), word]);
         std::iter::once(name).chain(words).collect()
     }
@@ -286,8 +299,12 @@ impl Scripts {
     /// A script in etcdctl's grammar.
     fn script(&mut self) -> String {
         let mut script = String::new();
-        for part in [Scripts::compare, Scripts::request, Scripts::request] {
-            for _ in 0..self.random.random_range(0..40) {
+        for part in [
+            ScriptGenerator::compare,
+            ScriptGenerator::request,
+            ScriptGenerator::request,
+        ] {
+            for _ in 0..self.rng.random_range(0..40) {
                 script += self.one_of(&["", "", " ", "\u{a0}"]);
                 script += &part(self);
                 script += self.one_of(&LINE_ENDS);
@@ -298,72 +315,81 @@ impl Scripts {
     }
 
     /// A request with quotes, backslashes and spaces in any place.
-    fn noise(&mut self) -> String {
+    fn arbitrary_put_line(&mut self) -> String {
         let quote = if self.has_single_quotes { "'" } else { "\"" };
         let pieces = ["a", "n", "a ", " ", " \"", "\" ", "\"", "\\", quote, quote];
-        let length = self.random.random_range(1..9);
+        let length = self.rng.random_range(1..9);
         let noise: String = (0..length).map(|_| self.one_of(&pieces)).collect();
         format!("put {noise}")
     }
 }
 
 #[tokio::test]
-async fn a_script_results_in_the_request_of_etcdctl() {
+async fn txn_script_sends_the_same_request_as_etcdctl() {
     if !oracle::is_installed() {
         return;
     }
-    let mut programs = Programs::start().await;
-    let mut scripts = programs.scripts().await;
-    for _ in 0..variable("QUORATE_SCRIPTS", 20) {
-        let script = scripts.script();
-        let expected = programs.theirs(&script).await.expect(&script);
-        let found = programs.ours(&script).await.expect(&script);
+
+    let mut recorder = RequestRecorder::start().await;
+    let mut generator = recorder.script_generator().await;
+    for _ in 0..env_or("QUORATE_SCRIPTS", 20) {
+        let script = generator.script();
+        let expected = recorder.run_etcdctl(&script).await.expect(&script);
+        let actual = recorder.run_quorate(&script).await.expect(&script);
+
         let lines = |request: &TxnRequest| -> Vec<String> {
             let compares = request.compare.iter().map(|compare| format!("{compare:?}"));
             let ops = request.success.iter().chain(&request.failure);
             compares.chain(ops.map(|op| format!("{op:?}"))).collect()
         };
         let written = script.lines().filter(|line| !line.trim().is_empty());
-        for ((line, found), expected) in written.zip(lines(&found)).zip(lines(&expected)) {
-            assert_eq!(found, expected, "{line:?}");
+        for ((line, actual), expected) in written.zip(lines(&actual)).zip(lines(&expected)) {
+            assert_eq!(actual, expected, "{line:?}");
         }
-        assert_eq!(found, expected, "{script}");
+        assert_eq!(actual, expected, "{script}");
     }
 }
 
 /// A line is refused if and only if etcdctl refuses it too, or would not use all of it as a key and
 /// a value.
 #[tokio::test]
-async fn any_other_line_is_refused() {
+async fn malformed_txn_line_is_rejected() {
     if !oracle::is_installed() {
         return;
     }
-    let whole = Regex::new(r#"^put( +([^ '"][^ ]*|'[^']*'|"(\\.|[^\\"])*")){2} *$"#).unwrap();
-    let mut programs = Programs::start().await;
-    let mut scripts = programs.scripts().await;
-    let mut same = 0;
-    let mut misread = 0;
-    for _ in 0..4 * variable("QUORATE_SCRIPTS", 20) {
-        let line = scripts.noise();
+
+    let valid_put = Regex::new(r#"^put( +([^ '"][^ ]*|'[^']*'|"(\\.|[^\\"])*")){2} *$"#).unwrap();
+    let mut recorder = RequestRecorder::start().await;
+    let mut generator = recorder.script_generator().await;
+
+    let mut equal_count = 0;
+    let mut misread_count = 0;
+    for _ in 0..4 * env_or("QUORATE_SCRIPTS", 20) {
+        let line = generator.arbitrary_put_line();
         // The additions to etcdctl's grammar.
         if line.contains(r"\'") || line.contains(r#"'"'"'"#) {
             continue;
         }
+
         let script = format!("\n{line}\n\n\n");
-        match (programs.theirs(&script).await, programs.ours(&script).await) {
-            (Ok(expected), found) if whole.is_match(&line) => {
-                assert_eq!(found, Ok(expected), "{line}");
-                same += 1;
+        match (
+            recorder.run_etcdctl(&script).await,
+            recorder.run_quorate(&script).await,
+        ) {
+            (Ok(expected), actual) if valid_put.is_match(&line) => {
+                assert_eq!(actual, Ok(expected), "{line}");
+                equal_count += 1;
             }
-            (theirs, found) => {
-                let refused = found.expect_err(&line);
-                assert_eq!(refused.status.code(), Some(2), "{line}: {refused:?}");
-                misread += usize::from(theirs.is_ok());
+            (etcdctl_result, actual) => {
+                let rejected = actual.expect_err(&line);
+                assert_eq!(rejected.status.code(), Some(2), "{line}: {rejected:?}");
+                misread_count += usize::from(etcdctl_result.is_ok());
             }
         }
     }
+
     assert!(
-        same > 0 && misread > 0,
-        "{same} equal, {misread} misread by etcdctl"
+        equal_count > 0 && misread_count > 0,
+        "{equal_count} equal, {misread_count} misread by etcdctl"
     );
 }

@@ -6,33 +6,34 @@ use std::path::Path;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Launcher, eventually};
 
-use super::rig::{MAJORITY_AGREES, Rig, command_in, in_manual};
+use super::rig::{ForkFixture, MAJORITY_AGREES, find_command, manual_command};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;
-const OF_INTACT: &str = "a=intact b=0 lost=1";
-const OF_MAJORITY: &str = "a=restored b=restored c=0 new=1";
+const INTACT_PAIRS: &str = "a=intact b=0 lost=1";
+const MAJORITY_PAIRS: &str = "a=restored b=restored c=0 new=1";
 const STATUS_WITHOUT_LEADER: &str = "quorate status; test $? = 5";
 
-struct Fork {
-    rig: Rig,
+struct ForkedCluster {
+    fixture: ForkFixture,
     intact: usize,
     restored: [usize; 2],
 }
 
-impl Fork {
+impl ForkedCluster {
     /// Takes snapshots of the followers, and then writes what only the leader will keep.
-    async fn prepare(mut rig: Rig) -> Fork {
-        let [intact, restored @ ..] = rig.roles().await;
-        rig.put(intact, "a=0 b=0 c=0").await;
-        rig.all_have("a=0 b=0 c=0").await;
-        for at in restored {
-            rig.take_snapshot(at).await;
+    async fn prepare(mut fixture: ForkFixture) -> ForkedCluster {
+        let [intact, restored @ ..] = fixture.leader_and_followers().await;
+        fixture.put(intact, "a=0 b=0 c=0").await;
+        fixture.assert_all_serve("a=0 b=0 c=0").await;
+        for index in restored {
+            fixture.take_snapshot(index).await;
         }
-        rig.put(intact, "a=intact lost=1").await;
-        rig.run(intact, "quorate del c").await;
-        Fork {
-            rig,
+
+        fixture.put(intact, "a=intact lost=1").await;
+        fixture.run(intact, "quorate del c").await;
+        ForkedCluster {
+            fixture,
             intact,
             restored,
         }
@@ -40,42 +41,47 @@ impl Fork {
 
     /// Restores the two while the intact member is away, and writes to them.
     async fn diverge(&mut self) {
-        for at in self.restored {
-            self.rig.cluster.nodes[at].kill();
-            self.rig.restore_snapshot(at);
+        for index in self.restored {
+            self.fixture.cluster.nodes[index].kill();
+            self.fixture.restore_snapshot(index);
         }
-        for at in self.restored {
-            self.rig.cluster.nodes[at].start_again();
+
+        for index in self.restored {
+            self.fixture.cluster.nodes[index].start_again();
         }
-        for at in self.restored {
-            let probe = format!("{}/readyz", self.rig.url(at));
-            self.rig.cluster.nodes[at].until_ok(&probe).await;
+        for index in self.restored {
+            let probe = format!("{}/readyz", self.fixture.url(index));
+            self.fixture.cluster.nodes[index].until_ok(&probe).await;
         }
-        self.rig
+
+        self.fixture
             .put(self.restored[0], "a=restored b=restored new=1")
             .await;
     }
 
     /// A fork whose intact member was down.
-    async fn after_outage(rig: Rig) -> Fork {
-        let mut fork = Fork::prepare(rig).await;
+    async fn after_outage(fixture: ForkFixture) -> ForkedCluster {
+        let mut fork = ForkedCluster::prepare(fixture).await;
         // After a crash, it might not know that its last writes were committed, and report an
         // earlier revision.
-        fork.rig.cluster.nodes[fork.intact]
+        fork.fixture.cluster.nodes[fork.intact]
             .terminate(DEADLINE)
             .await;
         fork.diverge().await;
-        fork.rig.cluster.nodes[fork.intact].start_again();
+        fork.fixture.cluster.nodes[fork.intact].start_again();
         fork
     }
 
     /// Waits until a member explains the fork with both complete sides, and returns the output of
     /// `status`.
-    async fn status_at(&self, at: usize) -> String {
-        let name = &self.rig.cluster.members[self.intact].name;
-        let own_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
+    async fn wait_for_fork_status(&self, index: usize) -> String {
+        let name = &self.fixture.cluster.members[self.intact].name;
+        let intact_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
         let status = eventually("both sides of the fork", || async {
-            let status = self.rig.until_prints(at, "quorate status", &own_side).await;
+            let status = self
+                .fixture
+                .wait_for_output(index, "quorate status", &intact_side)
+                .await;
             if status.starts_with(MAJORITY_AGREES) {
                 Ok(status)
             } else {
@@ -84,6 +90,7 @@ impl Fork {
         })
         .await;
         println!("{status}");
+
         let row = status
             .lines()
             .find(|line| line.starts_with(&format!("| {name} ")));
@@ -102,13 +109,16 @@ impl Fork {
     }
 
     /// Checks that only the majority serves, and that there is no alarm.
-    async fn stays_apart(&self) {
-        self.rig.refuses_reads(self.intact).await;
-        for at in self.restored {
-            assert_eq!(self.rig.pairs_at(self.rig.url(at)).await, OF_MAJORITY);
+    async fn assert_only_majority_serves(&self) {
+        self.fixture.assert_rejects_reads(self.intact).await;
+        for index in self.restored {
+            assert_eq!(
+                self.fixture.read_pairs(self.fixture.url(index)).await,
+                MAJORITY_PAIRS
+            );
         }
         assert_eq!(
-            self.rig
+            self.fixture
                 .run(self.restored[0], "quorate alarm list -w simple")
                 .await,
             ""
@@ -117,157 +127,178 @@ impl Fork {
 
     /// Copies keys from an abandoned directory with these `pairs`. Returns its history since the
     /// fork.
-    async fn copy_back(&self, status: &str, old: &Path, pairs: &str) -> String {
-        let rig = &self.rig;
-        let (_spare, address) = rig
-            .spare_node(&command_in(status, "quorate salvage"), old)
+    async fn copy_back(&self, status: &str, old_dir: &Path, pairs: &str) -> String {
+        let fixture = &self.fixture;
+        let (_spare, address) = fixture
+            .start_spare_node(&find_command(status, "quorate salvage"), old_dir)
             .await;
-        assert_eq!(rig.pairs_at(&address).await, pairs);
+        assert_eq!(fixture.read_pairs(&address).await, pairs);
+
         let from_manual = |start| {
-            let command = in_manual(start).replace("FIRST", &(COMMON_REVISION + 1).to_string());
+            let command =
+                manual_command(start).replace("FIRST", &(COMMON_REVISION + 1).to_string());
             command.replace("127.0.0.1:12379", &address)
         };
-        let export = command_in(status, "quorate get").replace("SPARE", &address);
+        let export = find_command(status, "quorate get").replace("SPARE", &address);
         assert_eq!(export, from_manual("quorate get"));
-        rig.run(0, &export).await;
-        let changes = rig
-            .run(0, &(command_in(status, "quorate import") + " --yes"))
+        fixture.run(0, &export).await;
+
+        let changes = fixture
+            .run(0, &(find_command(status, "quorate import") + " --yes"))
             .await;
         assert!(changes.contains("~ a: "), "{changes}");
-        rig.run(0, &from_manual("quorate history")).await
+        fixture.run(0, &from_manual("quorate history")).await
     }
 }
 
 #[tokio::test]
 async fn the_majority_is_kept_and_lost_keys_are_copied_back_with_users_enabled() {
-    let mut rig = Rig::start(Launcher::new(3)).await;
-    rig.enable_users().await;
-    let mut fork = Fork::after_outage(rig).await;
-    let through = fork.restored[0];
-    let status = fork.status_at(through).await;
-    fork.stays_apart().await;
+    let mut fixture = ForkFixture::start(Launcher::new(3)).await;
+    fixture.enable_auth().await;
+    let mut fork = ForkedCluster::after_outage(fixture).await;
+    let majority_member = fork.restored[0];
+    let status = fork.wait_for_fork_status(majority_member).await;
+    fork.assert_only_majority_serves().await;
 
-    let old = fork.rig.move_aside(fork.intact).await;
-    fork.rig
-        .run(through, &command_in(&status, "quorate member remove"))
+    let old_dir = fork.fixture.move_aside(fork.intact).await;
+    fork.fixture
+        .run(
+            majority_member,
+            &find_command(&status, "quorate member remove"),
+        )
         .await;
-    let add = command_in(&status, "quorate member add");
-    fork.rig.add_and_start(fork.intact, through, &add).await;
-    fork.rig.is_healthy_with(OF_MAJORITY).await;
+    let add = find_command(&status, "quorate member add");
+    fork.fixture
+        .add_and_start(fork.intact, majority_member, &add)
+        .await;
+    fork.fixture.assert_healthy_with(MAJORITY_PAIRS).await;
 
-    let history = fork.copy_back(&status, &old, OF_INTACT).await;
+    let history = fork.copy_back(&status, &old_dir, INTACT_PAIRS).await;
     assert!(history.contains("deleted c"), "{history}");
-    fork.rig
-        .all_have("a=intact b=restored c=0 lost=1 new=1")
+    fork.fixture
+        .assert_all_serve("a=intact b=restored c=0 lost=1 new=1")
         .await;
 }
 
 #[tokio::test]
 async fn a_paused_member_stops_serving_and_its_side_is_kept() {
-    let mut fork = Fork::prepare(Rig::start(Launcher::new(3)).await).await;
+    let mut fork = ForkedCluster::prepare(ForkFixture::start(Launcher::new(3)).await).await;
     let intact = fork.intact;
     let mut watch = fork
-        .rig
+        .fixture
         .post(intact, "watch", r#"{"create_request": {"key": "YQ=="}}"#)
         .await;
     let created = watch.chunk().await.unwrap().unwrap();
     assert!(String::from_utf8_lossy(&created).contains("created"));
-    fork.rig.pause(intact).await;
+
+    fork.fixture.pause(intact).await;
     fork.diverge().await;
-    fork.rig.cluster.nodes[intact].signal(Signal::CONT);
+    fork.fixture.cluster.nodes[intact].signal(Signal::CONT);
     match watch.text().await {
         Ok(rest) => assert!(!rest.contains("events"), "{rest}"),
         Err(error) => assert!(!error.is_timeout(), "the watch is still open"),
     }
-    let status = fork.status_at(intact).await;
-    fork.status_at(fork.restored[0]).await;
-    fork.stays_apart().await;
-    fork.rig
+
+    let status = fork.wait_for_fork_status(intact).await;
+    fork.wait_for_fork_status(fork.restored[0]).await;
+    fork.assert_only_majority_serves().await;
+    fork.fixture
         .run(intact, "quorate snapshot save forked.db")
         .await;
 
-    let rig = &mut fork.rig;
-    let kept = rig.move_aside(intact).await;
-    let old = rig.move_aside(fork.restored[0]).await;
-    rig.move_aside(fork.restored[1]).await;
-    let both = format!("quorate recover {} {}", kept.display(), old.display());
-    let refused = rig.attempt("", &both).await;
-    let why = String::from_utf8_lossy(&refused.stderr);
+    let fixture = &mut fork.fixture;
+    let kept_dir = fixture.move_aside(intact).await;
+    let old_dir = fixture.move_aside(fork.restored[0]).await;
+    fixture.move_aside(fork.restored[1]).await;
+    let recover_both = format!(
+        "quorate recover {} {}",
+        kept_dir.display(),
+        old_dir.display()
+    );
+    let rejected = fixture.run_unchecked("", &recover_both).await;
+    let stderr = String::from_utf8_lossy(&rejected.stderr);
     assert!(
-        !refused.status.success() && why.contains("have forked"),
-        "{why}"
+        !rejected.status.success() && stderr.contains("have forked"),
+        "{stderr}"
     );
 
     let recover =
-        command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
-    let recover = recover.replace("NEW_DIR", rig.data_dir(intact).to_str().unwrap());
-    rig.run(intact, &(recover + " --yes")).await;
-    rig.cluster.nodes[intact].start_again();
-    rig.all_have(OF_INTACT).await;
-    for at in fork.restored {
-        rig.add_and_start(at, intact, &rig.member_add(at)).await;
-        rig.cluster.ready().await;
-    }
-    rig.is_healthy_with(OF_INTACT).await;
+        find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
+    let recover = recover.replace("NEW_DIR", fixture.data_dir(intact).to_str().unwrap());
+    fixture.run(intact, &(recover + " --yes")).await;
+    fixture.cluster.nodes[intact].start_again();
+    fixture.assert_all_serve(INTACT_PAIRS).await;
 
-    fork.copy_back(&status, &old, OF_MAJORITY).await;
-    fork.rig
-        .all_have("a=restored b=restored lost=1 new=1")
+    for index in fork.restored {
+        fixture
+            .add_and_start(index, intact, &fixture.member_add_command(index))
+            .await;
+        fixture.cluster.ready().await;
+    }
+    fixture.assert_healthy_with(INTACT_PAIRS).await;
+
+    fork.copy_back(&status, &old_dir, MAJORITY_PAIRS).await;
+    fork.fixture
+        .assert_all_serve("a=restored b=restored lost=1 new=1")
         .await;
 }
 
 #[tokio::test]
 async fn a_forked_member_with_join_keeps_its_data_until_it_is_moved_aside() {
-    let mut fork = Fork::after_outage(Rig::start(Launcher::new(3).joining(3)).await).await;
-    fork.status_at(fork.intact).await;
-    fork.stays_apart().await;
+    let mut fork =
+        ForkedCluster::after_outage(ForkFixture::start(Launcher::new(3).joining(3)).await).await;
+    fork.wait_for_fork_status(fork.intact).await;
+    fork.assert_only_majority_serves().await;
 
-    let old = fork.rig.move_aside(fork.intact).await;
-    fork.rig.cluster.nodes[fork.intact].start_again();
-    assert_eq!(fork.rig.pairs_in(&old).await, OF_INTACT);
-    fork.rig.is_healthy_with(OF_MAJORITY).await;
+    let old_dir = fork.fixture.move_aside(fork.intact).await;
+    fork.fixture.cluster.nodes[fork.intact].start_again();
+    assert_eq!(fork.fixture.salvage_pairs(&old_dir).await, INTACT_PAIRS);
+    fork.fixture.assert_healthy_with(MAJORITY_PAIRS).await;
 }
 
 /// Three voters with `a=old`, of which the first has created the cluster alone.
-async fn grown_to_three() -> Rig {
-    let mut rig = Rig::start_with_one_of(3).await;
-    rig.put(0, "a=old").await;
-    for at in [1, 2] {
-        rig.add_and_start(at, 0, &rig.member_add(at)).await;
-        rig.cluster.ready().await;
+async fn grow_to_three_voters() -> ForkFixture {
+    let mut fixture = ForkFixture::start_first_node_only(3).await;
+    fixture.put(0, "a=old").await;
+    for index in [1, 2] {
+        fixture
+            .add_and_start(index, 0, &fixture.member_add_command(index))
+            .await;
+        fixture.cluster.ready().await;
     }
-    rig.is_healthy_with("a=old").await;
-    rig
+    fixture.assert_healthy_with("a=old").await;
+    fixture
 }
 
 #[tokio::test]
 async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
-    let mut rig = grown_to_three().await;
-    rig.cluster.kill_all();
-    rig.cluster.wipe(0);
-    rig.cluster.nodes[0].start_again();
-    rig.cluster.ready().await;
-    rig.put(0, "a=new").await;
+    let mut fixture = grow_to_three_voters().await;
+    fixture.cluster.kill_all();
+    fixture.cluster.wipe(0);
+    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.ready().await;
+    fixture.put(0, "a=new").await;
 
-    rig.cluster.nodes[1].start_again();
-    rig.cluster.nodes[2].start_again();
-    rig.until_prints(0, STATUS_WITHOUT_LEADER, "quorate recover")
+    fixture.cluster.nodes[1].start_again();
+    fixture.cluster.nodes[2].start_again();
+    fixture
+        .wait_for_output(0, STATUS_WITHOUT_LEADER, "quorate recover")
         .await;
-    rig.cluster.nodes[0].terminate(DEADLINE).await;
-    rig.move_aside(1).await;
-    rig.move_aside(2).await;
+    fixture.cluster.nodes[0].terminate(DEADLINE).await;
+    fixture.move_aside(1).await;
+    fixture.move_aside(2).await;
 
-    rig.cluster.nodes[0].start_again();
-    let status = rig
-        .until_prints(0, STATUS_WITHOUT_LEADER, "quorate recover")
+    fixture.cluster.nodes[0].start_again();
+    let status = fixture
+        .wait_for_output(0, STATUS_WITHOUT_LEADER, "quorate recover")
         .await;
-    rig.refuses_reads(0).await;
+    fixture.assert_rejects_reads(0).await;
 
-    let kept = rig.move_aside(0).await;
+    let kept_dir = fixture.move_aside(0).await;
     let recover =
-        command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
-    let recover = recover.replace("NEW_DIR", rig.data_dir(0).to_str().unwrap());
-    rig.run(0, &(recover + " --yes")).await;
-    rig.cluster.nodes[0].start_again();
-    rig.all_have("a=new").await;
+        find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
+    let recover = recover.replace("NEW_DIR", fixture.data_dir(0).to_str().unwrap());
+    fixture.run(0, &(recover + " --yes")).await;
+    fixture.cluster.nodes[0].start_again();
+    fixture.assert_all_serve("a=new").await;
 }

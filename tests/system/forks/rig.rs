@@ -13,34 +13,34 @@ use serde_json::Value;
 /// The beginning of the status of a fork, once all members have responded and the majority has a
 /// leader.
 pub(super) const MAJORITY_AGREES: &str = "Forked history: 2 of 3 voters agree; ";
-const PAGE: &str = include_str!("../../../docs/operating/disks.md");
+const MANUAL_PAGE: &str = include_str!("../../../docs/operating/disks.md");
 
-/// The first command in backquotes that begins with `start`.
-pub(super) fn command_in(text: &str, start: &str) -> String {
+/// The first command in backquotes that begins with `prefix`.
+pub(super) fn find_command(text: &str, prefix: &str) -> String {
     let mut quoted = text.split('`').skip(1).step_by(2);
-    let found = quoted.find(|command| command.starts_with(start));
+    let found = quoted.find(|command| command.starts_with(prefix));
     found
-        .unwrap_or_else(|| panic!("no `{start}` in:\n{text}"))
+        .unwrap_or_else(|| panic!("no `{prefix}` in:\n{text}"))
         .to_owned()
 }
 
 /// A command of the manual's procedure.
-pub(super) fn in_manual(start: &str) -> String {
-    let (_, section) = PAGE
+pub(super) fn manual_command(prefix: &str) -> String {
+    let (_, section) = MANUAL_PAGE
         .split_once("\n## Restoring machines from disk snapshots\n")
         .unwrap();
-    command_in(section, start)
+    find_command(section, prefix)
 }
 
-pub(super) struct Rig {
+pub(super) struct ForkFixture {
     pub(super) cluster: Cluster,
     /// `NAME:PASSWORD`, once authentication is enabled.
     user: Option<&'static str>,
 }
 
-impl Rig {
-    pub(super) async fn start(launcher: Launcher) -> Rig {
-        Rig {
+impl ForkFixture {
+    pub(super) async fn start(launcher: Launcher) -> ForkFixture {
+        ForkFixture {
             cluster: launcher.flags(["--bcrypt-cost=4"]).start().await,
             user: None,
         }
@@ -48,30 +48,33 @@ impl Rig {
 
     /// Starts a cluster whose only initial member is the first node. The others are stopped and
     /// empty.
-    pub(super) async fn start_with_one_of(nodes: usize) -> Rig {
-        let mut rig = Rig::start(Launcher::new(nodes)).await;
-        rig.cluster.kill_all();
-        (0..nodes).for_each(|at| rig.cluster.wipe(at));
+    pub(super) async fn start_first_node_only(nodes: usize) -> ForkFixture {
+        let mut fixture = ForkFixture::start(Launcher::new(nodes)).await;
+        fixture.cluster.kill_all();
+        for index in 0..nodes {
+            fixture.cluster.wipe(index);
+        }
 
-        let only_itself = format!("n1={}", rig.cluster.members[0].peer_url);
-        let arguments = &mut rig.cluster.nodes[0].program().arguments;
+        let initial_cluster = format!("n1={}", fixture.cluster.members[0].peer_url);
+        let arguments = &mut fixture.cluster.nodes[0].program().arguments;
         let flag = arguments
             .iter()
             .position(|word| word == "--initial-cluster")
             .unwrap();
-        arguments[flag + 1] = only_itself;
-        rig.cluster.nodes[0].start_again();
-        rig.cluster.ready().await;
-        rig
+        arguments[flag + 1] = initial_cluster;
+
+        fixture.cluster.nodes[0].start_again();
+        fixture.cluster.ready().await;
+        fixture
     }
 
     /// The leader, and then the followers.
-    pub(super) async fn roles(&self) -> [usize; 3] {
+    pub(super) async fn leader_and_followers(&self) -> [usize; 3] {
         // Through the command line, because the harness's own client has no user.
         let leader = eventually("a leader", || async {
-            for at in 0..3 {
-                if self.member(at).await["role"] == "leader" {
-                    return Ok(at);
+            for index in 0..3 {
+                if self.member_status(index).await["role"] == "leader" {
+                    return Ok(index);
                 }
             }
             Err("no member leads".to_owned())
@@ -80,18 +83,19 @@ impl Rig {
         [0, 1, 2].map(|offset| (leader + offset) % 3)
     }
 
-    pub(super) fn url(&self, at: usize) -> &str {
-        &self.cluster.members[at].client_url
+    pub(super) fn url(&self, index: usize) -> &str {
+        &self.cluster.members[index].client_url
     }
 
     /// Runs a command line against the given endpoint, unless it names its own.
-    pub(super) async fn attempt(&self, endpoint: &str, line: &str) -> Finished {
+    pub(super) async fn run_unchecked(&self, endpoint: &str, line: &str) -> Finished {
         let programs = quorate_dir().display();
         let mut shell = Command::new("sh");
         shell
             .args(["-c", line])
             .current_dir(self.cluster.dir())
             .stdin(Stdio::null());
+
         shell.env(
             "PATH",
             format!("{programs}:{}", std::env::var("PATH").unwrap()),
@@ -104,25 +108,26 @@ impl Rig {
         if !line.contains("--endpoints") {
             shell.env("ETCDCTL_ENDPOINTS", endpoint);
         }
+
         shell.run_async().await
     }
 
     /// Runs a command line that must succeed, and returns its output.
-    pub(super) async fn run(&self, at: usize, line: &str) -> String {
-        self.run_at(self.url(at), line).await
+    pub(super) async fn run(&self, index: usize, line: &str) -> String {
+        self.run_at(self.url(index), line).await
     }
 
     async fn run_at(&self, endpoint: &str, line: &str) -> String {
-        self.attempt(endpoint, line).await.assert_success()
+        self.run_unchecked(endpoint, line).await.assert_success()
     }
 
     /// Repeats a command line until it succeeds with this text in its output, which it returns.
-    pub(super) async fn until_prints(&self, at: usize, line: &str, text: &str) -> String {
+    pub(super) async fn wait_for_output(&self, index: usize, line: &str, text: &str) -> String {
         eventually(&format!("{text:?} from {line}"), || async {
-            let output = self.attempt(self.url(at), line).await;
+            let output = self.run_unchecked(self.url(index), line).await;
             let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-            let is_there = output.status.success() && printed.contains(text);
-            is_there
+            let is_match = output.status.success() && printed.contains(text);
+            is_match
                 .then_some(printed)
                 .ok_or_else(|| format!("{output:?}"))
         })
@@ -131,31 +136,31 @@ impl Rig {
 
     /// Repeats a command such as `endpoint status` until it shows a member. Its exit code is not 0
     /// while that member has no leader.
-    pub(super) async fn until_shows(&self, at: usize, line: &str) {
+    pub(super) async fn wait_until_listed(&self, index: usize, line: &str) {
         eventually(&format!("the member in {line}"), || async {
-            let output = self.attempt(self.url(at), line).await;
-            let is_shown = String::from_utf8_lossy(&output.stdout).contains(self.url(at));
+            let output = self.run_unchecked(self.url(index), line).await;
+            let is_shown = String::from_utf8_lossy(&output.stdout).contains(self.url(index));
             is_shown.then_some(()).ok_or_else(|| format!("{output:?}"))
         })
         .await;
     }
 
-    pub(super) async fn enable_users(&mut self) {
+    pub(super) async fn enable_auth(&mut self) {
         let line = "quorate user add root:secret && quorate user grant-role root root && quorate auth enable";
         self.run(0, line).await;
         self.user = Some("root:secret");
     }
 
     /// Writes pairs such as `a=1 b=2`, each in a revision of its own.
-    pub(super) async fn put(&self, at: usize, pairs: &str) {
+    pub(super) async fn put(&self, index: usize, pairs: &str) {
         for pair in pairs.split(' ') {
-            self.run(at, &format!("quorate put {}", pair.replace('=', " ")))
+            self.run(index, &format!("quorate put {}", pair.replace('=', " ")))
                 .await;
         }
     }
 
     /// All keys and values in the same form, from a linearizable read.
-    pub(super) async fn pairs_at(&self, endpoint: &str) -> String {
+    pub(super) async fn read_pairs(&self, endpoint: &str) -> String {
         let printed = self
             .run_at(endpoint, "quorate get '' --prefix -w simple")
             .await;
@@ -165,18 +170,18 @@ impl Rig {
     }
 
     /// Checks that all running members serve exactly these pairs.
-    pub(super) async fn all_have(&mut self, pairs: &str) {
+    pub(super) async fn assert_all_serve(&mut self, pairs: &str) {
         self.cluster.ready().await;
-        for at in self.cluster.running() {
-            assert_eq!(self.pairs_at(self.url(at)).await, pairs, "at {at}");
+        for index in self.cluster.running() {
+            assert_eq!(self.read_pairs(self.url(index)).await, pairs, "at {index}");
         }
     }
 
     /// Checks that the cluster is healthy, has three voters, and serves exactly these pairs.
-    pub(super) async fn is_healthy_with(&mut self, pairs: &str) {
-        self.all_have(pairs).await;
+    pub(super) async fn assert_healthy_with(&mut self, pairs: &str) {
+        self.assert_all_serve(pairs).await;
         eventually("a healthy cluster", || async {
-            let status = self.run(0, &in_manual("quorate status")).await;
+            let status = self.run(0, &manual_command("quorate status")).await;
             let is_healthy = status.starts_with("Reads and writes work. 3 voters: can lose 1 node")
                 && status.matches("| healthy").count() == 3
                 && !status.contains("error:");
@@ -187,26 +192,26 @@ impl Rig {
     }
 
     /// What a member reports about itself in `status`, with its ID.
-    pub(super) async fn member(&self, at: usize) -> Value {
+    pub(super) async fn member_status(&self, index: usize) -> Value {
         let status = self
-            .until_prints(at, "quorate status -w json", "members")
+            .wait_for_output(index, "quorate status -w json", "members")
             .await;
         let status: Value = serde_json::from_str(&status).unwrap();
         let mut members = status["members"].as_array().unwrap().iter();
         members
-            .find(|it| it["id"] == status["reported_by"])
+            .find(|member| member["id"] == status["reported_by"])
             .unwrap()
             .clone()
     }
 
-    pub(super) fn data_dir(&self, at: usize) -> &Path {
-        &self.cluster.members[at].data_dir
+    pub(super) fn data_dir(&self, index: usize) -> &Path {
+        &self.cluster.members[index].data_dir
     }
 
     /// Copies the data directory of a running member while its process is stopped.
-    pub(super) async fn take_snapshot(&self, at: usize) {
-        self.pause(at).await;
-        let dir = self.data_dir(at);
+    pub(super) async fn take_snapshot(&self, index: usize) {
+        self.pause(index).await;
+        let dir = self.data_dir(index);
         let mut copy = Command::new("cp");
         let copied = copy
             .arg("-a")
@@ -214,18 +219,19 @@ impl Rig {
             .arg(dir.with_extension("snapshot"))
             .run_async()
             .await;
-        self.cluster.nodes[at].signal(Signal::CONT);
+
+        self.cluster.nodes[index].signal(Signal::CONT);
         copied.assert_success();
     }
 
     /// Sends SIGSTOP, and waits until all threads have stopped.
-    pub(super) async fn pause(&self, at: usize) {
-        let node = &self.cluster.nodes[at];
+    pub(super) async fn pause(&self, index: usize) {
+        let node = &self.cluster.nodes[index];
         node.signal(Signal::STOP);
         eventually("a stopped process", || async {
             let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
-            let mut states =
-                threads.filter_map(|it| fs::read_to_string(it.ok()?.path().join("stat")).ok());
+            let mut states = threads
+                .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
             states
                 .find(|state| !state.contains(") T "))
                 .map_or(Ok(()), Err)
@@ -233,64 +239,77 @@ impl Rig {
         .await;
     }
 
-    pub(super) fn restore_snapshot(&self, at: usize) {
-        self.cluster.wipe(at);
-        let dir = self.data_dir(at);
+    pub(super) fn restore_snapshot(&self, index: usize) {
+        self.cluster.wipe(index);
+        let dir = self.data_dir(index);
         fs::rename(dir.with_extension("snapshot"), dir).unwrap();
     }
 
     /// Stops a member if it runs, and renames its data directory. Returns the new path.
-    pub(super) async fn move_aside(&mut self, at: usize) -> PathBuf {
-        if self.cluster.nodes[at].is_alive() {
-            self.cluster.nodes[at].terminate(DEADLINE).await;
+    pub(super) async fn move_aside(&mut self, index: usize) -> PathBuf {
+        if self.cluster.nodes[index].is_alive() {
+            self.cluster.nodes[index].terminate(DEADLINE).await;
         }
-        let aside = self.data_dir(at).with_extension("old");
-        fs::rename(self.data_dir(at), &aside).unwrap();
-        aside
+        let new_path = self.data_dir(index).with_extension("old");
+        fs::rename(self.data_dir(index), &new_path).unwrap();
+        new_path
     }
 
     /// Runs `member add` at another member, and starts a node with the printed settings in place of
     /// its flags.
-    pub(super) async fn add_and_start(&mut self, at: usize, through: usize, add: &str) {
-        let printed = self.run(through, add).await;
+    pub(super) async fn add_and_start(
+        &mut self,
+        index: usize,
+        via_member: usize,
+        add_command: &str,
+    ) {
+        let printed = self.run(via_member, add_command).await;
         let settings = printed
             .lines()
             .filter_map(|line| line.strip_prefix("ETCD_")?.split_once('='));
         for (name, value) in settings {
             let flag = format!("--{}", name.to_lowercase().replace('_', "-"));
-            let arguments = &mut self.cluster.nodes[at].program().arguments;
-            let place = arguments
+            let arguments = &mut self.cluster.nodes[index].program().arguments;
+            let position = arguments
                 .iter()
                 .position(|argument| *argument == flag)
                 .unwrap();
-            arguments[place + 1] = value.trim_matches('"').to_owned();
+            arguments[position + 1] = value.trim_matches('"').to_owned();
         }
-        self.cluster.nodes[at].start_again();
+
+        self.cluster.nodes[index].start_again();
     }
 
     /// The manual's command that adds a member again.
-    pub(super) fn member_add(&self, at: usize) -> String {
-        let member = &self.cluster.members[at];
-        let add = in_manual("quorate member add").replace("NAME", &member.name);
-        add.replace("URL", &member.peer_url)
+    pub(super) fn member_add_command(&self, index: usize) -> String {
+        let member = &self.cluster.members[index];
+        let add_command = manual_command("quorate member add").replace("NAME", &member.name);
+        add_command.replace("URL", &member.peer_url)
     }
 
     /// Runs a `salvage` command on a directory, and serves the backup on a spare node as in the
     /// manual. Returns it with its address.
-    pub(super) async fn spare_node(&self, salvage: &str, old: &Path) -> (Process, String) {
-        self.run(0, &salvage.replace("OLD_DIR", old.to_str().unwrap()))
+    pub(super) async fn start_spare_node(
+        &self,
+        salvage: &str,
+        old_dir: &Path,
+    ) -> (Process, String) {
+        self.run(0, &salvage.replace("OLD_DIR", old_dir.to_str().unwrap()))
             .await;
-        self.run(0, &in_manual("quorate snapshot restore")).await;
+        self.run(0, &manual_command("quorate snapshot restore"))
+            .await;
+
         let port = free_ports(2);
         let dir = self.cluster.dir();
-        let argument = |word: &str| match word {
+        let line = manual_command("quorate node");
+        let arguments = line.split(' ').skip(1).map(|word| match word {
             "spare" => dir.join(word).display().to_string(),
             _ if word.ends_with(":12379") => format!("http://127.0.0.1:{port}"),
             _ if word.ends_with(":12380") => format!("http://127.0.0.1:{}", port + 1),
             _ => word.to_owned(),
-        };
-        let line = in_manual("quorate node");
-        let mut spare = Process::start("spare", dir, line.split(' ').skip(1).map(argument));
+        });
+
+        let mut spare = Process::start("spare", dir, arguments);
         spare
             .until_ok(&format!("http://127.0.0.1:{port}/readyz"))
             .await;
@@ -298,22 +317,25 @@ impl Rig {
     }
 
     /// The pairs in the data directory of a stopped member.
-    pub(super) async fn pairs_in(&self, dir: &Path) -> String {
-        let (_spare, address) = self.spare_node(&in_manual("quorate salvage"), dir).await;
-        self.pairs_at(&address).await
+    pub(super) async fn salvage_pairs(&self, dir: &Path) -> String {
+        let (_spare, address) = self
+            .start_spare_node(&manual_command("quorate salvage"), dir)
+            .await;
+        self.read_pairs(&address).await
     }
 
     /// Checks that a member refuses linearizable reads, serializable reads and watches.
-    pub(super) async fn refuses_reads(&self, at: usize) {
-        let refuses = async |path: &str, body: &'static str| {
-            let response = self.post(at, path, body).await;
+    pub(super) async fn assert_rejects_reads(&self, index: usize) {
+        let assert_rejected = async |path: &str, body: &'static str| {
+            let response = self.post(index, path, body).await;
             let status = response.status();
             assert_eq!(status, 503, "{path} {body}: {response:?}");
         };
+
         tokio::join!(
-            refuses("kv/range", r#"{"key": "YQ=="}"#),
-            refuses("kv/range", r#"{"key": "YQ==", "serializable": true}"#),
-            refuses(
+            assert_rejected("kv/range", r#"{"key": "YQ=="}"#),
+            assert_rejected("kv/range", r#"{"key": "YQ==", "serializable": true}"#),
+            assert_rejected(
                 "watch",
                 r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#
             ),
@@ -323,7 +345,7 @@ impl Rig {
     /// Calls the JSON gateway, which retries nothing.
     pub(super) async fn post(
         &self,
-        at: usize,
+        index: usize,
         path: &str,
         body: &'static str,
     ) -> reqwest::Response {
@@ -332,7 +354,7 @@ impl Rig {
             .timeout(DEADLINE)
             .build()
             .unwrap();
-        let request = http.post(format!("{}/v3/{path}", self.url(at)));
+        let request = http.post(format!("{}/v3/{path}", self.url(index)));
         request.body(body).send().await.unwrap()
     }
 }

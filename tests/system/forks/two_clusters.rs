@@ -5,148 +5,160 @@ use std::path::Path;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Launcher};
 
-use super::rig::Rig;
+use super::rig::ForkFixture;
 
-const FENCED: &str = "this member's cluster was replaced";
+const FENCED_MESSAGE: &str = "this member's cluster was replaced";
 
-/// Creates a cluster in `into` from the data of the first of three members.
-async fn recover(rig: &Rig, survivor: &Path, into: &Path) {
-    let (survivor, into) = (survivor.display(), into.display());
-    rig.run(
-        0,
-        &format!("quorate recover {survivor} --lost n2,n3 --into {into} --yes"),
-    )
-    .await;
+/// Creates a cluster in `target_dir` from the data of the first of three members.
+async fn recover(fixture: &ForkFixture, survivor: &Path, target_dir: &Path) {
+    let survivor = survivor.display();
+    let target_dir = target_dir.display();
+    fixture
+        .run(
+            0,
+            &format!("quorate recover {survivor} --lost n2,n3 --into {target_dir} --yes"),
+        )
+        .await;
 }
 
 /// Replaces the first member with a recovered one, and writes `new=1` there.
-async fn recover_in_place(rig: &mut Rig) {
-    let old = rig.move_aside(0).await;
-    recover(rig, &old, rig.data_dir(0)).await;
+async fn recover_in_place(fixture: &mut ForkFixture) {
+    let old_dir = fixture.move_aside(0).await;
+    recover(fixture, &old_dir, fixture.data_dir(0)).await;
 
-    let probe = format!("{}/readyz", rig.url(0));
-    rig.cluster.nodes[0].start_again();
-    rig.cluster.nodes[0].until_ok(&probe).await;
-    rig.put(0, "new=1").await;
+    let probe = format!("{}/readyz", fixture.url(0));
+    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].until_ok(&probe).await;
+    fixture.put(0, "new=1").await;
 }
 
-async fn with_old_key(launcher: Launcher) -> Rig {
-    let mut rig = Rig::start(launcher).await;
-    rig.put(0, "old=1").await;
-    rig.all_have("old=1").await;
-    rig
+async fn start_with_old_key(launcher: Launcher) -> ForkFixture {
+    let mut fixture = ForkFixture::start(launcher).await;
+    fixture.put(0, "old=1").await;
+    fixture.assert_all_serve("old=1").await;
+    fixture
 }
 
-async fn assert_fenced(rig: &mut Rig, at: usize) {
-    let node = &mut rig.cluster.nodes[at];
+async fn assert_fenced(fixture: &mut ForkFixture, index: usize) {
+    let node = &mut fixture.cluster.nodes[index];
     assert!(!node.wait_for_exit(DEADLINE).await.success());
 
     let log = node.log();
-    assert!(log.lines().last().unwrap().contains(FENCED), "{log}");
+    assert!(
+        log.lines().last().unwrap().contains(FENCED_MESSAGE),
+        "{log}"
+    );
 }
 
 /// A cluster with `old=1` that the first member has created alone, and the second one has joined.
-async fn grown() -> Rig {
-    let mut rig = Rig::start_with_one_of(2).await;
-    rig.put(0, "old=1").await;
-    rig.add_and_start(1, 0, &rig.member_add(1)).await;
-    rig.all_have("old=1").await;
-    rig
+async fn grow_to_two_members() -> ForkFixture {
+    let mut fixture = ForkFixture::start_first_node_only(2).await;
+    fixture.put(0, "old=1").await;
+    fixture
+        .add_and_start(1, 0, &fixture.member_add_command(1))
+        .await;
+    fixture.assert_all_serve("old=1").await;
+    fixture
 }
 
 #[tokio::test]
-async fn lost_members_that_kept_running_are_fenced_for_good_and_keep_their_data() {
-    let mut rig = with_old_key(Launcher::new(3).joining(3)).await;
-    rig.pause(1).await;
-    rig.pause(2).await;
-    rig.cluster.nodes[0].kill();
-    recover_in_place(&mut rig).await;
+async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_data() {
+    let mut fixture = start_with_old_key(Launcher::new(3).joining(3)).await;
+    fixture.pause(1).await;
+    fixture.pause(2).await;
+    fixture.cluster.nodes[0].kill();
+    recover_in_place(&mut fixture).await;
 
-    for at in [1, 2] {
-        rig.cluster.nodes[at].signal(Signal::CONT);
+    for index in [1, 2] {
+        fixture.cluster.nodes[index].signal(Signal::CONT);
     }
-    for at in [1, 2] {
-        assert_fenced(&mut rig, at).await;
+    for index in [1, 2] {
+        assert_fenced(&mut fixture, index).await;
     }
-    assert_eq!(rig.pairs_at(rig.url(0)).await, "new=1 old=1");
+    assert_eq!(fixture.read_pairs(fixture.url(0)).await, "new=1 old=1");
 
-    rig.cluster.nodes[0].kill();
-    rig.cluster.nodes[1].start_again();
-    assert_fenced(&mut rig, 1).await;
-    assert_eq!(rig.pairs_in(rig.data_dir(1)).await, "old=1");
+    fixture.cluster.nodes[0].kill();
+    fixture.cluster.nodes[1].start_again();
+    assert_fenced(&mut fixture, 1).await;
+    assert_eq!(fixture.salvage_pairs(fixture.data_dir(1)).await, "old=1");
 }
 
 #[tokio::test]
 async fn a_member_that_joined_the_recovered_cluster_fences_a_lost_one() {
-    let mut rig = with_old_key(Launcher::new(3)).await;
-    rig.cluster.kill_all();
-    recover_in_place(&mut rig).await;
-    rig.cluster.wipe(1);
-    rig.add_and_start(1, 0, &rig.member_add(1)).await;
-    rig.all_have("new=1 old=1").await;
+    let mut fixture = start_with_old_key(Launcher::new(3)).await;
+    fixture.cluster.kill_all();
+    recover_in_place(&mut fixture).await;
+    fixture.cluster.wipe(1);
+    fixture
+        .add_and_start(1, 0, &fixture.member_add_command(1))
+        .await;
+    fixture.assert_all_serve("new=1 old=1").await;
 
-    rig.cluster.nodes[0].kill();
-    rig.cluster.nodes[2].start_again();
-    assert_fenced(&mut rig, 2).await;
+    fixture.cluster.nodes[0].kill();
+    fixture.cluster.nodes[2].start_again();
+    assert_fenced(&mut fixture, 2).await;
 }
 
 #[tokio::test]
 async fn a_practice_recovery_does_not_fence_production() {
-    let mut rig = with_old_key(Launcher::new(3)).await;
-    rig.cluster.kill_all();
+    let mut fixture = start_with_old_key(Launcher::new(3)).await;
+    fixture.cluster.kill_all();
 
     let mut practice = Launcher::new(1).joining(1).prepare();
-    recover(&rig, rig.data_dir(0), &practice.members[0].data_dir).await;
-    practice.nodes[0].add_flags([format!("--join={}", rig.cluster.members[1].peer_url)]);
+    recover(&fixture, fixture.data_dir(0), &practice.members[0].data_dir).await;
+    practice.nodes[0].add_flags([format!("--join={}", fixture.cluster.members[1].peer_url)]);
     practice.start_all();
     practice.ready().await;
 
-    rig.cluster.nodes[1].start_again();
-    rig.cluster.nodes[2].start_again();
-    rig.all_have("old=1").await;
+    fixture.cluster.nodes[1].start_again();
+    fixture.cluster.nodes[2].start_again();
+    fixture.assert_all_serve("old=1").await;
 
     // At a restart, the practice node calls the addresses in its flags.
     practice.kill_all();
     practice.start_all();
     practice.ready().await;
-    rig.cluster.nodes[0].start_again();
-    rig.is_healthy_with("old=1").await;
+    fixture.cluster.nodes[0].start_again();
+    fixture.assert_healthy_with("old=1").await;
 }
 
 #[tokio::test]
 async fn a_wiped_initial_member_creates_no_cluster_while_a_later_member_runs() {
-    let mut rig = grown().await;
-    rig.cluster.nodes[0].kill();
-    rig.cluster.wipe(0);
+    let mut fixture = grow_to_two_members().await;
+    fixture.cluster.nodes[0].kill();
+    fixture.cluster.wipe(0);
 
-    rig.cluster.nodes[0].start_again();
-    rig.cluster.nodes[0]
+    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0]
         .until_logged("not creating a new cluster")
         .await;
-    assert!(!rig.data_dir(0).join("store").exists());
+    assert!(!fixture.data_dir(0).join("store").exists());
 }
 
 #[tokio::test]
 async fn a_wiped_machine_in_the_flags_does_not_stop_a_cluster_that_has_moved() {
-    let mut rig = grown().await;
-    let id = rig.member(0).await["id"].as_str().unwrap().to_owned();
-    rig.run(1, &format!("quorate member remove {id}")).await;
-    rig.cluster.nodes[0].wait_for_exit(DEADLINE).await;
-    rig.all_have("old=1").await;
+    let mut fixture = grow_to_two_members().await;
+    let id = fixture.member_status(0).await["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    fixture.run(1, &format!("quorate member remove {id}")).await;
+    fixture.cluster.nodes[0].wait_for_exit(DEADLINE).await;
+    fixture.assert_all_serve("old=1").await;
 
     for flags in [&[][..], &["--initial-cluster-token=staging"]] {
-        for at in rig.cluster.running() {
-            rig.cluster.nodes[at].kill();
+        for index in fixture.cluster.running() {
+            fixture.cluster.nodes[index].kill();
         }
-        rig.cluster.wipe(0);
-        rig.cluster.nodes[0].add_flags(flags.iter().copied());
-        rig.cluster.nodes[0].start_again();
-        rig.cluster.ready().await;
-        rig.put(0, "other=1").await;
+        fixture.cluster.wipe(0);
+        fixture.cluster.nodes[0].add_flags(flags.iter().copied());
+        fixture.cluster.nodes[0].start_again();
+        fixture.cluster.ready().await;
+        fixture.put(0, "other=1").await;
 
-        rig.cluster.nodes[1].start_again();
-        rig.cluster.ready().await;
-        assert_eq!(rig.pairs_at(rig.url(1)).await, "old=1");
-        assert_eq!(rig.pairs_at(rig.url(0)).await, "other=1");
+        fixture.cluster.nodes[1].start_again();
+        fixture.cluster.ready().await;
+        assert_eq!(fixture.read_pairs(fixture.url(1)).await, "old=1");
+        assert_eq!(fixture.read_pairs(fixture.url(0)).await, "other=1");
     }
 }

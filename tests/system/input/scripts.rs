@@ -18,7 +18,7 @@ struct Store {
 impl Store {
     async fn start() -> Store {
         Store {
-            target: Target::nodes(1).await,
+            target: Target::start_nodes(1).await,
             dir: tempfile::tempdir().unwrap(),
         }
     }

@@ -1,4 +1,4 @@
-//! A proxy that takes the place of the site in a chaos run, and adds mistakes to the real balancer
+//! A proxy that takes the place of the site in a chaos run, and adds bugs to the real balancer
 //! and web apps behind it.
 
 use std::fs;
@@ -14,7 +14,7 @@ use quorate_harness::{eventually, free_ports, quorate_path};
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mistake {
+pub(super) enum SiteBug {
     /// The web app confirms a name first, and never gets to store it.
     ConfirmsBeforeStoring,
     /// The balancer sends all requests to the first web app.
@@ -30,14 +30,14 @@ pub(super) enum Mistake {
 }
 
 struct Proxy {
-    mistakes: &'static [Mistake],
+    bugs: &'static [SiteBug],
     http: reqwest::Client,
     upstream: String,
 }
 
 /// Returns a program for `--binary` that moves the balancer's HTTP port. The proxy then listens on
 /// the original one.
-pub(super) fn plant(dir: &Path, mistakes: &'static [Mistake]) -> PathBuf {
+pub(super) fn plant_bugs(dir: &Path, bugs: &'static [SiteBug]) -> PathBuf {
     let balancer = format!("127.0.0.1:{}", free_ports(1));
     let script = format!(
         r#"#!/bin/bash
@@ -50,20 +50,21 @@ exec {} "${{arguments[@]}}"
 "#,
         shlex::try_quote(quorate_path()).unwrap()
     );
+
     let program = dir.join("quorate");
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
 
-    tokio::spawn(serve(program.with_extension("log"), balancer, mistakes));
+    tokio::spawn(serve(program.with_extension("log"), balancer, bugs));
     program
 }
 
-async fn serve(commands: PathBuf, balancer: String, mistakes: &'static [Mistake]) {
-    let listener = TcpListener::bind(flag_value(&commands, "--listen-http").await)
+async fn serve(command_log: PathBuf, balancer: String, bugs: &'static [SiteBug]) {
+    let listener = TcpListener::bind(wait_for_flag_value(&command_log, "--listen-http").await)
         .await
         .unwrap();
-    let upstream = if mistakes.contains(&Mistake::PrefersOneInstance) {
-        flag_value(&commands, "--listen").await
+    let upstream = if bugs.contains(&SiteBug::PrefersOneInstance) {
+        wait_for_flag_value(&command_log, "--listen").await
     } else {
         balancer
     };
@@ -72,7 +73,7 @@ async fn serve(commands: PathBuf, balancer: String, mistakes: &'static [Mistake]
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none());
     let proxy = Proxy {
-        mistakes,
+        bugs,
         http: http.build().unwrap(),
         upstream,
     };
@@ -83,9 +84,9 @@ async fn serve(commands: PathBuf, balancer: String, mistakes: &'static [Mistake]
 }
 
 /// Waits until a server has been started with this flag.
-async fn flag_value(commands: &Path, flag: &str) -> String {
+async fn wait_for_flag_value(command_log: &Path, flag: &str) -> String {
     eventually(flag, || async {
-        let log = fs::read_to_string(commands).unwrap_or_default();
+        let log = fs::read_to_string(command_log).unwrap_or_default();
         let value = log
             .split_whitespace()
             .skip_while(|word| *word != flag)
@@ -105,10 +106,11 @@ impl Proxy {
         let path = request.uri.path();
         let name = String::from_utf8_lossy(&body).replace("name=", "");
         let confirmation = Redirect::to(&format!("/?registered={name}")).into_response();
-        if self.has(Mistake::DeadForm) && path == "/" {
+
+        if self.has_bug(SiteBug::DeadForm) && path == "/" {
             return Ok((StatusCode::INTERNAL_SERVER_ERROR, "out of order").into_response());
         }
-        if self.has(Mistake::ConfirmsBeforeStoring) && !name.is_empty() {
+        if self.has_bug(SiteBug::ConfirmsBeforeStoring) && !name.is_empty() {
             return Ok(confirmation);
         }
 
@@ -118,7 +120,7 @@ impl Proxy {
         );
         let response = forwarded.headers(request.headers).body(body).send().await?;
         let status = response.status();
-        if self.has(Mistake::ConfirmsTakenName) && status == StatusCode::CONFLICT {
+        if self.has_bug(SiteBug::ConfirmsTakenName) && status == StatusCode::CONFLICT {
             return Ok(confirmation);
         }
 
@@ -126,15 +128,15 @@ impl Proxy {
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::TRANSFER_ENCODING);
         let body = if path == "/events" {
-            self.events(response)
+            self.rewrite_events(response)
         } else {
-            self.page(response.text().await?)
+            self.rewrite_page(response.text().await?)
         };
         Ok((status, headers, body).into_response())
     }
 
-    fn page(&self, mut html: String) -> Body {
-        if self.has(Mistake::ConfirmsWrongTime) {
+    fn rewrite_page(&self, mut html: String) -> Body {
+        if self.has_bug(SiteBug::ConfirmsWrongTime) {
             html = html.replace(
                 r#"registered: <time class="at" datetime="20"#,
                 r#"registered: <time class="at" datetime="19"#,
@@ -143,13 +145,14 @@ impl Proxy {
         html.into()
     }
 
-    fn events(&self, response: reqwest::Response) -> Body {
+    fn rewrite_events(&self, response: reqwest::Response) -> Body {
         // A line that begins with a colon is a comment.
-        let field = if self.has(Mistake::SendsEmptyEvents) {
+        let field = if self.has_bug(SiteBug::SendsEmptyEvents) {
             ":"
         } else {
             "data:"
         };
+
         Body::from_stream(futures::stream::try_unfold(
             response,
             move |mut response| async move {
@@ -164,7 +167,7 @@ impl Proxy {
         ))
     }
 
-    fn has(&self, mistake: Mistake) -> bool {
-        self.mistakes.contains(&mistake)
+    fn has_bug(&self, bug: SiteBug) -> bool {
+        self.bugs.contains(&bug)
     }
 }

@@ -22,7 +22,7 @@ impl Shell {
 
 #[tokio::test]
 async fn an_edit_is_private_and_keeps_the_lease() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put k blue --ttl 1h");
     let lease = || shell.output("./kv get k -w fields | grep Lease");
     let before = lease();
@@ -41,7 +41,7 @@ async fn an_edit_is_private_and_keeps_the_lease() {
 
 #[tokio::test]
 async fn a_cancelled_edit_writes_nothing() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     shell.output(r"./kv put k blue; printf 'a\0' | ./kv put binary");
     let before = shell.output("./kv get k -w json");
 
@@ -61,7 +61,7 @@ async fn a_cancelled_edit_writes_nothing() {
 
 #[tokio::test]
 async fn neither_side_is_lost() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     let put = |value: &str| format!("./kv put {AWKWARD_KEY} {value}");
     let stored = || shell.run(&format!("./kv get --raw {AWKWARD_KEY}")).stdout;
 

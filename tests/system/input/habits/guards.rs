@@ -8,7 +8,7 @@ const UNDO: &str = "to undo this: ";
 
 #[tokio::test]
 async fn empty_input_is_refused_by_etcdctl_and_otherwise_undone() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put k kept");
     shell
         .run("true | ./etcdctl put k")
@@ -31,7 +31,7 @@ async fn empty_input_is_refused_by_etcdctl_and_otherwise_undone() {
 
 #[tokio::test]
 async fn a_script_that_deletes_all_keys_gets_a_warning_and_an_undo() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put a 1; ./kv put busy 1");
     for line in [
         "./kv del '' --prefix",
@@ -58,7 +58,7 @@ async fn a_script_that_deletes_all_keys_gets_a_warning_and_an_undo() {
 
 #[tokio::test]
 async fn other_empty_arguments_get_a_warning() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put a 1; ./kv export a >file; ./kv role add r");
     for line in [
         "./kv role grant-permission r read '' --prefix",
@@ -76,7 +76,7 @@ async fn other_empty_arguments_get_a_warning() {
 
 #[tokio::test]
 async fn a_terminal_gets_instructions_and_time_to_cancel() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     // util-linux's `script` runs a command in a pseudoterminal.
     let typed = |line: &str, keys: &str| {
         let mut script = shell.command(&format!("TERM=dumb script -qec \"{line}\" /dev/null"));
@@ -98,7 +98,7 @@ async fn a_terminal_gets_instructions_and_time_to_cancel() {
 
 #[tokio::test]
 async fn the_undo_names_the_user_but_no_password() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv user add root:s3cret; ./kv user grant-role root root; ./kv auth enable");
     for login in ["--user root:s3cret", "--user root --password s3cret"] {
         let shown = shell.run(&format!("./kv put k {login}")).text();
@@ -114,7 +114,7 @@ async fn etcd_is_offered_a_read_instead_of_an_undo() {
     if !quorate_oracle::is_installed() {
         return;
     }
-    let shell = Shell::new(Target::etcd(1).await);
+    let shell = Shell::new(Target::start_etcd(1).await);
     let deleted = shell.run("./kv put k 1; ./kv del '' --prefix");
     assert_eq!(shell.paste(&deleted, "the previous state: "), "k\n1\n");
 }

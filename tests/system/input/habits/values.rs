@@ -6,7 +6,7 @@ use super::{Shell, Target};
 
 #[tokio::test]
 async fn any_bytes_come_back_from_a_file() {
-    let shell = Shell::new(Target::nodes(1).await);
+    let shell = Shell::new(Target::start_nodes(1).await);
     let all_bytes: Vec<u8> = (0..=u8::MAX).rev().collect();
     for value in [&all_bytes[..], b"", b"\xef\xbb\xbfa\r\n\n", b"last"] {
         fs::write(shell.dir.path().join("a file"), value).unwrap();
@@ -49,12 +49,12 @@ fn check_conditions(shell: &Shell) {
 
 #[tokio::test]
 async fn a_false_condition_changes_nothing() {
-    check_conditions(&Shell::new(Target::balanced(1).await));
+    check_conditions(&Shell::new(Target::start_with_balancer(1).await));
 }
 
 #[tokio::test]
 async fn conditions_work_with_etcd() {
     if quorate_oracle::is_installed() {
-        check_conditions(&Shell::new(Target::etcd(1).await));
+        check_conditions(&Shell::new(Target::start_etcd(1).await));
     }
 }
