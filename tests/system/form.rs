@@ -11,16 +11,17 @@ use quorate_browser::Browser;
 use quorate_harness::{Outcome, System, eventually, put};
 use serde_json::json;
 
-/// Size of the pictures.
-const PICTURE: (u32, u32) = (900, 784);
-const FIELD: &str = "//input[@id='name']";
-const TYPED: &str = "return document.getElementById('name').value";
+/// Width and height of the screenshots.
+const SCREENSHOT_SIZE: (u32, u32) = (900, 784);
+const NAME_INPUT: &str = "//input[@id='name']";
+const READ_NAME_INPUT_JS: &str = "return document.getElementById('name').value";
 
 /// Starts three nodes, and opens the form once the balancer uses all its backends.
-async fn open() -> (System, Browser) {
-    let browser = Browser::open(PICTURE.0, true).await;
+async fn open_form() -> (System, Browser) {
+    let browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
     // On a busy machine, a backend would otherwise miss its health checks, and with them its turns.
     let system = System::start_with_balancer_flags(3, &["--check-timeout", "60s"]).await;
+
     let stats = quorate_harness::Browser::new(format!("http://{}", system.stats_address()));
     eventually("three nodes and two web apps", || async {
         let (_, text) = stats.page("/stats.json").await?;
@@ -30,19 +31,20 @@ async fn open() -> (System, Browser) {
             .iter()
             .filter_map(|pool| pool["usable"].as_u64())
             .sum();
-        (usable == 5).then_some(()).ok_or(text)
+        if usable == 5 { Ok(()) } else { Err(text) }
     })
     .await;
+
     browser.go(&system.site()).await;
     (system, browser)
 }
 
 /// Waits for the confirmation of a name, and returns the host and the storage node in it.
-async fn confirmation(browser: &Browser, name: &str) -> [String; 2] {
+async fn wait_for_confirmation(browser: &Browser, name: &str) -> [String; 2] {
     browser.sees(&format!("{name} is registered")).await;
-    let named =
+    let script =
         "return [...document.querySelectorAll('[role=status] > bdi')].map((it) => it.textContent)";
-    serde_json::from_value(browser.run(named).await).unwrap()
+    serde_json::from_value(browser.run(script).await).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -50,8 +52,9 @@ async fn names_go_through_every_host_and_node_and_are_found() {
     if !quorate_browser::exists() {
         return;
     }
-    let (_system, browser) = open().await;
-    let mut used = BTreeSet::new();
+
+    let (_system, browser) = open_form().await;
+    let mut servers_used = BTreeSet::new();
     for name in [
         "Leslie Lamport",
         "Barbara Liskov",
@@ -61,16 +64,21 @@ async fn names_go_through_every_host_and_node_and_are_found() {
         "Ada Lovelace",
     ] {
         browser.fill("Your name", &[("name", name)]).await;
-        used.extend(confirmation(&browser, name).await);
+        servers_used.extend(wait_for_confirmation(&browser, name).await);
     }
-    assert_eq!(Vec::from_iter(used), ["n1", "n2", "n3", "web1", "web2"]);
+    assert_eq!(
+        Vec::from_iter(servers_used),
+        ["n1", "n2", "n3", "web1", "web2"]
+    );
+
     let shows_seconds = r"return /\d:\d\d:\d\d/.test(document.querySelector('td .at').textContent)";
     assert_eq!(browser.run(shows_seconds).await, true);
+
     if let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) {
         browser
             .run("document.documentElement.style.overflow = 'hidden'")
             .await;
-        browser.resize(PICTURE.0, PICTURE.1).await;
+        browser.resize(SCREENSHOT_SIZE.0, SCREENSHOT_SIZE.1).await;
         for (file, is_dark) in [("form-light.png", false), ("form-dark.png", true)] {
             browser.set_dark_mode(is_dark).await;
             browser.save_screenshot(&dir.join(file)).await;
@@ -85,7 +93,7 @@ async fn names_go_through_every_host_and_node_and_are_found() {
     browser
         .run("const form = document.querySelector('.register'); form.requestSubmit(); form.requestSubmit()")
         .await;
-    confirmation(&browser, "Ada").await;
+    wait_for_confirmation(&browser, "Ada").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,36 +101,44 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     if !quorate_browser::exists() {
         return;
     }
-    let (mut system, browser) = open().await;
+
+    let (mut system, browser) = open_form().await;
     // The leader survives, so it may append the name to its log, and commit it after the outage.
     let leader = system.cluster.leader().await;
     let follower = (leader + 1) % 3;
     browser
-        .act(FIELD, "value", json!({"text": "Ada Lovelace"}))
+        .act(NAME_INPUT, "value", json!({"text": "Ada Lovelace"}))
         .await;
+
     system.cluster.nodes[(leader + 2) % 3].kill();
     system.cluster.nodes[follower].kill();
     browser.press("Register").await;
     browser.sees("A majority of the storage nodes").await;
-    assert_eq!(browser.run(TYPED).await, "Ada Lovelace");
+    assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Ada Lovelace");
+
     system.cluster.nodes[follower].start_again();
-    confirmation(&browser, "Ada Lovelace").await;
+    wait_for_confirmation(&browser, "Ada Lovelace").await;
 
     // A visitor who arrives during an outage can continue typing when it ends.
     system.cluster.nodes[follower].kill();
     browser.go(&system.site()).await;
     browser.sees("A majority of the storage nodes").await;
-    browser.act(FIELD, "value", json!({"text": "Grace"})).await;
+    browser
+        .act(NAME_INPUT, "value", json!({"text": "Grace"}))
+        .await;
     system.cluster.nodes[follower].start_again();
     browser.finds("//td[.='Ada Lovelace']").await;
     browser.type_keys(" Hopper").await;
-    assert_eq!(browser.run(TYPED).await, "Grace Hopper");
+    assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Grace Hopper");
 
-    let other = system.browser();
-    assert_eq!(other.register("Alan Turing").await, Outcome::Registered);
+    let other_browser = system.browser();
+    assert_eq!(
+        other_browser.register("Alan Turing").await,
+        Outcome::Registered
+    );
     browser.finds("//td[.='Alan Turing']").await;
     assert_eq!(
-        other.names().await.unwrap(),
+        other_browser.names().await.unwrap(),
         ["Alan Turing", "Ada Lovelace"]
     );
 }
@@ -132,15 +148,18 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
     if !quorate_browser::exists() {
         return;
     }
-    let (system, browser) = open().await;
+
+    let (system, browser) = open_form().await;
     for name in ["Ada", "Adam"] {
         browser.finds("//input[@id='name'][@autofocus]").await;
         browser.fill("Your name", &[("name", name)]).await;
-        confirmation(&browser, name).await;
+        wait_for_confirmation(&browser, name).await;
     }
+
     for path in ["/", "/names/ad"] {
         browser.go(&format!("{}{path}", system.site())).await;
         browser.tab_to("Adam").await;
+
         let request = DeleteRangeRequest {
             key: "names/by-name/ada".into(),
             prev_kv: true,
@@ -154,6 +173,7 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
             .prev_kvs
             .remove(0);
         browser.finds("//tbody[count(tr)=1][tr/td='Adam']").await;
+
         put(system.client(), deleted.key, deleted.value)
             .await
             .unwrap();
@@ -168,15 +188,17 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_clock_does_not_age_a_name_and_its_accents_stay_in_its_row() {
+async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
     if !quorate_browser::exists() {
         return;
     }
-    let (system, browser) = open().await;
+
+    let (system, browser) = open_form().await;
     browser
         .add_init_script("{ const now = Date.now; Date.now = () => now() + 4e10; }")
         .await;
     browser.go(&system.site()).await;
+
     let name = format!("Z{}", "\u{301}\u{302}\u{303}\u{304}".repeat(15));
     browser.fill("Your name", &[("name", name.as_str())]).await;
     browser.finds("//td//*[@class='at'][@title]").await;
@@ -184,24 +206,31 @@ async fn a_wrong_clock_does_not_age_a_name_and_its_accents_stay_in_its_row() {
         .run("return document.querySelector('td .ago').textContent")
         .await;
     assert!(!age.as_str().unwrap().contains("year"), "{age}");
+
     let clip = "return getComputedStyle(document.querySelector('td.name')).clipPath";
     assert_eq!(browser.run(clip).await, "inset(1px 0px)");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_name_is_extended_and_a_lost_connection_is_shown() {
+async fn taken_name_stays_editable_and_a_lost_connection_is_shown() {
     if !quorate_browser::exists() {
         return;
     }
-    let (system, browser) = open().await;
+
+    let (system, browser) = open_form().await;
     assert_eq!(system.browser().register("Ada").await, Outcome::Registered);
+
     browser.fill("Your name", &[("name", "Ada")]).await;
     browser.sees("Try another name").await;
     eventually("the caret after the name", || async {
         let caret = browser
             .run("return document.activeElement.selectionStart ?? null")
             .await;
-        (caret == 3).then_some(()).ok_or(caret.to_string())
+        if caret == 3 {
+            Ok(())
+        } else {
+            Err(caret.to_string())
+        }
     })
     .await;
 

@@ -9,13 +9,21 @@ use quorate_harness::{
 use serde_json::{Value, json};
 
 /// The command line, with an endpoint and a user.
-struct Person<'a>(&'a str, &'a str);
+struct Cli<'a> {
+    endpoint: &'a str,
+    /// Empty for an anonymous client.
+    user: &'a str,
+}
 
-impl Person<'_> {
+impl<'a> Cli<'a> {
+    fn new(endpoint: &'a str, user: &'a str) -> Self {
+        Self { endpoint, user }
+    }
+
     fn output(&self, line: &str) -> Finished {
-        let mut command = client_command(self.0, line);
-        if !self.1.is_empty() {
-            command.args(["--user", &format!("{0}:password-of-{0}", self.1)]);
+        let mut command = client_command(self.endpoint, line);
+        if !self.user.is_empty() {
+            command.args(["--user", &format!("{0}:password-of-{0}", self.user)]);
         }
         command.env("TZ", "UTC").run()
     }
@@ -24,7 +32,7 @@ impl Person<'_> {
         self.output(line).assert_success()
     }
 
-    fn fail(&self, line: &str) -> String {
+    fn run_expecting_error(&self, line: &str) -> String {
         let output = self.output(line);
         assert!(!output.status.success(), "{line}");
         String::from_utf8(output.stderr).unwrap()
@@ -53,46 +61,55 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     let system = System::start(3).await;
     let balancer = system.kv_address();
     let nodes = system.cluster.urls();
-    let root = Person(&balancer, "root");
-    let ada = Person(&balancer, "ada");
-    let bob = Person(&balancer, "bob");
+    let root = Cli::new(&balancer, "root");
+    let ada = Cli::new(&balancer, "ada");
+    let bob = Cli::new(&balancer, "bob");
+
     let dir = tempfile::tempdir().unwrap();
     let keys: Vec<Value> = (0..1_000)
         .map(|n| json!({"key": format!("app/{n:03}"), "value": "1"}))
         .collect();
     let file = dir.path().join("keys.json");
     fs::write(&file, json!({ "keys": keys }).to_string()).unwrap();
-    let anybody = Person(&balancer, "");
-    anybody.run(&format!("import {} --yes", file.display()));
-    anybody.run("put app/lock held --ttl 2s");
+    let anonymous = Cli::new(&balancer, "");
+    anonymous.run(&format!("import {} --yes", file.display()));
+
+    anonymous.run("put app/lock held --ttl 2s");
     eventually("the expiry", || async {
-        let author = anybody.history("app/lock")[0]["author"].clone();
-        (author["kind"] == "lease")
-            .then_some(())
-            .ok_or(author.to_string())
+        let author = anonymous.history("app/lock")[0]["author"].clone();
+        if author["kind"] == "lease" {
+            Ok(())
+        } else {
+            Err(author.to_string())
+        }
     })
     .await;
-    anybody.add_users();
+
+    anonymous.add_users();
     bob.run("put app/007 2");
     ada.run("del app/ --prefix");
 
-    let seen = bob.history("app/ --prefix --since 1h --limit 2");
-    assert_eq!(seen[0]["author"], json!({"kind": "client", "user": "ada"}));
+    let revisions = bob.history("app/ --prefix --since 1h --limit 2");
     assert_eq!(
-        (&seen[0]["deleted"], &seen[1]["author"]["user"]),
+        revisions[0]["author"],
+        json!({"kind": "client", "user": "ada"})
+    );
+    assert_eq!(
+        (&revisions[0]["deleted"], &revisions[1]["author"]["user"]),
         (&json!(1_000), &json!("bob"))
     );
-    let shown = root.run("history app/007 --diff");
-    let lines: Vec<String> = shown
+
+    let output = root.run("history app/007 --diff");
+    let lines: Vec<String> = output
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect();
-    let revision = &seen[1]["revision"];
-    let time = seen[1]["time"].as_str().unwrap();
+    let revision = &revisions[1]["revision"];
+    let time = revisions[1]["time"].as_str().unwrap();
     let row = format!("{revision} {time} bob from 127.0.0.1 through 127.0.0.1 updated app/007");
-    assert_eq!(lines[3..6], [&row, "- 1", "+ 2"], "{shown}");
+    assert_eq!(lines[3..6], [&row, "- 1", "+ 2"], "{output}");
     assert!(
-        bob.fail("history services/ --prefix")
+        bob.run_expecting_error("history services/ --prefix")
             .contains("permission denied")
     );
 
@@ -101,10 +118,11 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
         "2\n"
     );
     assert!(
-        bob.fail("get app/007 --at 2999-01-01")
+        bob.run_expecting_error("get app/007 --at 2999-01-01")
             .contains("in the future")
     );
-    bob.run(&format!("undo {} --yes", seen[0]["revision"]));
+
+    bob.run(&format!("undo {} --yes", revisions[0]["revision"]));
     assert_eq!(bob.history("app/ --prefix")[0]["created"], 1_000);
     bob.run("put app/007 3");
     assert!(
@@ -112,42 +130,54 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
             .contains("1 key updated")
     );
 
-    let whole = root.history("app/ --prefix");
+    let full_history = root.history("app/ --prefix");
     for node in &nodes {
-        assert_eq!(Person(node, "root").history("app/ --prefix"), whole);
+        assert_eq!(
+            Cli::new(node, "root").history("app/ --prefix"),
+            full_history
+        );
     }
+
     let backup = dir.path().join("backup");
     let restored = dir.path().join("n1");
     root.run(&format!("snapshot save {}", backup.display()));
-    anybody.run(&format!(
+    anonymous.run(&format!(
         "snapshot restore {} --data-dir {}",
         backup.display(),
         restored.display()
     ));
     let node = Launcher::new(1).in_dir(dir.path()).start().await;
     let url = node.endpoints();
-    let root = Person(&url, "root");
-    assert_eq!(root.history("app/ --prefix"), whole);
+    let root = Cli::new(&url, "root");
+    assert_eq!(root.history("app/ --prefix"), full_history);
 
-    root.run(&format!("compact {}", whole[0]["time"].as_str().unwrap()));
+    root.run(&format!(
+        "compact {}",
+        full_history[0]["time"].as_str().unwrap()
+    ));
     let notes = String::from_utf8(root.output("history app/ --since 1h").stderr).unwrap();
     assert!(
         notes.contains("without --prefix") && notes.contains("is compacted"),
         "{notes}"
     );
-    let left = root.history("app/00 --prefix");
+
+    let remaining = root.history("app/00 --prefix");
     assert_eq!(
-        (left.len(), &left[1]["author"]["kind"], &left[1]["time"]),
+        (
+            remaining.len(),
+            &remaining[1]["author"]["kind"],
+            &remaining[1]["time"]
+        ),
         (2, &json!("unknown"), &Value::Null)
     );
     assert!(
-        root.fail(&format!("get app/007 --at {time}"))
+        root.run_expecting_error(&format!("get app/007 --at {time}"))
             .contains("the oldest known time is")
     );
 }
 
 /// The lines of an audit log, once it has one with this key.
-async fn audited(file: &Path, key: &str) -> Vec<Value> {
+async fn wait_for_audit_line(file: &Path, key: &str) -> Vec<Value> {
     eventually("a line of the audit log", || async {
         let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
         let lines: Result<Vec<Value>, _> = text.lines().map(serde_json::from_str).collect();
@@ -156,13 +186,24 @@ async fn audited(file: &Path, key: &str) -> Vec<Value> {
             !text.contains("password-of") && !text.contains("secret"),
             "{text}"
         );
-        lines
-            .iter()
-            .any(|line| line["key"] == key)
-            .then_some(lines)
-            .ok_or(text)
+
+        if lines.iter().any(|line| line["key"] == key) {
+            Ok(lines)
+        } else {
+            Err(text)
+        }
     })
     .await
+}
+
+/// Joins the main fields of a line of the audit log with spaces.
+fn summarize_audit_line(line: &Value) -> String {
+    let fields = ["user", "action", "key", "detail", "outcome", "error"];
+    let words: Vec<&str> = fields
+        .iter()
+        .filter_map(|field| line[field].as_str())
+        .collect();
+    words.join(" ")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,34 +216,27 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         .start()
         .await;
     let url = node.endpoints();
-    let root = Person(&url, "root");
-    let ada = Person(&url, "ada");
-    Person(&url, "").add_users();
+    let root = Cli::new(&url, "root");
+    let ada = Cli::new(&url, "ada");
+    Cli::new(&url, "").add_users();
+
     ada.run("put app/a secret");
     ada.run("get app/a");
     ada.run("del app/ --prefix");
     ada.run("undo 3 --yes");
-    ada.fail("undo 2 --yes");
-    ada.fail("put other secret");
-    ada.fail("get other");
-    ada.fail("defrag");
-    Person(&url, "").fail("get app/a --user ada:secret");
-    Person(&url, "").fail("get app/a --user secret:x");
-    ada.fail("compact 2");
-    root.fail("member remove 1");
+    ada.run_expecting_error("undo 2 --yes");
+    ada.run_expecting_error("put other secret");
+    ada.run_expecting_error("get other");
+    ada.run_expecting_error("defrag");
+    Cli::new(&url, "").run_expecting_error("get app/a --user ada:secret");
+    Cli::new(&url, "").run_expecting_error("get app/a --user secret:x");
+    ada.run_expecting_error("compact 2");
+    root.run_expecting_error("member remove 1");
     root.run("put last secret");
 
-    let lines = audited(&file, "last").await;
-    let words = |line: &Value| {
-        let fields = ["user", "action", "key", "detail", "outcome", "error"];
-        let words: Vec<&str> = fields
-            .iter()
-            .filter_map(|field| line[field].as_str())
-            .collect();
-        words.join(" ")
-    };
-    let mut shown: Vec<String> = lines.iter().map(words).collect();
-    shown.dedup();
+    let lines = wait_for_audit_line(&file, "last").await;
+    let mut summaries: Vec<String> = lines.iter().map(summarize_audit_line).collect();
+    summaries.dedup();
     let expected = [
         "auth authentication enabled ok",
         "ada put app/a ok",
@@ -218,7 +252,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         "root MemberRemove member 1 refused member_not_found",
         "root put last ok",
     ];
-    assert_eq!(shown[shown.len() - expected.len()..], expected);
+    assert_eq!(summaries[summaries.len() - expected.len()..], expected);
     assert!(
         lines.iter().all(|line| line["address"] == "127.0.0.1"),
         "{lines:?}"
@@ -230,7 +264,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         fs::metadata(&file).map_err(|error| error.to_string())
     })
     .await;
-    audited(&file, "rotated").await;
+    wait_for_audit_line(&file, "rotated").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -247,7 +281,8 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         .start()
         .await;
     let url = node.endpoints();
-    Person(&url, "").run("put app/large/1 secret");
+    Cli::new(&url, "").run("put app/large/1 secret");
+
     let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
     let http = reqwest::Client::new();
     let usage = eventually("a busy client", || async {
@@ -255,14 +290,20 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
             .get(format!("{url}/v1/kv/app/large/1"))
             .header("x-forwarded-for", "192.0.2.7");
         assert_eq!(read.send().await.unwrap().status(), 200);
+
         let usage = client.usage().await.unwrap();
         let is_counted = usage
             .addresses
             .first()
             .is_some_and(|busy| busy.name == "192.0.2.7" && busy.reads_per_s > 0.0);
-        is_counted.then_some(usage).ok_or("not counted".to_owned())
+        if is_counted {
+            Ok(usage)
+        } else {
+            Err("not counted".to_owned())
+        }
     })
     .await;
+
     assert_eq!(
         (&*usage.prefixes[0].name, &*usage.users[0].name),
         ("app/large/", "")
@@ -273,60 +314,65 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         .map(|size| (&*size.prefix, size.keys, size.bytes))
         .collect();
     assert_eq!(largest, [("app/", 1, 17), ("app/large/", 1, 17)]);
-    assert!(Person(&url, "").run("top --once").contains("app/large/"));
+    assert!(Cli::new(&url, "").run("top --once").contains("app/large/"));
+
     eventually("a line for the read", || async {
-        let lines = audited(&file, "app/large/1").await;
-        let is_read = |line: &Value| {
+        let lines = wait_for_audit_line(&file, "app/large/1").await;
+        let has_read = lines.iter().any(|line| {
             line["action"] == "get"
                 && line["address"] == "192.0.2.7"
                 && line["through"] == "127.0.0.1"
-        };
-        lines
-            .iter()
-            .any(is_read)
-            .then_some(())
-            .ok_or(format!("{lines:?}"))
+        });
+        if has_read {
+            Ok(())
+        } else {
+            Err(format!("{lines:?}"))
+        }
     })
     .await;
 }
 
 #[tokio::test]
-async fn only_a_terminal_is_told_that_two_arguments_are_a_range() {
+async fn range_hint_for_two_arguments_is_shown_only_on_a_terminal() {
     let cluster = Launcher::new(1).start().await;
     let url = cluster.urls().remove(0);
-    let person = Person(&url, "");
-    person.run("role add readers");
+    let cli = Cli::new(&url, "");
+    cli.run("role add readers");
+
     for line in [
         "get alan turing",
         "role grant-permission readers read alan turing",
     ] {
-        assert_eq!(person.output(line).stderr, b"");
+        assert_eq!(cli.output(line).stderr, b"");
+
         // util-linux's `script` runs a command in a pseudoterminal.
         let command = format!("\"$PROGRAM\" {line} --endpoints {url} --command-timeout 60s");
         let mut script = Command::new("script");
         script
             .args(["-qec", &command, "/dev/null"])
             .env("PROGRAM", quorate_path());
-        let shown = String::from_utf8(script.run().stdout).unwrap();
+        let output = String::from_utf8(script.run().stdout).unwrap();
         assert!(
-            shown.contains(r#"all keys from "alan" up to "turing""#),
-            "{shown}"
+            output.contains(r#"all keys from "alan" up to "turing""#),
+            "{output}"
         );
     }
 }
 
 #[tokio::test]
-async fn an_unquoted_name_and_a_time_are_explained() {
+async fn accidental_range_and_parsed_time_are_reported_on_stderr() {
     let mut cluster = Launcher::new(1).prepare();
     cluster.nodes[0].start_again();
     cluster.ready().await;
     let url = cluster.urls().remove(0);
-    let person = Person(&url, "");
-    let printed = |line: &str| {
-        let output = person.output(line);
+    let cli = Cli::new(&url, "");
+
+    let stdout_and_stderr = |line: &str| {
+        let output = cli.output(line);
         assert!(output.status.success(), "{line}: {output:?}");
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
     };
+
     for key in [
         "names/by-name/ada",
         "names/by-name/grace",
@@ -334,10 +380,11 @@ async fn an_unquoted_name_and_a_time_are_explained() {
         "x1",
         "x2",
     ] {
-        person.run(&format!("put {key} 1"));
+        cli.run(&format!("put {key} 1"));
     }
-    assert_eq!(printed("del x1 x9 --range"), ["2\n", ""]);
-    let [deleted, warning] = printed("del names/by-name/alan turing");
+
+    assert_eq!(stdout_and_stderr("del x1 x9 --range"), ["2\n", ""]);
+    let [deleted, warning] = stdout_and_stderr("del names/by-name/alan turing");
     assert_eq!(deleted, "2\n");
     let range = r#"a range: 2 keys from "names/by-name/alan" up to "turing""#;
     assert!(
@@ -345,10 +392,10 @@ async fn an_unquoted_name_and_a_time_are_explained() {
         "{warning}"
     );
 
-    let history = person.history("names/ --prefix");
+    let history = cli.history("names/ --prefix");
     let time = history[0]["time"].as_str().unwrap();
     for command in ["undo", "revert names/ --prefix --to"] {
-        let [_, note] = printed(&format!("{command} {time} --dry-run"));
+        let [_, note] = stdout_and_stderr(&format!("{command} {time} --dry-run"));
         assert!(
             note.contains(&format!("note: the time is read as {time}\n")),
             "{note}"

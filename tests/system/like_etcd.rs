@@ -17,23 +17,23 @@ use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorat
 use quorate_oracle as oracle;
 use rcgen::{KeyPair, PKCS_RSA_SHA256, RsaKeySize};
 
-async fn status(url: &str) -> Result<u16, String> {
+async fn http_status(url: &str) -> Result<u16, String> {
     let response = reqwest::get(url).await.map_err(|error| error.to_string())?;
     Ok(response.status().as_u16())
 }
 
-async fn answers(url: &str, expected: u16) {
+async fn wait_for_status(url: &str, expected: u16) {
     eventually(url, || async {
-        match status(url).await? {
-            found if found == expected => Ok(()),
-            found => Err(format!("status {found}")),
+        match http_status(url).await? {
+            actual if actual == expected => Ok(()),
+            actual => Err(format!("status {actual}")),
         }
     })
     .await;
 }
 
 /// Flags that only the help of later releases of etcd lists.
-const LATER: [&str; 6] = [
+const NEWER_ETCD_FLAGS: [&str; 6] = [
     "log-format",
     "max-learners",
     "peer-client-cert-file",
@@ -48,6 +48,7 @@ fn all_flags_of_etcd_are_known() {
     if !oracle::is_installed() {
         return;
     }
+
     let help = Command::new(oracle::dir().join("etcd"))
         .arg("--help")
         .run()
@@ -62,8 +63,9 @@ fn all_flags_of_etcd_are_known() {
         })
         .collect();
     assert!(flags.len() > 80, "{help}");
+
     let node = kv_node::cli::Args::augment_args(clap::Command::new("node"));
-    let names = |arg: &clap::Arg| -> Vec<String> {
+    let flag_names = |arg: &clap::Arg| -> Vec<String> {
         let aliases = arg.get_all_aliases().unwrap_or_default();
         arg.get_long()
             .into_iter()
@@ -71,7 +73,7 @@ fn all_flags_of_etcd_are_known() {
             .map(str::to_owned)
             .collect()
     };
-    let known: BTreeSet<String> = node.get_arguments().flat_map(names).collect();
+    let known: BTreeSet<String> = node.get_arguments().flat_map(flag_names).collect();
     let unknown: Vec<_> = flags
         .iter()
         .filter(|flag| !known.contains(**flag))
@@ -79,19 +81,23 @@ fn all_flags_of_etcd_are_known() {
     assert!(unknown.is_empty(), "{unknown:?}");
 
     for arg in node.get_arguments().filter(|arg| !arg.is_hide_set()) {
-        let names = names(arg);
-        let is_etcds = names
+        let names = flag_names(arg);
+        let is_etcd_flag = names
             .iter()
-            .any(|name| flags.contains(&**name) || LATER.contains(&&**name));
-        let Some(name) = names.first().filter(|_| !is_etcds) else {
+            .any(|name| flags.contains(&**name) || NEWER_ETCD_FLAGS.contains(&&**name));
+        if is_etcd_flag {
+            continue;
+        }
+        let Some(name) = names.first() else {
             continue;
         };
+
         let line = ["--config-file=f".into(), format!("--{name}=1").into()];
-        let kept = rewrite(&node, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
+        let rewritten = rewrite(&node, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
         assert_eq!(
-            kept.len(),
+            rewritten.len(),
             2,
-            "{kept:?} lacks --{name}, which etcd does not have"
+            "{rewritten:?} lacks --{name}, which etcd does not have"
         );
     }
 }
@@ -99,7 +105,7 @@ fn all_flags_of_etcd_are_known() {
 /// Debian's unit runs /usr/bin/etcd with the variables in /etc/default/etcd, and waits for its
 /// notification.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_unit_with_variables_and_a_notification() {
+async fn systemd_unit_starts_a_node_and_receives_notifications() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = dir.path().join("etcd");
     symlink(quorate_path(), &etcd).unwrap();
@@ -109,8 +115,8 @@ async fn a_unit_with_variables_and_a_notification() {
         "{version:?}"
     );
 
-    let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
-    manager.set_read_timeout(Some(DEADLINE)).unwrap();
+    let notify_socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
+    notify_socket.set_read_timeout(Some(DEADLINE)).unwrap();
     let port = free_ports(2);
     let client = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", port + 1);
@@ -120,10 +126,11 @@ async fn a_unit_with_variables_and_a_notification() {
          ETCD_ENABLE_V2=false ETCD_STRICT_RECONFIG_CHECK=true NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC=200000; exec ./etcd"
     );
     let mut node = Process::shell("node", dir.path(), &script);
+
     let notifications = tokio::task::spawn_blocking(move || {
         let mut buffer = [0; 100];
         [(); 3].map(|()| {
-            let length = manager.recv(&mut buffer).unwrap();
+            let length = notify_socket.recv(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
         })
     });
@@ -131,7 +138,8 @@ async fn a_unit_with_variables_and_a_notification() {
         notifications.await.unwrap(),
         ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]
     );
-    answers(&format!("{client}/readyz"), 200).await;
+
+    wait_for_status(&format!("{client}/readyz"), 200).await;
     assert!(dir.path().join("data/wal").exists());
     assert!(node.terminate(DEADLINE).await.success());
 }
@@ -145,8 +153,10 @@ async fn a_notification_reaches_an_abstract_socket() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);
     let name = format!("quorate-test-{port}");
-    let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-    manager.set_read_timeout(Some(DEADLINE)).unwrap();
+    let notify_socket =
+        UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    notify_socket.set_read_timeout(Some(DEADLINE)).unwrap();
+
     let script = format!(
         "NOTIFY_SOCKET=@{name} exec {quorate} node --data-dir data --listen-client-urls http://127.0.0.1:{port} \
          --listen-peer-urls http://127.0.0.1:{}",
@@ -154,21 +164,23 @@ async fn a_notification_reaches_an_abstract_socket() {
         quorate = quorate_path()
     );
     let mut node = Process::shell("node", dir.path(), &script);
+
     let mut buffer = [0; 100];
-    let length = manager.recv(&mut buffer).unwrap();
+    let length = notify_socket.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"READY=1\n");
     assert!(node.terminate(DEADLINE).await.success());
 }
 
 /// The command and the probes of the static pod that kubeadm creates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_static_pod_of_kubeadm() {
+async fn kubeadm_static_pod_starts_and_passes_its_probes() {
     let dir = tempfile::tempdir().unwrap();
     quorate()
         .args(["certs", "pki"])
         .current_dir(dir.path())
         .run()
         .assert_success();
+
     let port = free_ports(3);
     let [client, peer, metrics] =
         [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
@@ -183,18 +195,20 @@ async fn the_static_pod_of_kubeadm() {
         quorate = quorate_path()
     );
     let mut node = Process::shell("node", dir.path(), &script);
+
     for probe in [
         "readyz",
         "livez",
         "health?exclude=NOSPACE&serializable=true",
         "metrics",
     ] {
-        answers(&format!("http://{metrics}/{probe}"), 200).await;
+        wait_for_status(&format!("http://{metrics}/{probe}"), 200).await;
     }
+
     // No certificate is needed there, so there are no data either.
     for path in ["v1/kv/?limit=1", "v1/cluster", "console/"] {
         assert_eq!(
-            status(&format!("http://{metrics}/{path}")).await,
+            http_status(&format!("http://{metrics}/{path}")).await,
             Ok(404),
             "{path}"
         );
@@ -204,20 +218,21 @@ async fn the_static_pod_of_kubeadm() {
 
 /// The variables that Bitnami's chart and its container set for three members. Some are not etcd's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_variables_of_bitnamis_chart() {
+async fn bitnami_chart_variables_start_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
     symlink(quorate_path(), dir.path().join("etcd")).unwrap();
     let key = KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048).unwrap();
     std::fs::write(dir.path().join("jwt-token.pem"), key.serialize_pem()).unwrap();
+
     let port = free_ports(6);
-    let url = |at| format!("http://127.0.0.1:{}", port + at);
+    let url = |index| format!("http://127.0.0.1:{}", port + index);
     let cluster = format!("etcd-0={},etcd-1={},etcd-2={}", url(3), url(4), url(5));
-    let mut members = [0, 1, 2].map(|at| {
-        let client = url(at);
-        let peer = url(3 + at);
+    let mut members = [0, 1, 2].map(|index| {
+        let client = url(index);
+        let peer = url(3 + index);
         let script = format!(
             "export ETCD_ON_K8S=yes ETCD_START_FROM_SNAPSHOT=no ETCD_CLUSTER_DOMAIN=etcd-headless.default.svc.cluster.local \
-             ETCD_NAME=etcd-{at} ETCD_DATA_DIR=data-{at} ETCD_LOG_LEVEL=info \
+             ETCD_NAME=etcd-{index} ETCD_DATA_DIR=data-{index} ETCD_LOG_LEVEL=info \
              ETCD_AUTH_TOKEN=jwt,priv-key=jwt-token.pem,sign-method=RS256,ttl=10m \
              ETCD_ADVERTISE_CLIENT_URLS={client},http://etcd.default.svc.cluster.local:2379 \
              ETCD_LISTEN_CLIENT_URLS={client} ETCD_INITIAL_ADVERTISE_PEER_URLS={peer} ETCD_LISTEN_PEER_URLS={peer} \
@@ -226,16 +241,18 @@ async fn the_variables_of_bitnamis_chart() {
              ETCD_AUTO_TLS=false ETCD_PEER_AUTO_TLS=false ETCD_CLIENT_CERT_AUTH=false ETCD_CERT_FILE= ETCD_KEY_FILE= \
              ETCD_TRUSTED_CA_FILE= ETCD_CONF_FILE=etcd.yaml; exec ./etcd"
         );
-        Process::shell(&format!("etcd-{at}"), dir.path(), &script)
+        Process::shell(&format!("etcd-{index}"), dir.path(), &script)
     });
-    for at in 0..3 {
-        answers(&format!("{}/readyz", url(at)), 200).await;
+
+    for index in 0..3 {
+        wait_for_status(&format!("{}/readyz", url(index)), 200).await;
     }
     let log = members[0].log();
     assert!(
         log.contains("have no effect: ") && log.contains("ETCD_ON_K8S"),
         "{log}"
     );
+
     // The chart's container then creates the user root, whose tokens are signed with the key.
     let client = format!("{} --endpoints", quorate_path());
     let first = url(0);
@@ -250,29 +267,32 @@ async fn the_variables_of_bitnamis_chart() {
         "{}",
         login.log()
     );
+
     for member in &mut members {
         assert!(member.terminate(DEADLINE).await.success());
     }
 }
 
-fn readiness(socket: &Path) -> Result<(), String> {
-    let answer = || {
-        let mut stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(Some(DEADLINE))?;
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        io::Result::Ok(answer)
-    };
-    match answer() {
-        Ok(answer) if answer.starts_with("HTTP/1.0 200") => Ok(()),
-        answer => Err(format!("{answer:?}")),
+fn request_readyz(socket: &Path) -> io::Result<String> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(DEADLINE))?;
+    stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}
+
+fn check_readiness(socket: &Path) -> Result<(), String> {
+    match request_readyz(socket) {
+        Ok(response) if response.starts_with("HTTP/1.0 200") => Ok(()),
+        result => Err(format!("{result:?}")),
     }
 }
 
 /// Two members create their own certificates, and serve clients on a Unix socket, too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn own_certificates_and_a_unix_socket() {
+async fn members_with_auto_tls_serve_on_a_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(4);
     let url = |offset| format!("https://127.0.0.1:{}", port + offset);
@@ -286,13 +306,15 @@ async fn own_certificates_and_a_unix_socket() {
         );
         Process::shell(name, dir.path(), &script)
     };
-    let mut a = start("a", url(0), url(2));
-    let _b = start("b", url(1), url(3));
+    let mut node_a = start("a", url(0), url(2));
+    let _node_b = start("b", url(1), url(3));
+
     let socket = dir.path().join("a.sock");
-    let is_ready = || async { readiness(&socket) };
+    let is_ready = || async { check_readiness(&socket) };
     eventually("a.sock", is_ready).await;
     let mode = socket.metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o770, "as the umask says");
+
     quorate()
         .args(["put", "greeting", "hello", "--endpoints", &url(0)])
         .args(["--cacert", "a/fixtures/client/cert.pem"])
@@ -300,10 +322,10 @@ async fn own_certificates_and_a_unix_socket() {
         .run()
         .assert_success();
 
-    a.kill();
+    node_a.kill();
     assert!(socket.exists());
-    a.start_again();
+    node_a.start_again();
     eventually("a.sock after a crash", is_ready).await;
-    assert!(a.terminate(DEADLINE).await.success());
+    assert!(node_a.terminate(DEADLINE).await.success());
     assert!(!socket.exists());
 }

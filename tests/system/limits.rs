@@ -22,23 +22,23 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Timeout for the balancer to notice that calls were cancelled.
-const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+const CANCELLATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Another address of this machine than that of the ordinary client.
 const ANOTHER_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Large enough to fill the buffers of a stream.
-const LARGE: usize = 1 << 20;
+const LARGE_VALUE_BYTES: usize = 1 << 20;
 
 fn put_of_size(key: &str, bytes: usize) -> PutRequest {
     put_request(key, vec![b'x'; bytes])
 }
 
 /// The message without its last byte.
-fn half(message: &Bytes) -> Bytes {
+fn without_last_byte(message: &Bytes) -> Bytes {
     message.slice(..message.len() - 1)
 }
 
 /// A request to watch all keys with a prefix.
-fn watch(key: &str, start_revision: i64) -> Bytes {
+fn watch_frame(key: &str, start_revision: i64) -> Bytes {
     let create = WatchCreateRequest {
         key: key.to_owned().into(),
         range_end: prefix_end(key.as_bytes()),
@@ -50,7 +50,7 @@ fn watch(key: &str, start_revision: i64) -> Bytes {
     })
 }
 
-fn range(key: &str) -> Bytes {
+fn range_frame(key: &str) -> Bytes {
     framed(&RangeRequest {
         key: key.to_owned().into(),
         ..Default::default()
@@ -60,7 +60,7 @@ fn range(key: &str) -> Bytes {
 /// One node behind a balancer that waits long for health checks. On a busy machine, a node that is
 /// not optimized needs more than the default for thousands of calls. The balancer would then take
 /// it for frozen, and close the connection that all clients share.
-async fn system() -> System {
+async fn start_system() -> System {
     System::start_with_balancer_flags(1, &["--check-timeout", "60s"]).await
 }
 
@@ -74,178 +74,204 @@ fn long_timeout_client(url: String) -> Client {
 }
 
 /// Checks that an ordinary client can write and read.
-async fn is_served(client: &Client, what: &str) {
+async fn assert_served(client: &Client, context: &str) {
     for number in 0..5 {
         let key = format!("ordinary/{number}");
         client
             .put(put_of_size(&key, 10))
             .await
-            .unwrap_or_else(|error| panic!("{what}: {error}"));
-        let found = client.range(RangeRequest {
+            .unwrap_or_else(|error| panic!("{context}: {error}"));
+
+        let response = client.range(RangeRequest {
             key: key.into(),
             ..Default::default()
         });
-        let found = found
+        let response = response
             .await
-            .unwrap_or_else(|error| panic!("{what}: {error}"));
-        assert_eq!(found.kvs.len(), 1);
+            .unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(response.kvs.len(), 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_of_the_balancer_stops_no_other() {
-    let system = system().await;
+async fn misbehaving_client_of_the_balancer_does_not_block_others() {
+    let system = start_system().await;
     let address = system.kv_address();
-    let ordinary = long_timeout_client(format!("http://{address}"));
+    let ordinary_client = long_timeout_client(format!("http://{address}"));
     for number in 0..8 {
-        ordinary
-            .put(put_of_size(&format!("large/{number}"), LARGE))
+        ordinary_client
+            .put(put_of_size(&format!("large/{number}"), LARGE_VALUE_BYTES))
             .await
             .unwrap();
     }
-    is_served(&ordinary, "alone").await;
+    assert_served(&ordinary_client, "alone").await;
 
-    let mut careless = Attacker::connect_from(ANOTHER_HOST, &address).await;
-    let mut held = Vec::new();
+    let mut attacker = Attacker::connect_from(ANOTHER_HOST, &address).await;
+    let mut open_calls = Vec::new();
     for _ in 0..60 {
-        held.push(careless.call(WATCH, watch("large/", 1), &[]).await);
-        let mut read = careless.call(RANGE, range("large/1"), &[]).await;
+        open_calls.push(attacker.call(WATCH, watch_frame("large/", 1), &[]).await);
+        let mut read = attacker.call(RANGE, range_frame("large/1"), &[]).await;
         read.end();
-        held.push(read);
+        open_calls.push(read);
     }
-    is_served(&ordinary, "with unread responses").await;
+    assert_served(&ordinary_client, "with unread responses").await;
 
     for _ in 0..200 {
-        held.push(
-            careless
-                .call(PUT, half(&framed(&put_of_size("half", LARGE))), &[])
+        open_calls.push(
+            attacker
+                .call(
+                    PUT,
+                    without_last_byte(&framed(&put_of_size("half", LARGE_VALUE_BYTES))),
+                    &[],
+                )
                 .await,
         );
     }
-    is_served(&ordinary, "with incomplete puts").await;
+    assert_served(&ordinary_client, "with incomplete puts").await;
 
     // Without events: the node may cancel a large response that is not read.
-    let quiet = careless.call(WATCH, watch("nothing", 0), &[]).await;
+    let idle_watch = attacker.call(WATCH, watch_frame("nothing", 0), &[]).await;
     for _ in 0..3_000 {
-        careless.call(RANGE, range("small"), &[]).await.cancel();
+        attacker
+            .call(RANGE, range_frame("small"), &[])
+            .await
+            .cancel();
     }
-    is_served(&ordinary, "with cancelled reads").await;
+    assert_served(&ordinary_client, "with cancelled reads").await;
+
     // Cancelled calls count until the balancer has noticed.
-    let began = Instant::now();
-    while let refused = read(&mut careless).await
-        && !refused.is_empty()
+    let started = Instant::now();
+    while let error = read_error(&mut attacker).await
+        && !error.is_empty()
     {
         assert!(
-            began.elapsed() < NOTICED_WITHIN,
-            "the connection no longer works: {refused}"
+            started.elapsed() < CANCELLATION_TIMEOUT,
+            "the connection no longer works: {error}"
         );
     }
-    let (status, created) = quiet.answer().await;
+
+    let (status, created) = idle_watch.answer().await;
     assert!(
         created.len() > 5,
         "the watch on the connection no longer works: {status}"
     );
 
-    drop((careless, held));
+    drop((attacker, open_calls));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_many_watches_of_one_client_do_not_affect_others() {
-    let system = system().await;
+    let system = start_system().await;
     let node = system.cluster.urls()[0]
         .trim_start_matches("http://")
         .to_owned();
     let cases = [(system.kv_address(), 1_024, 3_000), (node, 4_096, 9_000)];
-    for (address, had, asked) in cases {
-        let mut greedy = Attacker::connect(&address).await;
+    for (address, accepted_min, attempts) in cases {
+        let mut attacker = Attacker::connect(&address).await;
         let mut watches = Vec::new();
-        for number in 0..asked {
-            if number == had {
+        for number in 0..attempts {
+            if number == accepted_min {
                 assert_eq!(
-                    read(&mut greedy).await,
+                    read_error(&mut attacker).await,
                     "",
-                    "{address} must accept {had} watches"
+                    "{address} must accept {accepted_min} watches"
                 );
             }
-            watches.push(greedy.call(WATCH, watch("nothing", 0), &[]).await);
+            watches.push(attacker.call(WATCH, watch_frame("nothing", 0), &[]).await);
         }
-        let refused = read(&mut greedy).await;
+
+        let error = read_error(&mut attacker).await;
         assert!(
-            refused.starts_with("8 quorate: too many concurrent requests"),
-            "{address}: {refused}"
+            error.starts_with("8 quorate: too many concurrent requests"),
+            "{address}: {error}"
         );
+
         let mut other = Attacker::connect_from(ANOTHER_HOST, &address).await;
-        assert_eq!(read(&mut other).await, "", "another client of {address}");
+        assert_eq!(
+            read_error(&mut other).await,
+            "",
+            "another client of {address}"
+        );
     }
 }
 
 /// The error of a small read, or an empty string if it succeeds.
-async fn read(client: &mut Attacker) -> String {
-    let mut read = client.call(RANGE, range("small"), &[]).await;
+async fn read_error(client: &mut Attacker) -> String {
+    let mut read = client.call(RANGE, range_frame("small"), &[]).await;
     read.end();
     read.answer().await.0
 }
 
 /// Number of values that are watched.
-const VALUES: usize = 32;
+const VALUE_COUNT: usize = 32;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_leave_unfinished_costs_a_node_little() {
-    let system = system().await;
+async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
+    let system = start_system().await;
     let client = system.client();
-    for number in 0..VALUES {
+    for number in 0..VALUE_COUNT {
         client
-            .put(put_of_size(&format!("large/{number}"), LARGE / 8))
+            .put(put_of_size(
+                &format!("large/{number}"),
+                LARGE_VALUE_BYTES / 8,
+            ))
             .await
             .unwrap();
     }
     let address = system.cluster.urls()[0]
         .trim_start_matches("http://")
         .to_owned();
-    let before = system.cluster.nodes[0].memory_mb();
+    let baseline_mb = system.cluster.nodes[0].memory_mb();
 
-    let mut careless = Attacker::connect(&address).await;
+    let mut attacker = Attacker::connect(&address).await;
     let mut unread = Vec::new();
     for _ in 0..1_000 {
-        unread.push(careless.call(WATCH, watch("large/", 1), &[]).await);
+        unread.push(attacker.call(WATCH, watch_frame("large/", 1), &[]).await);
     }
-    is_served(client, "with 1,000 unread watches").await;
+    assert_served(client, "with 1,000 unread watches").await;
+
     // This watch begins last. Once it has received all events, the others have had their turn.
-    let all = WatchCreateRequest {
+    let request = WatchCreateRequest {
         key: "large/".into(),
         range_end: prefix_end(b"large/"),
         start_revision: 1,
         ..Default::default()
     };
-    let mut last = client.watch(all).await.unwrap();
+    let mut last_watch = client.watch(request).await.unwrap();
     let mut received = 0;
-    while received < VALUES {
-        if let WatchItem::Events { events, .. } = last.next().await.unwrap().unwrap() {
+    while received < VALUE_COUNT {
+        if let WatchItem::Events { events, .. } = last_watch.next().await.unwrap().unwrap() {
             received += events.len();
         }
     }
-    let with_watches = system.cluster.nodes[0].memory_mb();
-    println!("1,000 unread watches: from {before} to {with_watches} MB");
-    assert!(
-        with_watches < before + 600,
-        "from {before} to {with_watches} MB"
-    );
-    drop((careless, unread));
 
-    let mut careless = Attacker::connect(&address).await;
+    let with_watches_mb = system.cluster.nodes[0].memory_mb();
+    println!("1,000 unread watches: from {baseline_mb} to {with_watches_mb} MB");
+    assert!(
+        with_watches_mb < baseline_mb + 600,
+        "from {baseline_mb} to {with_watches_mb} MB"
+    );
+    drop((attacker, unread));
+
+    let mut attacker = Attacker::connect(&address).await;
     let mut puts = Vec::new();
     for _ in 0..200 {
         puts.push(
-            careless
-                .call(PUT, half(&framed(&put_of_size("half", LARGE))), &[])
+            attacker
+                .call(
+                    PUT,
+                    without_last_byte(&framed(&put_of_size("half", LARGE_VALUE_BYTES))),
+                    &[],
+                )
                 .await,
         );
     }
-    is_served(client, "with 200 incomplete puts").await;
+    assert_served(client, "with 200 incomplete puts").await;
     println!(
         "200 incomplete puts: {} MB",
         system.cluster.nodes[0].memory_mb()
     );
+
     for put in puts {
         let (status, _) = put.answer().await;
         assert_eq!(status, "4 the%20request%20did%20not%20arrive%20in%20time");
@@ -258,10 +284,10 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
 
 /// A node with a limit of 1,024 open files gets 1,200 silent connections on each port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_connections_leave_files_for_log_and_store() {
+async fn idle_connections_do_not_exhaust_file_descriptors() {
     let dir = tempfile::tempdir().unwrap();
-    let clients = free_ports(2);
-    let peers = free_ports(2) + 1;
+    let client_port = free_ports(2);
+    let peer_port = free_ports(2) + 1;
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let args = [
         "-c",
@@ -271,13 +297,14 @@ async fn silent_connections_leave_files_for_log_and_store() {
         "--data-dir",
         &dir.path().join("data").display().to_string(),
         "--listen-client-urls",
-        &url(clients),
+        &url(client_port),
         "--listen-peer-urls",
-        &url(peers),
+        &url(peer_port),
     ]
     .map(ToOwned::to_owned);
+
     let mut node = Process::start_program(Path::new("/bin/sh"), "node", dir.path(), args.to_vec());
-    let client = long_timeout_client(url(clients));
+    let client = long_timeout_client(url(client_port));
     eventually("a node", || async {
         client
             .put(put_of_size("first", 10))
@@ -287,29 +314,34 @@ async fn silent_connections_leave_files_for_log_and_store() {
     .await;
 
     kv_serve::raise_open_files();
-    let mut silent = Vec::new();
-    for port in [clients, peers] {
+    let mut idle_connections = Vec::new();
+    for port in [client_port, peer_port] {
         for _ in 0..1_200 {
-            silent.push(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
+            idle_connections.push(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
         }
     }
-    let began = Instant::now();
+
+    let started = Instant::now();
     // Enough data for several segments of the log and several files of the store.
     for _ in 0..100 {
-        client.put(put_of_size("large", LARGE)).await.unwrap();
+        client
+            .put(put_of_size("large", LARGE_VALUE_BYTES))
+            .await
+            .unwrap();
     }
-    let fresh = long_timeout_client(url(clients));
-    is_served(&fresh, "with 2,400 silent connections").await;
+    let new_client = long_timeout_client(url(client_port));
+    assert_served(&new_client, "with 2,400 silent connections").await;
     assert!(node.check());
     println!(
         "{:?} for 100 large puts\n{}",
-        began.elapsed(),
+        started.elapsed(),
         node.log_tail()
     );
-    for mut stream in silent {
-        let mut said = [0; 100];
-        let ended = tokio::time::timeout(Duration::from_secs(30), stream.read(&mut said));
+
+    for mut stream in idle_connections {
+        let mut buffer = [0; 100];
+        let closed = tokio::time::timeout(Duration::from_secs(30), stream.read(&mut buffer));
         // Either the end of the stream or a reset.
-        let _ = ended.await.expect("a silent connection is closed");
+        let _ = closed.await.expect("a silent connection is closed");
     }
 }

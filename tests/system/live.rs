@@ -8,27 +8,28 @@ use quorate_harness::{Browser, DEADLINE, Listener, Outcome, System, eventually};
 
 /// Registers a name, with retries, and waits until every listener has received it. The next event
 /// must contain only this name.
-async fn register_and_hear(browser: &Browser, listeners: &mut [Listener], name: &str) {
+async fn register_and_expect_event(browser: &Browser, listeners: &mut [Listener], name: &str) {
     let registering = async { while let Outcome::TryAgain(_) = browser.register(name).await {} };
     tokio::time::timeout(DEADLINE, registering)
         .await
         .unwrap_or_else(|_| panic!("{name} was not registered"));
-    let registered = Instant::now();
+
+    let registered_at = Instant::now();
     for listener in listeners {
-        let heard = tokio::time::timeout(DEADLINE, listener.next()).await;
+        let event = tokio::time::timeout(DEADLINE, listener.next()).await;
         assert_eq!(
-            heard.unwrap_or_else(|_| panic!("{name} was not shown")),
+            event.unwrap_or_else(|_| panic!("{name} was not shown")),
             [name]
         );
     }
     println!(
         "{name} shown {:?} after its registration",
-        registered.elapsed()
+        registered_at.elapsed()
     );
 }
 
 /// Waits until the balancer knows exactly `count` web apps, and all of them are usable.
-async fn web_apps(system: &System, count: usize) {
+async fn wait_for_web_apps(system: &System, count: usize) {
     eventually(&format!("{count} web apps"), || async {
         match system.web_apps().await? {
             (known, usable) if known == count && usable == count as u64 => Ok(()),
@@ -39,64 +40,68 @@ async fn web_apps(system: &System, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_pages_show_every_name_once_whatever_dies() {
+async fn open_pages_show_every_name_once_despite_node_and_web_app_failures() {
     let mut system = System::start(3).await;
-    web_apps(&system, 2).await;
+    wait_for_web_apps(&system, 2).await;
     let browser = system.browser();
+
     // The balancer distributes the pages over the instances.
     let mut pages = Vec::new();
     for _ in 0..4 {
         pages.push(browser.listen().await);
     }
-    register_and_hear(&browser, &mut pages, "Ada").await;
+    register_and_expect_event(&browser, &mut pages, "Ada").await;
 
     let leader = system.cluster.leader().await;
     system.cluster.nodes[leader].kill();
-    register_and_hear(&browser, &mut pages, "Grace").await;
+    register_and_expect_event(&browser, &mut pages, "Grace").await;
 
     // The pages of a dead web app reconnect to the other one. The balancer removes the dead one
     // when its lease expires.
     system.web[0].kill();
-    register_and_hear(&browser, &mut pages, "Barbara").await;
-    web_apps(&system, 1).await;
-    register_and_hear(&browser, &mut pages, "Frances").await;
+    register_and_expect_event(&browser, &mut pages, "Barbara").await;
+    wait_for_web_apps(&system, 1).await;
+    register_and_expect_event(&browser, &mut pages, "Frances").await;
 
     // A new web app is discovered automatically.
     system.web[0].start_again();
-    web_apps(&system, 2).await;
-    register_and_hear(&browser, &mut pages, "Katherine").await;
+    wait_for_web_apps(&system, 2).await;
+    register_and_expect_event(&browser, &mut pages, "Katherine").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn web_apps_come_back_after_everything_was_deleted() {
+async fn web_apps_announce_themselves_again_after_all_keys_are_deleted() {
     let system = System::start(1).await;
-    web_apps(&system, 2).await;
+    wait_for_web_apps(&system, 2).await;
+
     let client = system.client();
-    let everything = DeleteRangeRequest {
+    let delete_all = DeleteRangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
         ..Default::default()
     };
-    let deleted = client.delete_range(everything).await.unwrap();
+    let deleted = client.delete_range(delete_all).await.unwrap();
     let deleted_at = deleted.header.unwrap().revision;
-    let announced = RangeRequest {
+
+    let new_announcements = RangeRequest {
         key: "services/webapp/".into(),
         range_end: prefix_end(b"services/webapp/"),
         min_create_revision: deleted_at + 1,
         ..Default::default()
     };
     eventually("both announced again", || async {
-        let found = client
-            .range(announced.clone())
+        let response = client
+            .range(new_announcements.clone())
             .await
             .map_err(|e| e.to_string())?;
-        match found.count {
+        match response.count {
             2 => Ok(()),
             other => Err(format!("{other} are announced")),
         }
     })
     .await;
-    web_apps(&system, 2).await;
+
+    wait_for_web_apps(&system, 2).await;
     let registering =
         async { while let Outcome::TryAgain(_) = system.browser().register("Ada").await {} };
     tokio::time::timeout(DEADLINE, registering).await.unwrap();

@@ -12,14 +12,14 @@ use quorate_oracle as oracle;
 use crate::etcdctl::{populate, target::Target};
 
 /// etcd's errors once it rejects writes.
-const STOPPED: [&str; 2] = [
+const WRITES_REJECTED_ERRORS: [&str; 2] = [
     "etcdserver: mvcc: database space exceeded",
     "etcdserver: corrupt cluster",
 ];
 /// How many writes the new cluster must accept.
-const WRITES_AFTER: usize = 20;
+const WRITES_AFTER_CUTOVER: usize = 20;
 
-fn client(target: &Target, user: &str) -> Client {
+fn connect(target: &Target, user: &str) -> Client {
     let credentials = Some(Credentials::new(user, None));
     let config = Config::new([target.endpoint()]);
     Client::new(Config {
@@ -31,18 +31,27 @@ fn client(target: &Target, user: &str) -> Client {
 
 /// Writes to etcd until it rejects that, and then to the new cluster. Returns the revision of each
 /// acknowledged write by its number, and how many of them went to etcd.
-async fn write(etcd: Client, new: Client, is_over: &AtomicBool) -> (Vec<i64>, usize) {
+async fn write_across_cutover(
+    etcd: Client,
+    destination: Client,
+    is_finished: &AtomicBool,
+) -> (Vec<i64>, usize) {
     let mut revisions = Vec::new();
     loop {
         match put(&etcd, "written", revisions.len().to_string()).await {
             Ok(revision) => revisions.push(revision),
-            Err(Error::Rejected { message, .. }) if STOPPED.contains(&&*message) => break,
+            Err(Error::Rejected { message, .. }) if WRITES_REJECTED_ERRORS.contains(&&*message) => {
+                break;
+            }
             Err(error) => panic!("{error}"),
         }
     }
-    let moved = revisions.len();
-    while !is_over.load(Ordering::SeqCst) || revisions.len() < moved + WRITES_AFTER {
-        match put(&new, "written", revisions.len().to_string()).await {
+
+    let etcd_writes = revisions.len();
+    while !is_finished.load(Ordering::SeqCst)
+        || revisions.len() < etcd_writes + WRITES_AFTER_CUTOVER
+    {
+        match put(&destination, "written", revisions.len().to_string()).await {
             Ok(revision) => revisions.push(revision),
             Err(Error::Rejected { message, .. }) if message.contains("is a standby") => {
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -50,10 +59,10 @@ async fn write(etcd: Client, new: Client, is_over: &AtomicBool) -> (Vec<i64>, us
             Err(error) => panic!("{error}"),
         }
     }
-    (revisions, moved)
+    (revisions, etcd_writes)
 }
 
-fn migrate(etcd: &Target, new: &Target) -> Vec<String> {
+fn migrate_args(etcd: &Target, destination: &Target) -> Vec<String> {
     let args = [
         "migrate",
         "--user",
@@ -61,7 +70,7 @@ fn migrate(etcd: &Target, new: &Target) -> Vec<String> {
         "--from",
         &etcd.endpoint(),
         "--endpoints",
-        &new.endpoint(),
+        &destination.endpoint(),
     ];
     args.map(str::to_owned).into()
 }
@@ -71,22 +80,25 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     if !oracle::is_installed() {
         return;
     }
-    let (etcd, new) = tokio::join!(Target::start_etcd(1), Target::start_nodes(3));
+
+    let (etcd, destination) = tokio::join!(Target::start_etcd(1), Target::start_nodes(3));
     let etcd = populate(etcd).await;
-    let old_client = client(&etcd, "root:secret");
-    let new_client = client(&new, "root:secret");
-    let filled = old_client
-        .range(all(0))
+    let old_client = connect(&etcd, "root:secret");
+    let new_client = connect(&destination, "root:secret");
+    let filled_revision = old_client
+        .range(all_keys_request(0))
         .await
         .unwrap()
         .header
         .unwrap()
         .revision;
-    let is_over = &AtomicBool::new(false);
-    let moving = async {
+
+    let is_finished = &AtomicBool::new(false);
+    let migration = async {
         let dir = tempfile::tempdir().unwrap();
         // The first attempt is interrupted while it follows etcd.
-        let mut first = Process::start("migrate", dir.path(), migrate(&etcd, &new));
+        let mut first_attempt =
+            Process::start("migrate", dir.path(), migrate_args(&etcd, &destination));
         eventually("following", || async {
             let standby = new_client
                 .standby()
@@ -94,33 +106,43 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
                 .map_err(|error| error.to_string())?;
             let is_following =
                 standby.source.is_some() && standby.revision > standby.backup_revision;
-            is_following.then_some(()).ok_or(format!("{standby:?}"))
+            if is_following {
+                Ok(())
+            } else {
+                Err(format!("{standby:?}"))
+            }
         })
         .await;
-        first.kill();
-        let refused = client(&new, "root:secret").range(all(0)).await.unwrap_err();
-        assert!(refused.to_string().contains("is a standby"), "{refused}");
+        first_attempt.kill();
+        let error = connect(&destination, "root:secret")
+            .range(all_keys_request(0))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("is a standby"), "{error}");
 
-        let with = async |flag: &str| {
+        let migrate_with = async |flag: &str| {
             quorate()
-                .args(migrate(&etcd, &new))
+                .args(migrate_args(&etcd, &destination))
                 .arg(flag)
                 .run_async()
                 .await
         };
-        with("--abandon").await.assert_success();
+        migrate_with("--abandon").await.assert_success();
+
         // The second one follows etcd until a third one has moved the clients.
-        let mut second = Process::start("second", dir.path(), migrate(&etcd, &new));
-        second.until_logged("Following etcd").await;
+        let mut second_attempt =
+            Process::start("second", dir.path(), migrate_args(&etcd, &destination));
+        second_attempt.until_logged("Following etcd").await;
+
         let compaction = CompactionRequest {
-            revision: filled,
+            revision: filled_revision,
             physical: false,
         };
         old_client.compact(compaction).await.unwrap();
         eventually("the copy is compacted as well", || async {
             let before = RangeRequest {
                 serializable: true,
-                ..all(filled - 1)
+                ..all_keys_request(filled_revision - 1)
             };
             match new_client.range(before).await {
                 Err(error) if error.to_string().contains("has been compacted") => Ok(()),
@@ -128,33 +150,39 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
             }
         })
         .await;
-        let moved = with("--cutover").await;
-        is_over.store(true, Ordering::SeqCst);
-        assert!(moved.status.success(), "{moved:?}");
-        println!("{}", String::from_utf8_lossy(&moved.stdout));
-        let ended = second.wait_for_exit(DEADLINE).await;
-        assert!(ended.success(), "{}", second.log());
+
+        let cutover = migrate_with("--cutover").await;
+        is_finished.store(true, Ordering::SeqCst);
+        assert!(cutover.status.success(), "{cutover:?}");
+        println!("{}", String::from_utf8_lossy(&cutover.stdout));
+        let status = second_attempt.wait_for_exit(DEADLINE).await;
+        assert!(status.success(), "{}", second_attempt.log());
     };
-    let ((revisions, moved), ()) = tokio::join!(
-        write(old_client.clone(), new_client.clone(), is_over),
-        moving
+    let ((revisions, etcd_writes), ()) = tokio::join!(
+        write_across_cutover(old_client.clone(), new_client.clone(), is_finished),
+        migration
     );
 
     // Every acknowledged write is there, at its revision, and none is missing in between.
-    let first = revisions[0];
-    let expected: Vec<i64> = (first..).take(revisions.len()).collect();
-    assert_eq!(revisions, expected, "{moved} writes went to etcd");
+    let first_revision = revisions[0];
+    let expected: Vec<i64> = (first_revision..).take(revisions.len()).collect();
+    assert_eq!(revisions, expected, "{etcd_writes} writes went to etcd");
     for (number, &revision) in revisions.iter().enumerate().step_by(7) {
-        assert_eq!(value(&new_client, revision).await, number.to_string());
+        assert_eq!(
+            read_value_at(&new_client, revision).await,
+            number.to_string()
+        );
     }
-    let last = revisions[moved - 1];
-    let [before, after] = [&old_client, &new_client].map(|client| client.range(all(last)));
+
+    let last_etcd_revision = revisions[etcd_writes - 1];
+    let [before, after] =
+        [&old_client, &new_client].map(|client| client.range(all_keys_request(last_etcd_revision)));
     assert_eq!(before.await.unwrap().kvs, after.await.unwrap().kvs);
     let [before, after] = [&old_client, &new_client].map(Client::lease_leases);
     assert_eq!(before.await.unwrap().leases, after.await.unwrap().leases);
 
     // Users keep their passwords and permissions.
-    let ann = client(&new, "ann:pass");
+    let ann = connect(&destination, "ann:pass");
     let get = |key: &'static str| RangeRequest {
         key: key.into(),
         ..RangeRequest::default()
@@ -170,14 +198,17 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     if !oracle::is_installed() {
         return;
     }
-    let (etcd, new) = tokio::join!(Target::start_etcd(1), Target::start_nodes(1));
-    let old_client = client(&etcd, "root:secret");
-    let new_client = client(&new, "root:secret");
+
+    let (etcd, destination) = tokio::join!(Target::start_etcd(1), Target::start_nodes(1));
+    let old_client = connect(&etcd, "root:secret");
+    let new_client = connect(&destination, "root:secret");
     put(&old_client, "deleted", "").await.unwrap();
+
     let dir = tempfile::tempdir().unwrap();
-    let mut first = Process::start("migrate", dir.path(), migrate(&etcd, &new));
-    first.until_logged("Following etcd").await;
-    first.kill();
+    let mut first_attempt =
+        Process::start("migrate", dir.path(), migrate_args(&etcd, &destination));
+    first_attempt.until_logged("Following etcd").await;
+    first_attempt.kill();
 
     let deletion = DeleteRangeRequest {
         key: "deleted".into(),
@@ -196,21 +227,22 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     };
     old_client.compact(compaction).await.unwrap();
     put(&old_client, "later", "").await.unwrap();
-    let moved = quorate()
-        .args(migrate(&etcd, &new))
+
+    let cutover = quorate()
+        .args(migrate_args(&etcd, &destination))
         .arg("--cutover")
         .run_async()
         .await;
-    if moved.status.success() {
-        let keys = new_client.range(all(0)).await.unwrap().kvs;
+    if cutover.status.success() {
+        let keys = new_client.range(all_keys_request(0)).await.unwrap().kvs;
         assert_eq!(keys.len(), 1, "{keys:?}");
     } else {
-        let error = String::from_utf8_lossy(&moved.stderr);
+        let error = String::from_utf8_lossy(&cutover.stderr);
         assert!(error.contains("has compacted the history"), "{error}");
     }
 }
 
-fn all(revision: i64) -> RangeRequest {
+fn all_keys_request(revision: i64) -> RangeRequest {
     RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -219,7 +251,7 @@ fn all(revision: i64) -> RangeRequest {
     }
 }
 
-async fn value(client: &Client, revision: i64) -> Bytes {
+async fn read_value_at(client: &Client, revision: i64) -> Bytes {
     let request = RangeRequest {
         key: "written".into(),
         revision,

@@ -24,7 +24,7 @@ const COMMANDS: [&str; 14] = [
     "history kept",
 ];
 
-fn client(endpoint: &str, request_timeout: Duration) -> Client {
+fn connect(endpoint: &str, request_timeout: Duration) -> Client {
     let config = Config {
         request_timeout,
         ..Config::new([endpoint])
@@ -32,33 +32,35 @@ fn client(endpoint: &str, request_timeout: Duration) -> Client {
     Client::new(config).unwrap()
 }
 
-async fn exits_with_5(words: &str, endpoint: &str) {
+async fn assert_fails_without_executing(line: &str, endpoint: &str) {
     let mut command = quorate();
     // All commands start at once, so connecting can take longer than the default allows.
     command.args(["--dial-timeout=60s", "--endpoints", endpoint]);
-    command.args(words.split(' '));
+    command.args(line.split(' '));
     let output = command.run_async().await;
-    let said = String::from_utf8_lossy(&output.stderr);
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(
         output.status.code(),
         Some(5),
-        "{words} at {endpoint}: {said}"
+        "{line} at {endpoint}: {stderr}"
     );
-    assert!(said.contains("nothing was executed"), "{words}: {said}");
+    assert!(stderr.contains("nothing was executed"), "{line}: {stderr}");
     assert!(
-        said.contains("leader") || said.contains("no storage node"),
-        "{words}: {said}"
+        stderr.contains("leader") || stderr.contains("no storage node"),
+        "{line}: {stderr}"
     );
 }
 
 /// Kills all nodes but the leader, or all but the one this many places after it.
-async fn refuses_until_the_quorum_is_back(after_leader: usize) {
+async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
     let mut system = System::start(3).await;
     // On a busy machine, a new cluster can be without a leader for longer than the default timeout.
-    put(&client(&system.kv_address(), DEADLINE), "kept", "")
+    put(&connect(&system.kv_address(), DEADLINE), "kept", "")
         .await
         .unwrap();
-    let survivor = (system.cluster.leader().await + after_leader) % 3;
+
+    let survivor = (system.cluster.leader().await + offset_from_leader) % 3;
     let others = [(survivor + 1) % 3, (survivor + 2) % 3];
     for other in others {
         system.cluster.nodes[other].kill();
@@ -66,43 +68,44 @@ async fn refuses_until_the_quorum_is_back(after_leader: usize) {
     let url = &system.cluster.urls()[survivor];
 
     // This client's timeout is shorter than the time for which a node waits for an election.
-    let impatient = client(url, Duration::from_secs(2));
+    let short_timeout_client = connect(url, Duration::from_secs(2));
     eventually("the node refuses at once", || async {
-        match put(&impatient, "unknown", "").await {
+        match put(&short_timeout_client, "unknown", "").await {
             Err(Error::NoQuorum { .. }) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
     .await;
+
     for endpoint in [url, &system.kv_address()] {
-        let library = async {
+        let library_check = async {
             // The node holds this one for half of the timeout, so a second attempt would get no
             // response.
-            let client = client(endpoint, Config::REQUEST_TIMEOUT);
-            let undone = client.rewrite(&Rewrite::undo(2, false), None).await;
-            assert!(matches!(undone, Err(Error::NoQuorum { .. })), "{undone:?}");
+            let client = connect(endpoint, Config::REQUEST_TIMEOUT);
+            let result = client.rewrite(&Rewrite::undo(2, false), None).await;
+            assert!(matches!(result, Err(Error::NoQuorum { .. })), "{result:?}");
         };
         tokio::join!(
-            library,
-            join_all(COMMANDS.map(|words| exits_with_5(words, endpoint)))
+            library_check,
+            join_all(COMMANDS.map(|line| assert_fails_without_executing(line, endpoint)))
         );
     }
 
-    let patient = client(url, DEADLINE);
-    let (waited, ()) = tokio::join!(put(&patient, "waited", ""), async {
+    let long_timeout_client = connect(url, DEADLINE);
+    let (put_result, ()) = tokio::join!(put(&long_timeout_client, "waited", ""), async {
         system.cluster.nodes[others[0]].start_again()
     });
-    waited.unwrap();
+    put_result.unwrap();
     assert_eq!(system.cluster.keys_on(survivor, "kept").await, ["kept"]);
     assert_eq!(system.cluster.keys_on(survivor, "refused").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_left_alone_says_that_nothing_was_executed() {
-    refuses_until_the_quorum_is_back(0).await;
+async fn leader_without_quorum_reports_that_nothing_was_executed() {
+    assert_rejects_until_quorum_returns(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_is_left_alone_says_that_nothing_was_executed() {
-    refuses_until_the_quorum_is_back(1).await;
+async fn follower_without_quorum_reports_that_nothing_was_executed() {
+    assert_rejects_until_quorum_returns(1).await;
 }

@@ -10,22 +10,22 @@ use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/observe");
+const OBSERVE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/observe");
 /// Replaces the time ranges of all expressions.
-const RANGE: &str = "5s";
+const QUERY_RANGE: &str = "5s";
 /// Number of evaluations in a row after which alerts count as settled.
-const SETTLED_AFTER: usize = 3;
+const STABLE_EVALUATIONS: usize = 3;
 /// Metrics that do not exist before the first failure.
-const OF_FAILURES: &str = "etcd_network_peer_sent_failures_total";
+const FAILURE_METRIC: &str = "etcd_network_peer_sent_failures_total";
 /// Metrics that only exist with `--backup-dir`.
-const OF_BACKUPS: &str = "quorate_backup_";
+const BACKUP_METRIC_PREFIX: &str = "quorate_backup_";
 
-fn file(name: &str) -> String {
-    std::fs::read_to_string(Path::new(FOLDER).join(name)).unwrap()
+fn read_deploy_file(name: &str) -> String {
+    std::fs::read_to_string(Path::new(OBSERVE_DIR).join(name)).unwrap()
 }
 
 /// Whether Prometheus is installed. If not, the test counts as skipped, and should return.
-fn is_installed() -> bool {
+fn has_prometheus() -> bool {
     let need = Need {
         what: "Prometheus",
         cure: "install the Debian package prometheus",
@@ -34,19 +34,19 @@ fn is_installed() -> bool {
 }
 
 /// The rules, but alerts fire at once and look back only a few seconds.
-fn quick_rules() -> String {
+fn rules_without_delays() -> String {
     let rules = Regex::new(r"for: \w+")
         .unwrap()
-        .replace_all(&file("rules.yml"), "for: 0s")
+        .replace_all(&read_deploy_file("rules.yml"), "for: 0s")
         .into_owned();
     Regex::new(r"\[\w+\]")
         .unwrap()
-        .replace_all(&rules, format!("[{RANGE}]"))
+        .replace_all(&rules, format!("[{QUERY_RANGE}]"))
         .into_owned()
 }
 
 struct Prometheus {
-    api: String,
+    api_url: String,
     http: reqwest::Client,
     _process: Process,
     // The last field, because the process must end before its data are deleted.
@@ -56,13 +56,14 @@ struct Prometheus {
 impl Prometheus {
     /// Starts it with the configuration from the README, for this system.
     fn start(system: &System) -> Prometheus {
-        let readme = file("README.md");
+        let readme = read_deploy_file("README.md");
         let example = readme
             .split("```")
             .find_map(|part| part.strip_prefix("yaml\n"));
         let mut config = "global: {scrape_interval: 1s, evaluation_interval: 1s}\n".to_owned();
         config += example.expect("a configuration in the README");
-        let nodes = instances(system);
+
+        let nodes = node_addresses(system);
         let names = ["n1:2379", "n2:2379", "n3:2379", "balancer:8404"];
         for (name, address) in names
             .into_iter()
@@ -71,9 +72,11 @@ impl Prometheus {
             assert!(config.contains(name), "no {name} in the README:\n{config}");
             config = config.replace(name, &address);
         }
+
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("prometheus.yml"), config).unwrap();
-        std::fs::write(dir.path().join("rules.yml"), quick_rules()).unwrap();
+        std::fs::write(dir.path().join("rules.yml"), rules_without_delays()).unwrap();
+
         let address = format!("127.0.0.1:{}", free_ports(1));
         let flags = vec![
             format!(
@@ -84,7 +87,7 @@ impl Prometheus {
             format!("--web.listen-address={address}"),
         ];
         Prometheus {
-            api: format!("http://{address}/api/v1"),
+            api_url: format!("http://{address}/api/v1"),
             http: reqwest::Client::builder().no_proxy().build().unwrap(),
             _process: Process::start_program(
                 Path::new("prometheus"),
@@ -100,13 +103,14 @@ impl Prometheus {
     async fn get(&self, path: &str, parameter: (&str, &str)) -> Result<Value, String> {
         let request = self
             .http
-            .get(format!("{}/{path}", self.api))
+            .get(format!("{}/{path}", self.api_url))
             .query(&[parameter]);
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         let mut response: Value = response
             .json()
             .await
             .map_err(|error| format!("{error:?}"))?;
+
         match response["status"].as_str() {
             Some("success") => Ok(response["data"].take()),
             _ => Err(format!("{parameter:?}: {response}")),
@@ -114,15 +118,16 @@ impl Prometheus {
     }
 
     /// Waits until an expression has a value that is a number.
-    async fn has_data(&self, expression: &str) {
+    async fn wait_for_data(&self, expression: &str) {
         eventually(expression, || async {
             let data = self.get("query", ("query", expression)).await?;
             let mut series = data["result"].as_array().into_iter().flatten();
-            if series.any(|series| {
+            let has_number = series.any(|series| {
                 series["value"][1]
                     .as_str()
                     .is_some_and(|value| value != "NaN")
-            }) {
+            });
+            if has_number {
                 Ok(())
             } else {
                 Err(data.to_string())
@@ -135,6 +140,7 @@ impl Prometheus {
     async fn alerts(&self) -> Result<(String, BTreeSet<String>), String> {
         let data = self.get("rules", ("type", "alert")).await?;
         let groups = data["groups"].as_array().ok_or("no groups")?;
+
         let mut alerts = BTreeSet::new();
         for rule in groups
             .iter()
@@ -154,32 +160,34 @@ impl Prometheus {
                 alerts.insert(format!("{} {}", label("alertname"), label("instance")));
             }
         }
-        let last = groups
+
+        let evaluated_at = groups
             .iter()
             .filter_map(|group| group["lastEvaluation"].as_str())
             .min();
-        Ok((last.unwrap_or_default().to_owned(), alerts))
+        Ok((evaluated_at.unwrap_or_default().to_owned(), alerts))
     }
 
     /// Waits until these alerts are pending or firing, and stay. If none are expected, there must
     /// be no others either: a failure can also cause some that depend on the load of the machine.
-    async fn alerts_settle(&self, expected: &[String]) {
+    async fn wait_for_stable_alerts(&self, expected: &[String]) {
         let expected: BTreeSet<String> = expected.iter().cloned().collect();
         let evaluations = RefCell::new(BTreeSet::new());
         eventually(&format!("the alerts {expected:?}"), || async {
-            let (at, alerts) = self.alerts().await?;
+            let (evaluated_at, alerts) = self.alerts().await?;
             let mut evaluations = evaluations.borrow_mut();
-            let is_wrong = if expected.is_empty() {
+            let is_mismatch = if expected.is_empty() {
                 !alerts.is_empty()
             } else {
                 !alerts.is_superset(&expected)
             };
-            if is_wrong {
+            if is_mismatch {
                 evaluations.clear();
                 return Err(format!("{alerts:?}"));
             }
-            evaluations.insert(at);
-            if evaluations.len() >= SETTLED_AFTER {
+
+            evaluations.insert(evaluated_at);
+            if evaluations.len() >= STABLE_EVALUATIONS {
                 Ok(())
             } else {
                 Err("not settled".to_owned())
@@ -190,43 +198,43 @@ impl Prometheus {
 }
 
 /// The addresses of the nodes.
-fn instances(system: &System) -> Vec<String> {
+fn node_addresses(system: &System) -> Vec<String> {
     let urls = system.cluster.urls();
     urls.iter().map(|url| url.replace("http://", "")).collect()
 }
 
 /// Each metric in the rules, with the labels by which it is selected.
-fn selectors(rules: &str) -> BTreeSet<String> {
+fn metric_selectors(rules: &str) -> BTreeSet<String> {
     let selector = Regex::new(r"(?s)\b[a-z_]+\{[^{}]+\}").unwrap();
     let found = selector.find_iter(rules);
     found.map(|selector| selector.as_str().to_owned()).collect()
 }
 
 /// Replaces the variables of the dashboard in a text.
-fn with_values(text: &str, variables: &[(String, String)]) -> String {
+fn substitute_variables(text: &str, variables: &[(String, String)]) -> String {
     let variable = Regex::new(r"\$(\w+)").unwrap();
-    let value = |found: &Captures| {
-        let known = variables.iter().find(|(name, _)| *name == found[1]);
-        known
-            .unwrap_or_else(|| panic!("unknown: {}", &found[0]))
-            .1
-            .clone()
-    };
-    variable.replace_all(text, value).into_owned()
+    let substituted = variable.replace_all(text, |captures: &Captures| {
+        let Some((_, value)) = variables.iter().find(|(name, _)| *name == captures[1]) else {
+            panic!("unknown: {}", &captures[0]);
+        };
+        value.clone()
+    });
+    substituted.into_owned()
 }
 
 /// The expressions of the dashboard with the variables that Grafana would find.
-async fn dashboard(prometheus: &Prometheus) -> Vec<String> {
-    let dashboard: Value = serde_json::from_str(&file("dashboard.json")).unwrap();
-    let mut variables = vec![("__rate_interval".to_owned(), RANGE.to_owned())];
+async fn dashboard_expressions(prometheus: &Prometheus) -> Vec<String> {
+    let dashboard: Value = serde_json::from_str(&read_deploy_file("dashboard.json")).unwrap();
+    let mut variables = vec![("__rate_interval".to_owned(), QUERY_RANGE.to_owned())];
     let query = Regex::new(r"^label_values\((.+), (\w+)\)$").unwrap();
     for variable in dashboard["templating"]["list"].as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
-        let text = with_values(variable["query"].as_str().unwrap(), &variables);
+        let text = substitute_variables(variable["query"].as_str().unwrap(), &variables);
         let Some(parts) = query.captures(&text) else {
             assert_eq!(variable["type"], "datasource");
             continue;
         };
+
         let value = match variable["allValue"].as_str() {
             Some(all) => all.to_owned(),
             None => {
@@ -242,64 +250,76 @@ async fn dashboard(prometheus: &Prometheus) -> Vec<String> {
         };
         variables.push((name.to_owned(), value));
     }
+
     let panels = dashboard["panels"].as_array().unwrap().iter();
     let targets = panels
         .filter_map(|panel| panel["targets"].as_array())
         .flatten();
     targets
-        .map(|target| with_values(target["expr"].as_str().unwrap(), &variables))
+        .map(|target| substitute_variables(target["expr"].as_str().unwrap(), &variables))
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
-    if !is_installed() {
+    if !has_prometheus() {
         return;
     }
+
     Command::new("promtool")
         .args(["check", "rules", "rules.yml"])
-        .current_dir(FOLDER)
+        .current_dir(OBSERVE_DIR)
         .run()
         .assert_success();
 
     let mut system = System::start(3).await;
     let prometheus = Prometheus::start(&system);
     let load = Load::start(&system.kv_address(), 1);
+
     // Three nodes and a balancer. Before, the variables of the dashboard would not name them all.
-    prometheus.has_data("count(up == 1) == 4").await;
-    let mut expressions = dashboard(&prometheus).await;
-    expressions.extend(selectors(&file("rules.yml")));
-    expressions.retain(|expression| !expression.contains(OF_BACKUPS));
-    let (late, expressions): (Vec<_>, Vec<_>) = expressions
+    prometheus.wait_for_data("count(up == 1) == 4").await;
+    let mut expressions = dashboard_expressions(&prometheus).await;
+    expressions.extend(metric_selectors(&read_deploy_file("rules.yml")));
+    expressions.retain(|expression| !expression.contains(BACKUP_METRIC_PREFIX));
+    let (failure_expressions, expressions): (Vec<_>, Vec<_>) = expressions
         .into_iter()
-        .partition(|expression| expression.contains(OF_FAILURES));
+        .partition(|expression| expression.contains(FAILURE_METRIC));
     for expression in &expressions {
-        prometheus.has_data(expression).await;
+        prometheus.wait_for_data(expression).await;
     }
     load.stop().await;
-    prometheus.alerts_settle(&[]).await;
+    prometheus.wait_for_stable_alerts(&[]).await;
 
     let leader = system.cluster.leader().await;
-    let nodes = instances(&system);
+    let nodes = node_addresses(&system);
     let first = (leader + 1) % 3;
     let second = leader;
-    let down = |node: usize| format!("QuorateMemberDown {}", nodes[node]);
+    let member_down_alert = |node: usize| format!("QuorateMemberDown {}", nodes[node]);
+
     system.cluster.nodes[first].kill();
     prometheus
-        .alerts_settle(&[down(first), "QuorateNoFailureTolerance ".to_owned()])
+        .wait_for_stable_alerts(&[
+            member_down_alert(first),
+            "QuorateNoFailureTolerance ".to_owned(),
+        ])
         .await;
-    for expression in &late {
-        prometheus.has_data(expression).await;
+    for expression in &failure_expressions {
+        prometheus.wait_for_data(expression).await;
     }
+
     system.cluster.nodes[second].kill();
     prometheus
-        .alerts_settle(&[down(first), down(second), "QuorateNoLeader ".to_owned()])
+        .wait_for_stable_alerts(&[
+            member_down_alert(first),
+            member_down_alert(second),
+            "QuorateNoLeader ".to_owned(),
+        ])
         .await;
 }
 
 /// Disks that stay stuck for minutes, as recorded series. The leader n1 has stalled followers, and
 /// n2 applies nothing.
-const STALLS: &str = r#"
+const STALLED_DISK_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:
   - interval: 30s
@@ -322,11 +342,11 @@ tests:
 
 #[test]
 fn members_that_make_no_progress_raise_alerts() {
-    test_rules(STALLS);
+    run_rule_tests(STALLED_DISK_TESTS);
 }
 
 /// n1 drops lines once, after five minutes. n2 has dropped some long ago.
-const DROPS: &str = r#"
+const DROPPED_AUDIT_LINE_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:
   - interval: 1m
@@ -345,12 +365,12 @@ tests:
 
 #[test]
 fn dropped_audit_lines_raise_an_alert_for_a_while() {
-    test_rules(DROPS);
+    run_rule_tests(DROPPED_AUDIT_LINE_TESTS);
 }
 
 /// n1 cannot upload changes, n2 cannot upload its full backup, n3 leaves a gap, and n4 leads a
 /// standby that is cut off. n5 is well.
-const COPIES: &str = r#"
+const REPLICATION_LAG_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:
   - interval: 1m
@@ -373,11 +393,11 @@ tests:
 
 #[test]
 fn an_archive_or_a_standby_that_falls_behind_raises_an_alert() {
-    test_rules(COPIES);
+    run_rule_tests(REPLICATION_LAG_TESTS);
 }
 
 /// Two members agree on the certificate of n3. A member that is down has another alert.
-const FINDINGS: &str = r#"
+const FINDING_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:
   - interval: 1m
@@ -398,16 +418,18 @@ tests:
 
 #[test]
 fn a_finding_that_lasts_raises_one_alert() {
-    test_rules(FINDINGS);
+    run_rule_tests(FINDING_TESTS);
 }
 
-fn test_rules(tests: &str) {
-    if !is_installed() {
+fn run_rule_tests(tests: &str) {
+    if !has_prometheus() {
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("rules.yml"), file("rules.yml")).unwrap();
+    std::fs::write(dir.path().join("rules.yml"), read_deploy_file("rules.yml")).unwrap();
     std::fs::write(dir.path().join("tests.yml"), tests).unwrap();
+
     Command::new("promtool")
         .args(["test", "rules", "tests.yml"])
         .current_dir(&dir)

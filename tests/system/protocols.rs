@@ -10,45 +10,43 @@ use quorate_harness::{
 use serde_json::json;
 
 /// Longer than the harness's deadline, because it also limits the whole run of `clients.py`.
-const WITHIN: Duration = Duration::from_secs(180);
-const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/protocols");
+const TIMEOUT: Duration = Duration::from_secs(180);
+const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/protocols");
 
-fn python(bin: &Path, dir: &Path, name: &str, args: &[&str]) -> Process {
+fn start_python(bin_dir: &Path, dir: &Path, name: &str, args: &[&str]) -> Process {
     let args = ["-B"].iter().chain(args).map(|arg| (*arg).to_owned());
-    Process::start_program(&bin.join("python"), name, dir, args.collect())
+    Process::start_program(&bin_dir.join("python"), name, dir, args.collect())
 }
 
 #[tokio::test]
 async fn services_are_reached_in_their_protocols() {
-    let Some(bin) = peers() else { return };
+    let Some(bin_dir) = peers() else { return };
     let cluster = Launcher::new(1).start().await;
     let dir = cluster.dir();
     let node = cluster.addresses();
-    let first = free_ports(6);
-    let [kv, web, stats, app, one, two] =
-        std::array::from_fn(|place| format!("127.0.0.1:{}", usize::from(first) + place));
-    let quorate = |name: &str, flags: String| {
-        let args = [name].into_iter().chain(flags.split_whitespace());
-        Process::start(name, dir, args)
-    };
-    let asgi = format!("{PROGRAMS}/app.py:app");
-    let rpc = format!("{PROGRAMS}/rpc_server.py");
+    let first_port = free_ports(6);
+    let [kv, web, stats, app, first_rpc, second_rpc] =
+        std::array::from_fn(|offset| format!("127.0.0.1:{}", usize::from(first_port) + offset));
+
+    let balancer_flags = format!(
+        "--seed {node} --listen-client {kv} --listen-http {web} --listen-stats {stats} \
+         --web-routes --max-in-flight-per-route 64 --check-timeout 60s --connect-timeout 60s"
+    );
+    let balancer_args = ["balancer"]
+        .into_iter()
+        .chain(balancer_flags.split_whitespace());
+    let asgi = format!("{SCRIPTS_DIR}/app.py:app");
+    let rpc = format!("{SCRIPTS_DIR}/rpc_server.py");
     let _processes = [
-        quorate(
-            "balancer",
-            format!(
-                "--seed {node} --listen-client {kv} --listen-http {web} --listen-stats {stats} \
-             --web-routes --max-in-flight-per-route 64 --check-timeout 60s --connect-timeout 60s"
-            ),
-        ),
-        python(
-            &bin,
+        Process::start("balancer", dir, balancer_args),
+        start_python(
+            &bin_dir,
             dir,
             "app",
             &["-m", "hypercorn", "--workers=0", "--bind", &app, &asgi],
         ),
-        python(&bin, dir, "one", &[&rpc, &one]),
-        python(&bin, dir, "two", &[&rpc, &two]),
+        start_python(&bin_dir, dir, "one", &[&rpc, &first_rpc]),
+        start_python(&bin_dir, dir, "two", &[&rpc, &second_rpc]),
     ];
 
     let client = cluster.client();
@@ -56,29 +54,30 @@ async fn services_are_reached_in_their_protocols() {
         ("app/1", &app, "/app", "http2", "60s"),
         ("slow/1", &app, "/slow", "http2", "1s"),
         ("plain/1", &app, "/plain", "http", "60s"),
-        ("rpc/1", &one, "/test.Rpc", "grpc", "1s"),
-        ("rpc/2", &two, "/test.Rpc", "grpc", "1s"),
+        ("rpc/1", &first_rpc, "/test.Rpc", "grpc", "1s"),
+        ("rpc/2", &second_rpc, "/test.Rpc", "grpc", "1s"),
     ] {
         let address = format!("http://{address}");
         let value =
             json!({"address": address, "path": path, "protocol": protocol, "timeout": timeout});
         let request = put_request(format!("services/{instance}"), value.to_string());
-        let announce = || async {
+        eventually_within(instance, TIMEOUT, || async {
             client
                 .put(request.clone())
                 .await
                 .map_err(|error| error.to_string())
-        };
-        eventually_within(instance, WITHIN, announce).await;
+        })
+        .await;
     }
-    let page = Browser::new(format!("http://{stats}"));
-    eventually_within("the balancer", WITHIN, || page.page("/livez")).await;
 
-    let mut clients = python(
-        &bin,
+    let stats_client = Browser::new(format!("http://{stats}"));
+    eventually_within("the balancer", TIMEOUT, || stats_client.page("/livez")).await;
+
+    let mut clients = start_python(
+        &bin_dir,
         dir,
         "clients",
-        &[&format!("{PROGRAMS}/clients.py"), &web, &kv, &stats],
+        &[&format!("{SCRIPTS_DIR}/clients.py"), &web, &kv, &stats],
     );
-    assert!(clients.wait_for_exit(WITHIN).await.success());
+    assert!(clients.wait_for_exit(TIMEOUT).await.success());
 }

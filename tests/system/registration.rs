@@ -8,25 +8,25 @@ use futures::future::join_all;
 use quorate_harness::{Browser, DEADLINE, Outcome, StateHash, System, eventually};
 
 /// The names on the pages, newest first. A read can fail during an election.
-async fn names_of(browser: &Browser) -> Vec<String> {
+async fn list_names(browser: &Browser) -> Vec<String> {
     eventually("the list of names", || browser.names()).await
 }
 
 /// Registers a name like a user who tries again until it works. An attempt with an unknown outcome
 /// may have stored the name, so a later attempt can find it already registered.
-async fn register_in_the_end(browser: &Browser, name: &str) {
-    let mut unsure = false;
+async fn register_with_retries(browser: &Browser, name: &str) {
+    let mut may_be_stored = false;
     let started = Instant::now();
     loop {
         match browser.register(name).await {
             Outcome::Registered => return,
-            Outcome::Taken if unsure => return,
+            Outcome::Taken if may_be_stored => return,
             Outcome::Taken => panic!("{name:?} is already registered before the first attempt"),
-            Outcome::TryAgain(problem) => {
-                unsure = true;
+            Outcome::TryAgain(error) => {
+                may_be_stored = true;
                 assert!(
                     started.elapsed() < DEADLINE,
-                    "{name:?} still cannot be registered: {problem}"
+                    "{name:?} still cannot be registered: {error}"
                 );
             }
         }
@@ -34,7 +34,7 @@ async fn register_in_the_end(browser: &Browser, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_survive_the_leader_and_a_restart_of_everything() {
+async fn names_survive_leader_failure_and_a_full_restart() {
     let mut system = System::start(3).await;
     let browser = system.browser();
 
@@ -47,22 +47,22 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
 
     let leader = system.cluster.leader().await;
     system.cluster.nodes[leader].kill();
-    let killed = Instant::now();
-    register_in_the_end(&browser, "Grace Hopper").await;
+    let killed_at = Instant::now();
+    register_with_retries(&browser, "Grace Hopper").await;
     println!(
         "registered again {} ms after the leader was killed",
-        killed.elapsed().as_millis()
+        killed_at.elapsed().as_millis()
     );
     assert_eq!(
-        names_of(&browser).await,
+        list_names(&browser).await,
         ["Grace Hopper", "Ada Lovelace"],
         "newest first"
     );
 
     system.restart_all().await;
-    assert_eq!(names_of(&browser).await, ["Grace Hopper", "Ada Lovelace"]);
-    register_in_the_end(&browser, "Barbara Liskov").await;
-    assert_eq!(names_of(&browser).await.len(), 3);
+    assert_eq!(list_names(&browser).await, ["Grace Hopper", "Ada Lovelace"]);
+    register_with_retries(&browser, "Barbara Liskov").await;
+    assert_eq!(list_names(&browser).await.len(), 3);
 
     let hashes: Vec<StateHash> = system.cluster.hashes().await;
     assert!(
@@ -80,7 +80,7 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_who_register_one_name_at_once_one_wins() {
+async fn concurrent_registrations_of_a_name_have_one_winner() {
     let system = System::start(3).await;
     for round in 0..5 {
         let name = format!("contested {round}");
@@ -89,37 +89,40 @@ async fn of_two_who_register_one_name_at_once_one_wins() {
             let name = name.clone();
             tokio::spawn(async move { browser.register(&name).await })
         });
-        let mut won = 0;
+
+        let mut winners = 0;
         for attempt in attempts.collect::<Vec<_>>() {
             match attempt.await.unwrap() {
-                Outcome::Registered => won += 1,
+                Outcome::Registered => winners += 1,
                 Outcome::Taken => {}
-                Outcome::TryAgain(problem) => panic!("{name}: {problem}"),
+                Outcome::TryAgain(error) => panic!("{name}: {error}"),
             }
         }
-        assert_eq!(won, 1, "{name}");
+        assert_eq!(winners, 1, "{name}");
     }
 }
 
 /// Sends the form, and returns the final status. On a busy machine, an election can last long
 /// enough for the page that waits for the store. Its form is then sent, as its script would do.
-async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
+async fn submit_form(http: &reqwest::Client, site: &str, name: &str) -> u16 {
     /// How long the app must try to settle an outcome before it may leave that to the page.
-    const SETTLING: Duration = Duration::from_secs(8);
+    const RESOLUTION_TIME_MIN: Duration = Duration::from_secs(8);
+
     let started = Instant::now();
     let mut action = "/names".to_owned();
     loop {
         let form = http.post(format!("{site}{action}")).form(&[("name", name)]);
-        let answer = form.send().await.unwrap();
-        match answer.status().as_u16() {
+        let response = form.send().await.unwrap();
+        match response.status().as_u16() {
             503 => {}
             504 => assert!(
-                started.elapsed() >= SETTLING,
+                started.elapsed() >= RESOLUTION_TIME_MIN,
                 "{name}: the app gave up early"
             ),
             status => return status,
         }
-        let page = answer.text().await.unwrap();
+
+        let page = response.text().await.unwrap();
         assert!(started.elapsed() < DEADLINE, "{name}: {page}");
         let (_, form) = page.split_once("method=\"post\" action=\"").expect(&page);
         action = form.split_once('"').unwrap().0.replace("&#38;", "&");
@@ -127,24 +130,28 @@ async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
 }
 
 /// Kills and restarts leaders until at least two have died, and a web app has lost a response.
-async fn kill_leaders(system: &mut System, names: &Cell<usize>) {
+async fn kill_leaders(system: &mut System, name_count: &Cell<usize>) {
     const KILLS_MAX: usize = 8;
-    let progress = async || {
-        let goal = names.get() + 20;
+    let wait_for_progress = async || {
+        let goal = name_count.get() + 20;
         eventually("further names", || async {
-            (names.get() >= goal)
-                .then_some(())
-                .ok_or(format!("{names:?} of {goal}"))
+            if name_count.get() >= goal {
+                Ok(())
+            } else {
+                Err(format!("{name_count:?} of {goal}"))
+            }
         })
         .await;
     };
+
     for kills in 1..=KILLS_MAX {
-        progress().await;
+        wait_for_progress().await;
         let leader = system.cluster.leader().await;
         system.cluster.nodes[leader].kill();
-        progress().await;
+        wait_for_progress().await;
         system.cluster.nodes[leader].start_again();
         system.ready().await;
+
         if kills >= 2
             && system
                 .web
@@ -158,42 +165,47 @@ async fn kill_leaders(system: &mut System, names: &Cell<usize>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_leaders_die_each_name_has_one_winner_and_nobody_is_left_in_doubt() {
+async fn registrations_have_one_winner_and_definite_outcomes_during_leader_failures() {
     const PAIRS: usize = 4;
     let mut system = System::start(3).await;
     let site = system.site();
-    register_in_the_end(&system.browser(), "first").await;
+    register_with_retries(&system.browser(), "first").await;
     let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
     let http = http.no_proxy().build().unwrap();
-    let names = Cell::new(1);
-    let is_over = Cell::new(false);
+
+    let name_count = Cell::new(1);
+    let is_finished = Cell::new(false);
     let visitors = (0..PAIRS).map(|_| async {
-        while !is_over.get() {
-            let name = format!("visitor {}", names.replace(names.get() + 1));
-            let mut statuses =
-                join_all([visit(&http, &site, &name), visit(&http, &site, &name)]).await;
+        while !is_finished.get() {
+            let name = format!("visitor {}", name_count.replace(name_count.get() + 1));
+            let mut statuses = join_all([
+                submit_form(&http, &site, &name),
+                submit_form(&http, &site, &name),
+            ])
+            .await;
             statuses.sort_unstable();
             assert_eq!(statuses, [303, 409], "{name}");
         }
     });
     let faults = async {
-        kill_leaders(&mut system, &names).await;
-        is_over.set(true);
+        kill_leaders(&mut system, &name_count).await;
+        is_finished.set(true);
     };
     tokio::join!(join_all(visitors), faults);
 
-    let mut listed = names_of(&system.browser()).await;
-    assert_eq!(listed.len(), names.get());
+    let mut listed = list_names(&system.browser()).await;
+    assert_eq!(listed.len(), name_count.get());
     listed.sort();
     listed.dedup();
-    assert_eq!(listed.len(), names.get(), "a name is listed twice");
-    let lost = system
+    assert_eq!(listed.len(), name_count.get(), "a name is listed twice");
+
+    let lost_responses = system
         .web
         .iter()
         .map(|web| web.log().matches("lost the response").count());
     println!(
         "{} names, {} lost responses",
-        names.get(),
-        lost.sum::<usize>()
+        name_count.get(),
+        lost_responses.sum::<usize>()
     );
 }

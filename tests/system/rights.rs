@@ -9,27 +9,27 @@ use quorate_harness::{
 };
 
 /// The ports of two balancers and a web app, from this one on.
-struct Ports(u16);
+struct PortRange(u16);
 
-impl Ports {
-    fn at(&self, place: u16) -> String {
-        format!("127.0.0.1:{}", self.0 + place)
+impl PortRange {
+    fn address(&self, offset: u16) -> String {
+        format!("127.0.0.1:{}", self.0 + offset)
     }
 }
 
 /// A balancer that initially knows only one node.
-fn balancer(
+fn start_balancer(
     name: &str,
     seed: &str,
-    ports: &Ports,
-    first: u16,
+    ports: &PortRange,
+    first_offset: u16,
     dir: &Path,
-    user: &[&str],
+    login_flags: &[&str],
 ) -> Process {
-    let client = ports.at(first);
-    let http = ports.at(first + 1);
-    let stats = ports.at(first + 2);
-    let words = [
+    let client = ports.address(first_offset);
+    let http = ports.address(first_offset + 1);
+    let stats = ports.address(first_offset + 2);
+    let args = [
         "balancer",
         "--seed",
         seed,
@@ -42,32 +42,33 @@ fn balancer(
         "--listen-stats",
         &stats,
     ];
-    Process::start(name, dir, words.iter().chain(user).copied())
+    Process::start(name, dir, args.iter().chain(login_flags).copied())
 }
 
 /// The number of usable nodes and web apps of a balancer.
-async fn usable(stats: &str) -> Result<(u64, u64), String> {
+async fn usable_backends(stats: &str) -> Result<(u64, u64), String> {
     let page = Browser::new(format!("http://{stats}"))
         .page("/stats.json")
         .await?
         .1;
     let stats: serde_json::Value =
         serde_json::from_str(&page).map_err(|error| error.to_string())?;
-    let of = |pool: usize| {
+
+    let usable_in_pool = |pool: usize| {
         stats["pools"][pool]["usable"]
             .as_u64()
             .ok_or("no such pool")
     };
-    Ok((of(0)?, of(1)?))
+    Ok((usable_in_pool(0)?, usable_in_pool(1)?))
 }
 
-async fn uses(process: &mut Process, stats: &str, expected: (u64, u64)) {
+async fn wait_for_usable_backends(process: &mut Process, stats: &str, expected: (u64, u64)) {
     eventually(&format!("{} uses {expected:?}", process.name), || {
         process.check();
         async {
-            match usable(stats).await? {
-                found if found == expected => Ok(()),
-                found => Err(format!("{found:?}")),
+            match usable_backends(stats).await? {
+                actual if actual == expected => Ok(()),
+                actual => Err(format!("{actual:?}")),
             }
         }
     })
@@ -75,9 +76,9 @@ async fn uses(process: &mut Process, stats: &str, expected: (u64, u64)) {
 }
 
 /// Runs `quorate ARGS` on a node as `root`. The user is ignored until authentication is enabled.
-fn as_root(node: &str, words: &str) -> Result<String, String> {
+fn run_as_root(node: &str, args: &str) -> Result<String, String> {
     quorate()
-        .args(words.split(' '))
+        .args(args.split(' '))
         .env("ETCDCTL_ENDPOINTS", node)
         .env("ETCDCTL_USER", "root:of-root")
         .run()
@@ -85,16 +86,20 @@ fn as_root(node: &str, words: &str) -> Result<String, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_authentication_on_each_program_has_its_user() {
+async fn balancer_and_web_app_work_with_minimal_permissions() {
     // Members connect to each other by IP addresses, which are not in this list.
     let mut cluster = Launcher::new(3)
         .flags(["--host-whitelist=db.example"])
         .prepare();
     cluster.start_all();
     let node = cluster.members[0].address();
-    let ports = Ports(free_ports(7));
-    eventually("the cluster serves", || async { as_root(node, "put a 1") }).await;
-    for words in [
+    let ports = PortRange(free_ports(7));
+    eventually("the cluster serves", || async {
+        run_as_root(node, "put a 1")
+    })
+    .await;
+
+    for args in [
         "user add root:of-root",
         "user grant-role root root",
         "user add balancer:of-balancer",
@@ -105,19 +110,19 @@ async fn with_authentication_on_each_program_has_its_user() {
         "user grant-role web web",
         "auth enable",
     ] {
-        as_root(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
+        run_as_root(node, args).unwrap_or_else(|error| panic!("{args}: {error}"));
     }
 
-    let by_address = Browser::new(format!("http://{node}"));
-    let (status, page) = by_address.page("/v1/kv/a").await.unwrap();
+    let http_client = Browser::new(format!("http://{node}"));
+    let (status, page) = http_client.page("/v1/kv/a").await.unwrap();
     assert!(
         status == 421 && page.contains("--host-whitelist"),
         "{status} {page}"
     );
 
     // Without a user, a balancer serves only the nodes given by `--seed`, and logs a warning.
-    let mut anonymous = balancer("anonymous", node, &ports, 0, cluster.dir(), &[]);
-    uses(&mut anonymous, &ports.at(2), (1, 0)).await;
+    let mut anonymous = start_balancer("anonymous", node, &ports, 0, cluster.dir(), &[]);
+    wait_for_usable_backends(&mut anonymous, &ports.address(2), (1, 0)).await;
     anonymous
         .until_logged("specify --user, which needs no role")
         .await;
@@ -127,14 +132,14 @@ async fn with_authentication_on_each_program_has_its_user() {
     let password = cluster.dir().join("password");
     std::fs::write(&password, "of-balancer\n").unwrap();
     let file = password.display().to_string();
-    let user = ["--user", "balancer", "--password-file", &file];
-    let mut known = balancer("known", node, &ports, 3, cluster.dir(), &user);
-    uses(&mut known, &ports.at(5), (3, 0)).await;
+    let login_flags = ["--user", "balancer", "--password-file", &file];
+    let mut authenticated = start_balancer("known", node, &ports, 3, cluster.dir(), &login_flags);
+    wait_for_usable_backends(&mut authenticated, &ports.address(5), (3, 0)).await;
 
-    let listen = ports.at(6);
-    let endpoint = format!("http://{}", ports.at(3));
+    let listen = ports.address(6);
+    let endpoint = format!("http://{}", ports.address(3));
     let advertised = format!("http://{listen}");
-    let words = [
+    let args = [
         "web",
         "--listen",
         &listen,
@@ -146,22 +151,27 @@ async fn with_authentication_on_each_program_has_its_user() {
     let _web = Process::start(
         "web",
         cluster.dir(),
-        [&words[..], &["--user", "web:of-web"]].concat(),
+        [&args[..], &["--user", "web:of-web"]].concat(),
     );
-    for words in [
+
+    for args in [
         "role add balancer",
         "role grant-permission balancer read services/webapp/ --prefix",
         "user grant-role balancer balancer",
     ] {
-        as_root(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
+        run_as_root(node, args).unwrap_or_else(|error| panic!("{args}: {error}"));
     }
-    uses(&mut known, &ports.at(5), (3, 1)).await;
-    let browser = Browser::new(format!("http://{}", ports.at(4)));
+
+    wait_for_usable_backends(&mut authenticated, &ports.address(5), (3, 1)).await;
+    let browser = Browser::new(format!("http://{}", ports.address(4)));
     assert_eq!(browser.register("Ada").await, Outcome::Registered);
 
     // The node logs changes with their author and address, but no passwords.
-    let refused = as_root(node, "get a --user eve:guessed").unwrap_err();
-    assert!(refused.contains("authentication failed"), "{refused}");
+    let login_error = run_as_root(node, "get a --user eve:guessed").unwrap_err();
+    assert!(
+        login_error.contains("authentication failed"),
+        "{login_error}"
+    );
     let log = cluster.nodes[0].log();
     for line in [
         r#"user "web" added by=anonymous from=127.0.0.1"#,
@@ -171,7 +181,8 @@ async fn with_authentication_on_each_program_has_its_user() {
     ] {
         assert!(log.contains(line), "{line}\n{log}");
     }
-    for process in cluster.nodes.iter().chain([&anonymous, &known]) {
+
+    for process in cluster.nodes.iter().chain([&anonymous, &authenticated]) {
         let log = process.log();
         assert!(!log.contains("guessed") && !log.contains("of-"), "{log}");
     }

@@ -22,7 +22,7 @@ const IN_FLIGHT_MAX: usize = 8;
 
 /// Starts a service that responds to each request with its name, until the test ends. Returns its
 /// URL.
-pub(super) async fn serve(name: &'static str) -> String {
+pub(super) async fn start_named_service(name: &'static str) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port {
@@ -33,6 +33,7 @@ pub(super) async fn serve(name: &'static str) -> String {
         stop: CancellationToken::new(),
         drain_timeout: Duration::ZERO,
     };
+
     tokio::spawn(
         port.serve(listener, move |_| {
             move |_: Request<_>| async move {
@@ -43,36 +44,35 @@ pub(super) async fn serve(name: &'static str) -> String {
     url
 }
 
-pub(super) struct Shop {
+pub(super) struct BalancerFixture {
     client: Client,
     /// The URL for browsers.
     pub(super) address: String,
-    public: Browser,
+    browser: Browser,
     pub(super) stats: Browser,
     pub(super) stats_address: String,
     _cluster: Cluster,
     pub(super) balancer: Process,
 }
 
-impl Shop {
-    pub(super) fn start(dir: &Path) -> Shop {
+impl BalancerFixture {
+    pub(super) fn start(dir: &Path) -> BalancerFixture {
         let mut cluster = Launcher::new(1).in_dir(dir).prepare();
         cluster.start_all();
         let node = cluster.addresses();
-        let first = free_ports(3);
-        let [kv, http, stats] = [0, 1, 2].map(|place| format!("127.0.0.1:{}", first + place));
-        let start = |name: &str, command: String| Process::start(name, dir, command.split(' '));
+        let first_port = free_ports(3);
+        let [kv, http, stats] =
+            [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
+
         let listen = format!("--listen-client {kv} --listen-http {http} --listen-stats {stats}");
-        Shop {
-            balancer: start(
-                "balancer",
-                format!(
-                    "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
-                ),
-            ),
+        let command = format!(
+            "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
+        );
+        BalancerFixture {
+            balancer: Process::start("balancer", dir, command.split(' ')),
             client: cluster.client(),
             _cluster: cluster,
-            public: Browser::new(format!("http://{http}")),
+            browser: Browser::new(format!("http://{http}")),
             address: format!("http://{http}"),
             stats_address: format!("http://{stats}"),
             stats: Browser::new(format!("http://{stats}")),
@@ -84,11 +84,11 @@ impl Shop {
         put_eventually(&self.client, key, &value).await;
     }
 
-    /// Waits until a path has this status, and `part` in its response.
-    pub(super) async fn answers(&self, path: &str, status: u16, part: &str) {
+    /// Waits until a path has this status, and `expected_text` in its response.
+    pub(super) async fn wait_for_response(&self, path: &str, status: u16, expected_text: &str) {
         eventually(path, || async {
-            match self.public.page(path).await? {
-                (found, text) if found == status && text.contains(part) => Ok(()),
+            match self.browser.page(path).await? {
+                (actual, text) if actual == status && text.contains(expected_text) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
@@ -99,65 +99,91 @@ impl Shop {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_get_the_requests_for_their_paths() {
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
-    let storefront = serve("storefront").await;
-    let admin = serve("admin").await;
-    let intruder = serve("intruder").await;
-    let at = |url: &str, path: &str| format!(r#"{{"address":"{url}","path":"{path}"}}"#);
-    shop.announce("services/inner/1", format!(r#"{{"address":"{intruder}"}}"#))
+    let fixture = BalancerFixture::start(dir.path());
+    let storefront = start_named_service("storefront").await;
+    let admin = start_named_service("admin").await;
+    let intruder = start_named_service("intruder").await;
+    let announcement = |url: &str, path: &str| format!(r#"{{"address":"{url}","path":"{path}"}}"#);
+
+    fixture
+        .announce("services/inner/1", format!(r#"{{"address":"{intruder}"}}"#))
         .await;
-    shop.answers("/", 404, "no service has announced this path")
+    fixture
+        .wait_for_response("/", 404, "no service has announced this path")
         .await;
-    shop.announce("services/storefront/1", at(&storefront, "/"))
+
+    fixture
+        .announce("services/storefront/1", announcement(&storefront, "/"))
         .await;
-    shop.answers("/cart", 200, "storefront").await;
-    shop.announce("services/admin", r#"{"path":["/admin"]}"#.to_owned())
+    fixture.wait_for_response("/cart", 200, "storefront").await;
+
+    fixture
+        .announce("services/admin", r#"{"path":["/admin"]}"#.to_owned())
         .await;
-    shop.announce("services/admin/1", at(&admin, "/admin"))
+    fixture
+        .announce("services/admin/1", announcement(&admin, "/admin"))
         .await;
-    shop.answers("/admin/items?page=2", 200, "admin").await;
-    shop.answers("/administrator", 200, "storefront").await;
+    fixture
+        .wait_for_response("/admin/items?page=2", 200, "admin")
+        .await;
+    fixture
+        .wait_for_response("/administrator", 200, "storefront")
+        .await;
 
     // No other service can claim a reserved path or one below it, even if the owner has no
     // instances.
-    shop.announce("services/intruder/1", at(&intruder, "/admin"))
+    fixture
+        .announce("services/intruder/1", announcement(&intruder, "/admin"))
         .await;
-    shop.announce("services/intruder/2", at(&intruder, "/admin/login"))
+    fixture
+        .announce(
+            "services/intruder/2",
+            announcement(&intruder, "/admin/login"),
+        )
         .await;
-    shop.announce("services/intruder/3", at(&intruder, "/open"))
+    fixture
+        .announce("services/intruder/3", announcement(&intruder, "/open"))
         .await;
-    shop.answers("/open", 200, "intruder").await;
-    shop.answers("/admin", 200, "admin").await;
-    shop.answers("/admin/login", 200, "admin").await;
-    let gone = DeleteRangeRequest {
+    fixture.wait_for_response("/open", 200, "intruder").await;
+    fixture.wait_for_response("/admin", 200, "admin").await;
+    fixture
+        .wait_for_response("/admin/login", 200, "admin")
+        .await;
+
+    let delete_request = DeleteRangeRequest {
         key: "services/admin/1".into(),
         ..DeleteRangeRequest::default()
     };
-    shop.client.delete_range(gone).await.unwrap();
-    shop.answers("/admin", 503, "").await;
+    fixture.client.delete_range(delete_request).await.unwrap();
+    fixture.wait_for_response("/admin", 503, "").await;
 
     // The balancer never sends a request to itself. It never uses plain HTTP for an `https`
     // address.
-    shop.announce("services/loop/1", at(&shop.address, "/loop"))
+    fixture
+        .announce("services/loop/1", announcement(&fixture.address, "/loop"))
         .await;
-    shop.answers("/loop", 503, "").await;
+    fixture.wait_for_response("/loop", 503, "").await;
     let secure = storefront.replace("http:", "https:");
-    shop.announce("services/secure/1", at(&secure, "/secure"))
+    fixture
+        .announce("services/secure/1", announcement(&secure, "/secure"))
         .await;
-    shop.answers("/secure", 503, "").await;
-    shop.announce("services/secure/1", at(&storefront, "/secure"))
+    fixture.wait_for_response("/secure", 503, "").await;
+    fixture
+        .announce("services/secure/1", announcement(&storefront, "/secure"))
         .await;
-    shop.answers("/secure", 200, "storefront").await;
+    fixture
+        .wait_for_response("/secure", 200, "storefront")
+        .await;
 
     // A service can announce a shorter timeout than the balancer's, which is longer than the
     // browser waits. This one accepts connections and never responds.
     let hanging = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = hanging.local_addr().unwrap();
     let slow = format!(r#"{{"address":"http://{address}","path":"/slow","timeout":"100ms"}}"#);
-    shop.announce("services/slow/1", slow).await;
-    shop.answers("/slow", 504, "").await;
+    fixture.announce("services/slow/1", slow).await;
+    fixture.wait_for_response("/slow", 504, "").await;
 
-    let (_, metrics) = shop.stats.page("/metrics").await.unwrap();
+    let (_, metrics) = fixture.stats.page("/metrics").await.unwrap();
     let usable = r#"quorate_lb_usable_backends{pool="web",service="storefront",route="/"} 1"#;
     assert!(metrics.contains(usable), "{metrics}");
 }
@@ -165,7 +191,8 @@ async fn services_get_the_requests_for_their_paths() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_client_cannot_use_up_the_limit_of_a_path() {
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
+    let fixture = BalancerFixture::start(dir.path());
+
     // The event stream never ends, so each request stays in flight.
     let events =
         || async { Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>()) };
@@ -173,32 +200,36 @@ async fn one_client_cannot_use_up_the_limit_of_a_path() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(axum::serve(listener, service.fallback(|| async { "home" })).into_future());
-    let announced = format!(r#"{{"address":"http://{address}","path":"/"}}"#);
-    shop.announce("services/storefront/1", announced).await;
-    shop.answers("/", 200, "home").await;
 
-    let greedy = reqwest::Client::builder().no_proxy();
-    let greedy = greedy
+    let announcement = format!(r#"{{"address":"http://{address}","path":"/"}}"#);
+    fixture
+        .announce("services/storefront/1", announcement)
+        .await;
+    fixture.wait_for_response("/", 200, "home").await;
+
+    let greedy_client = reqwest::Client::builder().no_proxy();
+    let greedy_client = greedy_client
         .local_address(IpAddr::from([127, 0, 0, 2]))
         .build()
         .unwrap();
     let mut responses = Vec::new();
     for _ in 0..IN_FLIGHT_MAX {
         responses.push(
-            greedy
-                .get(format!("{}/events", shop.address))
+            greedy_client
+                .get(format!("{}/events", fixture.address))
                 .send()
                 .await
                 .unwrap(),
         );
     }
+
     let statuses: Vec<u16> = responses
         .iter()
         .map(|response| response.status().as_u16())
         .collect();
     assert_eq!(statuses, [200, 200, 200, 200, 503, 503, 503, 503]);
     assert_eq!(
-        shop.public.page("/").await.unwrap(),
+        fixture.browser.page("/").await.unwrap(),
         (200, "home".to_owned())
     );
 }
@@ -206,8 +237,8 @@ async fn one_client_cannot_use_up_the_limit_of_a_path() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mistakes_in_announcements_are_explained() {
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
-    let url = serve("admin").await;
+    let fixture = BalancerFixture::start(dir.path());
+    let url = start_named_service("admin").await;
     for (instance, fields) in [
         ("a", r#""paths": "/admin""#),
         ("b", r#""paths": "/admin""#),
@@ -215,11 +246,13 @@ async fn mistakes_in_announcements_are_explained() {
         ("d", r#""path": "/admin", "host": "d""#),
     ] {
         let value = format!("\u{feff}{{\"address\": \"{url}\", {fields}}}\r\n");
-        shop.announce(&format!("services/admin/{instance}"), value)
+        fixture
+            .announce(&format!("services/admin/{instance}"), value)
             .await;
     }
-    shop.answers("/admin", 200, "admin").await;
-    let log = shop.balancer.log();
+    fixture.wait_for_response("/admin", 200, "admin").await;
+
+    let log = fixture.balancer.log();
     assert_eq!(
         log.matches("of an announcement has no effect").count(),
         1,

@@ -19,7 +19,7 @@ use quorate_harness::{DEADLINE, Execute, Finished, Process, free_ports, quorate}
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const LOGIN: &str = "--user root:secret";
+const LOGIN_FLAG: &str = "--user root:secret";
 const ENABLE_AUTH: [&str; 4] = [
     "user add root:secret",
     "role add root",
@@ -28,19 +28,20 @@ const ENABLE_AUTH: [&str; 4] = [
 ];
 
 /// A folder, and the addresses of the one node that runs in it at a time.
-struct Rig {
+struct Fixture {
     dir: TempDir,
-    client: String,
-    peer: String,
+    client_url: String,
+    peer_url: String,
 }
 
-impl Rig {
-    fn new() -> Rig {
-        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)));
-        Rig {
+impl Fixture {
+    fn new() -> Fixture {
+        let [client_url, peer_url] =
+            [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)));
+        Fixture {
             dir: tempfile::tempdir().unwrap(),
-            client,
-            peer,
+            client_url,
+            peer_url,
         }
     }
 
@@ -48,66 +49,71 @@ impl Rig {
         self.dir.path().join(name)
     }
 
-    async fn start(&self, data: &str, flags: &str) -> Process {
-        let words = format!(
+    async fn start(&self, data_dir: &str, flags: &str) -> Process {
+        let line = format!(
             "node --data-dir {} --listen-client-urls {} --listen-peer-urls {} --bcrypt-cost 4 --request-timeout 60000 {flags}",
-            self.path(data).display(),
-            self.client,
-            self.peer
+            self.path(data_dir).display(),
+            self.client_url,
+            self.peer_url
         );
-        let mut node = Process::start(data, self.dir.path(), shlex::split(&words).unwrap());
-        node.until_ok(&format!("{}/readyz", self.client)).await;
+        let mut node = Process::start(data_dir, self.dir.path(), shlex::split(&line).unwrap());
+        node.until_ok(&format!("{}/readyz", self.client_url)).await;
         node
     }
 
-    fn output(&self, words: &str) -> Finished {
+    fn output(&self, line: &str) -> Finished {
         let mut command = quorate();
         command
-            .args(words.split(' '))
+            .args(line.split(' '))
             .current_dir(&self.dir)
             .env_clear();
-        command.env("ETCDCTL_ENDPOINTS", &self.client);
+        command.env("ETCDCTL_ENDPOINTS", &self.client_url);
         command.envs(["DIAL", "COMMAND"].map(|kind| (format!("ETCDCTL_{kind}_TIMEOUT"), "60s")));
         command.run()
     }
 
     #[track_caller]
-    fn run(&self, words: &str) -> String {
-        self.output(words).assert_success()
+    fn run(&self, line: &str) -> String {
+        self.output(line).assert_success()
     }
 
     #[track_caller]
-    fn refuses(&self, words: &str, why: &str) {
-        let output = self.output(words);
-        assert_eq!(output.status.code(), Some(1), "{words}: {output:?}");
+    fn assert_fails(&self, line: &str, expected_error: &str) {
+        let output = self.output(line);
+        assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
         assert!(
-            String::from_utf8_lossy(&output.stderr).contains(why),
-            "{words}: {output:?}"
+            String::from_utf8_lossy(&output.stderr).contains(expected_error),
+            "{line}: {output:?}"
         );
     }
 
     /// Writes `out.db`, checks the exit code and that nothing else has changed, and returns the
     /// report.
     #[track_caller]
-    fn salvage(&self, words: &str, code: i32) -> Value {
-        let before = files(self.dir.path());
-        let output = self.output(&format!("salvage {words} --to new.db -w json"));
-        assert_eq!(output.status.code(), Some(code), "{words}: {output:?}");
-        let mut after = files(self.dir.path());
+    fn salvage(&self, line: &str, expected_code: i32) -> Value {
+        let before = list_files(self.dir.path());
+        let output = self.output(&format!("salvage {line} --to new.db -w json"));
+        assert_eq!(
+            output.status.code(),
+            Some(expected_code),
+            "{line}: {output:?}"
+        );
+
+        let mut after = list_files(self.dir.path());
         after.remove(&self.path("new.db"));
         assert_eq!(after, before);
         self.rename("new.db", "out.db");
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    async fn restore(&self, data: &str) -> Process {
-        self.run(&format!("snapshot restore out.db --data-dir {data}"));
-        self.start(data, "").await
+    async fn restore(&self, data_dir: &str) -> Process {
+        self.run(&format!("snapshot restore out.db --data-dir {data_dir}"));
+        self.start(data_dir, "").await
     }
 
     /// A node in `data` whose first keys and users are not in its log, because they come from a
     /// backup.
-    async fn with_short_log(&self, commands: &[&str]) -> Process {
+    async fn start_with_short_log(&self, commands: &[&str]) -> Process {
         let mut first = self.start("first", "").await;
         for command in commands {
             self.run(command);
@@ -122,8 +128,8 @@ impl Rig {
     }
 
     /// The files below `data` with this text in their paths.
-    fn find(&self, part: &str) -> Vec<PathBuf> {
-        let mut found: Vec<_> = files(&self.path("data")).into_keys().collect();
+    fn find_files(&self, path_part: &str) -> Vec<PathBuf> {
+        let mut found: Vec<_> = list_files(&self.path("data")).into_keys().collect();
         found.retain(|path| {
             path.is_file()
                 && path
@@ -131,181 +137,208 @@ impl Rig {
                     .unwrap()
                     .to_str()
                     .unwrap()
-                    .contains(part)
+                    .contains(path_part)
         });
         found
     }
 
-    fn remove(&self, part: &str) {
-        let found = self.find(part);
-        assert!(!found.is_empty(), "no {part}");
+    fn remove_files(&self, path_part: &str) {
+        let found = self.find_files(path_part);
+        assert!(!found.is_empty(), "no {path_part}");
         found.iter().for_each(|file| fs::remove_file(file).unwrap());
     }
 }
 
 /// Everything below a directory, with its length and the time of its last change.
-fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
-    let mut all = BTreeMap::new();
+fn list_files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
+    let mut entries = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let metadata = entry.metadata().unwrap();
-        all.insert(entry.path(), (metadata.len(), metadata.modified().unwrap()));
+        entries.insert(entry.path(), (metadata.len(), metadata.modified().unwrap()));
         if metadata.is_dir() {
-            all.extend(files(&entry.path()));
+            entries.extend(list_files(&entry.path()));
         }
     }
-    all
+    entries
 }
 
 #[tokio::test]
-async fn a_store_that_was_set_aside_comes_back_with_leases_users_and_authors() {
-    let rig = Rig::new();
-    let mut node = rig
-        .with_short_log(&[&["put k1 1", "put k2 2 --ttl 1h"], &ENABLE_AUTH[..]].concat())
+async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
+    let fixture = Fixture::new();
+    let mut node = fixture
+        .start_with_short_log(&[&["put k1 1", "put k2 2 --ttl 1h"], &ENABLE_AUTH[..]].concat())
         .await;
-    rig.run(&format!("put k1 later {LOGIN}"));
-    let observe = || {
+    fixture.run(&format!("put k1 later {LOGIN_FLAG}"));
+
+    let read_state = || {
         let history: Value =
-            serde_json::from_str(&rig.run(&format!("history k --prefix -w json {LOGIN}"))).unwrap();
+            serde_json::from_str(&fixture.run(&format!("history k --prefix -w json {LOGIN_FLAG}")))
+                .unwrap();
         let texts = ["get k --prefix", "lease list", "user list"]
-            .map(|words| rig.run(&format!("{words} {LOGIN}")));
+            .map(|line| fixture.run(&format!("{line} {LOGIN_FLAG}")));
         (history["revisions"].clone(), texts)
     };
-    let before = observe();
+    let before = read_state();
     assert!(before.0.to_string().contains("root"), "{before:?}");
-    rig.refuses("salvage data --to new.db", "in use");
+
+    fixture.assert_fails("salvage data --to new.db", "in use");
     node.kill();
-    rig.refuses("salvage data --to out.db", "exists already");
-    rig.refuses("salvage data --to data/new.db", "must not change");
-    rig.rename("data/store", "data/store.damaged-1");
-    for part in ["identity.", "LOCK", "CURRENT", "MANIFEST"] {
-        rig.remove(part);
-        rig.salvage("data", 0);
+    fixture.assert_fails("salvage data --to out.db", "exists already");
+    fixture.assert_fails("salvage data --to data/new.db", "must not change");
+
+    fixture.rename("data/store", "data/store.damaged-1");
+    for path_part in ["identity.", "LOCK", "CURRENT", "MANIFEST"] {
+        fixture.remove_files(path_part);
+        fixture.salvage("data", 0);
     }
-    for mark in rig.find("COMPLETE") {
+
+    for marker in fixture.find_files("COMPLETE") {
         fs::rename(
-            &mark,
-            mark.with_file_name("snap.00000000FFFFFFFF.generating"),
+            &marker,
+            marker.with_file_name("snap.00000000FFFFFFFF.generating"),
         )
         .unwrap();
         fs::write(
-            mark.with_file_name("snap.00000000FFFFFFFE"),
+            marker.with_file_name("snap.00000000FFFFFFFE"),
             "a snapshot that is damaged",
         )
         .unwrap();
     }
-    rig.salvage("data/store.damaged-1", 0);
-    let _node = rig.restore("restored").await;
-    assert_eq!(observe(), before);
-    assert!(!rig.output("get k1").status.success());
+    fixture.salvage("data/store.damaged-1", 0);
+
+    let _node = fixture.restore("restored").await;
+    assert_eq!(read_state(), before);
+    assert!(!fixture.output("get k1").status.success());
 }
 
 #[tokio::test]
-async fn a_log_with_all_entries_suffices_wherever_it_is() {
-    let rig = Rig::new();
-    let mut node = rig
-        .start("data", &format!("--wal-dir {}", rig.path("disk").display()))
+async fn complete_log_is_salvaged_without_a_store_from_any_directory() {
+    let fixture = Fixture::new();
+    let mut node = fixture
+        .start(
+            "data",
+            &format!("--wal-dir {}", fixture.path("disk").display()),
+        )
         .await;
-    rig.run("put a 1");
+    fixture.run("put a 1");
     node.terminate(DEADLINE).await;
-    rig.salvage("data", 0);
-    rig.rename("disk", "moved");
-    assert_eq!(rig.salvage("data", 3)["doubtful"], json!(["YQ=="]));
-    rig.remove("store/");
-    rig.refuses("salvage data --to new.db", "no key can be salvaged");
-    assert_eq!(rig.salvage("data --wal-dir moved", 0)["keys"], 1);
+    fixture.salvage("data", 0);
+
+    fixture.rename("disk", "moved");
+    assert_eq!(fixture.salvage("data", 3)["doubtful"], json!(["YQ=="]));
+
+    fixture.remove_files("store/");
+    fixture.assert_fails("salvage data --to new.db", "no key can be salvaged");
+    assert_eq!(fixture.salvage("data --wal-dir moved", 0)["keys"], 1);
 }
 
 #[tokio::test]
 async fn the_log_of_another_member_is_refused() {
-    let rig = Rig::new();
+    let fixture = Fixture::new();
     for dir in ["other", "data"] {
-        let mut node = rig
+        let mut node = fixture
             .start(dir, &format!("--initial-cluster-token {dir}"))
             .await;
-        rig.run(&format!("put {dir} 1"));
+        fixture.run(&format!("put {dir} 1"));
         node.terminate(DEADLINE).await;
     }
-    rig.refuses(
+
+    fixture.assert_fails(
         "salvage data --wal-dir other/wal --to new.db",
         "belongs to member",
     );
-    fs::create_dir(rig.path("empty")).unwrap();
-    assert_eq!(rig.salvage("data --wal-dir empty", 3)["keys"], 1);
+
+    fs::create_dir(fixture.path("empty")).unwrap();
+    assert_eq!(fixture.salvage("data --wal-dir empty", 3)["keys"], 1);
 }
 
 #[tokio::test]
-async fn lost_users_do_not_open_the_cluster() {
-    let rig = Rig::new();
-    let mut node = rig.with_short_log(&ENABLE_AUTH).await;
-    rig.run(&format!("put a 1 {LOGIN}"));
+async fn salvage_without_users_requires_the_without_auth_flag() {
+    let fixture = Fixture::new();
+    let mut node = fixture.start_with_short_log(&ENABLE_AUTH).await;
+    fixture.run(&format!("put a 1 {LOGIN_FLAG}"));
     node.kill();
-    rig.remove("store/");
-    rig.refuses("salvage data --to new.db", "--without-auth");
-    let report = rig.salvage("data --without-auth", 3);
+
+    fixture.remove_files("store/");
+    fixture.assert_fails("salvage data --to new.db", "--without-auth");
+    let report = fixture.salvage("data --without-auth", 3);
     assert_eq!(report["missing_entries"], json!([{"first": 0, "last": 0}]));
     assert_eq!(report["doubtful"], json!(["YQ=="]));
-    let _node = rig.restore("restored").await;
-    assert_eq!(rig.run("get a"), "a\n1\n");
+
+    let _node = fixture.restore("restored").await;
+    assert_eq!(fixture.run("get a"), "a\n1\n");
 }
 
 #[tokio::test]
-async fn a_lost_log_may_have_enabled_authentication() {
-    let rig = Rig::new();
-    rig.with_short_log(&[&["put a 1"], &ENABLE_AUTH[..3]].concat())
+async fn salvage_enables_authentication_if_the_lost_log_may_have_enabled_it() {
+    let fixture = Fixture::new();
+    fixture
+        .start_with_short_log(&[&["put a 1"], &ENABLE_AUTH[..3]].concat())
         .await
         .kill();
-    rig.remove("wal/");
-    rig.salvage("data", 3);
-    let _node = rig.restore("restored").await;
-    assert!(!rig.output("get a").status.success());
-    assert_eq!(rig.run(&format!("get a {LOGIN}")), "a\n1\n");
+    fixture.remove_files("wal/");
+    fixture.salvage("data", 3);
+
+    let _node = fixture.restore("restored").await;
+    assert!(!fixture.output("get a").status.success());
+    assert_eq!(fixture.run(&format!("get a {LOGIN_FLAG}")), "a\n1\n");
 }
 
 #[tokio::test]
 async fn recover_changes_nothing_and_names_salvage_for_lost_values() {
-    let rig = Rig::new();
+    let fixture = Fixture::new();
     let large: String = (0..2000_u32)
         .map(|number| (number * number).to_string())
         .collect();
-    let mut node = rig.with_short_log(&[&format!("put large {large}")]).await;
-    rig.run("put a 1");
+    let mut node = fixture
+        .start_with_short_log(&[&format!("put large {large}")])
+        .await;
+    fixture.run("put a 1");
     node.kill();
-    let before = files(&rig.path("data"));
-    let output = rig.output("recover data");
+
+    let before = list_files(&fixture.path("data"));
+    let output = fixture.output("recover data");
     assert!(
         String::from_utf8_lossy(&output.stdout).contains("applied up to"),
         "{output:?}"
     );
-    assert_eq!(files(&rig.path("data")), before);
-    rig.remove(".values");
-    rig.refuses("recover data", "quorate salvage data --to");
-    let report = rig.salvage("data", 3);
+    assert_eq!(list_files(&fixture.path("data")), before);
+
+    fixture.remove_files(".values");
+    fixture.assert_fails("recover data", "quorate salvage data --to");
+    let report = fixture.salvage("data", 3);
     assert_eq!(
         report["unknown_revisions"],
         json!([{"first": 2, "last": 2}])
     );
     assert_eq!(report["doubtful"], json!([]));
-    let _node = rig.restore("restored").await;
-    assert_eq!(rig.run("get a --from-key"), "a\n1\n");
+
+    let _node = fixture.restore("restored").await;
+    assert_eq!(fixture.run("get a --from-key"), "a\n1\n");
 }
 
 #[test]
-fn the_directories_of_all_releases_are_whole() {
-    let fixtures = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures"));
+fn data_directories_of_all_releases_are_salvaged_completely() {
+    let fixtures = list_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures"));
     let archives: Vec<_> = fixtures
         .keys()
         .filter(|path| path.ends_with("store.tar.gz"))
         .collect();
     assert!(archives.len() >= 3);
+
     for archive in archives {
-        let rig = Rig::new();
+        let fixture = Fixture::new();
         let unpacked = Command::new("tar")
             .arg("xzf")
             .arg(archive)
-            .current_dir(&rig.dir)
+            .current_dir(&fixture.dir)
             .status();
         assert!(unpacked.unwrap().success());
-        assert!(rig.salvage("n1", 0)["source"].is_string(), "{archive:?}");
-        rig.run("snapshot status out.db");
+
+        assert!(
+            fixture.salvage("n1", 0)["source"].is_string(),
+            "{archive:?}"
+        );
+        fixture.run("snapshot status out.db");
     }
 }

@@ -9,12 +9,12 @@ use quorate_harness::{Process, eventually, free_ports, peers};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::routes::{Shop, serve};
+use super::routes::{BalancerFixture, start_named_service};
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/services");
+const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/services");
 
-impl Shop {
-    async fn put(&self, key: &str, value: Value) {
+impl BalancerFixture {
+    async fn announce_json(&self, key: &str, value: Value) {
         self.announce(&format!("services/{key}"), value.to_string())
             .await;
     }
@@ -27,7 +27,7 @@ impl Shop {
 
     /// Waits until the only instance of a service has this state, and its last check begins with
     /// this text.
-    async fn checks(&self, service: &str, state: &str, text: &str) {
+    async fn wait_for_health_check(&self, service: &str, state: &str, text: &str) {
         eventually(service, || async {
             let pools = self.pools().await?;
             let pool = pools
@@ -36,7 +36,7 @@ impl Shop {
                 .ok_or("no route")?;
             let backend = &pool["backends"][0];
             match backend["last_check"]["text"].as_str() {
-                Some(found) if found.starts_with(text) && backend["state"] == state => Ok(()),
+                Some(actual) if actual.starts_with(text) && backend["state"] == state => Ok(()),
                 _ => Err(backend.to_string()),
             }
         })
@@ -45,33 +45,34 @@ impl Shop {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_servers_are_checked_as_they_are_announced() {
+async fn health_checks_use_the_announced_protocol_and_path() {
     let Some(bin) = peers() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
-    let first = free_ports(6);
-    let [uvicorn, hypercorn, serving, stopping, plain, nobody] =
-        [0, 1, 2, 3, 4, 5].map(|place| format!("127.0.0.1:{}", first + place));
+    let fixture = BalancerFixture::start(dir.path());
+    let first_port = free_ports(6);
+    let [uvicorn, hypercorn, serving, stopping, plain, unreachable] =
+        [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset));
+
     // With -B, Python writes nothing beside the scripts.
-    let python = |name: &str, args: &[&str]| {
+    let start_python = |name: &str, args: &[&str]| {
         let args = ["-B"].iter().chain(args).map(ToString::to_string).collect();
         Process::start_program(&bin.join("python"), name, dir.path(), args)
     };
-    let site = format!("{SCRIPTS}/django_site.py:asgi");
+    let site = format!("{SCRIPTS_DIR}/django_site.py:asgi");
     let _servers = [
-        python(
+        start_python(
             "uvicorn",
             &[
                 "-m",
                 "uvicorn",
                 "--port",
-                &first.to_string(),
+                &first_port.to_string(),
                 "--app-dir",
-                SCRIPTS,
+                SCRIPTS_DIR,
                 "django_site:asgi",
             ],
         ),
-        python(
+        start_python(
             "hypercorn",
             &[
                 "-m",
@@ -83,16 +84,17 @@ async fn real_servers_are_checked_as_they_are_announced() {
                 &site,
             ],
         ),
-        python(
+        start_python(
             "grpc",
             &[
-                &format!("{SCRIPTS}/grpc_servers.py"),
+                &format!("{SCRIPTS_DIR}/grpc_servers.py"),
                 &serving,
                 &stopping,
                 &plain,
             ],
         ),
     ];
+
     // Each line changes the same announcement.
     for (address, protocol, health, state, text) in [
         (&uvicorn, "http", "", "up", "responds: /readyz 400"),
@@ -116,7 +118,7 @@ async fn real_servers_are_checked_as_they_are_announced() {
             "responds, but has no health service",
         ),
         (
-            &nobody,
+            &unreachable,
             "grpc",
             "",
             "down",
@@ -125,15 +127,16 @@ async fn real_servers_are_checked_as_they_are_announced() {
     ] {
         let value =
             json!({"address": address, "path": "/", "protocol": protocol, "health": health});
-        shop.put("site/1", value).await;
-        shop.checks("site", state, text).await;
+        fixture.announce_json("site/1", value).await;
+        fixture.wait_for_health_check("site", state, text).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
+    let fixture = BalancerFixture::start(dir.path());
+
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
     let service =
@@ -141,20 +144,27 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(axum::serve(listener, service).into_future());
-    let paths: Vec<String> = (0..100).map(|at| format!("/p{at}")).collect();
-    shop.put("many/1", json!({"address": address, "path": paths}))
+
+    let paths: Vec<String> = (0..100).map(|index| format!("/p{index}")).collect();
+    fixture
+        .announce_json("many/1", json!({"address": address, "path": paths}))
         .await;
     eventually("three checks on every path", || async {
-        let pools = shop.pools().await?;
-        let is_checked = |pool: &&Value| {
-            pool["service"] == "many" && pool["backends"][0]["checks"].as_u64() >= Some(3)
-        };
-        let checked = pools.iter().filter(is_checked).count();
-        (checked == paths.len())
-            .then_some(())
-            .ok_or(format!("{checked} paths"))
+        let pools = fixture.pools().await?;
+        let checked = pools
+            .iter()
+            .filter(|pool| {
+                pool["service"] == "many" && pool["backends"][0]["checks"].as_u64() >= Some(3)
+            })
+            .count();
+        if checked == paths.len() {
+            Ok(())
+        } else {
+            Err(format!("{checked} paths"))
+        }
     })
     .await;
+
     assert!(
         received.load(SeqCst) < 3 * paths.len() as u64,
         "{received:?}"
@@ -164,17 +174,19 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_rejection_is_listed_and_logged_once() {
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
-    let url = serve("shop").await;
-    shop.put(
-        "shop/1",
-        json!({"address": url, "path": "/", "name": "shop-1"}),
-    )
-    .await;
-    shop.answers("/", 200, "shop").await;
+    let fixture = BalancerFixture::start(dir.path());
+    let url = start_named_service("shop").await;
+    fixture
+        .announce_json(
+            "shop/1",
+            json!({"address": url, "path": "/", "name": "shop-1"}),
+        )
+        .await;
+    fixture.wait_for_response("/", 200, "shop").await;
+
     // A label of more than 63 bytes is refused without a question to a name server.
     let unknown = "a".repeat(64);
-    let mistakes = [
+    let invalid_announcements = [
         (
             "late",
             json!({"address": url, "path": "/"}),
@@ -182,7 +194,7 @@ async fn every_rejection_is_listed_and_logged_once() {
         ),
         (
             "loop",
-            json!({"address": shop.address, "path": ["/a", "/b"]}),
+            json!({"address": fixture.address, "path": ["/a", "/b"]}),
             "the address belongs to this balancer",
         ),
         (
@@ -207,27 +219,34 @@ async fn every_rejection_is_listed_and_logged_once() {
         ),
     ];
     for instance in 1..=2 {
-        for (service, value, _) in &mistakes {
-            shop.put(&format!("{service}/{instance}"), value.clone())
+        for (service, value, _) in &invalid_announcements {
+            fixture
+                .announce_json(&format!("{service}/{instance}"), value.clone())
                 .await;
         }
     }
-    let listed = async |count: u64| {
+
+    let wait_for_rejections = async |count: u64| {
         eventually("the rejections", || async {
-            let rejected = shop.pools().await?[1]["rejected_announcements"].clone();
-            (rejected["count"] == count)
-                .then(|| rejected.clone())
-                .ok_or(rejected.to_string())
+            let rejected = fixture.pools().await?[1]["rejected_announcements"].clone();
+            if rejected["count"] == count {
+                Ok(rejected)
+            } else {
+                Err(rejected.to_string())
+            }
         })
         .await
     };
+
     // Once this has arrived, so has everything before it.
-    shop.put("last/1", json!({"address": url, "path": "/last"}))
+    fixture
+        .announce_json("last/1", json!({"address": url, "path": "/last"}))
         .await;
-    shop.checks("last", "up", "").await;
-    let rejected = listed(9).await;
-    let log = shop.balancer.log();
-    for (service, _, reason) in &mistakes {
+    fixture.wait_for_health_check("last", "up", "").await;
+
+    let rejected = wait_for_rejections(9).await;
+    let log = fixture.balancer.log();
+    for (service, _, reason) in &invalid_announcements {
         let mut causes = rejected["causes"].as_array().unwrap().iter();
         let cause = causes.find(|cause| cause["service"] == *service).unwrap();
         assert!(
@@ -236,16 +255,19 @@ async fn every_rejection_is_listed_and_logged_once() {
         );
         assert_eq!(log.matches(reason).count(), 1, "{reason}: {log}");
     }
-    let (_, metrics) = shop.stats.page("/metrics").await.unwrap();
+
+    let (_, metrics) = fixture.stats.page("/metrics").await.unwrap();
     for part in [
         r#"quorate_lb_rejected_announcements{pool="web"} 9"#,
         r#"name="shop-1"} 1"#,
     ] {
         assert!(metrics.contains(part), "{part}: {metrics}");
     }
-    shop.put("secure/1", json!({"address": url, "path": "/c"}))
+
+    fixture
+        .announce_json("secure/1", json!({"address": url, "path": "/c"}))
         .await;
-    listed(8).await;
+    wait_for_rejections(8).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -253,27 +275,38 @@ async fn the_page_has_a_live_row_for_each_service() {
     if !quorate_browser::exists() {
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
-    let shop = Shop::start(dir.path());
-    let first = serve("1").await;
-    let second = serve("2").await;
+    let fixture = BalancerFixture::start(dir.path());
+    let first = start_named_service("1").await;
+    let second = start_named_service("2").await;
     let instance =
         |url: &str, name: &str| json!({"address": url, "path": ["/", "/cart"], "name": name});
-    shop.put("shop/a", instance(&first, "storefront-1")).await;
-    shop.answers("/", 200, "1").await;
+    fixture
+        .announce_json("shop/a", instance(&first, "storefront-1"))
+        .await;
+    fixture.wait_for_response("/", 200, "1").await;
+
     let browser = Browser::open(1280, true).await;
-    browser.go(&shop.stats_address).await;
+    browser.go(&fixture.stats_address).await;
     browser
         .finds("//section[h2[contains(., 'Storage nodes')]]//th[bdi = 'n1']")
         .await;
     browser.sees("storefront-1").await;
     browser.tab_to("shop").await;
 
-    shop.put("shop/a", instance(&first, "renamed")).await;
-    shop.put("shop/b", instance(&second, "<i>second</i>")).await;
-    shop.put("late/a", json!({"address": first, "path": "<i>"}))
+    fixture
+        .announce_json("shop/a", instance(&first, "renamed"))
         .await;
-    shop.put("internal/a", json!({"address": first})).await;
+    fixture
+        .announce_json("shop/b", instance(&second, "<i>second</i>"))
+        .await;
+    fixture
+        .announce_json("late/a", json!({"address": first, "path": "<i>"}))
+        .await;
+    fixture
+        .announce_json("internal/a", json!({"address": first}))
+        .await;
     browser.sees("Announced without a path: internal").await;
     let row = "//table[@class='services']/tbody[count(tr) = 1]/tr";
     browser
@@ -288,7 +321,9 @@ async fn the_page_has_a_live_row_for_each_service() {
             .await,
         "shop"
     );
-    shop.put("internal/a", json!({"address": first, "path": "/open"}))
+
+    fixture
+        .announce_json("internal/a", json!({"address": first, "path": "/open"}))
         .await;
     browser
         .finds("//body[not(contains(., 'without a path'))]")
@@ -300,6 +335,7 @@ async fn the_page_has_a_live_row_for_each_service() {
             .await,
         "shop"
     );
+
     browser.resize(360, 700).await;
     assert_eq!(
         browser
@@ -312,18 +348,21 @@ async fn the_page_has_a_live_row_for_each_service() {
     browser
         .finds("//table[@class='paths']//th[code = '/cart']")
         .await;
-    shop.put("shop/a", instance(&first, "once more")).await;
+    fixture
+        .announce_json("shop/a", instance(&first, "once more"))
+        .await;
     browser
         .finds("//table[@class='backends']//th[bdi = 'once more']")
         .await;
-    says_when_it_is_out_of_date(&browser).await;
+    assert_stale_page_is_flagged(&browser).await;
 }
 
-async fn says_when_it_is_out_of_date(browser: &Browser) {
+async fn assert_stale_page_is_flagged(browser: &Browser) {
     browser
         .run("getSelection().selectAllChildren(document.querySelector('h1'))")
         .await;
     browser.sees("Updates are paused").await;
+
     browser
         .run("getSelection().empty(); window.fetch = () => Promise.reject(new TypeError())")
         .await;

@@ -11,21 +11,23 @@ use quorate_harness::{
 use crate::demo::PORT_COUNT;
 
 const VARIABLE: &str = "TOKIO_WORKER_THREADS";
-const COMPLAINT: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";
-const MANY: usize = 50;
+const INVALID_VALUE_MESSAGE: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";
+const MANY_WORKERS: usize = 50;
 
 fn environment(value: &str) -> Vec<(String, String)> {
     vec![(VARIABLE.to_owned(), value.to_owned())]
 }
 
 /// Starts a node and a balancer with this value of the variable, and waits until both are ready.
-async fn servers(value: &str) -> (Cluster, Process) {
+async fn start_servers(value: &str) -> (Cluster, Process) {
     let cluster = Launcher::new(1)
         .environment(environment(value))
         .start()
         .await;
-    let first = free_ports(3);
-    let [client, http, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first + offset));
+
+    let first_port = free_ports(3);
+    let [client, http, stats] =
+        [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
     let mut balancer = Process::prepared("balancer", cluster.dir(), vec!["balancer".to_owned()]);
     balancer.add_flags([
         format!("--seed={}", cluster.addresses()),
@@ -34,37 +36,47 @@ async fn servers(value: &str) -> (Cluster, Process) {
         format!("--listen-stats={stats}"),
     ]);
     balancer.program().environment = environment(value);
+
     balancer.start_again();
     balancer.until_ok(&format!("http://{stats}/readyz")).await;
     (cluster, balancer)
 }
 
 /// Polls, because a thread sets its own name after it has started.
-async fn has_many_workers(pid: u32) {
+async fn wait_for_many_workers(pid: u32) {
     eventually("the worker threads", || async {
         let count = runtime_threads(pid);
-        let is_expected = (MANY..2 * MANY).contains(&count);
-        is_expected
-            .then_some(())
-            .ok_or(format!("{pid} has {count}"))
+        let is_expected = (MANY_WORKERS..2 * MANY_WORKERS).contains(&count);
+        if is_expected {
+            Ok(())
+        } else {
+            Err(format!("{pid} has {count}"))
+        }
     })
     .await;
 }
 
 /// Runs a command of the client that needs no server.
-fn client(value: &str) -> Finished {
+fn run_client(value: &str) -> Finished {
     quorate().arg("version").env(VARIABLE, value).run()
 }
 
 #[tokio::test]
 async fn nodes_and_balancers_have_the_requested_number_of_workers() {
-    for (value, has_many) in [(format!(" {MANY}\r"), true), ("1".to_owned(), false)] {
-        let (cluster, balancer) = servers(&value).await;
+    for (value, has_many) in [
+        (format!(" {MANY_WORKERS}\r"), true),
+        ("1".to_owned(), false),
+    ] {
+        let (cluster, balancer) = start_servers(&value).await;
         for server in [&cluster.nodes[0], &balancer] {
             if has_many {
-                has_many_workers(server.pid()).await;
+                wait_for_many_workers(server.pid()).await;
             } else {
-                assert!(runtime_threads(server.pid()) < MANY, "{}", server.name);
+                assert!(
+                    runtime_threads(server.pid()) < MANY_WORKERS,
+                    "{}",
+                    server.name
+                );
             }
             assert!(!server.log().contains(VARIABLE), "{}", server.log());
         }
@@ -74,8 +86,8 @@ async fn nodes_and_balancers_have_the_requested_number_of_workers() {
 #[tokio::test]
 async fn nodes_and_balancers_warn_of_an_invalid_value_and_start() {
     for value in ["0", "many", "1000000"] {
-        let (cluster, balancer) = servers(value).await;
-        let warning = format!("{COMPLAINT}, but is \"{value}\": using the default");
+        let (cluster, balancer) = start_servers(value).await;
+        let warning = format!("{INVALID_VALUE_MESSAGE}, but is \"{value}\": using the default");
         for server in [&cluster.nodes[0], &balancer] {
             server.until_logged(&warning).await;
         }
@@ -84,17 +96,21 @@ async fn nodes_and_balancers_warn_of_an_invalid_value_and_start() {
 
 #[test]
 fn other_commands_refuse_an_invalid_value_but_only_warn_of_a_large_one() {
-    for (value, code, complains) in [
+    for (value, code, is_reported) in [
         ("0", 1, true),
         ("many", 1, true),
         ("1000000", 0, true),
         ("", 0, false),
         (" 2\r", 0, false),
     ] {
-        let output = client(value);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{value:?}: {said}");
-        assert_eq!(said.contains(COMPLAINT), complains, "{value:?}: {said}");
+        let output = run_client(value);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{value:?}: {stderr}");
+        assert_eq!(
+            stderr.contains(INVALID_VALUE_MESSAGE),
+            is_reported,
+            "{value:?}: {stderr}"
+        );
     }
 }
 
@@ -105,9 +121,14 @@ async fn the_demo_passes_the_variable_to_its_servers() {
     let mut demo = Process::prepared("demo", dir.path(), vec!["demo".to_owned()]);
     demo.add_flags(["--nodes=1", "--no-web-apps", "--ephemeral"]);
     demo.add_flags([format!("--base-port={}", free_ports(PORT_COUNT))]);
-    let temporary = ("TMPDIR".to_owned(), dir.path().display().to_string());
-    demo.program().environment = [environment(&MANY.to_string()), vec![temporary]].concat();
+    let tmpdir_variable = ("TMPDIR".to_owned(), dir.path().display().to_string());
+    demo.program().environment = [
+        environment(&MANY_WORKERS.to_string()),
+        vec![tmpdir_variable],
+    ]
+    .concat();
     demo.start_again();
+
     let pid = eventually("the node's process ID", || async {
         let log = demo.log();
         let (_, after) = log.split_once("(process ").ok_or_else(|| log.clone())?;
@@ -115,6 +136,7 @@ async fn the_demo_passes_the_variable_to_its_servers() {
         Ok(digits.parse::<u32>().unwrap())
     })
     .await;
-    has_many_workers(pid).await;
+
+    wait_for_many_workers(pid).await;
     assert!(demo.terminate(DEADLINE).await.success());
 }

@@ -10,7 +10,7 @@ use quorate_oracle as oracle;
 
 /// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its
 /// output, or its error messages if it failed.
-fn sh(dir: &Path, script: &str) -> Result<String, String> {
+fn run_script(dir: &Path, script: &str) -> Result<String, String> {
     let path = format!(
         "{}:{}:{}",
         quorate_dir().display(),
@@ -26,62 +26,67 @@ fn sh(dir: &Path, script: &str) -> Result<String, String> {
 }
 
 /// Waits until a script succeeds.
-async fn succeeds(dir: &Path, script: &str, processes: &mut [Process]) -> String {
+async fn run_until_success(dir: &Path, script: &str, processes: &mut [Process]) -> String {
     eventually(script, || {
         for process in &mut *processes {
             process.check();
         }
-        std::future::ready(sh(dir, script))
+        std::future::ready(run_script(dir, script))
     })
     .await
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Server {
+enum ServerKind {
     Node,
     Etcd,
 }
 
 /// Quorate, and etcd if it is installed.
-fn servers() -> Vec<Server> {
-    std::iter::once(Server::Node)
-        .chain(oracle::is_installed().then_some(Server::Etcd))
-        .collect()
+fn available_servers() -> Vec<ServerKind> {
+    let mut kinds = vec![ServerKind::Node];
+    if oracle::is_installed() {
+        kinds.push(ServerKind::Etcd);
+    }
+    kinds
 }
 
 /// Starts a cluster with flags as a shell in `dir` reads them. Returns it with the client port of
 /// its first member.
-fn start(dir: &Path, server: Server, members: usize, flags: &str) -> (Cluster, u16) {
+fn start_cluster(dir: &Path, server: ServerKind, members: usize, flags: &str) -> (Cluster, u16) {
     let launcher = Launcher::new(members).https();
     let mut cluster = match server {
-        Server::Node => launcher.prepare(),
-        Server::Etcd => launcher.etcd().prepare(),
+        ServerKind::Node => launcher.prepare(),
+        ServerKind::Etcd => launcher.etcd().prepare(),
     };
+
     let script = format!(r#"cd "$0" && exec "$@" {flags}"#);
     for node in &mut cluster.nodes {
         node.program().prefix = ["/bin/sh", "-c", &script, dir.to_str().unwrap()]
             .map(str::to_owned)
             .into();
     }
+
     cluster.start_all();
-    let port = port_of(&cluster.members[0].client_url);
+    let port = parse_port(&cluster.members[0].client_url);
     (cluster, port)
 }
 
-fn port_of(url: &str) -> u16 {
+fn parse_port(url: &str) -> u16 {
     url.rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_command_makes_all_certificates_and_clients_are_no_members() {
+async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    sh(
+    run_script(
         dir,
         "quorate certs certs --host 'a.example,*.b.example' && cp certs/*-ca.pem .",
     )
     .unwrap();
-    let said = sh(dir, "quorate certs certs --host 10.0.0.7 --user alice").unwrap();
+    let output = run_script(dir, "quorate certs certs --host 10.0.0.7 --user alice").unwrap();
+
     let checks = "cmp client-ca.pem certs/client-ca.pem; cmp peer-ca.pem certs/peer-ca.pem
         [ \"$(stat -c %a certs/*-key.pem | sort -u)\" = 600 ]
         verify() { openssl verify -x509_strict -CAfile \"certs/$1-ca.pem\" \"${@:3}\" \"certs/$2.pem\"; }
@@ -90,40 +95,43 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
         verify peer peer -purpose sslserver -verify_ip 10.0.0.7
         verify peer peer -purpose sslclient
         ! verify peer client";
-    sh(dir, checks).unwrap();
+    run_script(dir, checks).unwrap();
 
-    let command = said
+    let command = output
         .split("\n\n")
         .find(|part| part.starts_with("  quorate node "));
     let flags = command.unwrap().trim().trim_start_matches("quorate node");
-    let (mut cluster, port) = start(dir, Server::Node, 1, flags);
-    let peer_port = port_of(&cluster.members[0].peer_url);
-    let root =
+    let (mut cluster, port) = start_cluster(dir, ServerKind::Node, 1, flags);
+    let peer_port = parse_port(&cluster.members[0].peer_url);
+
+    let root_flags =
         "--cacert certs/client-ca.pem --cert certs/user-root.pem --key certs/user-root-key.pem";
-    succeeds(
+    run_until_success(
         dir,
-        &format!("quorate health https://localhost:{port}/readyz {root}"),
+        &format!("quorate health https://localhost:{port}/readyz {root_flags}"),
         &mut cluster.nodes,
     )
     .await;
-    sh(
+    run_script(
         dir,
-        &format!("quorate put k v --endpoints https://localhost:{port} {root}"),
+        &format!("quorate put k v --endpoints https://localhost:{port} {root_flags}"),
     )
     .unwrap();
-    let hello = |cert: &str| {
+
+    let call_peer_port = |cert: &str| {
         let url = format!("https://localhost:{peer_port}/quorate/hello");
-        sh(
+        run_script(
             dir,
             &format!(
                 "curl -sSf --cacert certs/peer-ca.pem --cert certs/{cert}.pem --key certs/{cert}-key.pem {url}"
             ),
         )
     };
-    hello("peer").unwrap();
+    call_peer_port("peer").unwrap();
     for client in ["client", "user-root", "server"] {
-        hello(client).unwrap_err();
+        call_peer_port(client).unwrap_err();
     }
+
     let log = cluster.nodes[0].log();
     assert!(
         !log.contains("--trusted-ca-file") && !log.contains("--listen-peer-urls"),
@@ -133,7 +141,7 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
 
 /// Some CAs issue certificates either for servers or for clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_can_have_another_certificate_as_clients() {
+async fn members_can_use_a_separate_peer_client_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let certificates = "new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$1 \
@@ -143,66 +151,70 @@ async fn members_can_have_another_certificate_as_clients() {
             new $use -CA ca.pem -CAkey ca-key.pem -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=${use}Auth \
                 -addext subjectAltName=IP:127.0.0.1
         done";
-    sh(dir, certificates).unwrap();
+    run_script(dir, certificates).unwrap();
+
     let flags = "--cert-file server.pem --key-file server-key.pem --peer-trusted-ca-file ca.pem --peer-client-cert-auth \
         --peer-cert-file server.pem --peer-key-file server-key.pem \
         --peer-client-cert-file client.pem --peer-client-key-file client-key.pem";
-    let (mut cluster, port) = start(dir, Server::Node, 2, flags);
+    let (mut cluster, port) = start_cluster(dir, ServerKind::Node, 2, flags);
     let put = format!("quorate put k v --endpoints https://127.0.0.1:{port} --cacert ca.pem");
-    succeeds(dir, &put, &mut cluster.nodes).await;
+    run_until_success(dir, &put, &mut cluster.nodes).await;
 }
 
 /// `openssl req -x509` creates a self-signed CA certificate. All parts accept it, as with etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_self_signed_certificate_will_do_for_everybody() {
+async fn self_signed_certificate_is_accepted_by_all_programs() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    sh(
+    run_script(
         dir,
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj / \
          -addext 'subjectAltName=DNS:localhost,IP:127.0.0.1' -keyout key.pem -out cert.pem",
     )
     .unwrap();
+
     let flags = "--cert-file cert.pem --key-file key.pem --trusted-ca-file cert.pem --client-cert-auth \
         --peer-cert-file cert.pem --peer-key-file key.pem --peer-trusted-ca-file cert.pem --peer-client-cert-auth";
-    for server in servers() {
-        let (mut cluster, first) = start(dir, server, 2, flags);
+    for server in available_servers() {
+        let (mut cluster, client_port) = start_cluster(dir, server, 2, flags);
         let client = "--cacert cert.pem --cert cert.pem --key key.pem";
-        let put = format!("quorate put k v --endpoints https://localhost:{first} {client}");
-        succeeds(dir, &put, &mut cluster.nodes).await;
+        let put = format!("quorate put k v --endpoints https://localhost:{client_port} {client}");
+        run_until_success(dir, &put, &mut cluster.nodes).await;
         if oracle::is_installed() {
             let get = format!(
-                "etcdctl get k --print-value-only --endpoints https://localhost:{first} {client}"
+                "etcdctl get k --print-value-only --endpoints https://localhost:{client_port} {client}"
             );
-            assert_eq!(sh(dir, &get).unwrap(), "v\n");
+            assert_eq!(run_script(dir, &get).unwrap(), "v\n");
         }
-        sh(
+
+        run_script(
             dir,
-            &format!("quorate get k --endpoints https://localhost:{first} --cacert cert.pem"),
+            &format!("quorate get k --endpoints https://localhost:{client_port} --cacert cert.pem"),
         )
         .unwrap_err();
-        if server == Server::Node {
+        if server == ServerKind::Node {
             assert!(
                 cluster.nodes[0].log().contains("have a CA in common"),
                 "{}",
                 cluster.nodes[0].log_tail()
             );
-            behind_the_balancer(dir, first).await;
+            check_balancer_and_web_app(dir, client_port).await;
         }
     }
 }
 
 /// Uses the same certificate for a balancer in front of the nodes, and for a web app that connects
 /// to the balancer.
-async fn behind_the_balancer(dir: &Path, node: u16) {
+async fn check_balancer_and_web_app(dir: &Path, node_port: u16) {
     let port = free_ports(4);
     let file = |name: &str| dir.join(name).display().to_string();
     let cert = file("cert.pem");
     let key = file("key.pem");
+
     let start = |name: &str, line: String| Process::start(name, dir, line.split_whitespace());
     let balancer = format!(
         "balancer --listen-client 127.0.0.1:{port} --listen-http 127.0.0.1:{} --listen-stats 127.0.0.1:{} \
-         --seed https://localhost:{node} --backend-cacert {cert} --backend-cert {cert} --backend-key {key} \
+         --seed https://localhost:{node_port} --backend-cacert {cert} --backend-cert {cert} --backend-key {key} \
          --cert-file {cert} --key-file {key} --trusted-ca-file {cert}",
         port + 1,
         port + 2
@@ -211,8 +223,9 @@ async fn behind_the_balancer(dir: &Path, node: u16) {
         "web --listen 127.0.0.1:{} --endpoints https://localhost:{port} --cacert {cert} --cert {cert} --key {key}",
         port + 3
     );
+
     let mut processes = [start("balancer", balancer), start("web", web)];
-    succeeds(
+    run_until_success(
         dir,
         &format!("quorate health http://127.0.0.1:{}/readyz", port + 3),
         &mut processes,
@@ -226,7 +239,7 @@ async fn behind_the_balancer(dir: &Path, node: u16) {
 async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    sh(dir, "quorate certs certs --host a.example --user node").unwrap();
+    run_script(dir, "quorate certs certs --host a.example --user node").unwrap();
     let flags = "--cert-file certs/server.pem --key-file certs/server-key.pem --trusted-ca-file certs/client-ca.pem \
         --peer-cert-file certs/server.pem --peer-key-file certs/server-key.pem --peer-trusted-ca-file certs/client-ca.pem";
     let restrictions = [
@@ -234,25 +247,31 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
         ("--peer-cert-allowed-cn node", &["user-node"]),
         ("--peer-cert-allowed-hostname a.example", &["server"]),
     ];
-    for server in servers() {
+
+    for server in available_servers() {
         for (restriction, expected) in restrictions {
-            let (mut cluster, port) = start(dir, server, 1, &format!("{flags} {restriction}"));
-            let peer_port = port_of(&cluster.members[0].peer_url);
+            let (mut cluster, port) =
+                start_cluster(dir, server, 1, &format!("{flags} {restriction}"));
+            let peer_port = parse_port(&cluster.members[0].peer_url);
+
             // etcd's peer port negotiates HTTP/2, but does not support it.
-            let ask = |port: u16, who: &str| {
+            let curl_command = |port: u16, cert_name: &str| {
                 format!(
-                    "curl -sS --http1.1 --cacert certs/client-ca.pem --cert certs/{who}.pem --key certs/{who}-key.pem \
+                    "curl -sS --http1.1 --cacert certs/client-ca.pem --cert certs/{cert_name}.pem --key certs/{cert_name}-key.pem \
                      https://localhost:{port}/version"
                 )
             };
-            succeeds(dir, &ask(port, "client"), &mut cluster.nodes).await;
-            let all = ["client", "user-root", "user-node", "server"];
-            let let_in = all
+            run_until_success(dir, &curl_command(port, "client"), &mut cluster.nodes).await;
+
+            let cert_names = ["client", "user-root", "user-node", "server"];
+            let accepted = cert_names
                 .into_iter()
-                .filter(|who| sh(dir, &ask(peer_port, who)).is_ok());
-            let let_in: Vec<&str> = let_in.filter(|who| *who != "client").collect();
-            assert_eq!(let_in, expected, "{server:?} {restriction}");
-            if server == Server::Node {
+                .filter(|cert_name| run_script(dir, &curl_command(peer_port, cert_name)).is_ok());
+            let accepted: Vec<&str> = accepted
+                .filter(|cert_name| *cert_name != "client")
+                .collect();
+            assert_eq!(accepted, expected, "{server:?} {restriction}");
+            if server == ServerKind::Node {
                 let log = cluster.nodes[0].log();
                 assert_eq!(
                     log.contains("have a CA in common"),
@@ -265,7 +284,7 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
 }
 
 #[tokio::test]
-async fn a_node_says_that_its_peer_port_is_open_to_everybody() {
+async fn node_warns_about_an_unauthenticated_peer_port() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);
     let args = format!(
@@ -274,12 +293,13 @@ async fn a_node_says_that_its_peer_port_is_open_to_everybody() {
         port + 1
     );
     let mut nodes = [Process::start("node", dir.path(), args.split(' '))];
-    succeeds(
+    run_until_success(
         dir.path(),
         &format!("quorate health http://127.0.0.1:{port}/livez"),
         &mut nodes,
     )
     .await;
+
     let warning = format!(
         "peer port 0.0.0.0:{} (--listen-peer-urls) accepts connections without a certificate",
         port + 1
@@ -291,9 +311,9 @@ async fn a_node_says_that_its_peer_port_is_open_to_everybody() {
 /// clients and statistics.
 async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
     let client = free_ports(2);
-    let stats = client + 1;
+    let stats_port = client + 1;
     let line = format!(
-        "balancer --listen-client 127.0.0.1:{client} --listen-stats 127.0.0.1:{stats} {flags}"
+        "balancer --listen-client 127.0.0.1:{client} --listen-stats 127.0.0.1:{stats_port} {flags}"
     );
     let args = line
         .split(' ')
@@ -301,9 +321,9 @@ async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
 
     let mut balancer = Process::start("balancer", dir, args);
     balancer
-        .until_ok(&format!("http://127.0.0.1:{stats}/livez"))
+        .until_ok(&format!("http://127.0.0.1:{stats_port}/livez"))
         .await;
-    (balancer, client, stats)
+    (balancer, client, stats_port)
 }
 
 #[tokio::test]
@@ -311,7 +331,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let ca = Authority::new(dir, "ca");
-    let [_, lost] = ["good", "lost"].map(|name| ca.issue(name, Wanted::default()));
+    let [_, revoked] = ["good", "lost"].map(|name| ca.issue(name, Wanted::default()));
     ca.issue(
         "stranger",
         Wanted {
@@ -319,31 +339,33 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
             ..Wanted::default()
         },
     );
-    let list = ca.revoke(&[]);
+    let crl_path = ca.revoke(&[]);
 
     let flags = format!(
         "--seed 127.0.0.1:{} --cert-file DIR/good.pem --key-file DIR/good-key.pem --trusted-ca-file DIR/ca.pem \
          --client-crl-file DIR/ca.crl --client-cert-allowed-hostname localhost",
         free_ports(1)
     );
-    let (balancer, port, stats) = start_balancer(dir, &flags).await;
-    let [as_good, as_lost, as_stranger] = ["good", "lost", "stranger"].map(|name| {
+    let (balancer, port, stats_port) = start_balancer(dir, &flags).await;
+    let [curl_valid, curl_revoked, curl_wrong_host] = ["good", "lost", "stranger"].map(|name| {
         format!("curl -sS --cacert ca.pem --cert {name}.pem --key {name}-key.pem https://127.0.0.1:{port}/v1/balancer/health")
     });
-    sh(dir, &as_lost).unwrap();
-    sh(dir, &as_stranger).unwrap_err();
+
+    run_script(dir, &curl_revoked).unwrap();
+    run_script(dir, &curl_wrong_host).unwrap_err();
     balancer.until_logged("none of the allowed names").await;
 
-    ca.revoke(&[&lost]);
-    succeeds(dir, &format!("! {as_lost}"), &mut []).await;
+    ca.revoke(&[&revoked]);
+    run_until_success(dir, &format!("! {curl_revoked}"), &mut []).await;
     balancer.until_logged("has been revoked").await;
 
-    std::fs::write(list, "damaged").unwrap();
-    let reported =
-        format!(r#"curl -sS 127.0.0.1:{stats}/metrics | grep -F '"certificate-unusable"}} 1'"#);
-    succeeds(dir, &reported, &mut []).await;
-    sh(dir, &as_lost).unwrap_err();
-    sh(dir, &as_good).unwrap();
+    std::fs::write(crl_path, "damaged").unwrap();
+    let check_metric = format!(
+        r#"curl -sS 127.0.0.1:{stats_port}/metrics | grep -F '"certificate-unusable"}} 1'"#
+    );
+    run_until_success(dir, &check_metric, &mut []).await;
+    run_script(dir, &curl_revoked).unwrap_err();
+    run_script(dir, &curl_valid).unwrap();
 }
 
 /// Writes `old.pem` and `old-key.pem`: a self-signed certificate that has 10 of its 365 days left.
@@ -367,25 +389,27 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     write_old_certificate(dir);
-    let serving =
+
+    let server_flags =
         "--cert-file DIR/old.pem --key-file DIR/old-key.pem --trusted-ca-file DIR/old.pem";
-    let (mut cluster, node) = start(
+    let (mut cluster, node_port) = start_cluster(
         dir,
-        Server::Node,
+        ServerKind::Node,
         1,
-        &(serving.replace("DIR", ".") + " --peer-auto-tls"),
+        &(server_flags.replace("DIR", ".") + " --peer-auto-tls"),
     );
+
     let flags = format!(
-        "--seed https://127.0.0.1:{node} {serving} --backend-cacert DIR/old.pem --backend-cert DIR/old.pem \
+        "--seed https://127.0.0.1:{node_port} {server_flags} --backend-cacert DIR/old.pem --backend-cert DIR/old.pem \
          --backend-key DIR/old-key.pem"
     );
-    let (balancer, port, stats) = start_balancer(dir, &flags).await;
+    let (balancer, port, stats_port) = start_balancer(dir, &flags).await;
 
     let status = format!(
         "quorate status --endpoints https://127.0.0.1:{port} --cacert old.pem --cert old.pem --key old-key.pem \
          | grep -F '[client-certificate-expires]'"
     );
-    succeeds(dir, &status, &mut cluster.nodes).await;
+    run_until_success(dir, &status, &mut cluster.nodes).await;
     cluster.nodes[0].until_logged("O=shop").await;
     for text in [
         "O=shop",
@@ -396,9 +420,9 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
         balancer.until_logged(text).await;
     }
 
-    let pages = sh(
+    let pages = run_script(
         dir,
-        &format!("curl -sS 127.0.0.1:{stats}/{{stats,metrics}}"),
+        &format!("curl -sS 127.0.0.1:{stats_port}/{{stats,metrics}}"),
     )
     .unwrap();
     for text in [

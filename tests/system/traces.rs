@@ -31,31 +31,31 @@ use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::codegen::Service;
 
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-const PARENT: &str = "00f067aa0ba902b7";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const PARENT_SPAN_ID: &str = "00f067aa0ba902b7";
 
 fn traceparent(flags: &str) -> String {
-    format!("00-{TRACE}-{PARENT}-{flags}")
+    format!("00-{TRACE_ID}-{PARENT_SPAN_ID}-{flags}")
 }
 
 /// A span, with the headers and the resource of its batch.
 #[derive(Clone, Debug)]
-struct Exported {
+struct ExportedSpan {
     headers: HeaderMap,
     resource: Value,
     span: Span,
 }
 
-fn object(attributes: &[KeyValue]) -> Value {
-    let value = |pair: &KeyValue| match pair.value.clone().unwrap().value.unwrap() {
-        any_value::Value::StringValue(text) => json!(text),
-        any_value::Value::IntValue(number) => json!(number),
-        other => panic!("{other:?}"),
-    };
-    attributes
-        .iter()
-        .map(|pair| (pair.key.clone(), value(pair)))
-        .collect()
+fn attributes_to_json(attributes: &[KeyValue]) -> Value {
+    let fields = attributes.iter().map(|pair| {
+        let value = match pair.value.clone().unwrap().value.unwrap() {
+            any_value::Value::StringValue(text) => json!(text),
+            any_value::Value::IntValue(number) => json!(number),
+            other => panic!("{other:?}"),
+        };
+        (pair.key.clone(), value)
+    });
+    fields.collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -67,7 +67,7 @@ fn hex(bytes: &[u8]) -> String {
 #[derive(Clone)]
 struct Collector {
     address: String,
-    spans: Arc<Mutex<Vec<Exported>>>,
+    spans: Arc<Mutex<Vec<ExportedSpan>>>,
 }
 
 impl Collector {
@@ -85,20 +85,22 @@ impl Collector {
             stop: CancellationToken::new(),
             drain_timeout: Duration::ZERO,
         };
+
         let shared = collector.clone();
         tokio::spawn(port.serve(listener, move |_| {
             let collector = shared.clone();
-            move |request| collector.clone().answer(request.map(Body::new))
+            move |request| collector.clone().handle_request(request.map(Body::new))
         }));
         collector
     }
 
-    async fn answer(self, request: Request<Body>) -> Response<Body> {
+    async fn handle_request(self, request: Request<Body>) -> Response<Body> {
         if request.uri().path().starts_with("/opentelemetry.") {
             let mut server =
                 TraceServiceServer::new(self).accept_compressed(CompressionEncoding::Gzip);
             return server.call(request).await.unwrap().map(Body::new);
         }
+
         let (head, body) = request.into_parts();
         let mut body = body.collect().await.unwrap().to_bytes().to_vec();
         if head.uri.path() != "/v1/traces" {
@@ -116,26 +118,28 @@ impl Collector {
                 .body(headers.to_string().into())
                 .unwrap();
         }
+
         if head.headers.contains_key("content-encoding") {
-            let packed = std::mem::take(&mut body);
-            flate2::read::GzDecoder::new(&packed[..])
+            let compressed = std::mem::take(&mut body);
+            flate2::read::GzDecoder::new(&compressed[..])
                 .read_to_end(&mut body)
                 .unwrap();
         }
+
         let batch = if head.headers["content-type"] == "application/json" {
             serde_json::from_slice(&body).unwrap()
         } else {
             ExportTraceServiceRequest::decode(&body[..]).unwrap()
         };
-        self.keep(&head.headers, batch);
+        self.record_spans(&head.headers, batch);
         Response::default()
     }
 
-    fn keep(&self, headers: &HeaderMap, batch: ExportTraceServiceRequest) {
+    fn record_spans(&self, headers: &HeaderMap, batch: ExportTraceServiceRequest) {
         for group in batch.resource_spans {
-            let resource = object(&group.resource.unwrap().attributes);
+            let resource = attributes_to_json(&group.resource.unwrap().attributes);
             let spans = group.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            self.spans.lock().extend(spans.map(|span| Exported {
+            self.spans.lock().extend(spans.map(|span| ExportedSpan {
                 headers: headers.clone(),
                 resource: resource.clone(),
                 span,
@@ -144,18 +148,18 @@ impl Collector {
     }
 
     /// Waits for the first span with this attribute.
-    async fn span_with(&self, name: &str, value: &str) -> Exported {
+    async fn wait_for_span(&self, name: &str, value: &str) -> ExportedSpan {
         eventually(&format!("a span with {name} = {value}"), || async {
             let spans = self.spans.lock();
             let found = spans
                 .iter()
-                .find(|it| object(&it.span.attributes)[name] == value);
+                .find(|exported| attributes_to_json(&exported.span.attributes)[name] == value);
             found.cloned().ok_or_else(|| format!("{spans:?}"))
         })
         .await
     }
 
-    fn endpoint(&self) -> String {
+    fn endpoint_variable(&self) -> String {
         format!("OTEL_EXPORTER_OTLP_ENDPOINT=http://{}", self.address)
     }
 }
@@ -167,7 +171,7 @@ impl TraceService for Collector {
         request: tonic::Request<ExportTraceServiceRequest>,
     ) -> tonic::Result<tonic::Response<ExportTraceServiceResponse>> {
         let (metadata, _, batch) = request.into_parts();
-        self.keep(&metadata.into_headers(), batch);
+        self.record_spans(&metadata.into_headers(), batch);
         Ok(ExportTraceServiceResponse::default().into())
     }
 }
@@ -180,45 +184,45 @@ struct Server {
 }
 
 impl Server {
-    async fn balancer(backend: &Collector, variables: &[&str]) -> Server {
-        let flags = |port: u16| {
+    async fn start_balancer(backend: &Collector, variables: &[&str]) -> Server {
+        Server::start(variables, |port| {
             format!(
                 "balancer --web-seed {} --listen-http 127.0.0.1:{port} --listen-stats 127.0.0.1:{} --listen-client 127.0.0.1:{}",
                 backend.address,
                 port + 1,
                 port + 2
             )
-        };
-        Server::start(variables, flags).await
+}).await
     }
 
-    async fn node(variables: &[&str]) -> Server {
-        let flags = |port: u16| {
+    async fn start_node(variables: &[&str]) -> Server {
+        Server::start(variables, |port| {
             format!(
                 "node --data-dir data --listen-client-urls http://127.0.0.1:{port} --listen-peer-urls http://127.0.0.1:{}",
                 port + 1
             )
-        };
-        Server::start(variables, flags).await
+}).await
     }
 
     async fn start(variables: &[&str], flags: impl Fn(u16) -> String) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(3);
-        let mut words: Vec<String> = variables
+        let mut args: Vec<String> = variables
             .iter()
             .map(|&variable| variable.to_owned())
             .collect();
-        words.push(quorate_path().to_owned());
-        words.extend(flags(port).split(' ').map(|word| match word {
+        args.push(quorate_path().to_owned());
+        args.extend(flags(port).split(' ').map(|word| match word {
             "data" => dir.path().join(word).display().to_string(),
             _ => word.to_owned(),
         }));
+
         let server = Server {
             url: format!("http://127.0.0.1:{port}"),
-            process: Process::start_program(Path::new("env"), "server", dir.path(), words),
+            process: Process::start_program(Path::new("env"), "server", dir.path(), args),
             _dir: dir,
         };
+
         eventually("a server that responds", || async {
             let response = reqwest::get(format!("{}/readyz", server.url)).await;
             let response = response.and_then(reqwest::Response::error_for_status);
@@ -229,7 +233,11 @@ impl Server {
     }
 
     /// The headers that the backend gets for a request with these.
-    async fn passes_on(&self, path: &str, headers: &[(&str, &str)]) -> BTreeMap<String, String> {
+    async fn forwarded_headers(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> BTreeMap<String, String> {
         let request = reqwest::Client::new().get(format!("{}{path}", self.url));
         let request = headers.iter().fold(request, |request, (name, value)| {
             request.header(*name, *value)
@@ -243,7 +251,7 @@ impl Server {
 }
 
 /// Creates certificates, and a collector that only accepts clients with one of them.
-async fn secure_collector(dir: &Path) -> Collector {
+async fn start_tls_collector(dir: &Path) -> Collector {
     quorate().arg("certs").arg(dir).run().assert_success();
     let tls = ServerTls::load(ServerFiles {
         cert: dir.join("server.pem"),
@@ -265,13 +273,14 @@ async fn secure_collector(dir: &Path) -> Collector {
 async fn every_protocol_carries_headers_and_resource_over_tls() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Collector::start(Security::Plain).await;
-    let collector = secure_collector(dir.path()).await;
-    let file = |option, name| {
+    let collector = start_tls_collector(dir.path()).await;
+    let file_variable = |option, name| {
         format!(
             "OTEL_EXPORTER_OTLP_{option}={}",
             dir.path().join(name).display()
         )
     };
+
     for (protocol, content_type, encoding) in [
         ("", "application/json", "content-encoding"),
         (
@@ -293,27 +302,33 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
             "OTEL_RESOURCE_ATTRIBUTES=\"service.instance.id=a%2Cb\"\r",
             "OTEL_SERVICE_NAME=edge\r",
             "QUORATE_LOG_LEVEL=debug",
-            &file("CERTIFICATE", "client-ca.pem"),
-            &file("CLIENT_CERTIFICATE", "client.pem"),
-            &file("CLIENT_KEY", "client-key.pem"),
+            &file_variable("CERTIFICATE", "client-ca.pem"),
+            &file_variable("CLIENT_CERTIFICATE", "client.pem"),
+            &file_variable("CLIENT_KEY", "client-key.pem"),
         ];
-        let balancer = Server::balancer(&backend, &variables).await;
-        let id = &balancer.passes_on("/", &[]).await["x-request-id"];
-        let Exported {
+
+        let balancer = Server::start_balancer(&backend, &variables).await;
+        let id = &balancer.forwarded_headers("/", &[]).await["x-request-id"];
+        let ExportedSpan {
             headers,
             resource,
             span,
-        } = collector.span_with("quorate.request_id", id).await;
+        } = collector.wait_for_span("quorate.request_id", id).await;
+
         assert_eq!(&hex(&span.trace_id), id);
         assert_eq!(headers["content-type"], content_type);
         assert_eq!(headers[encoding], "gzip");
-        let own = headers
+
+        let custom_headers = headers
             .iter()
             .filter(|(name, _)| name.as_str().contains("x-"));
-        let own: Value = own
+        let custom_headers: Value = custom_headers
             .map(|(name, value)| (name.as_str(), value.to_str().unwrap()))
             .collect();
-        assert_eq!(own, json!({"x-team": "a", "x-api-key": "top secret"}));
+        assert_eq!(
+            custom_headers,
+            json!({"x-team": "a", "x-api-key": "top secret"})
+        );
         assert_eq!(resource["service.name"], "edge");
         assert_eq!(resource["service.instance.id"], "a,b");
         assert!(!balancer.process.log().contains("secret"));
@@ -323,77 +338,94 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
 #[tokio::test]
 async fn the_span_of_a_request_follows_the_conventions() {
     let collector = Collector::start(Security::Plain).await;
-    let balancer = Server::balancer(&collector, &[&collector.endpoint()]).await;
+    let balancer = Server::start_balancer(&collector, &[&collector.endpoint_variable()]).await;
     let headers = [
-        ("traceparent", &*format!("cc-{TRACE}-{PARENT}-ff-more")),
+        (
+            "traceparent",
+            &*format!("cc-{TRACE_ID}-{PARENT_SPAN_ID}-ff-more"),
+        ),
         ("tracestate", "vendor=1"),
         ("user-agent", &"x".repeat(5000)),
         ("host", "shop.example"),
         ("x-request-id", "order-1"),
     ];
-    let passed_on = balancer.passes_on("/fail?token=secret", &headers).await;
-    let span = collector.span_with("url.path", "/fail").await.span;
+
+    let forwarded = balancer
+        .forwarded_headers("/fail?token=secret", &headers)
+        .await;
+    let span = collector.wait_for_span("url.path", "/fail").await.span;
+
     assert_eq!(
-        passed_on["traceparent"],
-        format!("00-{TRACE}-{}-03", hex(&span.span_id))
+        forwarded["traceparent"],
+        format!("00-{TRACE_ID}-{}-03", hex(&span.span_id))
     );
     assert_eq!(
-        (&*passed_on["tracestate"], &*span.trace_state),
+        (&*forwarded["tracestate"], &*span.trace_state),
         ("vendor=1", "vendor=1")
     );
-    assert_eq!(hex(&span.parent_span_id), PARENT);
+    assert_eq!(hex(&span.parent_span_id), PARENT_SPAN_ID);
     assert_eq!((&*span.name, span.kind()), ("GET", SpanKind::Server));
     assert_eq!(span.status.unwrap().code(), StatusCode::Error);
+
     let expected = json!({
         "http.request.method": "GET", "url.scheme": "http", "url.path": "/fail", "url.query": "token=REDACTED",
         "http.response.status_code": 500, "error.type": "500", "network.protocol.version": "1.1",
         "server.address": "shop.example", "server.port": 80, "client.address": "127.0.0.1",
         "user_agent.original": "x".repeat(1024), "quorate.request_id": "order-1",
     });
-    assert_eq!(object(&span.attributes), expected);
+    assert_eq!(attributes_to_json(&span.attributes), expected);
 
     // The state of an invalid context does not belong to the new trace.
-    let passed_on = balancer
-        .passes_on("/", &[("traceparent", "x"), headers[1]])
+    let forwarded = balancer
+        .forwarded_headers("/", &[("traceparent", "x"), headers[1]])
         .await;
-    assert!(passed_on["traceparent"].ends_with("-01") && !passed_on.contains_key("tracestate"));
+    assert!(forwarded["traceparent"].ends_with("-01") && !forwarded.contains_key("tracestate"));
+
     let unsampled = traceparent("00");
-    let passed_on = balancer
-        .passes_on("/", &[("traceparent", &unsampled)])
+    let forwarded = balancer
+        .forwarded_headers("/", &[("traceparent", &unsampled)])
         .await;
-    assert_eq!(passed_on["traceparent"], unsampled);
+    assert_eq!(forwarded["traceparent"], unsampled);
 }
 
 #[tokio::test]
-async fn backends_decide_about_traces_that_the_balancer_does_not_record() {
+async fn balancer_forwards_the_context_of_unrecorded_traces_unchanged() {
     let collector = Collector::start(Security::Plain).await;
     for variables in [
         &[][..],
-        &[collector.endpoint().as_str(), "OTEL_SDK_DISABLED=true"],
-        &[collector.endpoint().as_str(), "OTEL_TRACES_EXPORTER=none"],
         &[
-            collector.endpoint().as_str(),
+            collector.endpoint_variable().as_str(),
+            "OTEL_SDK_DISABLED=true",
+        ],
+        &[
+            collector.endpoint_variable().as_str(),
+            "OTEL_TRACES_EXPORTER=none",
+        ],
+        &[
+            collector.endpoint_variable().as_str(),
             "OTEL_TRACES_SAMPLER=traceidratio",
             "OTEL_TRACES_SAMPLER_ARG=0",
         ],
     ] {
-        let mut balancer = Server::balancer(&collector, variables).await;
-        let passed_on = balancer.passes_on("/", &[]).await;
-        assert!(passed_on.contains_key("x-request-id") && !passed_on.contains_key("traceparent"));
+        let mut balancer = Server::start_balancer(&collector, variables).await;
+        let forwarded = balancer.forwarded_headers("/", &[]).await;
+        assert!(forwarded.contains_key("x-request-id") && !forwarded.contains_key("traceparent"));
+
         for parent in [
             traceparent("00"),
             traceparent("01"),
-            format!("cc-{TRACE}-{PARENT}-ff-more"),
+            format!("cc-{TRACE_ID}-{PARENT_SPAN_ID}-ff-more"),
             "x".into(),
         ] {
-            let passed_on = balancer
-                .passes_on("/", &[("traceparent", &parent), ("tracestate", "a=1")])
+            let forwarded = balancer
+                .forwarded_headers("/", &[("traceparent", &parent), ("tracestate", "a=1")])
                 .await;
             assert_eq!(
-                (&passed_on["traceparent"], &*passed_on["tracestate"]),
+                (&forwarded["traceparent"], &*forwarded["tracestate"]),
                 (&parent, "a=1")
             );
         }
+
         balancer.stop().await;
         assert!(collector.spans.lock().is_empty(), "{variables:?}");
     }
@@ -402,28 +434,34 @@ async fn backends_decide_about_traces_that_the_balancer_does_not_record() {
 #[tokio::test]
 async fn a_node_records_the_calls_of_a_trace() {
     let collector = Collector::start(Security::Plain).await;
-    let node = Server::node(&[&collector.endpoint(), "OTEL_EXPORTER_OTLP_PROTOCOL=grpc"]).await;
+    let node = Server::start_node(&[
+        &collector.endpoint_variable(),
+        "OTEL_EXPORTER_OTLP_PROTOCOL=grpc",
+    ])
+    .await;
     let client = Client::new(Config::new([node.url.clone()])).unwrap();
-    let read = |revision| RangeRequest {
+    let range_request = |revision| RangeRequest {
         key: "any".into(),
         revision,
         ..RangeRequest::default()
     };
-    client.range(read(0)).await.unwrap();
+
+    client.range(range_request(0)).await.unwrap();
     let context = quorate_trace::Context::new();
-    quorate_trace::within(context, client.range(read(0)))
+    quorate_trace::within(context, client.range(range_request(0)))
         .await
         .unwrap();
-    quorate_trace::within(context, client.range(read(1 << 40)))
+    quorate_trace::within(context, client.range(range_request(1 << 40)))
         .await
         .unwrap_err();
+
     for status in ["OK", "OUT_OF_RANGE"] {
-        let Exported { resource, span, .. } = collector
-            .span_with("rpc.response.status_code", status)
+        let ExportedSpan { resource, span, .. } = collector
+            .wait_for_span("rpc.response.status_code", status)
             .await;
         assert_eq!(resource["service.name"], "quorate-node");
         assert_eq!(hex(&span.trace_id), context.trace_id());
-        let attributes = object(&span.attributes);
+        let attributes = attributes_to_json(&span.attributes);
         assert_eq!(span.name, "etcdserverpb.KV/Range");
         assert_eq!(attributes["rpc.method"], span.name);
         assert_eq!(attributes["rpc.system.name"], "grpc");
@@ -432,8 +470,8 @@ async fn a_node_records_the_calls_of_a_trace() {
 }
 
 #[tokio::test]
-async fn a_node_starts_whatever_the_variables_are() {
-    let closed = format!(
+async fn node_starts_despite_invalid_tracing_variables() {
+    let closed_endpoint = format!(
         "OTEL_EXPORTER_OTLP_ENDPOINT=https://127.0.0.1:{}",
         free_ports(1)
     );
@@ -443,19 +481,19 @@ async fn a_node_starts_whatever_the_variables_are() {
             "is not a URL",
         ),
         (
-            &[&closed, "SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR="],
+            &[&closed_endpoint, "SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR="],
             "SSL_CERT_FILE",
         ),
         (
             &[
-                &closed,
+                &closed_endpoint,
                 "OTEL_EXPORTER_OTLP_CERTIFICATE=/dev/null",
                 "OTEL_TRACES_SAMPLER=half",
             ],
             "OTEL_TRACES_SAMPLER has no effect",
         ),
     ] {
-        let log = Server::node(variables).await.process.log();
+        let log = Server::start_node(variables).await.process.log();
         assert!(
             log.contains("not exporting traces") && log.contains(warning),
             "{log}"
@@ -467,8 +505,8 @@ async fn a_node_starts_whatever_the_variables_are() {
 #[tokio::test]
 async fn a_collector_that_fails_causes_one_warning() {
     let backend = Collector::start(Security::Plain).await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (address, timeout, problem) in [
+    let silent_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (address, timeout, expected_error) in [
         (format!("127.0.0.1:{}", free_ports(1)), 10_000, "refused"),
         (
             format!("{}/fail", backend.address),
@@ -476,7 +514,7 @@ async fn a_collector_that_fails_causes_one_warning() {
             "status code: 500",
         ),
         (
-            silent.local_addr().unwrap().to_string(),
+            silent_listener.local_addr().unwrap().to_string(),
             20,
             "no response within 20 ms",
         ),
@@ -486,19 +524,21 @@ async fn a_collector_that_fails_causes_one_warning() {
             &format!("OTEL_EXPORTER_OTLP_TIMEOUT={timeout}"),
             "OTEL_BSP_MAX_QUEUE_SIZE=2",
         ];
-        let mut balancer = Server::balancer(&backend, &variables).await;
+
+        let mut balancer = Server::start_balancer(&backend, &variables).await;
         balancer.process.until_logged("cannot export traces").await;
         for _ in 0..20 {
-            balancer.passes_on("/", &[]).await;
+            balancer.forwarded_headers("/", &[]).await;
         }
         balancer.stop().await;
+
         let log = balancer.process.log();
         let warnings: Vec<_> = log
             .lines()
             .filter(|line| line.contains("cannot export traces"))
             .collect();
         assert!(
-            matches!(warnings[..], [only] if only.contains(problem)),
+            matches!(warnings[..], [only] if only.contains(expected_error)),
             "{log}"
         );
         assert!(!log.contains("secret"), "{log}");
@@ -506,26 +546,27 @@ async fn a_collector_that_fails_causes_one_warning() {
 }
 
 #[tokio::test]
-async fn the_last_spans_are_sent_at_the_end_unless_that_takes_too_long() {
+async fn shutdown_flushes_pending_spans_with_a_timeout() {
     let collector = Collector::start(Security::Plain).await;
-    let never = "OTEL_BSP_SCHEDULE_DELAY=86400000";
-    let mut balancer = Server::balancer(&collector, &[&collector.endpoint(), never]).await;
-    balancer.passes_on("/last", &[]).await;
+    let long_delay = "OTEL_BSP_SCHEDULE_DELAY=86400000";
+    let mut balancer =
+        Server::start_balancer(&collector, &[&collector.endpoint_variable(), long_delay]).await;
+    balancer.forwarded_headers("/last", &[]).await;
     assert!(collector.spans.lock().is_empty());
     balancer.stop().await;
-    collector.span_with("url.path", "/last").await;
+    collector.wait_for_span("url.path", "/last").await;
 
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!(
         "OTEL_EXPORTER_OTLP_ENDPOINT=http://{}",
-        silent.local_addr().unwrap()
+        silent_listener.local_addr().unwrap()
     );
     let variables = [
         &endpoint,
         "OTEL_EXPORTER_OTLP_TIMEOUT=0",
         "OTEL_BSP_EXPORT_TIMEOUT=0",
     ];
-    let mut balancer = Server::balancer(&collector, &variables).await;
+    let mut balancer = Server::start_balancer(&collector, &variables).await;
     balancer.stop().await;
     balancer
         .process

@@ -14,10 +14,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 /// Together, they exceed the limit of one revision.
-const KEYS: usize = 320;
+const KEY_COUNT: usize = 320;
 const VALUE_BYTES: usize = 100_000;
 
-fn command(cluster: &Cluster, line: &str) -> Command {
+fn client_command(cluster: &Cluster, line: &str) -> Command {
     let mut command = quorate();
     command.args(line.split(' ')).args([
         "--endpoints",
@@ -33,67 +33,69 @@ fn command(cluster: &Cluster, line: &str) -> Command {
     command
 }
 
-fn text(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
 fn run(cluster: &Cluster, line: &str) -> String {
-    command(cluster, line).run().assert_success()
+    client_command(cluster, line).run().assert_success()
 }
 
-fn json_of(cluster: &Cluster, line: &str) -> Value {
+fn run_json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&run(cluster, &format!("{line} -w json"))).unwrap()
 }
 
-fn fail(cluster: &Cluster, line: &str) -> String {
-    let output = command(cluster, line).run();
+fn run_expecting_error(cluster: &Cluster, line: &str) -> String {
+    let output = client_command(cluster, line).run();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     output.text()
 }
 
-fn value(number: usize) -> String {
+fn large_value(number: usize) -> String {
     format!("{number:04}").repeat(VALUE_BYTES / 4)
 }
 
-async fn fill(cluster: &Cluster) {
+async fn put_large_values(cluster: &Cluster) {
     let client = cluster.client();
-    for number in 0..KEYS {
-        put(&client, format!("app/{number:04}"), value(number))
+    for number in 0..KEY_COUNT {
+        put(&client, format!("app/{number:04}"), large_value(number))
             .await
             .unwrap();
     }
 }
 
-async fn count(cluster: &Cluster) -> Result<usize, String> {
-    let all = RangeRequest {
+async fn count_keys(cluster: &Cluster) -> Result<usize, String> {
+    let request = RangeRequest {
         key: "app/".into(),
         range_end: "app0".into(),
         count_only: true,
         ..RangeRequest::default()
     };
-    Ok(cluster
+    let response = cluster
         .client()
-        .range(all)
+        .range(request)
         .await
-        .map_err(|error| error.to_string())?
-        .count as usize)
+        .map_err(|error| error.to_string())?;
+    Ok(response.count as usize)
 }
 
-async fn keys(cluster: &Cluster) -> Vec<(Bytes, Bytes)> {
-    let all = RangeRequest {
+async fn read_key_values(cluster: &Cluster) -> Vec<(Bytes, Bytes)> {
+    let request = RangeRequest {
         key: "app/".into(),
         range_end: "app0".into(),
         ..RangeRequest::default()
     };
-    let found = cluster.client().range(all).await.unwrap().kvs;
-    found.into_iter().map(|kv| (kv.key, kv.value)).collect()
+    let kvs = cluster.client().range(request).await.unwrap().kvs;
+    kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
 }
 
-async fn wait_for(cluster: &Cluster, is_enough: fn(usize) -> bool) {
+async fn wait_for_key_count(cluster: &Cluster, condition: fn(usize) -> bool) {
     eventually("a part", || async {
-        is_enough(count(cluster).await?)
-            .then_some(())
-            .ok_or("none yet".to_owned())
+        if condition(count_keys(cluster).await?) {
+            Ok(())
+        } else {
+            Err("none yet".to_owned())
+        }
     })
     .await;
 }
@@ -101,99 +103,121 @@ async fn wait_for(cluster: &Cluster, is_enough: fn(usize) -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_new_leader() {
     let mut cluster = Launcher::new(3).start().await;
-    fill(&cluster).await;
-    let mistake = json_of(&cluster, "del app/ --prefix")["header"]["revision"].clone();
-    assert!(fail(&cluster, &format!("undo {mistake} --yes")).contains("--in-parts"));
-    assert_eq!(count(&cluster).await, Ok(0));
+    put_large_values(&cluster).await;
+    let delete_revision = run_json(&cluster, "del app/ --prefix")["header"]["revision"].clone();
+    assert!(
+        run_expecting_error(&cluster, &format!("undo {delete_revision} --yes"))
+            .contains("--in-parts")
+    );
+    assert_eq!(count_keys(&cluster).await, Ok(0));
 
     run(&cluster, "put app/0300 newer");
-    let undo = format!("undo {mistake} --yes --in-parts");
-    let refused = fail(&cluster, &undo);
+    let undo = format!("undo {delete_revision} --yes --in-parts");
+    let error = run_expecting_error(&cluster, &undo);
     assert!(
-        refused.contains("app/0300") && refused.contains("--keep-later"),
-        "{refused}"
+        error.contains("app/0300") && error.contains("--keep-later"),
+        "{error}"
     );
+
     let leader = cluster.leader().await;
-    let running = command(&cluster, &format!("{undo} --keep-later -w json"))
+    let child = client_command(&cluster, &format!("{undo} --keep-later -w json"))
         .spawn()
         .unwrap();
-    wait_for(&cluster, |keys| keys > 3).await;
+    wait_for_key_count(&cluster, |keys| keys > 3).await;
     cluster.nodes[leader].kill();
-    let output = running.wait_with_output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", combined_output(&output));
+
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["kept"], 1);
-    let expected = (0..KEYS).map(|n| {
+    let expected = (0..KEY_COUNT).map(|n| {
         if n == 300 {
             "newer".to_owned()
         } else {
-            value(n)
+            large_value(n)
         }
     });
     assert!(
-        keys(&cluster)
+        read_key_values(&cluster)
             .await
             .into_iter()
             .map(|(_, value)| value)
             .eq(expected)
     );
+
     assert!(
         run(&cluster, "history app/ --prefix --limit 1")
-            .contains(&format!("(undo of {mistake}, in parts)"))
+            .contains(&format!("(undo of {delete_revision}, in parts)"))
     );
-    assert!(fail(&cluster, &format!("undo {mistake} --yes")).contains("a part of the same undo"));
+    assert!(
+        run_expecting_error(&cluster, &format!("undo {delete_revision} --yes"))
+            .contains("a part of the same undo")
+    );
 
-    let back = format!("undo {} --all-parts --yes", report["revision"]);
-    let running = command(&cluster, &back).spawn().unwrap();
-    wait_for(&cluster, |keys| keys < KEYS).await;
-    kill_process(Pid::from_child(&running), Signal::INT).unwrap();
-    let interrupted = text(&running.wait_with_output().unwrap());
+    let undo_all_parts = format!("undo {} --all-parts --yes", report["revision"]);
+    let child = client_command(&cluster, &undo_all_parts).spawn().unwrap();
+    wait_for_key_count(&cluster, |keys| keys < KEY_COUNT).await;
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    let interrupted = combined_output(&child.wait_with_output().unwrap());
     assert!(interrupted.contains("stopped halfway"), "{interrupted}");
-    run(&cluster, &back);
-    assert_eq!(keys(&cluster).await, [("app/0300".into(), "newer".into())]);
+
+    run(&cluster, &undo_all_parts);
+    assert_eq!(
+        read_key_values(&cluster).await,
+        [("app/0300".into(), "newer".into())]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_quota_cannot_hold_twice_is_exported_and_imported() {
+async fn deletion_too_large_to_undo_within_the_quota_is_exported_and_imported() {
     let source = Launcher::new(1)
         .flags(["--quota-backend-bytes=50000000"])
         .start()
         .await;
-    fill(&source).await;
-    let expected = keys(&source).await;
+    put_large_values(&source).await;
+    let expected = read_key_values(&source).await;
     let file = source.dir().join("app.json");
-    let mistake = json_of(&source, "del app/ --prefix")["header"]["revision"]
+
+    let delete_revision = run_json(&source, "del app/ --prefix")["header"]["revision"]
         .as_i64()
         .unwrap();
     assert!(
-        fail(&source, &format!("undo {mistake} --yes --in-parts"))
+        run_expecting_error(&source, &format!("undo {delete_revision} --yes --in-parts"))
             .contains("of the quota are free")
     );
-    assert_eq!(count(&source).await, Ok(0));
+    assert_eq!(count_keys(&source).await, Ok(0));
+
     fs::write(
         &file,
-        run(&source, &format!("export app/ --rev {}", mistake - 1)),
+        run(
+            &source,
+            &format!("export app/ --rev {}", delete_revision - 1),
+        ),
     )
     .unwrap();
     let import = format!("import {} --prune --yes --in-parts", file.display());
 
     let target = Launcher::new(1).start().await;
-    for surplus in ["app/", "app/0100x", "app/z"] {
-        run(&target, &format!("put {surplus} 1"));
+    for extra_key in ["app/", "app/0100x", "app/z"] {
+        run(&target, &format!("put {extra_key} 1"));
     }
-    let report = json_of(&target, &import);
+
+    let report = run_json(&target, &import);
     assert_eq!(
         (&report["created"], &report["deleted"]),
-        (&json!(KEYS), &json!(3))
+        (&json!(KEY_COUNT), &json!(3))
     );
-    assert!(keys(&target).await == expected);
+    assert!(read_key_values(&target).await == expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_return_from_a_backup_of_either_store() {
+async fn keys_are_reverted_from_a_quorate_or_etcd_backup() {
     let cluster = Launcher::new(1).start().await;
     let mut sources = vec![Launcher::new(1)];
-    sources.extend(quorate_oracle::is_installed().then(|| Launcher::new(1).etcd()));
+    if quorate_oracle::is_installed() {
+        sources.push(Launcher::new(1).etcd());
+    }
+
     for source in sources {
         let source = source.start().await;
         for line in [
@@ -213,16 +237,18 @@ async fn keys_return_from_a_backup_of_either_store() {
         ] {
             run(&cluster, line);
         }
+
         let file = source.dir().join("night.db");
-        let revert =
-            |what: &str, file: &Path| format!("revert {what} --from {} --yes", file.display());
+        let revert = |selector: &str, file: &Path| {
+            format!("revert {selector} --from {} --yes", file.display())
+        };
         run(&cluster, &revert("app/ --prefix", &file));
         assert_eq!(
             run(&cluster, "get a --from-key"),
             "app/a\ngood\napp/b\ngood\nother\nnewer\n"
         );
         assert_eq!(
-            json_of(&cluster, "get app/a")["kvs"][0]["lease"],
+            run_json(&cluster, "get app/a")["kvs"][0]["lease"],
             Value::Null
         );
         assert!(
@@ -230,27 +256,31 @@ async fn keys_return_from_a_backup_of_either_store() {
                 .starts_with("~ app/a: \"good\" -> \"old\"")
         );
 
-        let mut damaged = fs::read(&file).unwrap();
-        *damaged.last_mut().unwrap() ^= 1;
-        fs::write(&file, damaged).unwrap();
-        assert!(fail(&cluster, &revert("app/ --prefix", &file)).contains("hash"));
+        let mut corrupt = fs::read(&file).unwrap();
+        *corrupt.last_mut().unwrap() ^= 1;
+        fs::write(&file, corrupt).unwrap();
+        assert!(run_expecting_error(&cluster, &revert("app/ --prefix", &file)).contains("hash"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn success_means_that_the_mistake_is_gone_and_a_dry_run_needs_the_same_rights() {
+async fn ineffective_undo_fails_and_dry_run_requires_write_permission() {
     let cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
     let lease = format!(
         "{:x}",
-        json_of(&cluster, "lease grant 3600")["ID"]
+        run_json(&cluster, "lease grant 3600")["ID"]
             .as_i64()
             .unwrap()
     );
     run(&cluster, &format!("put app/a 1 --lease {lease}"));
     run(&cluster, &format!("lease revoke {lease}"));
-    assert!(fail(&cluster, "undo 3 --yes").contains("nothing was restored"));
-    assert!(fail(&cluster, "revert */confg --glob --to 2 --yes").contains("no key matches"));
-    assert!(fail(&cluster, "watch app/a --rev 1772375400").contains("@1772375400"));
+
+    assert!(run_expecting_error(&cluster, "undo 3 --yes").contains("nothing was restored"));
+    assert!(
+        run_expecting_error(&cluster, "revert */confg --glob --to 2 --yes")
+            .contains("no key matches")
+    );
+    assert!(run_expecting_error(&cluster, "watch app/a --rev 1772375400").contains("@1772375400"));
 
     for line in [
         "put app/b 1",
@@ -268,9 +298,10 @@ async fn success_means_that_the_mistake_is_gone_and_a_dry_run_needs_the_same_rig
     ] {
         run(&cluster, line);
     }
+
     for line in ["del app/ --prefix", "undo 4", "revert app/ --prefix --to 1"] {
         assert!(
-            fail(&cluster, &format!("{line} --dry-run --user ada:pw"))
+            run_expecting_error(&cluster, &format!("{line} --dry-run --user ada:pw"))
                 .contains("permission denied"),
             "{line}"
         );

@@ -7,14 +7,15 @@ use quorate_harness::{Execute, free_ports, quorate, single_node};
 const NOTE: &str = "this build is not optimized";
 
 #[test]
-fn demo_node_and_bench_say_it_once() {
+fn demo_node_and_bench_warn_once_about_a_debug_build() {
     let dir = tempfile::tempdir().unwrap();
     // Each command ends soon, because this port is taken and does not respond.
     let port = free_ports(crate::demo::PORT_COUNT);
-    let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let url = |port| format!("http://127.0.0.1:{port}");
-    let client = format!("--endpoints {} --dial-timeout 10ms", url(port));
-    for (words, says_it) in [
+    let client_flags = format!("--endpoints {} --dial-timeout 10ms", url(port));
+
+    for (line, should_warn) in [
         (format!("demo --base-port {port}"), true),
         (
             format!(
@@ -24,19 +25,23 @@ fn demo_node_and_bench_say_it_once() {
             ),
             true,
         ),
-        (format!("bench put {client}"), true),
-        (format!("bench kube create {client}"), true),
-        (format!("put a b {client}"), false),
+        (format!("bench put {client_flags}"), true),
+        (format!("bench kube create {client_flags}"), true),
+        (format!("put a b {client_flags}"), false),
     ] {
-        let output = quorate().args(words.split(' ')).current_dir(&dir).run();
-        let said = String::from_utf8_lossy(&output.stderr);
-        let expected = usize::from(says_it && cfg!(debug_assertions));
-        assert_eq!(said.matches(NOTE).count(), expected, "{words}: {said}");
+        let output = quorate().args(line.split(' ')).current_dir(&dir).run();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let expected = if should_warn && cfg!(debug_assertions) {
+            1
+        } else {
+            0
+        };
+        assert_eq!(stderr.matches(NOTE).count(), expected, "{line}: {stderr}");
     }
 }
 
 #[tokio::test]
-async fn a_child_leaves_it_to_its_parent() {
+async fn supervised_node_does_not_warn_about_a_debug_build() {
     let dir = tempfile::tempdir().unwrap();
     let (node, _) = single_node(dir.path()).await;
     assert!(!node.log().contains(NOTE), "{}", node.log());

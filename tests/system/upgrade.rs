@@ -12,23 +12,24 @@ use quorate_harness::fixtures::{recorded, unpacked};
 use quorate_harness::{Cluster, Execute, Launcher, quorate};
 use quorate_oracle as oracle;
 
-use nodes::{DATA, Nodes, ROOT, peers, run};
+use nodes::{DATA_COMMANDS, ROOT_LOGIN, UpgradedCluster, reserve_peer_urls, run_client};
 
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 /// The beginning of the peer addresses in the archives of clusters.
 const CLUSTER_NETWORK: &str = "127.77.0";
 /// The beginning of the peer addresses in the archives of migration targets.
 const STANDBY_NETWORK: &str = "127.77.1";
 
 /// The nodes n1, n2 and n3 of an archive, not started yet.
-fn three_nodes(dir: &Path, peer_urls: &[String; NODES]) -> Nodes {
-    let mut nodes = Nodes::prepared(Launcher::new(NODES).in_dir(dir).peer_urls(peer_urls));
+fn prepare_three_nodes(dir: &Path, peer_urls: &[String; NODE_COUNT]) -> UpgradedCluster {
+    let mut nodes =
+        UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir).peer_urls(peer_urls));
     nodes.cluster.nodes[0].add_flags(["--zone=rack-1"]);
     nodes
 }
 
 /// Starts the etcd that a standby has copied.
-async fn source_of_standby(dir: &Path) -> Cluster {
+async fn start_source_etcd(dir: &Path) -> Cluster {
     std::fs::rename(dir.join("etcd"), dir.join("etcd1")).unwrap();
     Launcher::new(1)
         .etcd()
@@ -41,74 +42,81 @@ async fn source_of_standby(dir: &Path) -> Cluster {
 /// The archive `log` contains the complete log but no store, which has to be rebuilt. In `store`,
 /// the log begins long after the data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directories_of_earlier_builds_are_taken_over() {
-    let (peer_urls, _turn) = peers(CLUSTER_NETWORK).await;
+async fn data_directories_of_earlier_builds_serve_the_same_data() {
+    let (peer_urls, _address_lock) = reserve_peer_urls(CLUSTER_NETWORK).await;
     for dir in unpacked("log").chain(unpacked("store")) {
-        let answers = recorded(&dir.path().join("answers.jsonl"));
-        let mut nodes = three_nodes(dir.path(), &peer_urls);
+        let responses = recorded(&dir.path().join("answers.jsonl"));
+        let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
+
         // While n1 is down, its name, address and zone are known only from the data.
         nodes.start(1..3).await;
-        nodes.answers_as_before(1, &answers, &["member", "cluster"]);
+        nodes.assert_recorded_responses(1, &responses, &["member", "cluster"]);
+
         nodes.start(0..1).await;
-        for index in 0..NODES {
-            nodes.answers_as_before(index, &answers, &DATA);
-            nodes.answers_as_before(index, &answers, &["member", "cluster"]);
+        for index in 0..NODE_COUNT {
+            nodes.assert_recorded_responses(index, &responses, &DATA_COMMANDS);
+            nodes.assert_recorded_responses(index, &responses, &["member", "cluster"]);
         }
-        nodes.keeps_old_and_new_data().await;
+
+        nodes.assert_data_survives_restart().await;
         nodes.enable_authentication();
-        nodes.knows_its_users(&answers);
+        nodes.assert_auth_enforced(&responses);
     }
 }
 
 /// A move from etcd that an earlier build has begun is completed by this one. The archives differ
 /// like `log` and `store`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn standbys_of_earlier_builds_are_taken_into_service() {
+async fn standbys_of_earlier_builds_complete_their_migration() {
     let has_etcd = oracle::is_installed();
-    let (peer_urls, _turn) = peers(STANDBY_NETWORK).await;
+    let (peer_urls, _address_lock) = reserve_peer_urls(STANDBY_NETWORK).await;
     for dir in unpacked("standby-log").chain(unpacked("standby-store")) {
-        let mut nodes = three_nodes(dir.path(), &peer_urls);
-        nodes.user = Some(ROOT);
+        let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
+        nodes.user = Some(ROOT_LOGIN);
         nodes.is_standby = true;
-        nodes.start(0..NODES).await;
-        let answers = recorded(&dir.path().join("answers.jsonl"));
-        for index in 0..NODES {
-            nodes.refuses_clients(index);
-            nodes.answers_as_before(index, &answers, &["get"]);
+        nodes.start(0..NODE_COUNT).await;
+
+        let responses = recorded(&dir.path().join("answers.jsonl"));
+        for index in 0..NODE_COUNT {
+            nodes.assert_rejects_clients(index);
+            nodes.assert_recorded_responses(index, &responses, &["get"]);
         }
         if !has_etcd {
             continue;
         }
 
-        let etcd = source_of_standby(dir.path()).await;
+        let etcd = start_source_etcd(dir.path()).await;
         let cutover = ["migrate", "--from", &etcd.endpoints(), "--cutover"];
-        run(&nodes.cluster.endpoints(), Some(ROOT), &cutover).unwrap();
+        run_client(&nodes.cluster.endpoints(), Some(ROOT_LOGIN), &cutover).unwrap();
         nodes.is_standby = false;
+
         // etcd's recorded responses contain a write that the standby had missed.
-        let answers = recorded(&dir.path().join("etcd.jsonl"));
-        for index in 0..NODES {
-            nodes.answers_as_before(index, &answers, &DATA);
+        let responses = recorded(&dir.path().join("etcd.jsonl"));
+        for index in 0..NODE_COUNT {
+            nodes.assert_recorded_responses(index, &responses, &DATA_COMMANDS);
         }
-        nodes.knows_its_users(&answers);
-        nodes.keeps_old_and_new_data().await;
+        nodes.assert_auth_enforced(&responses);
+        nodes.assert_data_survives_restart().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_earlier_builds_are_restored() {
     for dir in unpacked("backup") {
-        let mut nodes = Nodes::prepared(Launcher::new(NODES).in_dir(dir.path()));
+        let mut nodes = UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir.path()));
         for name in ["n1", "n2", "n3"] {
             let mut restore = quorate();
             restore.args(["snapshot", "restore", "backup.db", "--data-dir", name]);
             restore.current_dir(dir.path()).run().assert_success();
         }
-        nodes.start(0..NODES).await;
-        let answers = recorded(&dir.path().join("answers.jsonl"));
-        for index in 0..NODES {
-            nodes.answers_as_before(index, &answers, &DATA);
+
+        nodes.start(0..NODE_COUNT).await;
+        let responses = recorded(&dir.path().join("answers.jsonl"));
+        for index in 0..NODE_COUNT {
+            nodes.assert_recorded_responses(index, &responses, &DATA_COMMANDS);
         }
+
         nodes.enable_authentication();
-        nodes.knows_its_users(&answers);
+        nodes.assert_auth_enforced(&responses);
     }
 }

@@ -12,7 +12,7 @@ use quorate_harness::{
 use serde_json::json;
 
 use super::rig::{get, url};
-use crate::routes::serve;
+use crate::routes::start_named_service;
 
 /// A TTL that outlasts every test.
 const LONG_TTL_S: i64 = 3600;
@@ -46,7 +46,7 @@ impl Balancer {
 
 /// Starts a service at `/NAME`, and announces it once. Nothing writes the key again if it is lost.
 async fn announce(client: &Client, name: &'static str, lease: i64) {
-    let value = json!({"address": serve(name).await, "path": format!("/{name}")});
+    let value = json!({"address": start_named_service(name).await, "path": format!("/{name}")});
     let request = PutRequest {
         lease,
         ..put_request(format!("services/{name}/1"), value.to_string())

@@ -4,7 +4,7 @@ use quorate_browser::Browser;
 use quorate_harness::{DEADLINE, System, eventually};
 use rustix::process::Signal;
 
-async fn open(has_scripts: bool) -> (System, Browser) {
+async fn open_form(has_scripts: bool) -> (System, Browser) {
     let browser = Browser::open(900, has_scripts).await;
     // Only the health checks can end a request to a frozen web app before the test gives up.
     let flags = [
@@ -13,19 +13,21 @@ async fn open(has_scripts: bool) -> (System, Browser) {
         "--drain-timeout=10m",
     ];
     let system = System::start_with_balancer_flags(1, &flags).await;
-    until_usable(&system, 2).await;
+    wait_for_usable_web_apps(&system, 2).await;
 
     browser.go(&system.site()).await;
     browser.sees("No names yet").await;
     (system, browser)
 }
 
-async fn until_usable(system: &System, wanted: u64) {
+async fn wait_for_usable_web_apps(system: &System, expected: u64) {
     eventually("usable web apps", || async {
         let (_, usable) = system.web_apps().await?;
-        (usable == wanted)
-            .then_some(())
-            .ok_or(format!("{usable} of {wanted}"))
+        if usable == expected {
+            Ok(())
+        } else {
+            Err(format!("{usable} of {expected}"))
+        }
     })
     .await;
 }
@@ -40,7 +42,7 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     if !quorate_browser::exists() {
         return;
     }
-    let (mut system, browser) = open(true).await;
+    let (mut system, browser) = open_form(true).await;
 
     // The live list and the watches of the web apps are open, and must not delay the exit.
     assert!(system.balancer.terminate(DEADLINE).await.success());
@@ -62,7 +64,7 @@ async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
     if !quorate_browser::exists() {
         return;
     }
-    let (mut system, browser) = open(false).await;
+    let (mut system, browser) = open_form(false).await;
 
     // Round-robin sends one of two names to the frozen instance.
     system.web[0].signal(Signal::STOP);
@@ -74,9 +76,9 @@ async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
     browser.fill("Your name", &[("name", "Kurt Gödel")]).await;
     browser.sees("This page has kept what you entered").await;
 
-    until_usable(&system, 0).await;
+    wait_for_usable_web_apps(&system, 0).await;
     system.web[0].start_again();
-    until_usable(&system, 1).await;
+    wait_for_usable_web_apps(&system, 1).await;
     browser.press("Try again").await;
     browser.sees("Kurt Gödel is registered").await;
     assert_eq!(

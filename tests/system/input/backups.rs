@@ -10,49 +10,49 @@ use zip::{ZipWriter, write::SimpleFileOptions};
 
 use super::capped::run;
 
-const ETCDCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+const ETCDCTL_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
+const FIXTURES_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
-fn output_of(program: &str, args: &[&str]) -> Vec<u8> {
+fn capture_stdout(program: &str, args: &[&str]) -> Vec<u8> {
     let output = std::process::Command::new(program).args(args).run();
     assert!(output.status.success(), "{program}: {output:?}");
     output.stdout
 }
 
 /// A backup in the format of etcd.
-fn backup() -> Vec<u8> {
-    output_of("gzip", &["-dc", &format!("{ETCDCTL}/lone-child.db.gz")])
+fn etcd_backup() -> Vec<u8> {
+    capture_stdout("gzip", &["-dc", &format!("{ETCDCTL_DIR}/lone-child.db.gz")])
 }
 
 /// An archive of tar and gzip, with a backup in the format of release 0.1.
-fn legacy_archive() -> String {
-    format!("{FIXTURES}/0.1.0/backup.tar.gz")
+fn legacy_archive_path() -> String {
+    format!("{FIXTURES_DIR}/0.1.0/backup.tar.gz")
 }
 
 fn legacy_backup() -> Vec<u8> {
-    output_of("tar", &["-xzOf", &legacy_archive(), "backup.db"])
+    capture_stdout("tar", &["-xzOf", &legacy_archive_path(), "backup.db"])
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
-    packer.write_all(bytes).unwrap();
-    packer.finish().unwrap()
+    let mut writer = GzEncoder::new(Vec::new(), Compression::fast());
+    writer.write_all(bytes).unwrap();
+    writer.finish().unwrap()
 }
 
 /// Like the library that k3s uses, this writes each length behind its file.
 fn zip(files: &[&[u8]]) -> Vec<u8> {
-    let mut packer = ZipWriter::new_stream(Vec::new());
+    let mut writer = ZipWriter::new_stream(Vec::new());
     for (number, bytes) in files.iter().enumerate() {
         let name = format!("etcd-snapshot-server-{number}");
-        packer
+        writer
             .start_file(name, SimpleFileOptions::default())
             .unwrap();
-        packer.write_all(bytes).unwrap();
+        writer.write_all(bytes).unwrap();
     }
-    packer.finish().unwrap().into_inner()
+    writer.finish().unwrap().into_inner()
 }
 
-fn names(dir: &Path) -> Vec<String> {
+fn file_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
     entries
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -60,20 +60,21 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 /// Checks that a failed restore has left only its empty mark, and removes the directory.
-fn remove_marked(data_dir: &Path) {
-    let mark = data_dir.join("restore.quorate.part");
-    assert_eq!(fs::read(&mark).unwrap(), b"");
-    fs::remove_file(mark).unwrap();
+fn remove_failed_restore(data_dir: &Path) {
+    let marker = data_dir.join("restore.quorate.part");
+    assert_eq!(fs::read(&marker).unwrap(), b"");
+    fs::remove_file(marker).unwrap();
     fs::remove_dir(data_dir).unwrap();
 }
 
 #[test]
-fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
+fn compressed_or_piped_backup_is_read_like_the_plain_file() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    for plain in [backup(), legacy_backup()] {
+    for plain in [etcd_backup(), legacy_backup()] {
         fs::write(dir.join("backup"), &plain).unwrap();
         let expected = run(dir, &["snapshot", "status", "backup"], io::empty()).assert_success();
+
         let (first, second) = plain.split_at(plain.len() / 2);
         for bytes in [
             gzip(&plain),
@@ -88,29 +89,31 @@ fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
                     run(dir, &["snapshot", "status", file], &*bytes).assert_success(),
                     expected
                 );
+
                 run(
                     dir,
                     &["snapshot", "restore", file, "--data-dir=new"],
                     &*bytes,
                 )
                 .assert_success();
-                assert_eq!(names(&dir.join("new")), ["restore.quorate"]);
+                assert_eq!(file_names(&dir.join("new")), ["restore.quorate"]);
                 assert!(fs::read(dir.join("new/restore.quorate")).unwrap() == plain);
                 fs::remove_dir_all(dir.join("new")).unwrap();
-                assert_eq!(names(dir), ["backup"]);
+                assert_eq!(file_names(dir), ["backup"]);
             }
         }
     }
 }
 
 #[test]
-fn any_other_file_is_named_and_leaves_only_a_mark() {
-    let plain = backup();
+fn invalid_backup_is_rejected_with_its_cause_and_leaves_only_a_marker() {
+    let plain = etcd_backup();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let half = |bytes: Vec<u8>| bytes[..bytes.len() / 2].to_vec();
-    let mut changed = plain.clone();
-    *changed.last_mut().unwrap() ^= 1;
+    let first_half = |bytes: Vec<u8>| bytes[..bytes.len() / 2].to_vec();
+    let mut corrupt = plain.clone();
+    *corrupt.last_mut().unwrap() ^= 1;
+
     for (bytes, cause) in [
         (Vec::new(), "it is empty"),
         (
@@ -124,25 +127,25 @@ fn any_other_file_is_named_and_leaves_only_a_mark() {
         (b"\xfd7zXZ\0\0\x04".to_vec(), "packed with xz"),
         (b"BZh91AY&SY".to_vec(), "packed with bzip2"),
         (
-            output_of("gzip", &["-dc", &legacy_archive()]),
+            capture_stdout("gzip", &["-dc", &legacy_archive_path()]),
             "packed with tar",
         ),
         (
-            fs::read(legacy_archive()).unwrap(),
+            fs::read(legacy_archive_path()).unwrap(),
             "packed with tar, and then with gzip",
         ),
         (zip(&[&gzip(&plain)]), "packed with gzip, and then with zip"),
         (gzip(b"text"), "packed with gzip, but contains no backup"),
         (zip(&[&plain, &plain]), "zip archive with 2 backups"),
         (
-            half(gzip(&plain)),
+            first_half(gzip(&plain)),
             "packed with gzip, and cannot be unpacked",
         ),
         (
-            half(zip(&[&plain])),
+            first_half(zip(&[&plain])),
             "packed with zip, and cannot be unpacked",
         ),
-        (gzip(&changed), "its hash does not match"),
+        (gzip(&corrupt), "its hash does not match"),
     ] {
         fs::write(dir.join("file"), bytes).unwrap();
         for command in [
@@ -151,18 +154,19 @@ fn any_other_file_is_named_and_leaves_only_a_mark() {
         ] {
             run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_failure(1, cause);
         }
-        remove_marked(&dir.join("new"));
-        assert_eq!(names(dir), ["file"]);
+        remove_failed_restore(&dir.join("new"));
+        assert_eq!(file_names(dir), ["file"]);
     }
 }
 
 #[test]
-fn endless_input_and_bombs_do_not_fill_the_disk() {
-    let plain = backup();
+fn endless_input_and_compression_bombs_do_not_fill_the_disk() {
+    let plain = etcd_backup();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
-    for (beginning, cause) in [
+
+    for (prefix, cause) in [
         (Vec::new(), "neither a backup nor an etcd database"),
         (bomb.clone(), "contains no backup"),
         (plain.clone(), "longer than the limit"),
@@ -172,36 +176,40 @@ fn endless_input_and_bombs_do_not_fill_the_disk() {
         (legacy_backup(), "there is data after its end"),
     ] {
         for command in ["status", "restore"] {
-            let input = beginning.as_slice().chain(io::repeat(0));
+            let input = prefix.as_slice().chain(io::repeat(0));
             run(dir, &["snapshot", command, "/dev/stdin"], input).assert_failure(1, cause);
         }
-        remove_marked(&dir.join("default.quorate"));
-        assert_eq!(names(dir), [""; 0]);
+        remove_failed_restore(&dir.join("default.quorate"));
+        assert_eq!(file_names(dir), [""; 0]);
     }
 }
 
 #[test]
 fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
-    let beginning = announcing_petabytes(&backup());
+    let prefix = oversized_meta_page(&etcd_backup());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let input = || beginning.as_slice().chain(io::repeat(0));
+    let input = || prefix.as_slice().chain(io::repeat(0));
+
     run(dir, &["snapshot", "status", "/dev/stdin"], input()).assert_failure(1, "are free");
-    assert_eq!(names(dir), [""; 0]);
+    assert_eq!(file_names(dir), [""; 0]);
+
     run(
         dir,
         &["snapshot", "restore", "/dev/stdin", "--data-dir=new"],
         input(),
     )
     .assert_failure(1, "are free");
-    assert_eq!(names(&dir.join("new")), ["restore.quorate.part"]);
+    assert_eq!(file_names(&dir.join("new")), ["restore.quorate.part"]);
     assert_eq!(fs::read(dir.join("new/restore.quorate.part")).unwrap(), b"");
 }
 
 /// The first meta page of a database, with 2^40 pages and a matching FNV-1a hash.
-fn announcing_petabytes(backup: &[u8]) -> Vec<u8> {
+fn oversized_meta_page(backup: &[u8]) -> Vec<u8> {
+    // Bytes 56..64 are the page count. The hash covers bytes 16..72, and follows them.
     let mut page = backup[..72].to_vec();
     page[56..64].copy_from_slice(&(1_u64 << 40).to_le_bytes());
+
     let hash = page[16..]
         .iter()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

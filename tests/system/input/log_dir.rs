@@ -5,16 +5,16 @@ use std::{fs, path::Path, process::Command};
 use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate_path};
 
 /// A place for single nodes that are started one after the other.
-struct Machine {
+struct TestHost {
     dir: tempfile::TempDir,
     port: u16,
 }
 
-impl Machine {
-    fn new() -> Machine {
+impl TestHost {
+    fn new() -> TestHost {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(2);
-        Machine { dir, port }
+        TestHost { dir, port }
     }
 
     fn path(&self, path: &str) -> std::path::PathBuf {
@@ -49,23 +49,31 @@ impl Machine {
     }
 
     /// Starts a node, and writes a key.
-    async fn writes(&self, wal_dir: Option<&str>) -> Process {
+    async fn start_and_put_key(&self, wal_dir: Option<&str>) -> Process {
         let node = self.start("data", wal_dir);
         self.request(reqwest::Method::PUT, "kept").await;
         node
     }
 
-    async fn has_the_key(&self, wal_dir: Option<&str>) {
+    async fn assert_starts_with_key(&self, wal_dir: Option<&str>) {
         let mut node = self.start("data", wal_dir);
         assert_eq!(self.request(reqwest::Method::GET, "").await, "kept");
         node.kill();
     }
 
-    async fn refuses(&self, data_dir: &str, wal_dir: Option<&str>, why: &str) {
+    async fn assert_start_fails(
+        &self,
+        data_dir: &str,
+        wal_dir: Option<&str>,
+        expected_error: &str,
+    ) {
         let mut node = self.start(data_dir, wal_dir);
         assert_eq!(node.wait_for_exit(DEADLINE).await.code(), Some(1));
         let log = node.log();
-        assert!(log.lines().last().unwrap().contains(why), "{log}");
+        assert!(
+            log.lines().last().unwrap().contains(expected_error),
+            "{log}"
+        );
     }
 }
 
@@ -73,7 +81,7 @@ fn has_segment(dir: &Path) -> bool {
     dir.join("0000000001.wal").is_file()
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_recursively(from: &Path, to: &Path) {
     assert!(
         Command::new("cp")
             .arg("-a")
@@ -86,25 +94,30 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn the_log_is_found_again_with_and_without_the_flag() {
-    let machine = Machine::new();
-    let of_etcd = machine.path("disk/0000000000000000-0000000000000000.wal");
-    fs::create_dir(machine.path("disk")).unwrap();
-    fs::write(&of_etcd, "not ours").unwrap();
-    machine.writes(Some("disk")).await.kill();
-    assert!(has_segment(&machine.path("disk/quorate")));
-    machine.has_the_key(Some("disk/")).await;
-    machine.has_the_key(None).await;
-    assert_eq!(fs::read(of_etcd).unwrap(), b"not ours");
+    let host = TestHost::new();
+    let etcd_segment = host.path("disk/0000000000000000-0000000000000000.wal");
+    fs::create_dir(host.path("disk")).unwrap();
+    fs::write(&etcd_segment, "not ours").unwrap();
+
+    host.start_and_put_key(Some("disk")).await.kill();
+    assert!(has_segment(&host.path("disk/quorate")));
+
+    host.assert_starts_with_key(Some("disk/")).await;
+    host.assert_starts_with_key(None).await;
+    assert_eq!(fs::read(etcd_segment).unwrap(), b"not ours");
 }
 
 /// Copying a log to `wal` would write through the link, possibly into the log of another survivor.
 #[tokio::test]
 async fn recover_says_to_replace_the_link_in_a_copied_directory() {
-    let machine = Machine::new();
-    machine.writes(Some("disk")).await.terminate(DEADLINE).await;
-    copy(&machine.path("data"), &machine.path("copy"));
+    let host = TestHost::new();
+    host.start_and_put_key(Some("disk"))
+        .await
+        .terminate(DEADLINE)
+        .await;
+    copy_recursively(&host.path("data"), &host.path("copy"));
     let recover = |dirs: &[&str]| {
-        let paths = dirs.iter().map(|dir| machine.path(dir));
+        let paths = dirs.iter().map(|dir| host.path(dir));
         let finished = Command::new(quorate_path())
             .arg("recover")
             .args(paths)
@@ -115,85 +128,83 @@ async fn recover_says_to_replace_the_link_in_a_copied_directory() {
     let shared = recover(&["data", "copy"]);
     assert!(shared.contains("replace the link"), "{shared}");
 
-    fs::rename(machine.path("disk"), machine.path("elsewhere")).unwrap();
+    fs::rename(host.path("disk"), host.path("elsewhere")).unwrap();
     let missing = recover(&["copy"]);
     assert!(missing.contains("replace the link"), "{missing}");
 
-    fs::remove_file(machine.path("copy/wal")).unwrap();
-    copy(
-        &machine.path("elsewhere/quorate"),
-        &machine.path("copy/wal"),
-    );
+    fs::remove_file(host.path("copy/wal")).unwrap();
+    copy_recursively(&host.path("elsewhere/quorate"), &host.path("copy/wal"));
     let repaired = recover(&["copy"]);
     assert!(repaired.contains("log up to entry"), "{repaired}");
 }
 
 #[tokio::test]
-async fn the_flag_may_name_a_place_in_the_data_directory() {
+async fn wal_dir_may_be_inside_the_data_directory() {
     for (wal_dir, log) in [
         ("data/wal", "data/wal"),
         ("data/wal/n1", "data/wal"),
         ("data", "data/quorate"),
         ("data/member/wal", "data/member/wal/quorate"),
     ] {
-        let machine = Machine::new();
-        machine.writes(Some(wal_dir)).await.kill();
-        assert!(has_segment(&machine.path(log)), "{wal_dir}");
-        machine.has_the_key(Some(wal_dir)).await;
+        let host = TestHost::new();
+        host.start_and_put_key(Some(wal_dir)).await.kill();
+        assert!(has_segment(&host.path(log)), "{wal_dir}");
+        host.assert_starts_with_key(Some(wal_dir)).await;
     }
 }
 
 #[tokio::test]
-async fn a_log_is_moved_by_the_operator_and_never_left_behind() {
-    let machine = Machine::new();
-    machine.writes(None).await.kill();
-    machine
-        .refuses("data", Some("disk"), "the log of this node is in")
+async fn changing_wal_dir_requires_moving_the_log() {
+    let host = TestHost::new();
+    host.start_and_put_key(None).await.kill();
+    host.assert_start_fails("data", Some("disk"), "the log of this node is in")
         .await;
-    fs::create_dir(machine.path("disk")).unwrap();
-    copy(&machine.path("data/wal"), &machine.path("disk/quorate"));
-    machine
-        .refuses("data", Some("disk"), "there are two logs")
+
+    fs::create_dir(host.path("disk")).unwrap();
+    copy_recursively(&host.path("data/wal"), &host.path("disk/quorate"));
+    host.assert_start_fails("data", Some("disk"), "there are two logs")
         .await;
-    fs::remove_dir_all(machine.path("data/wal")).unwrap();
-    machine.has_the_key(Some("disk")).await;
+
+    fs::remove_dir_all(host.path("data/wal")).unwrap();
+    host.assert_starts_with_key(Some("disk")).await;
 
     // The disk is not mounted, and then mounted elsewhere.
-    fs::rename(machine.path("disk"), machine.path("other")).unwrap();
+    fs::rename(host.path("disk"), host.path("other")).unwrap();
     for wal_dir in [Some("disk"), None] {
-        machine.refuses("data", wal_dir, "is missing from").await;
+        host.assert_start_fails("data", wal_dir, "is missing from")
+            .await;
     }
-    machine.has_the_key(Some("other")).await;
+    host.assert_starts_with_key(Some("other")).await;
 }
 
 #[tokio::test]
-async fn no_other_data_directory_gets_the_log() {
-    let machine = Machine::new();
-    let mut node = machine.writes(Some("disk")).await;
-    fs::create_dir(machine.path("copy")).unwrap();
+async fn log_of_another_data_directory_is_rejected() {
+    let host = TestHost::new();
+    let mut node = host.start_and_put_key(Some("disk")).await;
+    fs::create_dir(host.path("copy")).unwrap();
     for name in ["identity.json", "wal"] {
-        copy(&machine.path("data").join(name), &machine.path("copy"));
+        copy_recursively(&host.path("data").join(name), &host.path("copy"));
     }
-    machine
-        .refuses("copy", None, "in use by another process")
+
+    host.assert_start_fails("copy", None, "in use by another process")
         .await;
-    machine
-        .refuses("new", Some("disk"), "in use by another process")
+    host.assert_start_fails("new", Some("disk"), "in use by another process")
         .await;
+
     node.kill();
-    machine.refuses("copy", None, "is a copy of").await;
-    machine
-        .refuses("new", Some("disk"), "the data directory is new")
+    host.assert_start_fails("copy", None, "is a copy of").await;
+    host.assert_start_fails("new", Some("disk"), "the data directory is new")
         .await;
-    machine.has_the_key(Some("disk")).await;
+    host.assert_starts_with_key(Some("disk")).await;
 }
 
 #[tokio::test]
 async fn a_data_directory_that_was_moved_keeps_its_log() {
-    let machine = Machine::new();
-    let mut node = machine.start("first", Some("disk"));
-    machine.request(reqwest::Method::PUT, "kept").await;
+    let host = TestHost::new();
+    let mut node = host.start("first", Some("disk"));
+    host.request(reqwest::Method::PUT, "kept").await;
     node.kill();
-    fs::rename(machine.path("first"), machine.path("data")).unwrap();
-    machine.has_the_key(None).await;
+
+    fs::rename(host.path("first"), host.path("data")).unwrap();
+    host.assert_starts_with_key(None).await;
 }

@@ -10,14 +10,14 @@ use super::capped;
 use crate::etcdctl::target::Target;
 
 /// A node, and commands against it.
-struct Store {
+struct TestNode {
     target: Target,
     dir: TempDir,
 }
 
-impl Store {
-    async fn start() -> Store {
-        Store {
+impl TestNode {
+    async fn start() -> TestNode {
+        TestNode {
             target: Target::start_nodes(1).await,
             dir: tempfile::tempdir().unwrap(),
         }
@@ -47,33 +47,30 @@ impl Store {
     }
 
     /// All keys and values, each on a line. Deletes them.
-    fn take(&self) -> String {
+    fn drain_keys(&self) -> String {
         let deleted = self.run(&["del", "", "--prefix", "--prev-kv"], io::empty());
-        deleted
-            .assert_success()
-            .split_once('\n')
-            .unwrap()
-            .1
-            .to_owned()
+        let output = deleted.assert_success();
+        let (_count, keys_and_values) = output.split_once('\n').unwrap();
+        keys_and_values.to_owned()
     }
 }
 
 /// A text as Unix, Notepad and PowerShell save it.
-fn as_saved(text: &str) -> [Vec<u8>; 4] {
+fn text_encodings(text: &str) -> [Vec<u8>; 4] {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let little = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let big = windows.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    [text.into(), windows.into(), little, big]
+    let little_endian = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big_endian = windows.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    [text.into(), windows.into(), little_endian, big_endian]
 }
 
 /// Repeats a line without end.
-struct Endless(io::Cursor<String>);
+struct RepeatingReader(io::Cursor<String>);
 
-fn endless(line: &str) -> Endless {
-    Endless(io::Cursor::new(line.repeat(1 + (1 << 16) / line.len())))
+fn repeat_forever(line: &str) -> RepeatingReader {
+    RepeatingReader(io::Cursor::new(line.repeat(1 + (1 << 16) / line.len())))
 }
 
-impl Read for Endless {
+impl Read for RepeatingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.0.fill_buf()?.is_empty() {
             self.0.set_position(0);
@@ -83,25 +80,32 @@ impl Read for Endless {
 }
 
 #[tokio::test]
-async fn scripts_mean_the_same_however_they_are_saved() {
-    let store = Store::start().await;
+async fn scripts_have_the_same_effect_in_every_encoding() {
+    let node = TestNode::start().await;
     let transaction = "create(`é`) = `0`\n\nput é {\"x\":\"y\"}\nput k O'Brien\ndel a\u{3000}z\n\nput wrong branch\n\n";
     let commands = format!("put a [\"b c\", 1]\n# a comment\ntxn\n{transaction}put z 'the end'\n");
-    for (transaction, commands) in as_saved(transaction).iter().zip(as_saved(&commands)) {
-        store
-            .run(&["put", "b", "stays"], io::empty())
+
+    for (transaction, commands) in text_encodings(transaction)
+        .iter()
+        .zip(text_encodings(&commands))
+    {
+        node.run(&["put", "b", "stays"], io::empty())
             .assert_success();
-        store.run(&["txn"], &transaction[..]).assert_success();
-        assert_eq!(store.take(), "b\nstays\nk\nO'Brien\né\n{\"x\":\"y\"}\n");
-        store.run(&["repl"], &*commands).assert_success();
+        node.run(&["txn"], &transaction[..]).assert_success();
+        assert_eq!(
+            node.drain_keys(),
+            "b\nstays\nk\nO'Brien\né\n{\"x\":\"y\"}\n"
+        );
+
+        node.run(&["repl"], &*commands).assert_success();
         let expected = "a\n[\"b c\", 1]\nk\nO'Brien\nz\nthe end\né\n{\"x\":\"y\"}\n";
-        assert_eq!(store.take(), expected);
+        assert_eq!(node.drain_keys(), expected);
     }
-    store
-        .run(&["put", r#"{"é":1}"#, "v"], io::empty())
+
+    node.run(&["put", r#"{"é":1}"#, "v"], io::empty())
         .assert_success();
-    for lines in as_saved("watch {\"é\":1} --rev 1\n") {
-        let mut watch = store.spawn(&["watch", "-i"], &lines);
+    for lines in text_encodings("watch {\"é\":1} --rev 1\n") {
+        let mut watch = node.spawn(&["watch", "-i"], &lines);
         let printed = BufReader::new(watch.stdout.take().unwrap()).lines().take(3);
         assert_eq!(
             printed.map(Result::unwrap).collect::<Vec<_>>(),
@@ -112,11 +116,11 @@ async fn scripts_mean_the_same_however_they_are_saved() {
 }
 
 #[tokio::test]
-async fn a_value_on_standard_input_stays_bytes() {
-    let store = Store::start().await;
-    for value in as_saved("é\n") {
-        store.run(&["put", "k"], &*value).assert_success();
-        let read = store.spawn(&["get", "k", "--print-value-only"], b"");
+async fn value_from_stdin_is_stored_unchanged() {
+    let node = TestNode::start().await;
+    for value in text_encodings("é\n") {
+        node.run(&["put", "k"], &*value).assert_success();
+        let read = node.spawn(&["get", "k", "--print-value-only"], b"");
         assert_eq!(
             read.wait_with_output().unwrap().stdout,
             [&*value, b"\n"].concat()
@@ -126,7 +130,7 @@ async fn a_value_on_standard_input_stays_bytes() {
 
 #[tokio::test]
 async fn a_script_that_could_be_misread_stores_nothing() {
-    let store = Store::start().await;
+    let node = TestNode::start().await;
     for (command, script, cause) in [
         (
             &["txn"][..],
@@ -158,29 +162,30 @@ async fn a_script_that_could_be_misread_stores_nothing() {
         ),
         (&["watch", "-i"], b"watch caf\xe9\n", "not UTF-8"),
     ] {
-        let ended = store.run(command, script);
+        let output = node.run(command, script);
         assert!(
-            !ended.status.success() && ended.stderr_text().contains(cause),
-            "{cause}: {ended:?}"
+            !output.status.success() && output.stderr_text().contains(cause),
+            "{cause}: {output:?}"
         );
     }
-    assert_eq!(store.take(), "");
+
+    assert_eq!(node.drain_keys(), "");
 }
 
 #[tokio::test]
 async fn a_complete_transaction_runs_while_its_input_stays_open() {
-    let store = Store::start().await;
+    let node = TestNode::start().await;
     for command in [&["txn"][..], &["txn", "-i"]] {
-        let mut child = store.spawn(command, b"\nput a 1\n\n\n");
-        let _open = child.stdin.take();
+        let mut child = node.spawn(command, b"\nput a 1\n\n\n");
+        let _stdin = child.stdin.take();
         assert!(child.wait().unwrap().success());
-        assert_eq!(store.take(), "a\n1\n");
+        assert_eq!(node.drain_keys(), "a\n1\n");
     }
 }
 
 #[tokio::test]
 async fn endless_input_is_refused_at_a_limit() {
-    let store = Store::start().await;
+    let node = TestNode::start().await;
     for command in [
         &["put", "a"][..],
         &["txn"],
@@ -188,23 +193,23 @@ async fn endless_input_is_refused_at_a_limit() {
         &["repl"],
         &["watch", "-i"],
     ] {
-        store
-            .run(command, io::repeat(0))
+        node.run(command, io::repeat(0))
             .assert_failure(2, "limit of 64 MiB");
     }
-    let long = format!("{}\n", "a".repeat(1 << 20));
+
+    let long_line = format!("{}\n", "a".repeat(1 << 20));
     for (line, cause) in [
         ("\n", "limit of 1000000 lines"),
         ("get a --prefix\n", "limit of 1000000 lines"),
-        (&long, "limit of 64 MiB"),
+        (&long_line, "limit of 64 MiB"),
     ] {
-        let input = b"\n".chain(endless(line));
-        store.run(&["txn"], input).assert_failure(2, cause);
+        let input = b"\n".chain(repeat_forever(line));
+        node.run(&["txn"], input).assert_failure(2, cause);
     }
+
     for command in ["txn", "repl"] {
-        let input = b"\n".chain(endless("a ").take(60 << 20));
-        store
-            .run(&[command], input)
+        let input = b"\n".chain(repeat_forever("a ").take(60 << 20));
+        node.run(&[command], input)
             .assert_failure(2, "limit of 10000 words");
     }
 }
@@ -212,8 +217,8 @@ async fn endless_input_is_refused_at_a_limit() {
 #[test]
 fn endless_watches_are_refused_at_a_limit() {
     // A server that never responds keeps all watches waiting, and costs nothing.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("--endpoints={}", silent.local_addr().unwrap());
+    let silent_listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--endpoints={}", silent_listener.local_addr().unwrap());
     let args = [
         "watch",
         "-i",
@@ -221,20 +226,21 @@ fn endless_watches_are_refused_at_a_limit() {
         "--dial-timeout=1h",
         &endpoint,
     ];
+
     let dir = tempfile::tempdir().unwrap();
-    capped::run(dir.path(), &args, endless("watch a\n"))
+    capped::run(dir.path(), &args, repeat_forever("watch a\n"))
         .assert_failure(2, "limit of 10000 watches");
 }
 
 #[tokio::test]
-async fn what_a_command_cannot_receive_is_named() {
-    let store = Store::start().await;
+async fn value_that_cannot_be_passed_to_a_child_process_is_reported() {
+    let node = TestNode::start().await;
     // With pages of 64 KiB, Linux allows 2 MiB. Each NUL takes four bytes in quotes.
     for length in [1, 600_000] {
-        store
-            .run(&["put", "k"], io::repeat(0).take(length))
+        node.run(&["put", "k"], io::repeat(0).take(length))
             .assert_success();
     }
+
     let watch = [
         "watch",
         "k",
@@ -243,21 +249,20 @@ async fn what_a_command_cannot_receive_is_named() {
         "printenv",
         "ETCD_WATCH_VALUE",
     ];
-    let ended = store.run(&watch, io::empty());
-    ended.assert_failure(
+    let output = node.run(&watch, io::empty());
+    output.assert_failure(
         1,
         "at revision 3 was not handled: printenv cannot be run: ETCD_WATCH_VALUE has",
     );
-    assert_eq!(ended.stdout, b"\"\\x00\"\n");
+    assert_eq!(output.stdout, b"\"\\x00\"\n");
+
     let line = &b"watch k --rev=3 -- true\n"[..];
-    store
-        .run(&["watch", "-i"], line)
+    node.run(&["watch", "-i"], line)
         .assert_failure(1, "--rev 4 after it");
 
-    store.take();
+    node.drain_keys();
     let line = &b"lock a\0b true\n"[..];
-    store
-        .run(&["repl"], line)
+    node.run(&["repl"], line)
         .assert_failure(2, "ETCD_LOCK_KEY contains a NUL byte");
-    assert_eq!(store.take(), "", "the lock is released");
+    assert_eq!(node.drain_keys(), "", "the lock is released");
 }

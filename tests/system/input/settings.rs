@@ -9,19 +9,19 @@ use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorat
 use tempfile::TempDir;
 
 /// The working directory and the ports of a node.
-struct Machine {
+struct TestHost {
     dir: TempDir,
-    client: String,
-    peer: String,
+    client_url: String,
+    peer_url: String,
 }
 
-impl Machine {
-    fn new() -> Machine {
+impl TestHost {
+    fn new() -> TestHost {
         let port = free_ports(2);
-        Machine {
+        TestHost {
             dir: tempfile::tempdir().unwrap(),
-            client: format!("http://127.0.0.1:{port}"),
-            peer: format!("http://127.0.0.1:{}", port + 1),
+            client_url: format!("http://127.0.0.1:{port}"),
+            peer_url: format!("http://127.0.0.1:{}", port + 1),
         }
     }
 
@@ -37,47 +37,52 @@ impl Machine {
             "cd \"$0\" && exec env \"$@\"",
             self.dir.path().to_str().unwrap(),
         ];
-        let words = [&shell, variables, &[quorate_path()], arguments].concat();
-        let words = words.into_iter().map(str::to_owned).collect();
-        Process::start_program(Path::new("/bin/sh"), "program", self.dir.path(), words)
+        let args = [&shell, variables, &[quorate_path()], arguments].concat();
+        let args = args.into_iter().map(str::to_owned).collect();
+        Process::start_program(Path::new("/bin/sh"), "program", self.dir.path(), args)
     }
 
-    fn node(&self, variables: &[&str]) -> Process {
+    fn start_node(&self, variables: &[&str]) -> Process {
         let urls = [
             "--listen-client-urls",
-            &self.client,
+            &self.client_url,
             "--listen-peer-urls",
-            &self.peer,
+            &self.peer_url,
         ];
         self.start(variables, &[&["node"], &urls[..]].concat())
     }
 
     /// Starts a node with a file that has these settings and its addresses.
-    fn configured(&self, settings: &str, encode: fn(&str) -> Vec<u8>) -> Process {
-        let Machine { client, peer, .. } = self;
-        let text = format!("listen-client-urls: {client}\nlisten-peer-urls: {peer}\n{settings}");
+    fn start_with_config(&self, settings: &str, encode: fn(&str) -> Vec<u8>) -> Process {
+        let TestHost {
+            client_url,
+            peer_url,
+            ..
+        } = self;
+        let text =
+            format!("listen-client-urls: {client_url}\nlisten-peer-urls: {peer_url}\n{settings}");
         fs::write(self.path("etcd.yml"), encode(&text)).unwrap();
         self.start(&["ETCD_CONFIG_FILE=etcd.yml\r"], &["node"])
     }
 
-    async fn ready(&self, node: &mut Process) {
-        let url = format!("{}/readyz", self.client);
-        let is_ready = || {
+    async fn wait_until_ready(&self, node: &mut Process) {
+        let url = format!("{}/readyz", self.client_url);
+        eventually("the node", || {
             node.check();
             async {
                 let response = reqwest::get(&url)
                     .await
-                    .and_then(|found| found.error_for_status());
+                    .and_then(|response| response.error_for_status());
                 response.map(drop).map_err(|error| error.to_string())
             }
-        };
-        eventually("the node", is_ready).await;
+        })
+        .await;
     }
 
     /// What a client command that succeeds prints to standard output and error.
-    fn command(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (String, String) {
+    fn run_client(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (String, String) {
         let output = quorate()
-            .env("ETCDCTL_ENDPOINTS", format!("\"{}, \"\r", self.client))
+            .env("ETCDCTL_ENDPOINTS", format!("\"{}, \"\r", self.client_url))
             .env("ETCDCTL_COMMAND_TIMEOUT", "60s\r")
             .envs(variables.iter().copied())
             .args(arguments)
@@ -88,37 +93,42 @@ impl Machine {
     }
 
     /// Runs a node for one command, and returns its output.
-    async fn once(&self, variables: &[&str], arguments: &[&str]) -> String {
-        let mut node = self.node(variables);
-        self.ready(&mut node).await;
-        let output = self.command(&[], arguments).0;
+    async fn start_node_and_run(&self, variables: &[&str], arguments: &[&str]) -> String {
+        let mut node = self.start_node(variables);
+        self.wait_until_ready(&mut node).await;
+        let output = self.run_client(&[], arguments).0;
         node.kill();
         output
     }
 }
 
 /// The log of a program that must reject its settings.
-async fn refusal(mut program: Process) -> String {
+async fn expect_rejection(mut program: Process) -> String {
     let status = program.wait_for_exit(DEADLINE).await;
     assert_eq!(status.code(), Some(2), "{}", program.log());
     program.log()
 }
 
-const GET: [&str; 3] = ["get", "a", "--print-value-only"];
+const GET_ARGS: [&str; 3] = ["get", "a", "--print-value-only"];
 
 #[tokio::test]
 async fn stray_characters_never_start_an_empty_store() {
-    let machine = Machine::new();
-    machine
-        .once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
+    let host = TestHost::new();
+    host.start_node_and_run(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
         .await;
+
     for variable in [
         "ETCD_DATA_DIR=data\r",
         "ETCD_DATA_DIR=\"data\" # disk 2",
         "QUORATE_DATA_DIR=data ",
     ] {
-        assert_eq!(machine.once(&[variable], &GET).await, "b\n", "{variable:?}");
+        assert_eq!(
+            host.start_node_and_run(&[variable], &GET_ARGS).await,
+            "b\n",
+            "{variable:?}"
+        );
     }
+
     for value in [
         "data # disk 2",
         "\"data",
@@ -128,32 +138,37 @@ async fn stray_characters_never_start_an_empty_store() {
         "data \\",
         "data\\r",
     ] {
-        let log = refusal(machine.node(&[&format!("ETCD_DATA_DIR={value}")])).await;
+        let log = expect_rejection(host.start_node(&[&format!("ETCD_DATA_DIR={value}")])).await;
         assert!(log.contains("but \"data\""), "{log}");
     }
 }
 
 /// Earlier releases took values as they were.
 #[tokio::test]
-async fn a_store_with_stray_characters_in_its_name_is_not_left_behind() {
-    let machine = Machine::new();
-    machine
-        .once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
+async fn existing_data_dir_with_stray_characters_is_not_abandoned() {
+    let host = TestHost::new();
+    host.start_node_and_run(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
         .await;
-    let mut place = machine.path("data");
+
+    let mut current_dir = host.path("data");
     for (dir, written, corrected) in [
         ("n1\r.quorate", "ETCD_NAME=n1\r", "ETCD_NAME=n1"),
         ("\"data\"", "ETCD_DATA_DIR=\"data\"", "ETCD_DATA_DIR=data"),
         ("data\r", "ETCD_DATA_DIR=data\r", "ETCD_DATA_DIR=data"),
     ] {
-        fs::rename(&place, machine.path(dir)).unwrap();
-        place = machine.path(dir);
-        assert_eq!(machine.once(&[written], &GET).await, "b\n", "{dir:?}");
-        let log = refusal(machine.node(&[corrected])).await;
+        fs::rename(&current_dir, host.path(dir)).unwrap();
+        current_dir = host.path(dir);
+        assert_eq!(
+            host.start_node_and_run(&[written], &GET_ARGS).await,
+            "b\n",
+            "{dir:?}"
+        );
+        let log = expect_rejection(host.start_node(&[corrected])).await;
         assert!(log.contains(&format!("but {dir:?}")), "{log}");
     }
-    fs::create_dir_all(machine.path("data/wal")).unwrap();
-    let log = refusal(machine.node(&["ETCD_DATA_DIR=data\r"])).await;
+
+    fs::create_dir_all(host.path("data/wal")).unwrap();
+    let log = expect_rejection(host.start_node(&["ETCD_DATA_DIR=data\r"])).await;
     assert!(
         log.contains("both \"data\\r\" and \"data\" contain files"),
         "{log}"
@@ -161,10 +176,10 @@ async fn a_store_with_stray_characters_in_its_name_is_not_left_behind() {
 }
 
 #[tokio::test]
-async fn an_env_file_from_windows_with_slips() {
-    let machine = Machine::new();
-    let cluster = format!("ETCD_INITIAL_CLUSTER=\" n1={}, \"\r", machine.peer);
-    let mut node = machine.node(&[
+async fn env_file_from_windows_is_accepted_and_typos_are_reported() {
+    let host = TestHost::new();
+    let cluster = format!("ETCD_INITIAL_CLUSTER=\" n1={}, \"\r", host.peer_url);
+    let mut node = host.start_node(&[
         &cluster,
         "ETCD_NAME=\"n1\"\r",
         "ETCD_WAL_DIR=log\r",
@@ -182,8 +197,9 @@ async fn an_env_file_from_windows_with_slips() {
         "QUORATE_ZOEN=a\r",
         "QUORATE_WEB_LISTEN=shared with a web app\r",
     ]);
-    machine.ready(&mut node).await;
-    assert!(machine.path("n1.quorate").exists() && machine.path("log").exists());
+    host.wait_until_ready(&mut node).await;
+
+    assert!(host.path("n1.quorate").exists() && host.path("log").exists());
     let log = node.log();
     for expected in [
         "QUORATE_ZOEN (did you mean QUORATE_ZONE?)",
@@ -196,7 +212,7 @@ async fn an_env_file_from_windows_with_slips() {
     }
     assert!(!log.contains("QUORATE_WEB_LISTEN"), "{log}");
 
-    let v2 = reqwest::get(format!("{}/v2/keys/a", machine.client))
+    let v2 = reqwest::get(format!("{}/v2/keys/a", host.client_url))
         .await
         .unwrap();
     assert_eq!(v2.status(), 404);
@@ -212,12 +228,13 @@ async fn an_env_file_from_windows_with_slips() {
         ("ETCDCTL_API", "3"),
         ("ETCDCTL_WRITEOUT", "json"),
     ];
-    let said = machine.command(&variables, &["put", "a", "'b' "]).1;
+    let stderr = host.run_client(&variables, &["put", "a", "'b' "]).1;
     assert_eq!(
-        said,
+        stderr,
         "warning: ETCDCTL_WRITEOUT has no effect (did you mean ETCDCTL_WRITE_OUT?)\n"
     );
-    let value = machine.command(
+
+    let value = host.run_client(
         &[],
         &["get", "a", "--print-value-only=true", "--prefix=false"],
     );
@@ -227,8 +244,8 @@ async fn an_env_file_from_windows_with_slips() {
 /// What the files of API gateways, PostgreSQL clusters and installers of Kubernetes have, saved by
 /// Windows PowerShell.
 #[tokio::test]
-async fn a_file_with_what_guides_recommend() {
-    let machine = Machine::new();
+async fn config_file_with_commonly_recommended_settings_is_accepted() {
+    let host = TestHost::new();
     let settings = format!(
         "name: n1
 data-dir: data
@@ -254,19 +271,23 @@ peer-transport-security:
   <<: *plain
   peer-client-cert-auth: true
 ",
-        machine.peer
+        host.peer_url
     );
-    let utf16 = |text: &str| {
+
+    let mut node = host.start_with_config(&settings, |text| {
         let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         text.encode_utf16().flat_map(u16::to_le_bytes).collect()
-    };
-    let mut node = machine.configured(&settings, utf16);
-    machine.ready(&mut node).await;
-    assert!(machine.path("log/quorate").exists());
-    let put = |n| serde_json::json!({"request_put": {"key": format!("k{n:03}")}});
-    let txn = serde_json::json!({"success": (0..200).map(put).collect::<Vec<_>>()});
-    let request = reqwest::Client::new().post(format!("{}/v3/kv/txn", machine.client));
+    });
+    host.wait_until_ready(&mut node).await;
+    assert!(host.path("log/quorate").exists());
+
+    let puts: Vec<_> = (0..200)
+        .map(|n| serde_json::json!({"request_put": {"key": format!("k{n:03}")}}))
+        .collect();
+    let txn = serde_json::json!({"success": puts});
+    let request = reqwest::Client::new().post(format!("{}/v3/kv/txn", host.client_url));
     assert_eq!(request.json(&txn).send().await.unwrap().status(), 200);
+
     let log = node.log();
     assert!(
         log.contains("nothing is compacted") && !log.contains(" INFO "),
@@ -275,8 +296,8 @@ peer-transport-security:
 }
 
 #[tokio::test]
-async fn no_setting_of_a_file_is_dropped() {
-    let machine = Machine::new();
+async fn invalid_setting_in_a_config_file_is_rejected() {
+    let host = TestHost::new();
     for (settings, expected) in [
         (
             "initial-cluster: {{ members }}",
@@ -288,26 +309,30 @@ async fn no_setting_of_a_file_is_dropped() {
         ),
         ("discovery-token: CANARY", "--discovery-token"),
     ] {
-        let log = refusal(machine.configured(settings, |text| text.into())).await;
+        let log = expect_rejection(host.start_with_config(settings, |text| text.into())).await;
         assert!(log.contains(expected) && !log.contains("CANARY"), "{log}");
     }
 }
 
 #[tokio::test]
-async fn a_setting_that_used_to_be_ignored_leaves_no_store_behind() {
-    let machine = Machine::new();
-    machine.once(&["ETCD_NAME=n1"], &["put", "a", "kept"]).await;
+async fn previously_ignored_setting_does_not_abandon_existing_data() {
+    let host = TestHost::new();
+    host.start_node_and_run(&["ETCD_NAME=n1"], &["put", "a", "kept"])
+        .await;
+
     for settings in [
         "name: n1\nx: &disk {data-dir: new}\n<<: *disk",
         "name: n1\nData-Dir: new",
         "Name: n2",
     ] {
-        let log = refusal(machine.configured(settings, |text| text.into())).await;
+        let log = expect_rejection(host.start_with_config(settings, |text| text.into())).await;
         assert!(log.contains("may be in ./n1.quorate"), "{log}");
     }
-    let mut node = machine.configured("name: n1\n<<: {data-dir: n1.quorate}", |text| text.into());
-    machine.ready(&mut node).await;
-    assert_eq!(machine.command(&[], &GET).0, "kept\n");
+
+    let mut node =
+        host.start_with_config("name: n1\n<<: {data-dir: n1.quorate}", |text| text.into());
+    host.wait_until_ready(&mut node).await;
+    assert_eq!(host.run_client(&[], &GET_ARGS).0, "kept\n");
 }
 
 #[cfg(target_os = "linux")]
@@ -323,6 +348,7 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
         ),
     )
     .unwrap();
+
     for (file, expected) in [
         (Path::new("/dev/zero"), "limit of 1 MiB"),
         (&deep, "limit of 16 levels"),
@@ -333,34 +359,40 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
             quorate = quorate_path()
         );
         let shell = Process::shell("node", dir.path(), &script);
-        let log = refusal(shell).await;
+        let log = expect_rejection(shell).await;
         assert!(log.contains(expected), "{log}");
     }
 }
 
 #[tokio::test]
-async fn a_balancer_takes_the_same_forms() {
-    let machine = Machine::new();
+async fn balancer_tolerates_stray_characters_in_variables() {
+    let host = TestHost::new();
     let port = free_ports(3);
     let variables = [
-        format!("QUORATE_SEED={},\r", machine.client),
+        format!("QUORATE_SEED={},\r", host.client_url),
         format!("QUORATE_LISTEN_CLIENT=\"127.0.0.1:{port}\"\r"),
         format!("QUORATE_LISTEN_HTTP=127.0.0.1:{}\r", port + 1),
         format!("QUORATE_LISTEN_STATS=127.0.0.1:{} ", port + 2),
     ];
-    let others = [
+    let other_variables = [
         "QUORATE_WEB_ROUTES=1",
         "QUORATE_LOG_LEVEL=warning",
         "QUORATE_RISES=3",
     ];
-    let variables: Vec<_> = variables.iter().map(String::as_str).chain(others).collect();
-    let balancer = machine.start(&variables, &["balancer"]);
+    let variables: Vec<_> = variables
+        .iter()
+        .map(String::as_str)
+        .chain(other_variables)
+        .collect();
+
+    let balancer = host.start(&variables, &["balancer"]);
     // The balancer only listens on the HTTP port with --web-routes.
     eventually("the HTTP port", || async {
         let response = reqwest::get(format!("http://127.0.0.1:{}/", port + 1)).await;
         response.map_err(|error| format!("{error}: {}", balancer.log()))
     })
     .await;
+
     let log = balancer.log();
     assert!(
         log.contains("QUORATE_RISES (did you mean QUORATE_RISE?)"),

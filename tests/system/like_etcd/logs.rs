@@ -10,7 +10,7 @@ use tokio::{
 };
 
 /// Starts a node that serves clients over TLS on this port, and members on the next.
-fn node(dir: &Path, port: u16, flags: &str) -> Process {
+fn start_node(dir: &Path, port: u16, flags: &str) -> Process {
     let script = format!(
         "ETCD_ON_K8S=yes exec {quorate} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
          --listen-peer-urls http://127.0.0.1:{} {flags}",
@@ -22,22 +22,25 @@ fn node(dir: &Path, port: u16, flags: &str) -> Process {
 
 /// Speaks HTTP to a port that expects TLS, until it closes the connection.
 async fn fail_a_handshake(port: u16) {
-    let connect = || async {
+    let mut stream = eventually("the port", || async {
         TcpStream::connect(("127.0.0.1", port))
             .await
             .map_err(|error| error.to_string())
-    };
-    let mut stream = eventually("the port", connect).await;
+    })
+    .await;
+
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     // The server may reset the connection.
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
 /// Checks that every line is an object with etcd's fields.
-fn objects(log: &str) -> Vec<Value> {
-    let ts = regex::Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$").unwrap();
-    let caller = regex::Regex::new(r"^\w+/\w+\.rs:\d+$").unwrap();
-    let object = |line: &str| {
+fn parse_json_log(log: &str) -> Vec<Value> {
+    let timestamp_pattern = regex::Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$").unwrap();
+    let caller_pattern = regex::Regex::new(r"^\w+/\w+\.rs:\d+$").unwrap();
+
+    let mut entries = Vec::new();
+    for line in log.lines() {
         let object: Value = serde_json::from_str(line).expect(line);
         let text = |field| object[field].as_str().expect(line);
         assert!(
@@ -45,12 +48,12 @@ fn objects(log: &str) -> Vec<Value> {
             "{line}"
         );
         assert!(
-            ts.is_match(text("ts")) && caller.is_match(text("caller")),
+            timestamp_pattern.is_match(text("ts")) && caller_pattern.is_match(text("caller")),
             "{line}"
         );
-        object
-    };
-    log.lines().map(object).collect()
+        entries.push(object);
+    }
+    entries
 }
 
 #[tokio::test]
@@ -58,25 +61,27 @@ async fn json_lines_go_to_all_outputs() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);
     let flags = "--log-format json --log-outputs stdout,etcd.log --discovery-password secret";
-    let mut node = node(dir.path(), port, flags);
+    let mut node = start_node(dir.path(), port, flags);
     fail_a_handshake(port).await;
     assert!(node.terminate(DEADLINE).await.success());
-    let sorted = |log: &str| {
+
+    let sorted_lines = |log: &str| {
         let mut lines: Vec<String> = log.lines().map(str::to_owned).collect();
         lines.sort();
         lines
     };
     let log = node.log();
     assert_eq!(
-        sorted(&log),
-        sorted(&fs::read_to_string(dir.path().join("etcd.log")).unwrap())
+        sorted_lines(&log),
+        sorted_lines(&fs::read_to_string(dir.path().join("etcd.log")).unwrap())
     );
     assert!(
         log.contains("ETCD_ON_K8S") && log.contains("--discovery-password has no effect"),
         "{log}"
     );
     assert!(!log.contains("secret"), "{log}");
-    let lines = objects(&log);
+
+    let lines = parse_json_log(&log);
     let failed = lines
         .iter()
         .find(|line| line["msg"] == "TLS handshake failed")
@@ -89,13 +94,14 @@ async fn json_lines_go_to_all_outputs() {
 async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);
-    let mut node = node(
+    let mut node = start_node(
         dir.path(),
         port,
         "--logger zap --log-outputs missing/etcd.log --force-new-cluster",
     );
     assert_eq!(node.wait_for_exit(DEADLINE).await.code(), Some(2));
-    let lines = objects(&node.log());
+
+    let lines = parse_json_log(&node.log());
     let first = &lines[0];
     let last = lines.last().unwrap();
     assert!(
@@ -116,15 +122,17 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
 }
 
 #[tokio::test]
-async fn strangers_cannot_flood_the_log() {
+async fn repeated_handshake_failures_are_rate_limited_in_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);
     let started = std::time::Instant::now();
-    let mut node = node(dir.path(), port, "");
+    let mut node = start_node(dir.path(), port, "");
+
     for _ in 0..100 {
         fail_a_handshake(port).await;
     }
     assert!(node.terminate(DEADLINE).await.success());
+
     let log = node.log();
     assert!(
         log.contains("it is suppressed for the rest of this minute"),

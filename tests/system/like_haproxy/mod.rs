@@ -7,84 +7,85 @@ mod proxies;
 use quorate_harness::{Process, free_ports};
 use serde_json::Value;
 
-use proxies::{Difference, Proxies, Service, Stage};
+use proxies::{KnownDifference, Proxies, Service, TestEnv};
 
 /// Where the balancer deliberately does something else in front of HTTP/1.1 servers.
-const HTTP_DIFFERENCES: &[Difference] = &[
+const HTTP_DIFFERENCES: &[KnownDifference] = &[
     // RFC 9110, 7.6.1. HAProxy passes these headers on.
-    Difference {
+    KnownDifference {
         case: "a header named in Connection",
-        is_right: |outcome| arrived_without(outcome, "x-hop"),
+        is_expected: |outcome| is_header_stripped(outcome, "x-hop"),
     },
-    Difference {
+    KnownDifference {
         case: "an offer of h2c",
-        is_right: |outcome| arrived_without(outcome, "upgrade"),
+        is_expected: |outcome| is_header_stripped(outcome, "upgrade"),
     },
     // HAProxy 2.6 ends the stream as if it were complete.
-    Difference {
+    KnownDifference {
         case: "HTTP/2: the page broken",
-        is_right: |outcome| outcome == "incomplete",
+        is_expected: |outcome| outcome == "incomplete",
     },
     // RFC 9112, 3.2, and nginx. HAProxy leaves it to the server.
-    Difference {
+    KnownDifference {
         case: "no Host",
-        is_right: |outcome| outcome == "the proxy responds with 400",
+        is_expected: |outcome| outcome == "the proxy responds with 400",
     },
     // RFC 9112, 6.1, and nginx. HAProxy responds with 422.
-    Difference {
+    KnownDifference {
         case: "an unknown transfer coding",
-        is_right: |outcome| outcome == "the proxy responds with 501",
+        is_expected: |outcome| outcome == "the proxy responds with 501",
     },
 ];
 
-fn arrived_without(outcome: &Value, header: &str) -> bool {
+fn is_header_stripped(outcome: &Value, header: &str) -> bool {
     let headers = outcome["body"]["headers"].as_object();
     headers.is_some_and(|headers| !headers.contains_key(header))
 }
 
 /// Starts a Python module with its arguments, in which `PORT` stands for a free port.
-fn server(stage: &Stage, command: &str) -> (Process, u16) {
+fn start_server(env: &TestEnv, command: &str) -> (Process, u16) {
     let port = free_ports(1);
     let command = command.replace("PORT", &port.to_string());
-    (stage.python(&format!("server-{port}"), &command), port)
+    (env.start_python(&format!("server-{port}"), &command), port)
 }
 
 #[tokio::test]
-async fn gunicorn() {
-    let Some(stage) = Stage::new() else { return };
-    let (_server, port) = server(
-        &stage,
+async fn balancer_matches_haproxy_with_gunicorn() {
+    let Some(env) = TestEnv::new() else { return };
+    let (_server, port) = start_server(
+        &env,
         "gunicorn --bind 127.0.0.1:PORT --threads 4 --keep-alive 600 app:wsgi",
     );
-    let proxies = Proxies::start(&stage, Service::Http(port)).await;
+    let proxies = Proxies::start(&env, Service::Http(port)).await;
     proxies.compare("ask_http", HTTP_DIFFERENCES).await;
 }
 
 #[tokio::test]
-async fn uvicorn() {
-    let Some(stage) = Stage::new() else { return };
-    let (_server, port) = server(
-        &stage,
+async fn balancer_matches_haproxy_with_uvicorn() {
+    let Some(env) = TestEnv::new() else { return };
+    let (_server, port) = start_server(
+        &env,
         "uvicorn --port PORT --lifespan off --no-access-log --timeout-keep-alive 600 app:asgi",
     );
-    let proxies = Proxies::start(&stage, Service::Http(port)).await;
+    let proxies = Proxies::start(&env, Service::Http(port)).await;
     proxies.compare("ask_http", HTTP_DIFFERENCES).await;
     proxies.compare("ask_websocket", &[]).await;
 }
 
 #[tokio::test]
-async fn grpc() {
-    let Some(stage) = Stage::new() else { return };
-    let servers = [(); 2].map(|()| server(&stage, "rpc_server PORT"));
+async fn balancer_matches_haproxy_with_grpc() {
+    let Some(env) = TestEnv::new() else { return };
+    let servers = [(); 2].map(|()| start_server(&env, "rpc_server PORT"));
     let proxies = Proxies::start(
-        &stage,
+        &env,
         Service::Grpc(servers.each_ref().map(|(_, port)| *port)),
     )
     .await;
+
     // HAProxy now and then loses a cancellation, so its outcome is no measure.
-    let cancellation = Difference {
+    let cancellation = KnownDifference {
         case: "a cancellation reaches the server",
-        is_right: |ours| ours == true,
+        is_expected: |outcome| outcome == true,
     };
     proxies.compare("ask_rpc", &[cancellation]).await;
 }

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/like_haproxy");
+const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/like_haproxy");
 
 /// HAProxy only tells a server about the client if it is asked to.
-const HAPROXY: &str = "
+const HAPROXY_CONFIG: &str = "
 defaults
   mode http
   timeout connect 60s
@@ -27,20 +27,20 @@ listen service
 ";
 
 /// The programs that a comparison needs, and a folder for their files.
-pub(super) struct Stage {
+pub(super) struct TestEnv {
     python: PathBuf,
     haproxy: PathBuf,
     dir: TempDir,
 }
 
-impl Stage {
+impl TestEnv {
     /// `None` if the test counts as skipped.
-    pub(super) fn new() -> Option<Stage> {
+    pub(super) fn new() -> Option<TestEnv> {
         // Debian installs it in a folder that only root has in its path.
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
-        let haproxy = folders
-            .map(|folder| folder.join("haproxy"))
+        let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+        let haproxy = dirs
+            .map(|dir| dir.join("haproxy"))
             .find(|file| file.exists());
         let need = Need {
             what: "HAProxy",
@@ -49,7 +49,8 @@ impl Stage {
         if !need.is_met(haproxy.is_some()) {
             return None;
         }
-        Some(Stage {
+
+        Some(TestEnv {
             python: peers()?.join("python"),
             haproxy: haproxy?,
             dir: tempfile::tempdir().unwrap(),
@@ -57,10 +58,10 @@ impl Stage {
     }
 
     /// Starts a module of Python, or one of this folder.
-    pub(super) fn python(&self, name: &str, command: &str) -> Process {
+    pub(super) fn start_python(&self, name: &str, command: &str) -> Process {
         let python = self.python.display().to_string();
-        let before = [format!("PYTHONPATH={SCRIPTS}"), python, "-Bm".into()];
-        let args = before
+        let prefix = [format!("PYTHONPATH={SCRIPTS_DIR}"), python, "-Bm".into()];
+        let args = prefix
             .into_iter()
             .chain(command.split(' ').map(String::from));
         Process::start_program(Path::new("env"), name, self.dir.path(), args.collect())
@@ -75,73 +76,87 @@ pub(super) enum Service {
 }
 
 /// A case in which the balancer deliberately does something else than HAProxy.
-pub(super) struct Difference {
+pub(super) struct KnownDifference {
     pub(super) case: &'static str,
     /// Whether the balancer's outcome is the intended one.
-    pub(super) is_right: fn(&Value) -> bool,
+    pub(super) is_expected: fn(&Value) -> bool,
 }
 
 pub(super) struct Proxies<'a> {
-    stage: &'a Stage,
-    haproxy: u16,
-    balancer: u16,
+    env: &'a TestEnv,
+    haproxy_port: u16,
+    balancer_port: u16,
     _processes: [Process; 3],
 }
 
 impl<'a> Proxies<'a> {
     /// Starts both, and waits until they use all servers.
-    pub(super) async fn start(stage: &'a Stage, service: Service) -> Proxies<'a> {
+    pub(super) async fn start(env: &'a TestEnv, service: Service) -> Proxies<'a> {
         let (ports, path, protocol, options) = match service {
             Service::Http(port) => (vec![port], "/app", "http", ""),
             Service::Grpc(ports) => (ports.to_vec(), "/test.Peer", "grpc", "proto h2"),
         };
-        let dir = stage.dir.path();
+        let dir = env.dir.path();
         let (node, client) = single_node(dir).await;
-        let haproxy = free_ports(1);
-        let balancer = free_ports(3);
-        let mut config = format!("{HAPROXY}  bind 127.0.0.1:{haproxy}\n");
+        let haproxy_port = free_ports(1);
+        let balancer_port = free_ports(3);
+
+        let mut config = format!("{HAPROXY_CONFIG}  bind 127.0.0.1:{haproxy_port}\n");
         for port in &ports {
-            listens(*port).await;
+            wait_until_listening(*port).await;
             writeln!(config, "  server s{port} 127.0.0.1:{port} {options}").unwrap();
             let value = json!({"address": format!("http://127.0.0.1:{port}"), "path": path, "protocol": protocol});
             put(&client, format!("services/app/{port}"), value.to_string())
                 .await
                 .unwrap();
         }
+
         let file = dir.join("haproxy.cfg");
         std::fs::write(&file, config).unwrap();
         let args = vec!["-f".into(), file.display().to_string()];
-        let theirs = Process::start_program(&stage.haproxy, "haproxy", dir, args);
+        let haproxy_process = Process::start_program(&env.haproxy, "haproxy", dir, args);
         let members = client.member_list(true).await.unwrap().members;
-        let ours = start_balancer(dir, &members[0].client_ur_ls[0], balancer);
-        listens(haproxy).await;
-        uses(balancer + 1, &ports).await;
+        let balancer_process = start_balancer(dir, &members[0].client_ur_ls[0], balancer_port);
+
+        wait_until_listening(haproxy_port).await;
+        wait_until_healthy(balancer_port + 1, &ports).await;
         Proxies {
-            stage,
-            haproxy,
-            balancer,
-            _processes: [node, theirs, ours],
+            env,
+            haproxy_port,
+            balancer_port,
+            _processes: [node, haproxy_process, balancer_process],
         }
     }
 
     /// Runs a client against both, which prints the outcome of each of its cases.
-    pub(super) async fn compare(&self, client: &str, differences: &[Difference]) {
-        let theirs = self.outcomes(client, self.haproxy).await;
-        let ours = self.outcomes(client, self.balancer).await;
-        assert!(!ours.is_empty() && ours.keys().eq(theirs.keys()));
+    pub(super) async fn compare(&self, client: &str, differences: &[KnownDifference]) {
+        let from_haproxy = self.run_client(client, self.haproxy_port).await;
+        let from_balancer = self.run_client(client, self.balancer_port).await;
+        assert!(!from_balancer.is_empty() && from_balancer.keys().eq(from_haproxy.keys()));
+
         let mut report = String::new();
-        for ((case, ours), theirs) in ours.iter().zip(theirs.values()) {
+        for ((case, from_balancer), from_haproxy) in from_balancer.iter().zip(from_haproxy.values())
+        {
             let difference = differences
                 .iter()
                 .find(|difference| difference.case == case);
-            if !difference.map_or(ours == theirs, |difference| (difference.is_right)(ours)) {
-                writeln!(report, "{case}\n  HAProxy:  {theirs}\n  balancer: {ours}").unwrap();
+            let is_correct = match difference {
+                Some(difference) => (difference.is_expected)(from_balancer),
+                None => from_balancer == from_haproxy,
+            };
+            if !is_correct {
+                writeln!(
+                    report,
+                    "{case}\n  HAProxy:  {from_haproxy}\n  balancer: {from_balancer}"
+                )
+                .unwrap();
             }
         }
         assert!(report.is_empty(), "{client}:\n{report}");
+
         let unknown = differences
             .iter()
-            .find(|difference| !ours.contains_key(difference.case));
+            .find(|difference| !from_balancer.contains_key(difference.case));
         assert_eq!(
             unknown.map(|difference| difference.case),
             None,
@@ -149,13 +164,13 @@ impl<'a> Proxies<'a> {
         );
     }
 
-    async fn outcomes(&self, client: &str, port: u16) -> BTreeMap<String, Value> {
-        let mut run = self
-            .stage
-            .python(&format!("{client}-{port}"), &format!("{client} {port}"));
-        assert!(run.wait_for_exit(DEADLINE * 2).await.success());
+    async fn run_client(&self, client: &str, port: u16) -> BTreeMap<String, Value> {
+        let mut process = self
+            .env
+            .start_python(&format!("{client}-{port}"), &format!("{client} {port}"));
+        assert!(process.wait_for_exit(DEADLINE * 2).await.success());
         // gRPC's library may log before it.
-        let log = run.log();
+        let log = process.log();
         serde_json::from_str(log.lines().rfind(|line| line.starts_with('{')).unwrap()).unwrap()
     }
 }
@@ -176,7 +191,7 @@ fn start_balancer(dir: &Path, node: &str, port: u16) -> Process {
     Process::start("balancer", dir, args)
 }
 
-async fn listens(port: u16) {
+async fn wait_until_listening(port: u16) {
     eventually("a server that listens", || async {
         let connected = TcpStream::connect(("127.0.0.1", port)).await;
         connected.map(drop).map_err(|error| error.to_string())
@@ -185,23 +200,23 @@ async fn listens(port: u16) {
 }
 
 /// Waits until the balancer with this port for stats considers all servers healthy.
-async fn uses(stats: u16, servers: &[u16]) {
+async fn wait_until_healthy(stats_port: u16, server_ports: &[u16]) {
     eventually("healthy servers", || async {
-        let response = reqwest::get(format!("http://127.0.0.1:{stats}/metrics")).await;
+        let response = reqwest::get(format!("http://127.0.0.1:{stats_port}/metrics")).await;
         let metrics = response
             .map_err(|error| error.to_string())?
             .text()
             .await
             .unwrap();
-        let is_up = |port: &u16| {
-            let is_its =
-                |line: &&str| line.contains("backend_up{") && line.contains(&format!(":{port}\""));
-            metrics
-                .lines()
-                .filter(is_its)
-                .any(|line| line.ends_with(" 1"))
-        };
-        servers.iter().all(is_up).then_some(()).ok_or(metrics)
+
+        let are_all_up = server_ports.iter().all(|port| {
+            metrics.lines().any(|line| {
+                line.contains("backend_up{")
+                    && line.contains(&format!(":{port}\""))
+                    && line.ends_with(" 1")
+            })
+        });
+        if are_all_up { Ok(()) } else { Err(metrics) }
     })
     .await;
 }

@@ -13,48 +13,53 @@ use kv_proto::etcdserverpb::{
 use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, framed};
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{RANGE, is_served, put_of_size};
+use super::{RANGE, assert_served, put_of_size};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
-const WAITING: &str = "quorate_requests_waiting_for_memory";
+const WAITING_METRIC: &str = "quorate_requests_waiting_for_memory";
 /// Memory for reads, in bytes. Two single-value responses fill their lane, and two responses with
 /// all values fill the lane for lists.
-const MEMORY: usize = 2_000_000;
+const READ_MEMORY_BYTES: usize = 2_000_000;
 const VALUE_BYTES: usize = 800_000;
-const VALUES: usize = 3;
-const LIST_BYTES: usize = VALUES * VALUE_BYTES;
+const VALUE_COUNT: usize = 3;
+const LIST_BYTES: usize = VALUE_COUNT * VALUE_BYTES;
 /// No longer than the node's `--request-timeout`, which would end a stuck read and so hide it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node with little memory for reads.
-struct Node {
+struct TestNode {
     address: String,
     client: Client,
     _cluster: Cluster,
 }
 
-impl Node {
-    async fn start(memory: usize) -> Node {
+impl TestNode {
+    async fn start(memory_bytes: usize) -> TestNode {
         let cluster = Launcher::new(1)
-            .environment([("QUORATE_READ_MEMORY_BYTES".to_owned(), memory.to_string())])
+            .environment([(
+                "QUORATE_READ_MEMORY_BYTES".to_owned(),
+                memory_bytes.to_string(),
+            )])
             .flags(["--request-timeout=60000"])
             .start()
             .await;
+
         let mut config = Config::new(cluster.urls());
         config.request_timeout = REQUEST_TIMEOUT;
         let client = Client::new(config).unwrap();
         client.put(put_of_size("first", 1)).await.unwrap();
-        let node = Node {
+
+        let node = TestNode {
             address: cluster.addresses(),
             client,
             _cluster: cluster,
         };
-        node.fill().await;
+        node.put_large_values().await;
         node
     }
 
-    async fn fill(&self) {
-        for number in 0..VALUES {
+    async fn put_large_values(&self) {
+        for number in 0..VALUE_COUNT {
             let value = put_of_size(&format!("big/{number}"), VALUE_BYTES);
             self.client.put(value).await.unwrap();
         }
@@ -68,9 +73,9 @@ impl Node {
         builder
             .initial_window_size(window_bytes)
             .initial_connection_window_size(1 << 30);
-        let (send, connection) = builder.handshake(stream).await.unwrap();
+        let (sender, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        send
+        sender
     }
 
     /// The sum of the metrics whose lines contain this text.
@@ -85,46 +90,48 @@ impl Node {
         values.reduce(|sum, value| sum + value).unwrap()
     }
 
-    async fn until_waiting(&self, what: &str, holds: impl Fn(f64) -> bool) {
-        eventually_within(what, REQUEST_TIMEOUT, || async {
-            let waiting = self.metric(WAITING).await;
-            holds(waiting)
-                .then_some(())
-                .ok_or(format!("{waiting} wait"))
+    async fn wait_for_queue_length(&self, description: &str, condition: impl Fn(f64) -> bool) {
+        eventually_within(description, REQUEST_TIMEOUT, || async {
+            let waiting = self.metric(WAITING_METRIC).await;
+            if condition(waiting) {
+                Ok(())
+            } else {
+                Err(format!("{waiting} wait"))
+            }
         })
         .await;
     }
 }
 
 /// A request with a large response.
-struct Read {
+struct LargeRead {
     path: &'static str,
     headers: Vec<(&'static str, &'static str)>,
     body: Bytes,
     /// The size of the values in the response.
-    bytes: usize,
+    expected_bytes: usize,
 }
 
-impl Read {
-    fn grpc(path: &'static str, message: &impl prost::Message) -> Read {
-        Read {
+impl LargeRead {
+    fn grpc(path: &'static str, message: &impl prost::Message) -> LargeRead {
+        LargeRead {
             headers: vec![("content-type", "application/grpc"), ("te", "trailers")],
             body: framed(message),
-            ..Read::http(path, "")
+            ..LargeRead::http(path, "")
         }
     }
 
-    fn http(path: &'static str, body: &'static str) -> Read {
-        Read {
+    fn http(path: &'static str, body: &'static str) -> LargeRead {
+        LargeRead {
             path,
             headers: Vec::new(),
             body: body.into(),
-            bytes: LIST_BYTES,
+            expected_bytes: LIST_BYTES,
         }
     }
 
     /// Sends the request, and waits for the headers of the response.
-    async fn begin(&self, connection: &SendRequest<Bytes>) -> RecvStream {
+    async fn send(&self, connection: &SendRequest<Bytes>) -> RecvStream {
         let method = if self.body.is_empty() {
             Method::GET
         } else {
@@ -136,11 +143,13 @@ impl Read {
         for (name, value) in &self.headers {
             request = request.header(*name, *value);
         }
+
         let mut connection = connection.clone().ready().await.unwrap();
         let (response, mut upload) = connection
             .send_request(request.body(()).unwrap(), false)
             .unwrap();
         upload.send_data(self.body.clone(), true).unwrap();
+
         let response = timeout(REQUEST_TIMEOUT, response)
             .await
             .expect(self.path)
@@ -151,20 +160,21 @@ impl Read {
     }
 
     /// Sends the request on a new connection, and checks that all values arrive.
-    async fn succeeds(&self, node: &Node) {
-        let mut body = self.begin(&node.connect(1 << 30).await).await;
+    async fn assert_succeeds(&self, node: &TestNode) {
+        let mut body = self.send(&node.connect(1 << 30).await).await;
         let mut bytes = 0;
         while let Some(data) = body.data().await {
             bytes += data.expect(self.path).len();
         }
-        assert!(bytes >= self.bytes, "{}: {bytes} bytes", self.path);
+
+        assert!(bytes >= self.expected_bytes, "{}: {bytes} bytes", self.path);
         if let Some(trailers) = body.trailers().await.unwrap() {
             assert_eq!(trailers["grpc-status"], "0", "{}", self.path);
         }
     }
 }
 
-fn list() -> RangeRequest {
+fn list_request() -> RangeRequest {
     RangeRequest {
         key: "big/".into(),
         range_end: "big0".into(),
@@ -172,7 +182,7 @@ fn list() -> RangeRequest {
     }
 }
 
-fn txn(ops: Vec<Op>) -> TxnRequest {
+fn txn_request(ops: Vec<Op>) -> TxnRequest {
     TxnRequest {
         success: ops
             .into_iter()
@@ -184,35 +194,38 @@ fn txn(ops: Vec<Op>) -> TxnRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_that_exceed_the_memory_together_all_succeed_at_the_first_attempt() {
-    let node = Node::start(16_000_000).await;
-    let read = Read::grpc(RANGE, &list());
-    join_all((0..30).map(|_| read.succeeds(&node))).await;
+    let node = TestNode::start(16_000_000).await;
+    let read = LargeRead::grpc(RANGE, &list_request());
+    join_all((0..30).map(|_| read.assert_succeeds(&node))).await;
     let handled = node.metric(r#"grpc_code="OK",grpc_method="Range","#).await;
-    assert_eq!((handled, node.metric(WAITING).await), (30.0, 0.0));
+    assert_eq!((handled, node.metric(WAITING_METRIC).await), (30.0, 0.0));
 }
 
 /// Two responses that are not read take all memory. So the third request only gets its response
 /// once one of them is aborted.
-async fn takes_the_place_of_an_unread_one(read: Read, window_bytes: u32) {
-    let node = Node::start(MEMORY).await;
-    let careless = node.connect(window_bytes).await;
+async fn assert_evicts_unread_response(read: LargeRead, window_bytes: u32) {
+    let node = TestNode::start(READ_MEMORY_BYTES).await;
+    let stalled_client = node.connect(window_bytes).await;
     let mut unread = Vec::new();
     for _ in 0..2 {
-        unread.push(read.begin(&careless).await);
+        unread.push(read.send(&stalled_client).await);
         if read.path.ends_with("DeleteRange") {
-            node.fill().await;
+            node.put_large_values().await;
         }
     }
-    read.succeeds(&node).await;
-    let ends = unread.into_iter().map(|body| Box::pin(reset_of(body)));
-    let (reason, ..) = timeout(REQUEST_TIMEOUT, select_all(ends))
+
+    read.assert_succeeds(&node).await;
+    let resets = unread
+        .into_iter()
+        .map(|body| Box::pin(wait_for_reset(body)));
+    let (reason, ..) = timeout(REQUEST_TIMEOUT, select_all(resets))
         .await
         .expect(read.path);
     assert_eq!(reason, Some(Reason::CANCEL), "{}", read.path);
 }
 
 /// Waits until a response is aborted, without letting more of it through.
-async fn reset_of(mut body: RecvStream) -> Option<Reason> {
+async fn wait_for_reset(mut body: RecvStream) -> Option<Reason> {
     loop {
         if let Err(error) = body.data().await? {
             return error.reason();
@@ -221,92 +234,108 @@ async fn reset_of(mut body: RecvStream) -> Option<Reason> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_of_large_read_waits_for_memory_and_gives_way_when_unread() {
+async fn every_kind_of_large_read_waits_for_memory_and_is_evicted_when_unread() {
     let delete = DeleteRangeRequest {
-        key: list().key,
-        range_end: list().range_end,
+        key: list_request().key,
+        range_end: list_request().range_end,
         prev_kv: true,
     };
-    let mut through_tonic = Read::grpc(RANGE, &list());
+    let mut through_tonic = LargeRead::grpc(RANGE, &list_request());
     through_tonic.headers.push(("grpc-encoding", "identity"));
     let reads = [
-        (Read::grpc(RANGE, &list()), 1000),
+        (LargeRead::grpc(RANGE, &list_request()), 1000),
         // A response of which not even the first byte is accepted.
         (through_tonic, 0),
-        (Read::grpc("/etcdserverpb.KV/RangeStream", &list()), 1000),
-        (Read::grpc(TXN, &txn(vec![Op::RequestRange(list())])), 1000),
         (
-            Read::grpc(
+            LargeRead::grpc("/etcdserverpb.KV/RangeStream", &list_request()),
+            1000,
+        ),
+        (
+            LargeRead::grpc(TXN, &txn_request(vec![Op::RequestRange(list_request())])),
+            1000,
+        ),
+        (
+            LargeRead::grpc(
                 TXN,
-                &txn(vec![
+                &txn_request(vec![
                     Op::RequestPut(put_of_size("other", 1)),
-                    Op::RequestRange(list()),
+                    Op::RequestRange(list_request()),
                 ]),
             ),
             1000,
         ),
-        (Read::grpc("/etcdserverpb.KV/DeleteRange", &delete), 1000),
         (
-            Read::http(
+            LargeRead::grpc("/etcdserverpb.KV/DeleteRange", &delete),
+            1000,
+        ),
+        (
+            LargeRead::http(
                 "/v3/kv/range",
                 r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#,
             ),
             1000,
         ),
-        (Read::http("/v1/kv/?prefix=big/", ""), 1000),
+        (LargeRead::http("/v1/kv/?prefix=big/", ""), 1000),
         (
-            Read {
-                bytes: VALUE_BYTES,
-                ..Read::http("/v1/kv/big/1", "")
+            LargeRead {
+                expected_bytes: VALUE_BYTES,
+                ..LargeRead::http("/v1/kv/big/1", "")
             },
             1000,
         ),
     ];
-    join_all(
-        reads.map(|(read, window_bytes)| takes_the_place_of_an_unread_one(read, window_bytes)),
-    )
-    .await;
+
+    join_all(reads.map(|(read, window_bytes)| assert_evicts_unread_response(read, window_bytes)))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_never_reads_its_lists_stops_no_other() {
-    let node = Node::start(MEMORY).await;
-    let mut careless = Attacker::connect(&node.address).await;
+async fn client_that_never_reads_its_lists_does_not_block_others() {
+    let node = TestNode::start(READ_MEMORY_BYTES).await;
+    let mut stalled_client = Attacker::connect(&node.address).await;
     let mut unread = Vec::new();
     // At two in two seconds, they would take longer than any request waits.
     for _ in 0..500 {
-        let mut call = careless.call(RANGE, framed(&list()), &[]).await;
+        let mut call = stalled_client
+            .call(RANGE, framed(&list_request()), &[])
+            .await;
         call.end();
         unread.push(call);
     }
-    node.until_waiting("lists wait", |waiting| waiting > 400.0)
+    node.wait_for_queue_length("lists wait", |waiting| waiting > 400.0)
         .await;
-    is_served(&node.client, "while lists wait").await;
-    let one = RangeRequest {
+
+    assert_served(&node.client, "while lists wait").await;
+    let single_key = RangeRequest {
         key: "big/1".into(),
         ..Default::default()
     };
     assert_eq!(
-        node.client.range(one).await.unwrap().kvs[0].value.len(),
+        node.client.range(single_key).await.unwrap().kvs[0]
+            .value
+            .len(),
         VALUE_BYTES
     );
-    Read::grpc(RANGE, &list()).succeeds(&node).await;
-
-    let mut hurried = careless
-        .call(RANGE, framed(&list()), &[("grpc-timeout", "50m")])
+    LargeRead::grpc(RANGE, &list_request())
+        .assert_succeeds(&node)
         .await;
-    hurried.end();
+
+    let mut short_timeout_call = stalled_client
+        .call(RANGE, framed(&list_request()), &[("grpc-timeout", "50m")])
+        .await;
+    short_timeout_call.end();
     assert_eq!(
-        hurried.answer().await.0,
+        short_timeout_call.answer().await.0,
         "8 etcdserver:%20too%20many%20requests"
     );
     assert!(
-        node.metric(WAITING).await > 0.0,
+        node.metric(WAITING_METRIC).await > 0.0,
         "the others did not have to wait for all of them"
     );
+
     for call in unread {
         call.cancel();
     }
-    node.until_waiting("cancelled calls leave", |waiting| waiting == 0.0)
+    node.wait_for_queue_length("cancelled calls leave", |waiting| waiting == 0.0)
         .await;
 }

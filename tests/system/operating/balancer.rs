@@ -3,7 +3,7 @@
 use quorate_harness::{Cluster, Launcher, Process, eventually, free_ports};
 use serde_json::Value;
 
-use super::status::{enable_users, http, run};
+use super::status::{enable_auth, http_client, run_client};
 
 struct Balancer {
     process: Process,
@@ -28,14 +28,14 @@ impl Balancer {
 
     async fn run(&self, line: &str) -> String {
         let endpoint = format!("127.0.0.1:{}", self.port);
-        run(&endpoint, line).await.assert_success()
+        run_client(&endpoint, line).await.assert_success()
     }
 
     /// Waits until all nodes of a cluster are in a state, and returns the statistics of the first.
-    async fn until(&self, cluster: &Cluster, state: &str) -> Value {
+    async fn wait_for_state(&self, cluster: &Cluster, state: &str) -> Value {
         let url = format!("http://127.0.0.1:{}/stats.json", self.port + 1);
         eventually(state, || async {
-            let response = http()
+            let response = http_client()
                 .get(&url)
                 .send()
                 .await
@@ -43,13 +43,13 @@ impl Balancer {
             let stats: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
 
             let mut backends = stats["pools"][0]["backends"].as_array().unwrap().clone();
-            backends.retain(|it| {
+            backends.retain(|backend| {
                 cluster
                     .members
                     .iter()
-                    .any(|member| it["address"] == member.address())
+                    .any(|member| backend["address"] == member.address())
             });
-            backends.retain(|it| it["state"] == state);
+            backends.retain(|backend| backend["state"] == state);
             if backends.len() < cluster.members.len() {
                 return Err(stats.to_string());
             }
@@ -61,66 +61,69 @@ impl Balancer {
 
 /// A node that advertises the same peer URL as the only member of a cluster, and so derives the
 /// same IDs.
-fn twin_of(cluster: &Cluster) -> Cluster {
-    let mut twin = Launcher::new(1)
+fn prepare_duplicate(cluster: &Cluster) -> Cluster {
+    let mut duplicate = Launcher::new(1)
         .peer_urls([&cluster.members[0].peer_url])
         .prepare();
-    let arguments = &mut twin.nodes[0].program().arguments;
-    let at = arguments
+    let arguments = &mut duplicate.nodes[0].program().arguments;
+    let flag_index = arguments
         .iter()
-        .position(|it| it == "--listen-peer-urls")
+        .position(|argument| argument == "--listen-peer-urls")
         .unwrap();
-    arguments[at + 1] = format!("http://127.0.0.1:{}", free_ports(1));
-    twin
+    arguments[flag_index + 1] = format!("http://127.0.0.1:{}", free_ports(1));
+    duplicate
 }
 
 #[tokio::test]
 async fn a_copy_with_the_same_ids_gets_no_requests_even_while_the_served_cluster_is_down() {
     let mut cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
-    enable_users(&cluster).await;
-    let mut twin = twin_of(&cluster);
+    enable_auth(&cluster).await;
+    let mut duplicate = prepare_duplicate(&cluster);
     let balancer = Balancer::start(
         &cluster,
-        &format!("{},{}", twin.addresses(), cluster.addresses()),
+        &format!("{},{}", duplicate.addresses(), cluster.addresses()),
     );
-    balancer.until(&cluster, "up").await;
+    balancer.wait_for_state(&cluster, "up").await;
     balancer.run("put a 1 --user root:secret").await;
 
-    twin.start_all();
-    balancer.until(&twin, "wrong cluster").await;
+    duplicate.start_all();
+    balancer.wait_for_state(&duplicate, "wrong cluster").await;
     assert_eq!(balancer.run("get a --user root:secret").await, "a\n1\n");
-    let served = balancer.until(&cluster, "up").await;
-    let excluded = balancer.until(&twin, "wrong cluster").await;
+    let served = balancer.wait_for_state(&cluster, "up").await;
+    let excluded = balancer.wait_for_state(&duplicate, "wrong cluster").await;
     assert_eq!(excluded["requests"], 0);
     for id in ["cluster_id", "member_id"] {
         assert_eq!(excluded[id], served[id]);
     }
 
     cluster.kill_all();
-    balancer.until(&cluster, "down").await;
+    balancer.wait_for_state(&cluster, "down").await;
     cluster.start_all();
-    balancer.until(&cluster, "up").await;
+    balancer.wait_for_state(&cluster, "up").await;
     assert_eq!(balancer.run("get a --user root:secret").await, "a\n1\n");
-    assert_eq!(balancer.until(&twin, "wrong cluster").await["requests"], 0);
+    assert_eq!(
+        balancer.wait_for_state(&duplicate, "wrong cluster").await["requests"],
+        0
+    );
 }
 
 #[tokio::test]
 async fn an_election_or_new_disks_at_the_same_addresses_exclude_no_node() {
     let mut cluster = Launcher::new(3).start().await;
     let balancer = Balancer::start(&cluster, &cluster.addresses());
-    balancer.until(&cluster, "up").await;
+    balancer.wait_for_state(&cluster, "up").await;
 
     let leader = cluster.leader().await;
     cluster.nodes[leader].kill();
     cluster.nodes[leader].start_again();
     cluster.ready().await;
-    balancer.until(&cluster, "up").await;
+    balancer.wait_for_state(&cluster, "up").await;
 
     cluster.kill_all();
-    balancer.until(&cluster, "down").await;
-    (0..3).for_each(|at| cluster.wipe(at));
+    balancer.wait_for_state(&cluster, "down").await;
+    (0..3).for_each(|index| cluster.wipe(index));
     cluster.start_all();
-    balancer.until(&cluster, "up").await;
+    balancer.wait_for_state(&cluster, "up").await;
 
     let log = balancer.process.log();
     assert!(!log.contains("another cluster"), "{log}");

@@ -16,25 +16,25 @@ use quorate_needs::Need;
 
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
 const RUNBOOKS: &str = "docs/operating/runbooks.md";
-const DONE_WITHIN: Duration = Duration::from_secs(300);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
 
-fn is_installed(program: &'static str, version: &str) -> bool {
+fn is_installed(program: &'static str, version_arg: &str) -> bool {
     let need = Need {
         what: program,
         cure: "install it",
     };
-    need.is_met(Command::new(program).arg(version).output().is_ok())
+    need.is_met(Command::new(program).arg(version_arg).output().is_ok())
 }
 
 /// Runs a script in this directory, and returns its output.
 async fn run_script(name: &str, arguments: &[&str]) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let programs = quorate_dir();
+    let bin_dir = quorate_dir();
     let mut args = vec![
         format!("--chdir={}", dir.path().display()),
         format!(
             "PATH={}:{}",
-            programs.display(),
+            bin_dir.display(),
             std::env::var("PATH").unwrap()
         ),
         "bash".to_owned(),
@@ -44,7 +44,7 @@ async fn run_script(name: &str, arguments: &[&str]) -> String {
     args.extend(arguments.iter().map(ToString::to_string));
 
     let mut script = Process::start_program("env".as_ref(), "three-servers", dir.path(), args);
-    let status = script.wait_for_exit(DONE_WITHIN).await;
+    let status = script.wait_for_exit(SCRIPT_TIMEOUT).await;
     let log = script.log();
     assert!(status.success(), "{log}");
     log
@@ -117,16 +117,18 @@ async fn every_rescue_procedure_works_with_users() {
 }
 
 #[test]
-fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers() {
+fn pkcs12_file_of_each_user_contains_its_certificate_and_key() {
     if !is_installed("openssl", "version") {
         return;
     }
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
+
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path();
     let read = |name: String| fs::read_to_string(dir.join(name)).unwrap();
     let users = ["root", "j.doe", "Zoë 🦀"];
     let run =
         |program: &str, args: &[&str]| Command::new(program).args(args).current_dir(dir).run();
+
     run(quorate_path(), &["certs", ".", "--user", &users.join(",")]).assert_success();
     // As in a directory of an earlier release.
     for extension in ["p12", "password"] {
@@ -141,10 +143,11 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
             let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
             assert_eq!(mode & 0o077, 0, "{secret}");
         }
-        let open = |with: &str| {
+
+        let open = |password_source: &str| {
             run(
                 "openssl",
-                &["pkcs12", "-nodes", "-in", &file, "-passin", with],
+                &["pkcs12", "-nodes", "-in", &file, "-passin", password_source],
             )
         };
         assert!(!open("pass:").status.success());
@@ -155,6 +158,7 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
             contents.contains(&read(format!("user-{user}.pem"))),
             "{contents}"
         );
+
         // OpenSSL encodes a key in its own way.
         let key =
             run("openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]).assert_success();
@@ -175,6 +179,7 @@ fn each_alert_links_to_its_runbook() {
         assert!(rule.contains(&link), "{name} lacks {link}");
         alerts.insert(name);
     }
+
     let mut runbooks = BTreeSet::new();
     for runbook in read(RUNBOOKS).split("\n### ").skip(1) {
         let name = first_line(runbook);
@@ -186,6 +191,7 @@ fn each_alert_links_to_its_runbook() {
         }
         runbooks.insert(name);
     }
+
     assert!(!alerts.is_empty());
     assert_eq!(alerts, runbooks);
 }

@@ -8,32 +8,35 @@ use quorate_harness::{
 };
 use serde_json::{Value, json};
 
-pub(super) async fn run(endpoints: &str, line: &str) -> Finished {
+pub(super) async fn run_client(endpoints: &str, line: &str) -> Finished {
     let mut command = client_command(endpoints, line);
     command.arg("--dial-timeout=60s");
     command.run_async().await
 }
 
-async fn until_shows(endpoints: &str, line: &str, text: &str) {
+async fn wait_for_output(endpoints: &str, line: &str, text: &str) {
     eventually(text, || async {
-        let output = run(endpoints, line).await;
-        let is_shown = output.text().contains(text);
-        is_shown.then_some(()).ok_or_else(|| format!("{output:?}"))
+        let output = run_client(endpoints, line).await;
+        if output.text().contains(text) {
+            Ok(())
+        } else {
+            Err(format!("{output:?}"))
+        }
     })
     .await;
 }
 
-pub(super) async fn enable_users(cluster: &Cluster) {
+pub(super) async fn enable_auth(cluster: &Cluster) {
     for line in [
         "user add root:secret",
         "user grant-role root root",
         "auth enable",
     ] {
-        run(&cluster.urls()[0], line).await.assert_success();
+        run_client(&cluster.urls()[0], line).await.assert_success();
     }
 }
 
-pub(super) fn http() -> reqwest::Client {
+pub(super) fn http_client() -> reqwest::Client {
     reqwest::Client::builder()
         .no_proxy()
         .timeout(DEADLINE)
@@ -43,7 +46,7 @@ pub(super) fn http() -> reqwest::Client {
 
 /// Logs in as the console does.
 async fn diagnosis_token(url: &str) -> String {
-    let request = http()
+    let request = http_client()
         .post(format!("{url}/v3/auth/authenticate"))
         .header("grpc-metadata-quorate-scope", "diagnosis")
         .body(json!({"name": "root", "password": "secret"}).to_string());
@@ -53,8 +56,9 @@ async fn diagnosis_token(url: &str) -> String {
 }
 
 async fn assert_only_shows_status(url: &str, token: &str) {
-    let get = |path: &str| http().get(format!("{url}{path}"));
-    let post = |path: &str, body: &'static str| http().post(format!("{url}{path}")).body(body);
+    let get = |path: &str| http_client().get(format!("{url}{path}"));
+    let post =
+        |path: &str, body: &'static str| http_client().post(format!("{url}{path}")).body(body);
 
     let report = get("/v1/cluster")
         .header("authorization", token)
@@ -87,24 +91,25 @@ async fn assert_only_shows_status(url: &str, token: &str) {
 #[tokio::test]
 async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
     let mut cluster = Launcher::new(2).flags(["--bcrypt-cost=4"]).start().await;
-    enable_users(&cluster).await;
+    enable_auth(&cluster).await;
     let url = &cluster.urls()[0];
 
     cluster.nodes[1].kill();
-    until_shows(url, "status --user root:secret", "[no-leader]").await;
+    wait_for_output(url, "status --user root:secret", "[no-leader]").await;
 
     cluster.nodes[0].terminate(DEADLINE).await;
     cluster.nodes[0].start_again();
-    until_shows(url, "status --user root:secret", "[no-leader]").await;
+    wait_for_output(url, "status --user root:secret", "[no-leader]").await;
     for line in ["top --once", "member list --consistency s"] {
-        run(url, &format!("{line} --user root:secret"))
+        run_client(url, &format!("{line} --user root:secret"))
             .await
             .assert_success();
     }
-    run(url, "status --user root:wrong")
+
+    run_client(url, "status --user root:wrong")
         .await
         .assert_failure(1, "authentication failed");
-    run(url, "status")
+    run_client(url, "status")
         .await
         .assert_failure(1, "user name is empty");
 
@@ -130,14 +135,18 @@ async fn a_user_sees_what_a_forming_cluster_waits_for() {
             url,
         ]);
         let error = status.run_async().await.stderr_text();
-        error.contains("1 of 3").then_some(()).ok_or(error)
+        if error.contains("1 of 3") {
+            Ok(())
+        } else {
+            Err(error)
+        }
     })
     .await;
 }
 
-async fn assert_two_clusters(one: &str, other: &str, flags: &str, evidence: &str) {
-    for endpoints in [format!("{one},{other}"), format!("{other},{one}")] {
-        let output = run(&endpoints, format!("status --check {flags}").trim()).await;
+async fn assert_two_clusters(first: &str, second: &str, flags: &str, expected_text: &str) {
+    for endpoints in [format!("{first},{second}"), format!("{second},{first}")] {
+        let output = run_client(&endpoints, format!("status --check {flags}").trim()).await;
         let text = output.text();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         assert!(
@@ -145,9 +154,9 @@ async fn assert_two_clusters(one: &str, other: &str, flags: &str, evidence: &str
             "{text}"
         );
         for expected in [
-            &format!("- {one}: cluster"),
-            &format!("- {other}: cluster"),
-            evidence,
+            &format!("- {first}: cluster"),
+            &format!("- {second}: cluster"),
+            expected_text,
         ] {
             assert!(text.contains(expected), "{text}");
         }
@@ -157,18 +166,19 @@ async fn assert_two_clusters(one: &str, other: &str, flags: &str, evidence: &str
 #[tokio::test]
 async fn endpoints_of_two_clusters_are_never_healthy() {
     let start = || Launcher::new(1).flags(["--bcrypt-cost=4"]).start();
-    let (one, other) = tokio::join!(start(), start());
-    enable_users(&other).await;
+    let (first, second) = tokio::join!(start(), start());
+    enable_auth(&second).await;
+
     assert_two_clusters(
-        &one.endpoints(),
-        &other.endpoints(),
+        &first.endpoints(),
+        &second.endpoints(),
         "--user root:secret",
         "[clusters-differ]",
     )
     .await;
 
-    let unverified = run(
-        &format!("{},{}", one.endpoints(), other.endpoints()),
+    let unverified = run_client(
+        &format!("{},{}", first.endpoints(), second.endpoints()),
         "status --check",
     )
     .await;
@@ -178,8 +188,8 @@ async fn endpoints_of_two_clusters_are_never_healthy() {
 #[tokio::test]
 async fn a_balancer_excludes_another_cluster_that_refuses_to_list_its_members() {
     let start = || Launcher::new(1).flags(["--bcrypt-cost=4"]).start();
-    let (one, other) = tokio::join!(start(), start());
-    tokio::join!(enable_users(&one), enable_users(&other));
+    let (first, second) = tokio::join!(start(), start());
+    tokio::join!(enable_auth(&first), enable_auth(&second));
 
     let port = free_ports(3);
     let arguments = [
@@ -187,16 +197,16 @@ async fn a_balancer_excludes_another_cluster_that_refuses_to_list_its_members() 
         format!("--listen-client=127.0.0.1:{port}"),
         format!("--listen-http=127.0.0.1:{}", port + 1),
         format!("--listen-stats=127.0.0.1:{}", port + 2),
-        format!("--seed={},{}", one.addresses(), other.addresses()),
+        format!("--seed={},{}", first.addresses(), second.addresses()),
     ];
-    let balancer = Process::start("balancer", one.dir(), arguments);
+    let balancer = Process::start("balancer", first.dir(), arguments);
     balancer
         .until_logged("belongs to another cluster: sending it no requests")
         .await;
 }
 
 #[tokio::test]
-async fn a_copied_or_wiped_twin_is_another_cluster() {
+async fn copied_or_wiped_node_with_the_same_ids_is_reported_as_another_cluster() {
     let mut cluster = Launcher::new(1).start().await;
     let copy = cluster.dir().join("copy");
     cluster.nodes[0].terminate(DEADLINE).await;
@@ -215,8 +225,8 @@ async fn a_copied_or_wiped_twin_is_another_cluster() {
         format!("--listen-client-urls={url}"),
         format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1),
     ];
-    let mut twin = Process::start("twin", cluster.dir(), arguments);
-    twin.until_ok(&format!("{url}/readyz")).await;
+    let mut duplicate = Process::start("twin", cluster.dir(), arguments);
+    duplicate.until_ok(&format!("{url}/readyz")).await;
 
     cluster.nodes[0].start_again();
     cluster.ready().await;
@@ -234,11 +244,12 @@ async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
     if !quorate_browser::exists() {
         return;
     }
+
     let mut system = System::start(2).await;
-    enable_users(&system.cluster).await;
+    enable_auth(&system.cluster).await;
     system.cluster.nodes[1].kill();
     let balancer = system.kv_address();
-    until_shows(&balancer, "status --user root:secret", "[no-leader]").await;
+    wait_for_output(&balancer, "status --user root:secret", "[no-leader]").await;
 
     let browser = quorate_browser::Browser::open(1280, true).await;
     browser.go(&format!("http://{balancer}/console/")).await;
@@ -248,6 +259,7 @@ async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
     }
     let button = "//dialog//button[.='Log in']";
     browser.act(button, "click", json!({})).await;
+
     browser.sees("No leader, as seen from").await;
     browser
         .finds("//*[@data-empty='Unknown without a leader.']")

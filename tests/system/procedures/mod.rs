@@ -17,11 +17,11 @@ use quorate_oracle as oracle;
 use tempfile::TempDir;
 
 /// The directory of the scripts.
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/procedures");
+const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/procedures");
 /// `lib.sh` has five machines with three ports each.
-const PORTS: u16 = 15;
+const PORT_COUNT: u16 = 15;
 /// Timeout for a whole procedure. Its steps have shorter ones, which say what they waited for.
-const DONE_WITHIN: Duration = Duration::from_secs(480);
+const PROCEDURE_TIMEOUT: Duration = Duration::from_secs(480);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum System {
@@ -30,39 +30,40 @@ enum System {
 }
 
 /// A procedure that runs on one system. Dropping it ends all its processes.
-struct Run {
+struct ProcedureRun {
     script: Process,
     // The last field, because fields are dropped in order.
     _dir: TempDir,
 }
 
-impl Run {
-    fn start(procedure: &str, system: System) -> Run {
+impl ProcedureRun {
+    fn start(procedure: &str, system: System) -> ProcedureRun {
         let dir = tempfile::tempdir().unwrap();
-        let links = dir.path().join("bin");
-        std::fs::create_dir(&links).unwrap();
+        let bin_dir = dir.path().join("bin");
+        std::fs::create_dir(&bin_dir).unwrap();
         if system == System::Quorate {
             for program in ["etcd", "etcdutl"] {
-                symlink(quorate_path(), links.join(program)).unwrap();
+                symlink(quorate_path(), bin_dir.join(program)).unwrap();
             }
         }
+
         let name = format!("{system:?}").to_lowercase();
         let path = std::env::var("PATH").unwrap();
         let args = vec![
             format!("--chdir={}", dir.path().display()),
             format!(
                 "PATH={}:{}:{path}",
-                links.display(),
+                bin_dir.display(),
                 oracle::dir().display()
             ),
             format!("SYSTEM={name}"),
             format!("QUORATE={}", quorate_path()),
-            format!("FIRST_PORT={}", free_ports(PORTS)),
+            format!("FIRST_PORT={}", free_ports(PORT_COUNT)),
             "bash".to_owned(),
-            format!("{SCRIPTS}/{procedure}.sh"),
+            format!("{SCRIPTS_DIR}/{procedure}.sh"),
         ];
         let script = Process::start_program("env".as_ref(), &name, dir.path(), args);
-        Run { script, _dir: dir }
+        ProcedureRun { script, _dir: dir }
     }
 }
 
@@ -75,12 +76,13 @@ fn has_curl() -> bool {
     need.is_met(version.is_ok())
 }
 
-async fn reaches_its_outcome(procedure: &str, system: System) {
+async fn assert_procedure_succeeds(procedure: &str, system: System) {
     if !oracle::is_installed() || !has_curl() {
         return;
     }
-    let mut run = Run::start(procedure, system);
-    let status = run.script.wait_for_exit(DONE_WITHIN).await;
+
+    let mut run = ProcedureRun::start(procedure, system);
+    let status = run.script.wait_for_exit(PROCEDURE_TIMEOUT).await;
     assert!(
         status.success(),
         "{procedure}.sh on {system:?}\n{}",
@@ -94,7 +96,7 @@ macro_rules! procedures {
         procedures!(Quorate: $($procedure)*);
 
         mod on_etcd {
-            use super::{System, reaches_its_outcome};
+            use super::{System, assert_procedure_succeeds};
 
             procedures!(Etcd: $($procedure)*);
         }
@@ -102,7 +104,7 @@ macro_rules! procedures {
     ($system:ident: $($procedure:ident)*) => {$(
         #[tokio::test]
         async fn $procedure() {
-            reaches_its_outcome(stringify!($procedure), System::$system).await;
+            assert_procedure_succeeds(stringify!($procedure), System::$system).await;
         }
     )*};
 }

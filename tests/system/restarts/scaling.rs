@@ -2,24 +2,24 @@
 
 use quorate_harness::{DEADLINE, Execute, Process, eventually, quorate};
 
-use super::Hosts;
+use super::TestHosts;
 
 /// A recreated container has a new address, so each replica that a test starts gets a host of its
 /// own.
-const HOSTS: u16 = 5;
+const HOST_COUNT: u16 = 5;
 
 /// A service whose replicas share a volume. Commands go to the first replica.
-struct Service {
+struct ComposeService {
     replicas: Vec<Process>,
-    hosts: Hosts,
+    hosts: TestHosts,
     next_host: u16,
 }
 
-impl Service {
-    fn new() -> Service {
-        Service {
+impl ComposeService {
+    fn new() -> ComposeService {
+        ComposeService {
             replicas: Vec::new(),
-            hosts: Hosts::new(HOSTS),
+            hosts: TestHosts::new(HOST_COUNT),
             next_host: 0,
         }
     }
@@ -31,7 +31,9 @@ impl Service {
             assert!(replica.terminate(DEADLINE).await.success());
         }
 
-        let peers: Vec<String> = (0..HOSTS).map(|host| self.hosts.peer(host)).collect();
+        let peers: Vec<String> = (0..HOST_COUNT)
+            .map(|host| self.hosts.peer_url(host))
+            .collect();
         while self.replicas.len() < count {
             let flags = format!(
                 "--name replica{} --data-dir volume --shared-data-dir --join {} --bootstrap-expect 3 \
@@ -45,18 +47,19 @@ impl Service {
     }
 
     /// Waits until `status` prints these texts in this order.
-    async fn until_status_says(&self, texts: &[&str]) {
+    async fn wait_for_status_texts(&self, texts: &[&str]) {
         eventually(&format!("the status says {texts:?}"), || async {
             let output = quorate()
                 .args([
                     "status",
                     "--command-timeout=2s",
                     "--endpoints",
-                    &self.hosts.client(0),
+                    &self.hosts.client_url(0),
                 ])
                 .run();
             let printed =
                 String::from_utf8([&output.stdout[..], &output.stderr[..]].concat()).unwrap();
+
             let positions: Option<Vec<usize>> =
                 texts.iter().map(|text| printed.find(text)).collect();
             positions.filter(|found| found.is_sorted()).ok_or(printed)
@@ -66,7 +69,10 @@ impl Service {
 
     /// The ID of the member on a host, once it serves clients.
     async fn member_id(&self, host: u16) -> String {
-        let response = self.hosts.ask(host, "get greeting -w json").await;
+        let response = self
+            .hosts
+            .run_when_ready(host, "get greeting -w json")
+            .await;
         let response: serde_json::Value = serde_json::from_str(&response).unwrap();
         format!("{:x}", response["header"]["member_id"].as_u64().unwrap())
     }
@@ -74,7 +80,10 @@ impl Service {
     /// Removes a member. After a request with an unknown outcome, the next one may find no such
     /// member.
     async fn remove_member(&self, id: &str) {
-        let line = format!("member remove {id} --endpoints {}", self.hosts.client(0));
+        let line = format!(
+            "member remove {id} --endpoints {}",
+            self.hosts.client_url(0)
+        );
         eventually("the member is removed", || async {
             match self.hosts.run(&line) {
                 Err(error) if !error.contains("member not found") => Err(error),
@@ -85,55 +94,56 @@ impl Service {
     }
 
     /// Waits until a command succeeds.
-    async fn until_succeeds(&self, command: &str) {
-        let line = format!("{command} --endpoints {}", self.hosts.client(0));
+    async fn run_until_success(&self, command: &str) {
+        let line = format!("{command} --endpoints {}", self.hosts.client_url(0));
         eventually(command, || async { self.hosts.run(&line) }).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_explains_one_two_and_four_replicas() {
-    let mut service = Service::new();
+    let mut service = ComposeService::new();
     service.scale(1).await;
     service
-        .until_status_says(&["1 of 3 nodes found", "start 2 more"])
+        .wait_for_status_texts(&["1 of 3 nodes found", "start 2 more"])
         .await;
+
     service.scale(2).await;
     service
-        .until_status_says(&["2 of 3 nodes found", "start 1 more"])
+        .wait_for_status_texts(&["2 of 3 nodes found", "start 1 more"])
         .await;
 
     service.scale(4).await;
     service
-        .until_status_says(&["3 voters", "It becomes a voter once another node joins"])
+        .wait_for_status_texts(&["3 voters", "It becomes a voter once another node joins"])
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_scaling_too_far_down_the_first_advice_restores_the_cluster() {
-    let mut service = Service::new();
+    let mut service = ComposeService::new();
     service.scale(3).await;
-    service.until_succeeds("put greeting hello").await;
+    service.run_until_success("put greeting hello").await;
     service
-        .until_status_says(&["3 voters: can lose 1 node;"])
+        .wait_for_status_texts(&["3 voters: can lose 1 node;"])
         .await;
 
     let advice = "scale it back up (`docker compose scale SERVICE=3`)";
     service.scale(2).await;
     service
-        .until_status_says(&["2 of 3 voters respond", advice, "member remove"])
+        .wait_for_status_texts(&["2 of 3 voters respond", advice, "member remove"])
         .await;
     service.scale(1).await;
     service
-        .until_status_says(&["No leader", advice, "recover"])
+        .wait_for_status_texts(&["No leader", advice, "recover"])
         .await;
 
     service.scale(3).await;
     service
-        .until_status_says(&["3 voters: can lose 1 node;"])
+        .wait_for_status_texts(&["3 voters: can lose 1 node;"])
         .await;
     assert_eq!(
-        service.hosts.ask(4, "get greeting").await,
+        service.hosts.run_when_ready(4, "get greeting").await,
         "greeting\nhello\n"
     );
     for replica in &service.replicas {
@@ -144,21 +154,24 @@ async fn after_scaling_too_far_down_the_first_advice_restores_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_inherits_the_directory_of_a_removed_member_joins_without_exiting() {
-    let mut service = Service::new();
+    let mut service = ComposeService::new();
     service.scale(3).await;
-    service.until_succeeds("put greeting hello").await;
+    service.run_until_success("put greeting hello").await;
     service.scale(4).await;
     let old_id = service.member_id(3).await;
+
     // A node that has not recorded its admission would simply ask to join again.
     let identity_file = service.hosts.dir.path().join("volume/node-4/identity.json");
     eventually("the admission is recorded", || async {
         let identity = std::fs::read_to_string(&identity_file).unwrap();
-        identity
-            .contains(r#""joining": false"#)
-            .then_some(())
-            .ok_or(identity)
+        if identity.contains(r#""joining": false"#) {
+            Ok(())
+        } else {
+            Err(identity)
+        }
     })
     .await;
+
     service.replicas.pop().unwrap().kill();
     service.remove_member(&old_id).await;
 

@@ -8,40 +8,45 @@ use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
 use quorate_harness::{DEADLINE, Fault, FaultyDisk, Point, Process, eventually, free_ports};
 use serde_json::Value;
 
-use super::Rig;
+use super::Fixture;
 
-const SCHEDULE: &str = "--backup-interval 1s --backup-keep 1 --backup-dir";
+const SCHEDULE_FLAGS: &str = "--backup-interval 1s --backup-keep 1 --backup-dir";
 
-impl Rig {
-    /// `quorate WORDS`, in which `{dir}` stands for the folder.
-    fn prepared(&self, name: &str, words: &str) -> Process {
-        let words = words.replace("{dir}", self.dir.path().to_str().unwrap());
-        Process::prepared(name, self.dir.path(), shlex::split(&words).unwrap())
+impl Fixture {
+    /// Prepares `quorate LINE`, in which `{dir}` stands for the fixture's directory.
+    fn prepare_process(&self, name: &str, line: &str) -> Process {
+        let line = line.replace("{dir}", self.dir.path().to_str().unwrap());
+        Process::prepared(name, self.dir.path(), shlex::split(&line).unwrap())
     }
 
-    /// Starts the members `a`, in the directory `data`, and `b`. Without `b`, the quorum is lost.
+    /// Starts the members `a`, in the directory `data`, and `node_b`. Without `node_b`, the quorum
+    /// is lost.
     async fn start_pair(&self) -> [Process; 2] {
         let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)));
-        let members = format!("--initial-cluster a={},b={peer}", self.peer);
+        let members = format!("--initial-cluster a={},b={peer}", self.peer_url);
         let listen = format!("--listen-client-urls {client} --listen-peer-urls {peer}");
-        let mut b = self.prepared(
+        let mut node_b = self.prepare_process(
             "b",
             &format!("node --name b --data-dir {{dir}}/b {listen} {members}"),
         );
-        b.start_again();
-        [self.start("data", &format!("--name a {members}")).await, b]
+        node_b.start_again();
+        [
+            self.start("data", &format!("--name a {members}")).await,
+            node_b,
+        ]
     }
 
-    async fn node_refuses(&self, data: &str, flags: &str) {
+    async fn assert_unfinished_restore_blocks_start(&self, data_dir: &str, flags: &str) {
         let listen = format!(
             "--listen-client-urls {} --listen-peer-urls {}",
-            self.client, self.peer
+            self.client_url, self.peer_url
         );
         let _ = fs::remove_file(self.path("refused.log"));
-        let mut node = self.prepared(
+        let mut node = self.prepare_process(
             "refused",
-            &format!("node --data-dir {{dir}}/{data} {listen} {flags}"),
+            &format!("node --data-dir {{dir}}/{data_dir} {listen} {flags}"),
         );
+
         node.start_again();
         assert!(!node.wait_for_exit(DEADLINE).await.success());
         assert!(
@@ -52,16 +57,16 @@ impl Rig {
     }
 
     #[track_caller]
-    fn warns(&self, words: &str, warning: &str) {
-        let output = self.output(words);
-        let said = String::from_utf8_lossy(&output.stderr);
+    fn assert_warns(&self, line: &str, warning: &str) {
+        let output = self.output(line);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            output.status.success() && said.contains(warning),
-            "{words}: {output:?}"
+            output.status.success() && stderr.contains(warning),
+            "{line}: {output:?}"
         );
     }
 
-    fn status_of(&self, backup: &str) -> Value {
+    fn backup_status(&self, backup: &str) -> Value {
         let output = self.output(&format!("snapshot status {backup} -w json"));
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(
@@ -73,7 +78,7 @@ impl Rig {
     }
 
     /// The sorted names in a directory.
-    pub(super) fn names(&self, dir: &str) -> Vec<String> {
+    pub(super) fn file_names(&self, dir: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(dir)).into_iter().flatten();
         let mut names: Vec<String> = entries
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -85,111 +90,121 @@ impl Rig {
     async fn start_with_schedule(&self) -> Process {
         self.start(
             "data",
-            &format!("{SCHEDULE} {}", self.path("backups").display()),
+            &format!("{SCHEDULE_FLAGS} {}", self.path("backups").display()),
         )
         .await
     }
 
     /// Waits until these are the scheduled backups, given as what follows the cluster ID in their
     /// names.
-    async fn until_backups(&self, expected: &[&str]) {
+    async fn wait_for_backups(&self, expected: &[&str]) {
         eventually("the scheduled backups", || async {
-            let names = self.names("backups");
+            let names = self.file_names("backups");
             let stems = names
                 .iter()
                 .filter_map(|name| name.strip_suffix(".db")?.rsplit('-').next());
-            let found: Vec<&str> = stems.map(|stem| stem.trim_start_matches('0')).collect();
-            (found == expected)
-                .then_some(())
-                .ok_or(format!("{names:?}"))
+            let actual: Vec<&str> = stems.map(|stem| stem.trim_start_matches('0')).collect();
+            if actual == expected {
+                Ok(())
+            } else {
+                Err(format!("{names:?}"))
+            }
         })
         .await;
     }
 
-    fn scheduled(&self, ending: &str) -> String {
-        let names = self.names("backups");
+    fn scheduled_backup_path(&self, suffix: &str) -> String {
+        let names = self.file_names("backups");
         format!(
             "backups/{}",
-            names.iter().find(|name| name.ends_with(ending)).unwrap()
+            names.iter().find(|name| name.ends_with(suffix)).unwrap()
         )
     }
 }
 
 /// Stops a command that fills the directory `new` at each of its changes, by a kill and by a full
 /// disk.
-async fn survives_every_interruption(rig: &Rig, words: &str) {
-    let mut refusals = 0;
+async fn check_every_interruption(fixture: &Fixture, line: &str) {
+    let mut rejected_starts = 0;
     for fault in [Fault::Kill, Fault::Full] {
         for nth in 1.. {
-            let _ = fs::remove_dir_all(rig.path("new"));
-            let mut command = rig.prepared("interrupted", words);
-            let disk = FaultyDisk::attach_to_process(&mut command, &rig.path("new"));
+            let _ = fs::remove_dir_all(fixture.path("new"));
+            let mut command = fixture.prepare_process("interrupted", line);
+            let disk = FaultyDisk::attach_to_process(&mut command, &fixture.path("new"));
             disk.fail_at(&Point::new(fault, "*", "*", nth));
             command.start_again();
             let status = command.wait_for_exit(DEADLINE).await;
-            let Some(hit) = disk.hit() else {
+            let Some(failed_operation) = disk.hit() else {
                 assert!(status.success(), "{}", command.log());
                 break;
             };
-            let left = rig.names("new");
-            if left.is_empty() {
+
+            let remaining_files = fixture.file_names("new");
+            if remaining_files.is_empty() {
                 assert!(
-                    ["mkdir .", "create restore.quorate.part"].contains(&&*hit),
-                    "{fault:?} at {hit}"
+                    ["mkdir .", "create restore.quorate.part"].contains(&&*failed_operation),
+                    "{fault:?} at {failed_operation}"
                 );
-            } else if !left.iter().any(|name| name == "restore.quorate") {
-                rig.node_refuses("new", "").await;
-                refusals += 1;
-                rig.run(&words.replace("{dir}/", ""));
+            } else if !remaining_files.iter().any(|name| name == "restore.quorate") {
+                fixture
+                    .assert_unfinished_restore_blocks_start("new", "")
+                    .await;
+                rejected_starts += 1;
+                fixture.run(&line.replace("{dir}/", ""));
                 assert_eq!(
-                    rig.status_of("new/restore.quorate")["revision"],
+                    fixture.backup_status("new/restore.quorate")["revision"],
                     2,
-                    "{fault:?} at {hit}"
+                    "{fault:?} at {failed_operation}"
                 );
             }
         }
     }
-    assert!(refusals >= 8, "{refusals}");
+    assert!(rejected_starts >= 8, "{rejected_starts}");
 }
 
 #[tokio::test]
 async fn no_node_starts_on_an_interrupted_restore() {
-    let rig = Rig::new();
-    let mut node = rig.start("data", "").await;
-    rig.run("put a 1");
-    rig.run("snapshot save out.db");
+    let fixture = Fixture::new();
+    let mut node = fixture.start("data", "").await;
+    fixture.run("put a 1");
+    fixture.run("snapshot save out.db");
     node.kill();
-    let member = format!("--name n --initial-cluster n={}", rig.peer);
+
+    let member = format!("--name n --initial-cluster n={}", fixture.peer_url);
     let restore = "snapshot restore {dir}/out.db --data-dir {dir}/new";
-    survives_every_interruption(&rig, &format!("{restore} --bump-revision 9 {member}")).await;
+    check_every_interruption(&fixture, &format!("{restore} --bump-revision 9 {member}")).await;
 
     let readers = ["salvage new --to new.db", "recover new"];
-    for words in readers {
-        rig.refuses(words, "has not loaded the backup");
+    for line in readers {
+        fixture.assert_fails(line, "has not loaded the backup");
     }
-    rig.rename("new/restore.quorate", "new/restore.quorate.part");
-    for words in readers {
-        rig.refuses(words, "contains an unfinished restore");
+    fixture.rename("new/restore.quorate", "new/restore.quorate.part");
+    for line in readers {
+        fixture.assert_fails(line, "contains an unfinished restore");
     }
 
     // The second attempt has other flags, and nothing of the first one may remain.
-    let shared = format!("--shared-data-dir --join {}", rig.peer);
-    rig.node_refuses("new", &shared).await;
-    let _node = rig.restore("new").await;
-    let read: Value = serde_json::from_str(&rig.run("get a -w json")).unwrap();
+    let shared = format!("--shared-data-dir --join {}", fixture.peer_url);
+    fixture
+        .assert_unfinished_restore_blocks_start("new", &shared)
+        .await;
+
+    let _node = fixture.restore("new").await;
+    let read: Value = serde_json::from_str(&fixture.run("get a -w json")).unwrap();
     assert_eq!(read["count"], 1);
     assert_eq!(read["header"]["revision"], 2);
 }
 
 #[tokio::test]
 async fn no_node_starts_after_a_rejected_restore() {
-    let rig = Rig::new();
-    let mut node = rig.start("data", "").await;
-    rig.run("put a 1");
-    rig.run("snapshot save out.db");
+    let fixture = Fixture::new();
+    let mut node = fixture.start("data", "").await;
+    fixture.run("put a 1");
+    fixture.run("snapshot save out.db");
     node.kill();
-    let backup = fs::read(rig.path("out.db")).unwrap();
-    fs::write(rig.path("short.db"), &backup[..backup.len() / 2]).unwrap();
+
+    let backup = fs::read(fixture.path("out.db")).unwrap();
+    fs::write(fixture.path("short.db"), &backup[..backup.len() / 2]).unwrap();
 
     for arguments in [
         "short.db",
@@ -197,64 +212,68 @@ async fn no_node_starts_after_a_rejected_restore() {
         "out.db --to 1",
         "out.db --name typo --initial-cluster n=http://127.0.0.1:1",
     ] {
-        let _ = fs::remove_dir_all(rig.path("new"));
-        let rejected = rig.output(&format!("snapshot restore {arguments} --data-dir new"));
+        let _ = fs::remove_dir_all(fixture.path("new"));
+        let rejected = fixture.output(&format!("snapshot restore {arguments} --data-dir new"));
         assert!(
             rejected.stderr_text().contains("no node starts"),
             "{rejected:?}"
         );
-        rig.node_refuses("new", "").await;
+        fixture
+            .assert_unfinished_restore_blocks_start("new", "")
+            .await;
     }
 
-    let _node = rig.restore("new").await;
-    assert_eq!(rig.run("get a"), "a\n1\n");
+    let _node = fixture.restore("new").await;
+    assert_eq!(fixture.run("get a"), "a\n1\n");
 }
 
 #[tokio::test]
 async fn no_node_starts_on_an_interrupted_recovery() {
-    let rig = Rig::new();
-    let mut nodes = rig.start_pair().await;
-    rig.run("put a 1");
+    let fixture = Fixture::new();
+    let mut nodes = fixture.start_pair().await;
+    fixture.run("put a 1");
     nodes.iter_mut().for_each(Process::kill);
     let recover = "recover {dir}/data --lost b --into {dir}/new --yes";
-    survives_every_interruption(&rig, recover).await;
+    check_every_interruption(&fixture, recover).await;
 
-    rig.rename("new/restore.quorate", "new/restore.quorate.part");
-    rig.run(&recover.replace("{dir}/", ""));
-    let _node = rig.start("new", "--name a").await;
-    assert_eq!(rig.run("get a"), "a\n1\n");
+    fixture.rename("new/restore.quorate", "new/restore.quorate.part");
+    fixture.run(&recover.replace("{dir}/", ""));
+    let _node = fixture.start("new", "--name a").await;
+    assert_eq!(fixture.run("get a"), "a\n1\n");
 }
 
 #[tokio::test]
-async fn every_reader_of_a_partial_backup_says_so() {
-    let rig = Rig::new();
-    let mut node = rig.start("data", "").await;
-    rig.run("put a 1");
+async fn every_reader_of_a_partial_backup_warns() {
+    let fixture = Fixture::new();
+    let mut node = fixture.start("data", "").await;
+    fixture.run("put a 1");
     node.terminate(DEADLINE).await;
-    rig.salvage("data", 0);
-    assert_eq!(rig.status_of("out.db")["incomplete"], Value::Null);
+    fixture.salvage("data", 0);
+    assert_eq!(fixture.backup_status("out.db")["incomplete"], Value::Null);
 
-    rig.remove("wal/");
-    rig.salvage("data", 3);
-    let mark = rig.status_of("out.db")["incomplete"].clone();
+    fixture.remove_files("wal/");
+    fixture.salvage("data", 3);
+    let reason = fixture.backup_status("out.db")["incomplete"].clone();
     assert!(
-        mark.as_str()
+        reason
+            .as_str()
             .unwrap()
             .contains("may be out of date or deleted): 1 key"),
-        "{mark}"
+        "{reason}"
     );
+
     let warning = "this backup is incomplete";
-    rig.refuses("snapshot status out.db", warning);
-    rig.warns("snapshot restore out.db --data-dir restored", warning);
-    let node = rig.start("restored", "").await;
+    fixture.assert_fails("snapshot status out.db", warning);
+    fixture.assert_warns("snapshot restore out.db --data-dir restored", warning);
+    let node = fixture.start("restored", "").await;
     assert!(node.log().contains(warning), "{}", node.log());
-    rig.warns("revert a --from out.db --dry-run", warning);
+    fixture.assert_warns("revert a --from out.db --dry-run", warning);
 }
 
 #[tokio::test]
-async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
-    let rig = Rig::new();
-    let copy = |main| {
+async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
+    let fixture = Fixture::new();
+    let copy_change = |main| {
         let kv = KeyValue {
             key: format!("k{main}").into(),
             value: "copied".into(),
@@ -268,7 +287,8 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
             ..Copied::default()
         })
     };
-    let mut config = Config::new([rig.client.clone()]);
+
+    let mut config = Config::new([fixture.client_url.clone()]);
     config.request_timeout = DEADLINE;
     let client = Client::new(config).unwrap();
     // Retrying is safe, because the changes are idempotent.
@@ -281,91 +301,106 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
         })
         .await
     };
-    let mut nodes = rig.start_pair().await;
+
+    let mut nodes = fixture.start_pair().await;
     let source = Source {
         cluster_id: 0xc1,
         backup_revision: 3,
         cutover: 0,
     };
     send(StandbyChange::Begin(source)).await;
-    send(copy(2)).await;
-    rig.refuses("snapshot save new.db", "is a standby");
+    send(copy_change(2)).await;
+    fixture.assert_fails("snapshot save new.db", "is a standby");
+
     // Both, because a running node would change files while `salvage` is checked to change none.
     for node in &mut nodes {
         node.kill();
     }
-    let why = "had not reached revision 3";
-    rig.refuses("recover data --lost b --into new --yes", why);
-    assert_eq!(rig.salvage("data", 3)["unnamed_keys"], true);
-    rig.refuses("snapshot status out.db", why);
+    let expected_error = "had not reached revision 3";
+    fixture.assert_fails("recover data --lost b --into new --yes", expected_error);
+    assert_eq!(fixture.salvage("data", 3)["unnamed_keys"], true);
+    fixture.assert_fails("snapshot status out.db", expected_error);
 
     for node in &mut nodes {
         node.start_again();
     }
-    send(copy(3)).await;
-    for words in [
+    send(copy_change(3)).await;
+    for line in [
         "snapshot save out.db",
         "snapshot restore out.db --data-dir new",
     ] {
-        rig.warns(words, "the target of an unfinished migration");
+        fixture.assert_warns(line, "the target of an unfinished migration");
     }
 }
 
 #[tokio::test]
 async fn a_cluster_that_starts_empty_keeps_the_backups_of_the_lost_one() {
-    let rig = Rig::new();
-    fs::create_dir(rig.path("backups")).unwrap();
-    let mut node = rig.start_with_schedule().await;
-    rig.run("put lost 1");
-    rig.until_backups(&["2"]).await;
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.path("backups")).unwrap();
+    let mut node = fixture.start_with_schedule().await;
+    fixture.run("put lost 1");
+    fixture.wait_for_backups(&["2"]).await;
     node.kill();
-    let lost = rig.status_of(&rig.scheduled("2.db"));
-    assert!(lost["lineage"].is_string(), "{lost}");
+    let lost_backup = fixture.backup_status(&fixture.scheduled_backup_path("2.db"));
+    assert!(lost_backup["lineage"].is_string(), "{lost_backup}");
 
-    fs::remove_dir_all(rig.path("data")).unwrap();
-    let _node = rig.start_with_schedule().await;
-    rig.run("put new 1");
-    rig.until_backups(&["2", "2_2"]).await;
-    rig.run("put new 2");
-    rig.until_backups(&["2", "3"]).await;
-    assert_eq!(rig.status_of(&rig.scheduled("2.db")), lost);
+    fs::remove_dir_all(fixture.path("data")).unwrap();
+    let _node = fixture.start_with_schedule().await;
+    fixture.run("put new 1");
+    fixture.wait_for_backups(&["2", "2_2"]).await;
+    fixture.run("put new 2");
+    fixture.wait_for_backups(&["2", "3"]).await;
+
+    assert_eq!(
+        fixture.backup_status(&fixture.scheduled_backup_path("2.db")),
+        lost_backup
+    );
     assert_ne!(
-        rig.status_of(&rig.scheduled("3.db"))["lineage"],
-        lost["lineage"]
+        fixture.backup_status(&fixture.scheduled_backup_path("3.db"))["lineage"],
+        lost_backup["lineage"]
     );
 }
 
 #[tokio::test]
-async fn a_cluster_whose_disk_was_put_back_keeps_the_backup_of_its_lost_writes() {
+async fn cluster_with_a_rolled_back_disk_keeps_the_backup_of_its_lost_writes() {
     // With the first number, it is behind the backup when the schedule resumes. With the second, it
     // has passed and compacted it.
-    for writes_unseen in [0, 2] {
-        let rig = Rig::new();
-        fs::create_dir(rig.path("backups")).unwrap();
-        let mut node = rig.start("data", "").await;
-        rig.run("put a 1");
+    for unscheduled_writes in [0, 2] {
+        let fixture = Fixture::new();
+        fs::create_dir(fixture.path("backups")).unwrap();
+        let mut node = fixture.start("data", "").await;
+        fixture.run("put a 1");
         node.terminate(DEADLINE).await;
         let copied = Command::new("cp")
             .args(["-a", "data", "image"])
-            .current_dir(&rig.dir)
+            .current_dir(&fixture.dir)
             .status();
         assert!(copied.unwrap().success());
-        let mut node = rig.start_with_schedule().await;
-        rig.run("put lost 1");
-        rig.until_backups(&["3"]).await;
-        node.kill();
-        let lost = rig.status_of(&rig.scheduled("3.db"));
 
-        rig.rename("data", "destroyed");
-        rig.rename("image", "data");
-        let mut node = rig.start("data", "").await;
-        (0..writes_unseen).for_each(|_| drop(rig.run("put a 2")));
-        rig.run(&format!("compact {} --physical", 2 + writes_unseen));
+        let mut node = fixture.start_with_schedule().await;
+        fixture.run("put lost 1");
+        fixture.wait_for_backups(&["3"]).await;
+        node.kill();
+        let lost_backup = fixture.backup_status(&fixture.scheduled_backup_path("3.db"));
+
+        fixture.rename("data", "destroyed");
+        fixture.rename("image", "data");
+        let mut node = fixture.start("data", "").await;
+        for _ in 0..unscheduled_writes {
+            fixture.run("put a 2");
+        }
+        fixture.run(&format!("compact {} --physical", 2 + unscheduled_writes));
         node.terminate(DEADLINE).await;
-        let node = rig.start_with_schedule().await;
+
+        let node = fixture.start_with_schedule().await;
         node.until_logged("so they are never deleted").await;
-        (writes_unseen..3).for_each(|_| drop(rig.run("put a 2")));
-        rig.until_backups(&["3", "5"]).await;
-        assert_eq!(rig.status_of(&rig.scheduled("3.db")), lost);
+        for _ in unscheduled_writes..3 {
+            fixture.run("put a 2");
+        }
+        fixture.wait_for_backups(&["3", "5"]).await;
+        assert_eq!(
+            fixture.backup_status(&fixture.scheduled_backup_path("3.db")),
+            lost_backup
+        );
     }
 }

@@ -10,12 +10,12 @@ use std::{
 use quorate_harness::{DEADLINE, Execute};
 use quorate_needs::Need;
 
-use super::{Rig, files};
+use super::{Fixture, list_files};
 
-const USER: u32 = 54321;
+const OWNER_UID: u32 = 54321;
 
 #[tokio::test]
-async fn a_node_that_ran_as_root_returns_its_files_to_the_usual_user() {
+async fn node_run_as_root_restores_the_ownership_of_its_files() {
     let need = Need {
         what: "root",
         cure: "run as root",
@@ -23,27 +23,28 @@ async fn a_node_that_ran_as_root_returns_its_files_to_the_usual_user() {
     if !need.is_met(rustix::process::geteuid().is_root()) {
         return;
     }
-    let rig = Rig::new();
-    let data = rig.path("data");
-    rig.start("data", "").await.terminate(DEADLINE).await;
-    for path in files(&data).keys().chain([&data]) {
-        lchown(path, Some(USER), Some(USER)).unwrap();
+
+    let fixture = Fixture::new();
+    let data = fixture.path("data");
+    fixture.start("data", "").await.terminate(DEADLINE).await;
+    for path in list_files(&data).keys().chain([&data]) {
+        lchown(path, Some(OWNER_UID), Some(OWNER_UID)).unwrap();
     }
     fs::write(data.join("notes"), "").unwrap();
 
-    let mut node = rig.start("data", "").await;
-    rig.run("put a 1");
+    let mut node = fixture.start("data", "").await;
+    fixture.run("put a 1");
     node.terminate(DEADLINE).await;
 
-    let mut of_root: Vec<PathBuf> = files(&data).into_keys().collect();
-    of_root.retain(|path| path.metadata().unwrap().uid() != USER);
-    assert_eq!(of_root, [data.join("notes")]);
+    let mut owned_by_root: Vec<PathBuf> = list_files(&data).into_keys().collect();
+    owned_by_root.retain(|path| path.metadata().unwrap().uid() != OWNER_UID);
+    assert_eq!(owned_by_root, [data.join("notes")]);
 }
 
 /// Unmounts a directory when it is dropped.
-struct Mount(PathBuf);
+struct MountGuard(PathBuf);
 
-impl Drop for Mount {
+impl Drop for MountGuard {
     fn drop(&mut self) {
         Command::new("umount").arg("--lazy").arg(&self.0).run();
     }
@@ -51,13 +52,13 @@ impl Drop for Mount {
 
 #[tokio::test]
 async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
-    let rig = Rig::new();
-    fs::create_dir(rig.path("disk")).unwrap();
-    fs::create_dir(rig.path("share")).unwrap();
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.path("disk")).unwrap();
+    fs::create_dir(fixture.path("share")).unwrap();
     let mut bindfs = Command::new("bindfs");
     bindfs
         .args(["--chmod-deny", "--perms=0777"])
-        .args([rig.path("disk"), rig.path("share")]);
+        .args([fixture.path("disk"), fixture.path("share")]);
     let need = Need {
         what: "bindfs",
         cure: "install bindfs, and run as root",
@@ -65,12 +66,12 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
     if !need.is_met(rustix::process::geteuid().is_root() && bindfs.succeeds()) {
         return;
     }
-    let mount = Mount(rig.path("share"));
+    let mount = MountGuard(fixture.path("share"));
 
     let schedule = format!("--backup-interval 1s --backup-dir {}", mount.0.display());
-    let mut node = rig.start("share/data", &schedule).await;
-    rig.run("put a 1");
-    let saved = rig.output("snapshot save share/out.db");
+    let mut node = fixture.start("share/data", &schedule).await;
+    fixture.run("put a 1");
+    let saved = fixture.output("snapshot save share/out.db");
     assert!(
         saved.stderr_text().contains("fixed permissions"),
         "{saved:?}"
@@ -78,10 +79,10 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
     node.until_logged("a scheduled backup is complete").await;
     node.terminate(DEADLINE).await;
 
-    rig.run("snapshot restore share/out.db --data-dir share/restored");
+    fixture.run("snapshot restore share/out.db --data-dir share/restored");
     for data in ["share/data", "share/restored"] {
-        let mut node = rig.start(data, "").await;
-        assert_eq!(rig.run("get a"), "a\n1\n");
+        let mut node = fixture.start(data, "").await;
+        assert_eq!(fixture.run("get a"), "a\n1\n");
         node.kill();
     }
 }

@@ -4,9 +4,9 @@ use std::{fs, process::Command};
 
 use quorate_harness::{DEADLINE, Execute};
 
-use super::Rig;
+use super::Fixture;
 
-impl Rig {
+impl Fixture {
     /// Writes a key, compacts all earlier revisions, and saves a backup.
     fn write_and_save(&self, name: &str) {
         let put: serde_json::Value = serde_json::from_str(&self.run("put a 1 -w json")).unwrap();
@@ -17,69 +17,69 @@ impl Rig {
 
     /// Keeps one backup, and returns the names of the remaining files.
     fn prune(&self) -> Vec<String> {
-        let mut backups = self.names("backups");
+        let mut backups = self.file_names("backups");
         backups.retain(|name| name.ends_with(".db"));
         self.run(&format!(
             "snapshot prune --keep 1 backups/{}",
             backups.join(" backups/")
         ));
-        self.names("backups")
+        self.file_names("backups")
     }
 }
 
 #[tokio::test]
-async fn the_last_backup_before_a_rollback_or_a_wipe_stays() {
-    let rig = Rig::new();
-    let mut node = rig.start("data", "").await;
-    rig.write_and_save("1");
+async fn prune_keeps_the_last_backup_before_a_rollback_or_a_wipe() {
+    let fixture = Fixture::new();
+    let mut node = fixture.start("data", "").await;
+    fixture.write_and_save("1");
     node.terminate(DEADLINE).await;
     let mut copy = Command::new("cp");
     copy.args(["-a", "data", "image"])
-        .current_dir(&rig.dir)
+        .current_dir(&fixture.dir)
         .run()
         .assert_success();
 
-    let mut node = rig.start("data", "").await;
-    rig.write_and_save("2");
-    assert_eq!(rig.prune(), ["2.db"], "a restart loses nothing");
+    let mut node = fixture.start("data", "").await;
+    fixture.write_and_save("2");
+    assert_eq!(fixture.prune(), ["2.db"], "a restart loses nothing");
     node.kill();
 
     // The same lineage passes the revision of the backup, and compacts it.
-    let mut node = rig.start("image", "").await;
-    rig.run("put a 2");
-    rig.write_and_save("3");
-    rig.write_and_save("4");
-    assert_eq!(rig.prune(), ["2.db", "2.db.keep", "4.db"]);
+    let mut node = fixture.start("image", "").await;
+    fixture.run("put a 2");
+    fixture.write_and_save("3");
+    fixture.write_and_save("4");
+    assert_eq!(fixture.prune(), ["2.db", "2.db.keep", "4.db"]);
     node.kill();
 
-    let _node = rig.start("empty", "").await;
-    rig.write_and_save("5");
-    rig.write_and_save("6");
+    let _node = fixture.start("empty", "").await;
+    fixture.write_and_save("5");
+    fixture.write_and_save("6");
     assert_eq!(
-        rig.prune(),
+        fixture.prune(),
         ["2.db", "2.db.keep", "4.db", "4.db.keep", "6.db"]
     );
 }
 
 #[tokio::test]
-async fn only_another_intact_backup_supersedes_one() {
-    let rig = Rig::new();
-    let _node = rig.start("data", "").await;
-    rig.write_and_save("1");
-    rig.write_and_save("2");
-    let mut damaged = fs::read(rig.path("backups/2.db")).unwrap();
-    *damaged.last_mut().unwrap() ^= 1;
-    fs::write(rig.path("backups/2.db"), damaged).unwrap();
-    std::os::unix::fs::symlink("1.db", rig.path("backups/latest.db")).unwrap();
+async fn prune_counts_only_distinct_intact_backups() {
+    let fixture = Fixture::new();
+    let _node = fixture.start("data", "").await;
+    fixture.write_and_save("1");
+    fixture.write_and_save("2");
+    let mut corrupt = fs::read(fixture.path("backups/2.db")).unwrap();
+    *corrupt.last_mut().unwrap() ^= 1;
+    fs::write(fixture.path("backups/2.db"), corrupt).unwrap();
+    std::os::unix::fs::symlink("1.db", fixture.path("backups/latest.db")).unwrap();
 
-    rig.run("snapshot prune --keep 1 backups/1.db ./backups/1.db");
-    assert_eq!(rig.prune(), ["1.db", "2.db", "latest.db"]);
+    fixture.run("snapshot prune --keep 1 backups/1.db ./backups/1.db");
+    assert_eq!(fixture.prune(), ["1.db", "2.db", "latest.db"]);
 
-    rig.write_and_save("3");
-    rig.run("snapshot prune --keep 2 backups/1.db backups/2.db backups/3.db");
+    fixture.write_and_save("3");
+    fixture.run("snapshot prune --keep 2 backups/1.db backups/2.db backups/3.db");
     assert!(
-        rig.path("backups/1.db").exists(),
+        fixture.path("backups/1.db").exists(),
         "a damaged file does not count"
     );
-    assert_eq!(rig.prune(), ["2.db", "3.db", "latest.db"]);
+    assert_eq!(fixture.prune(), ["2.db", "3.db", "latest.db"]);
 }

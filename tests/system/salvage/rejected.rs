@@ -1,12 +1,12 @@
 //! A restore with an invalid command line keeps nodes from serving an empty store.
 
-use super::Rig;
+use super::Fixture;
 
 #[tokio::test]
-async fn an_invalid_value_marks_only_an_empty_directory_that_is_named_clearly() {
-    let rig = Rig::new();
-    let mut node = rig.start("data", "").await;
-    rig.run("snapshot save out.db");
+async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
+    let fixture = Fixture::new();
+    let mut node = fixture.start("data", "").await;
+    fixture.run("snapshot save out.db");
     node.kill();
 
     for (line, dir, is_marked) in [
@@ -59,10 +59,10 @@ async fn an_invalid_value_marks_only_an_empty_directory_that_is_named_clearly() 
             false,
         ),
     ] {
-        let output = rig.output(line);
+        let output = fixture.output(line);
         assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
         assert_eq!(
-            rig.path(dir).join("restore.quorate.part").exists(),
+            fixture.path(dir).join("restore.quorate.part").exists(),
             is_marked,
             "{line}"
         );
@@ -70,14 +70,14 @@ async fn an_invalid_value_marks_only_an_empty_directory_that_is_named_clearly() 
 
     let urls = format!(
         "--listen-client-urls {} --listen-peer-urls {}",
-        rig.client, rig.peer
+        fixture.client_url, fixture.peer_url
     );
-    let refused = rig.output(&format!("node --data-dir a {urls}"));
+    let node_output = fixture.output(&format!("node --data-dir a {urls}"));
     assert!(
-        refused
+        node_output
             .stderr_text()
             .contains("contains an unfinished restore"),
-        "{refused:?}"
+        "{node_output:?}"
     );
-    rig.restore("a").await;
+    fixture.restore("a").await;
 }

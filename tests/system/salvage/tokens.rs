@@ -3,30 +3,31 @@
 use quorate_harness::{Process, eventually};
 use serde_json::{Value, json};
 
-use super::{ENABLE_AUTH, LOGIN, Rig};
+use super::{ENABLE_AUTH, Fixture, LOGIN_FLAG};
 
 /// Makes a node sign tokens with the secret that follows from the backup.
-const EARLIER_RELEASE: &str = "--compatible-with 0.1.4";
+const EARLIER_RELEASE_FLAG: &str = "--compatible-with 0.1.4";
 
-impl Rig {
+impl Fixture {
     /// Returns the path of a backup with authentication.
-    async fn backup_with_users(&self) -> String {
+    async fn create_backup_with_auth(&self) -> String {
         let mut node = self.start("first", "").await;
         for command in ENABLE_AUTH {
             self.run(command);
         }
-        self.run(&format!("snapshot save out.db {LOGIN}"));
+        self.run(&format!("snapshot save out.db {LOGIN_FLAG}"));
         node.kill();
         self.path("out.db").display().to_string()
     }
 
-    async fn start_from(&self, backup: &str, flags: &str) -> Process {
+    async fn start_from_backup(&self, backup: &str, flags: &str) -> Process {
         self.run(&format!("snapshot restore {backup} --data-dir data"));
         self.start("data", flags).await
     }
 
-    async fn token(&self) -> String {
-        let login = reqwest::Client::new().post(format!("{}/v3/auth/authenticate", self.client));
+    async fn log_in(&self) -> String {
+        let login =
+            reqwest::Client::new().post(format!("{}/v3/auth/authenticate", self.client_url));
         let response = login
             .json(&json!({"name": "root", "password": "secret"}))
             .send()
@@ -36,8 +37,8 @@ impl Rig {
     }
 
     /// The HTTP status of a read with a token.
-    async fn read_with(&self, token: &str) -> u16 {
-        let read = reqwest::Client::new().post(format!("{}/v3/kv/range", self.client));
+    async fn read_status(&self, token: &str) -> u16 {
+        let read = reqwest::Client::new().post(format!("{}/v3/kv/range", self.client_url));
         let read = read
             .header("authorization", token)
             .json(&json!({"key": "YQ=="}));
@@ -47,65 +48,75 @@ impl Rig {
 
 #[tokio::test]
 async fn a_restored_majority_agrees_on_a_key_that_the_backup_does_not_reveal() {
-    let [practice, a, b, absent] = [(); 4].map(|()| Rig::new());
-    let backup = practice.backup_with_users().await;
-    let _practice = practice.start_from(&backup, EARLIER_RELEASE).await;
-    let derived = practice.token().await;
+    let [separate_cluster, a, b, absent] = [(); 4].map(|()| Fixture::new());
+    let backup = separate_cluster.create_backup_with_auth().await;
+    let _separate_node = separate_cluster
+        .start_from_backup(&backup, EARLIER_RELEASE_FLAG)
+        .await;
+    let derived_token = separate_cluster.log_in().await;
 
     let members = format!(
         "--initial-cluster a={},b={},c={}",
-        a.peer, b.peer, absent.peer
+        a.peer_url, b.peer_url, absent.peer_url
     );
     let flags =
         ["a", "b"].map(|name| format!("--name {name} {members} --initial-cluster-state new"));
     let _nodes = tokio::join!(
-        a.start_from(&backup, &flags[0]),
-        b.start_from(&backup, &flags[1])
+        a.start_from_backup(&backup, &flags[0]),
+        b.start_from_backup(&backup, &flags[1])
     );
-    assert_eq!(a.read_with(&derived).await, 401, "before the first login");
+    assert_eq!(
+        a.read_status(&derived_token).await,
+        401,
+        "before the first login"
+    );
 
-    let (of_a, of_b) = tokio::join!(a.token(), b.token());
-    assert_eq!(a.read_with(&of_b).await, 200);
-    assert_eq!(b.read_with(&of_a).await, 200);
-    assert_eq!(b.read_with(&derived).await, 401);
-    assert_eq!(practice.read_with(&of_a).await, 401);
+    let (token_a, token_b) = tokio::join!(a.log_in(), b.log_in());
+    assert_eq!(a.read_status(&token_b).await, 200);
+    assert_eq!(b.read_status(&token_a).await, 200);
+    assert_eq!(b.read_status(&derived_token).await, 401);
+    assert_eq!(separate_cluster.read_status(&token_a).await, 401);
 }
 
 #[tokio::test]
 async fn a_restored_cluster_replaces_its_key_once_all_members_are_upgraded() {
-    let [a, b] = [(); 2].map(|()| Rig::new());
-    let backup = a.backup_with_users().await;
+    let [a, b] = [(); 2].map(|()| Fixture::new());
+    let backup = a.create_backup_with_auth().await;
     let members = format!(
         "--initial-cluster a={},b={} --initial-cluster-state new",
-        a.peer, b.peer
+        a.peer_url, b.peer_url
     );
     let flags = ["a", "b"].map(|name| format!("--name {name} {members}"));
-    let held_back = format!("{} {EARLIER_RELEASE}", flags[1]);
-    let (_upgraded, mut earlier) = tokio::join!(
-        a.start_from(&backup, &flags[0]),
-        b.start_from(&backup, &held_back)
+    let earlier_release_flags = format!("{} {EARLIER_RELEASE_FLAG}", flags[1]);
+    let (_upgraded, mut earlier_node) = tokio::join!(
+        a.start_from_backup(&backup, &flags[0]),
+        b.start_from_backup(&backup, &earlier_release_flags)
     );
 
-    let derived = b.token().await;
-    let until_status = async |expected| {
+    let derived_token = b.log_in().await;
+    let wait_for_status = async |expected| {
         eventually(
             "the first member knows the release of the second",
             || async {
-                let status = a.read_with(&derived).await;
-                (status == expected).then_some(()).ok_or(status.to_string())
+                let status = a.read_status(&derived_token).await;
+                if status == expected {
+                    Ok(())
+                } else {
+                    Err(status.to_string())
+                }
             },
         )
         .await
     };
-    until_status(200).await;
-    assert_eq!(b.read_with(&a.token().await).await, 200);
+    wait_for_status(200).await;
+    assert_eq!(b.read_status(&a.log_in().await).await, 200);
 
-    earlier.kill();
+    earlier_node.kill();
     let mut upgraded = b.start("data", &flags[1]).await;
-    until_status(401).await;
-    assert_eq!(b.read_with(&a.token().await).await, 200);
+    wait_for_status(401).await;
+    assert_eq!(b.read_status(&a.log_in().await).await, 200);
 
     upgraded.kill();
-    let _rolled_back = b.start("data", &held_back).await;
-    until_status(200).await;
+    let _rolled_back = b.start("data", &earlier_release_flags).await;
+    wait_for_status(200).await;
 }

@@ -13,11 +13,11 @@ async fn run_client(cluster: &Cluster, line: &str) -> Result<String, String> {
         .current_dir(cluster.dir())
         .run_async()
         .await;
-    let said = output.text();
+    let text = output.text();
     if output.status.success() {
-        Ok(said)
+        Ok(text)
     } else {
-        Err(format!("{line}: {said}"))
+        Err(format!("{line}: {text}"))
     }
 }
 
@@ -26,20 +26,20 @@ async fn delete_and_compact(cluster: &Cluster, prefix: &str) {
     run_client(cluster, &format!("del {prefix} --prefix"))
         .await
         .unwrap();
-    let counted = run_client(cluster, "get any --prefix --count-only -w json").await;
-    let counted: serde_json::Value = serde_json::from_str(&counted.unwrap()).unwrap();
-    let compact = format!("compact --physical {}", counted["header"]["revision"]);
+    let response = run_client(cluster, "get any --prefix --count-only -w json").await;
+    let response: serde_json::Value = serde_json::from_str(&response.unwrap()).unwrap();
+    let compact = format!("compact --physical {}", response["header"]["revision"]);
     run_client(cluster, &compact).await.unwrap();
 }
 
 /// False if a write was rejected for lack of space. Panics after any other error.
-fn has_fit<T>(written: Result<T, Error>) -> bool {
-    if let Err(error) = &written {
+fn is_accepted<T>(result: Result<T, Error>) -> bool {
+    if let Err(error) = &result {
         assert!(error.to_string().contains("space exceeded"), "{error}");
     }
-    written.is_ok()
+    result.is_ok()
 }
 
-async fn until_writable(client: &Client) {
+async fn wait_until_writable(client: &Client) {
     put_eventually(client, "probe", "").await;
 }

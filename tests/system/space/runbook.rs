@@ -2,7 +2,9 @@
 
 use quorate_harness::{Cluster, DEADLINE, Launcher, eventually, put_request};
 
-use super::{delete_and_compact, has_fit, run_client, small_disks::SmallDisks, until_writable};
+use super::{
+    delete_and_compact, is_accepted, run_client, small_disks::SmallDisks, wait_until_writable,
+};
 
 /// The 192 MiB below which writes are rejected, two segments of the log, and a few for the store.
 const DISK_MIB: u64 = 230;
@@ -10,31 +12,28 @@ const VALUE_BYTES: usize = 128 << 10;
 
 /// Who fills the disks.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Filler {
+enum DiskConsumer {
     Node,
     OtherProgram,
 }
 
 /// Writes up to `limit` values. Every eighth will be kept, so that no file can be deleted without
 /// copying. Returns how many those are.
-async fn write(cluster: &Cluster, limit: usize) -> usize {
+async fn write_until_full(cluster: &Cluster, limit: usize) -> usize {
     let client = cluster.client();
     for number in 0..limit {
         let prefix = if number % 8 == 0 { "kept" } else { "old" };
         let mut value = vec![0_u8; VALUE_BYTES];
         rand::fill(&mut value[..]);
-        if !has_fit(
-            client
-                .put(put_request(format!("{prefix}/{number}"), value))
-                .await,
-        ) {
+        let request = put_request(format!("{prefix}/{number}"), value);
+        if !is_accepted(client.put(request).await) {
             return number.div_ceil(8);
         }
     }
     limit.div_ceil(8)
 }
 
-async fn diagnose(cluster: &Cluster) {
+async fn assert_full_disk_is_reported(cluster: &Cluster) {
     // The alarm ends for a moment when the leader changes, and a start frees the next segment of
     // the log for a moment.
     for (line, expected) in [
@@ -43,11 +42,16 @@ async fn diagnose(cluster: &Cluster) {
         ("alarm list", "NOSPACE"),
     ] {
         eventually(line, || async {
-            let (Ok(said) | Err(said)) = run_client(cluster, line).await;
-            said.contains(expected).then_some(()).ok_or(said)
+            let (Ok(output) | Err(output)) = run_client(cluster, line).await;
+            if output.contains(expected) {
+                Ok(())
+            } else {
+                Err(output)
+            }
         })
         .await;
     }
+
     for line in ["endpoint status", "top --once"] {
         run_client(cluster, line).await.unwrap();
     }
@@ -62,7 +66,7 @@ async fn restart(cluster: &mut Cluster) {
     cluster.agreed_leader().await;
 }
 
-async fn until_stores_are_below(cluster: &Cluster, bytes: usize) {
+async fn wait_for_store_sizes_below(cluster: &Cluster, bytes: usize) {
     eventually("smaller stores", || async {
         let report = cluster
             .client()
@@ -74,32 +78,39 @@ async fn until_stores_are_below(cluster: &Cluster, bytes: usize) {
             .iter()
             .map(|member| Some(member.node.as_ref()?.db_bytes))
             .collect();
+
         let are_small = sizes
             .iter()
             .all(|size| size.is_some_and(|size| size < bytes as u64));
-        are_small.then_some(()).ok_or(format!("{sizes:?}"))
+        if are_small {
+            Ok(())
+        } else {
+            Err(format!("{sizes:?}"))
+        }
     })
     .await;
 }
 
-async fn follow_the_runbook(nodes: usize, filler: Filler) {
-    let mut cluster = Launcher::new(nodes).prepare();
+async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
+    let mut cluster = Launcher::new(node_count).prepare();
     let Some(disks) = SmallDisks::mount(&mut cluster, DISK_MIB) else {
         return;
     };
     cluster.start_all();
     cluster.ready().await;
-    let kept = write(&cluster, 96).await;
+
+    let kept = write_until_full(&cluster, 96).await;
     let fill = || {
-        if filler == Filler::OtherProgram {
+        if consumer == DiskConsumer::OtherProgram {
             disks.fill()
         }
     };
     fill();
-    diagnose(&cluster).await;
+    assert_full_disk_is_reported(&cluster).await;
+
     restart(&mut cluster).await;
     fill();
-    diagnose(&cluster).await;
+    assert_full_disk_is_reported(&cluster).await;
 
     // The other program has been stopped: it would take the reserve, which these steps release.
     run_client(&cluster, "snapshot save backup.db")
@@ -107,15 +118,16 @@ async fn follow_the_runbook(nodes: usize, filler: Filler) {
         .unwrap();
     delete_and_compact(&cluster, "old/").await;
     run_client(&cluster, "defrag --cluster").await.unwrap();
-    until_stores_are_below(&cluster, kept * VALUE_BYTES + (2 << 20)).await;
-    if filler == Filler::OtherProgram {
+    wait_for_store_sizes_below(&cluster, kept * VALUE_BYTES + (2 << 20)).await;
+    if consumer == DiskConsumer::OtherProgram {
         // The runbook does not need it, but scripts for etcd do this.
         run_client(&cluster, "alarm disarm").await.unwrap();
         disks.free();
     }
-    until_writable(&cluster.client()).await;
+
+    wait_until_writable(&cluster.client()).await;
     let hashes = cluster.hashes().await;
-    for node in 0..nodes {
+    for node in 0..node_count {
         assert_eq!(hashes[node], hashes[0]);
         assert_eq!(cluster.keys_on(node, "kept/").await.len(), kept);
     }
@@ -123,21 +135,22 @@ async fn follow_the_runbook(nodes: usize, filler: Filler) {
 }
 
 #[tokio::test]
-async fn a_defragmentation_without_room_names_the_cause() {
+async fn defrag_on_a_full_disk_reports_the_cause() {
     let mut cluster = Launcher::new(1).prepare();
     let Some(disks) = SmallDisks::mount(&mut cluster, DISK_MIB) else {
         return;
     };
     cluster.start_all();
     cluster.ready().await;
-    assert_eq!(write(&cluster, 16).await, 2);
-    disks.take_reserves();
+    assert_eq!(write_until_full(&cluster, 16).await, 2);
+
+    disks.consume_reserves();
     run_client(&cluster, "del old/ --prefix").await.unwrap();
     run_client(&cluster, "compact 18").await.unwrap();
-    let said = run_client(&cluster, "defrag").await.unwrap_err();
+    let output = run_client(&cluster, "defrag").await.unwrap_err();
     assert!(
-        said.contains("quorate: no space left on the disk of this node"),
-        "{said}"
+        output.contains("quorate: no space left on the disk of this node"),
+        "{output}"
     );
 
     disks.free();
@@ -146,21 +159,21 @@ async fn a_defragmentation_without_room_names_the_cause() {
 }
 
 #[tokio::test]
-async fn one_node_has_filled_its_disk() {
-    follow_the_runbook(1, Filler::Node).await;
+async fn runbook_recovers_one_node_that_filled_its_disk() {
+    follow_the_runbook(1, DiskConsumer::Node).await;
 }
 
 #[tokio::test]
-async fn three_nodes_have_filled_their_disks() {
-    follow_the_runbook(3, Filler::Node).await;
+async fn runbook_recovers_three_nodes_that_filled_their_disks() {
+    follow_the_runbook(3, DiskConsumer::Node).await;
 }
 
 #[tokio::test]
-async fn another_program_has_taken_the_last_byte_of_one_node() {
-    follow_the_runbook(1, Filler::OtherProgram).await;
+async fn runbook_recovers_one_node_whose_disk_another_program_filled() {
+    follow_the_runbook(1, DiskConsumer::OtherProgram).await;
 }
 
 #[tokio::test]
-async fn another_program_has_taken_the_last_byte_of_three_nodes() {
-    follow_the_runbook(3, Filler::OtherProgram).await;
+async fn runbook_recovers_three_nodes_whose_disks_another_program_filled() {
+    follow_the_runbook(3, DiskConsumer::OtherProgram).await;
 }

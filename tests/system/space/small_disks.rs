@@ -12,11 +12,11 @@ use quorate_needs::Need;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// The file of another program.
-const FOREIGN: &str = "foreign";
+const FILLER_FILE: &str = "foreign";
 
 pub(super) struct SmallDisks {
     /// Keeps the namespace until its input is closed.
-    holder: Child,
+    namespace_process: Child,
     /// The data directories, as this process reaches them.
     dirs: Vec<PathBuf>,
 }
@@ -24,91 +24,103 @@ pub(super) struct SmallDisks {
 impl SmallDisks {
     /// Mounts them at the data directories of nodes that have not started yet; `None` if this
     /// machine cannot.
-    pub(super) fn mount(cluster: &mut Cluster, mib: u64) -> Option<SmallDisks> {
+    pub(super) fn mount(cluster: &mut Cluster, size_mib: u64) -> Option<SmallDisks> {
         let is_root = rustix::process::geteuid().is_root();
         let script = format!(
-            r#"for dir; do mkdir "$dir"; mount -t tmpfs -o size={mib}m,mode=700 tmpfs "$dir"; done; echo; exec cat"#
+            r#"for dir; do mkdir "$dir"; mount -t tmpfs -o size={size_mib}m,mode=700 tmpfs "$dir"; done; echo; exec cat"#
         );
         let dirs = || cluster.members.iter().map(|member| &member.data_dir);
         let mut unshare = Command::new("unshare");
-        unshare.args((!is_root).then_some("--map-root-user"));
+        if !is_root {
+            unshare.arg("--map-root-user");
+        }
         unshare
             .args(["--mount", "sh", "-ec", &script, "sh"])
             .args(dirs());
-        let mut holder = unshare
+        let mut namespace_process = unshare
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .ok();
-        let output = holder.as_mut().and_then(|holder| holder.stdout.take());
+
+        let output = namespace_process
+            .as_mut()
+            .and_then(|namespace_process| namespace_process.stdout.take());
         let need = Need {
             what: "a mount namespace",
             cure: "run as root, or allow user namespaces",
         };
-        if !need
-            .is_met(output.is_some_and(|output| BufReader::new(output).lines().next().is_some()))
-        {
+        // The script prints an empty line once everything is mounted.
+        let is_mounted =
+            output.is_some_and(|output| BufReader::new(output).lines().next().is_some());
+        if !need.is_met(is_mounted) {
             return None;
         }
-        let holder = holder?;
-        let pid = holder.id();
+
+        let namespace_process = namespace_process?;
+        let pid = namespace_process.id();
         let dirs = dirs()
             .map(|dir| format!("/proc/{pid}/root{}", dir.display()).into())
             .collect();
-        let user = if is_root {
+
+        let user_flags = if is_root {
             ""
         } else {
             " --user --preserve-credentials"
         };
-        let enter = format!("nsenter --target={pid} --mount{user}");
+        let nsenter = format!("nsenter --target={pid} --mount{user_flags}");
         for node in &mut cluster.nodes {
-            node.program().prefix = enter.split(' ').map(str::to_owned).collect();
+            node.program().prefix = nsenter.split(' ').map(str::to_owned).collect();
         }
-        Some(SmallDisks { holder, dirs })
+        Some(SmallDisks {
+            namespace_process,
+            dirs,
+        })
     }
 
-    /// Takes the last byte of each.
+    /// Fills each file system completely.
     pub(super) fn fill(&self) {
         for dir in &self.dirs {
             // Faster than writing. A segment of the log may be allocated meanwhile.
-            let mut file = take_all_but(32 << 20, dir);
+            let mut file = fill_leaving_free(32 << 20, dir);
             let error = std::iter::repeat_with(|| file.write_all(&[0; 4096])).find_map(Result::err);
             assert_eq!(error.unwrap().kind(), ErrorKind::StorageFull);
         }
     }
 
     /// Takes the space of each node's reserve, and leaves only enough for its log.
-    pub(super) fn take_reserves(&self) {
+    pub(super) fn consume_reserves(&self) {
         for dir in &self.dirs {
             // With so little room, the node does not create its reserve again.
-            take_all_but(32 << 20, dir);
+            fill_leaving_free(32 << 20, dir);
             if let Err(error) = fs::remove_file(dir.join("store.reserve")) {
                 assert_eq!(error.kind(), ErrorKind::NotFound);
             }
-            take_all_but(16 << 20, dir);
+            fill_leaving_free(16 << 20, dir);
         }
     }
 
     /// Undoes [`SmallDisks::fill`].
     pub(super) fn free(&self) {
         for dir in &self.dirs {
-            fs::remove_file(dir.join(FOREIGN)).unwrap();
+            fs::remove_file(dir.join(FILLER_FILE)).unwrap();
         }
     }
 }
 
 /// Extends the file of another program until only this much space is free.
-fn take_all_but(left_bytes: u64, dir: &Path) -> File {
+fn fill_leaving_free(free_bytes: u64, dir: &Path) -> File {
     let file = File::options()
         .create(true)
         .append(true)
-        .open(dir.join(FOREIGN))
+        .open(dir.join(FILLER_FILE))
         .unwrap();
+
     let disk = statvfs(dir).unwrap();
-    let taken = (disk.f_bavail * disk.f_frsize).saturating_sub(left_bytes);
-    if taken > 0 {
+    let allocate_bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(free_bytes);
+    if allocate_bytes > 0 {
         let end = file.metadata().unwrap().len();
-        fallocate(&file, FallocateFlags::empty(), end, taken).unwrap();
+        fallocate(&file, FallocateFlags::empty(), end, allocate_bytes).unwrap();
     }
     file
 }
@@ -116,6 +128,6 @@ fn take_all_but(left_bytes: u64, dir: &Path) -> File {
 impl Drop for SmallDisks {
     fn drop(&mut self) {
         // This closes its input. Another panic would hide why the test failed.
-        let _ = self.holder.wait();
+        let _ = self.namespace_process.wait();
     }
 }

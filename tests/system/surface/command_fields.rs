@@ -9,13 +9,13 @@ use quorate_surface::{Entries, Kind, check};
 use serde_json::{Value, json};
 
 use super::fields;
-use super::servers::{Node, WITH_ARCHIVE, free_address};
+use super::servers::{ARCHIVE_FLAG, Node, free_address};
 
 /// Commands, each with its arguments. They run in this order, and each finds what the previous ones
 /// have left.
 type Commands<'a> = &'a [(&'a str, &'a str)];
 
-const KEYS: Commands<'static> = &[
+const KEY_COMMANDS: Commands<'static> = &[
     ("put", "a 1 --lease {id}"),
     ("put", "a 2 --lease {id} --prev-kv"),
     ("put", "b 1 --lease {id}"),
@@ -29,7 +29,7 @@ const KEYS: Commands<'static> = &[
 ];
 const TRANSACTION: &str =
     "\nput a 3 --prev-kv --ignore-lease\nget a z --limit 1\ndel c --prev-kv\n";
-const MAINTENANCE: Commands<'static> = &[
+const MAINTENANCE_COMMANDS: Commands<'static> = &[
     ("lease revoke", "{id}"),
     ("compact", "2"),
     ("endpoint status", ""),
@@ -66,7 +66,7 @@ const MAINTENANCE: Commands<'static> = &[
     ("bench kube", "compact --pods 2 --conns 1"),
     ("put --ttl", "1h expiring 1"),
 ];
-const ACCOUNTS: Commands<'static> = &[
+const AUTH_COMMANDS: Commands<'static> = &[
     ("user add", "root:secret"),
     ("user add", "ann --no-password"),
     ("role add", "root"),
@@ -89,16 +89,16 @@ const ACCOUNTS: Commands<'static> = &[
 ];
 
 /// Runs commands on a node, and collects their fields.
-struct Observer {
+struct FieldCollector {
     node: Node,
     entries: Entries,
 }
 
-impl Observer {
+impl FieldCollector {
     async fn run(&mut self, command: &str, arguments: &str, input: &str) -> Value {
-        let run = self.node.client(&format!("-w json {command} {arguments}"));
-        let json = run.input(input).json().await;
-        self.entries.extend(fields::of(command, &json));
+        let invocation = self.node.client(&format!("-w json {command} {arguments}"));
+        let json = invocation.input(input).json().await;
+        self.entries.extend(fields::collect(command, &json));
         json
     }
 
@@ -113,7 +113,7 @@ impl Observer {
 
     /// Commands that keep running. They all do until the last one has printed something, which
     /// needs a leader of the election.
-    async fn run_lasting(&mut self, deleted_at: &Value) {
+    async fn run_streaming_commands(&mut self, deleted_at: &Value) {
         let mut running = Vec::new();
         for (command, arguments) in [
             ("watch", "a --prev-kv --rev 3"),
@@ -122,9 +122,9 @@ impl Observer {
             ("elect", "an-election proposal"),
             ("elect --listen", "an-election"),
         ] {
-            let run = self.node.client(&format!("-w json {command} {arguments}"));
-            let (json, child) = run.first_json().await;
-            self.entries.extend(fields::of(command, &json));
+            let invocation = self.node.client(&format!("-w json {command} {arguments}"));
+            let (json, child) = invocation.first_json_line().await;
+            self.entries.extend(fields::collect(command, &json));
             running.push(child);
         }
     }
@@ -138,6 +138,7 @@ impl Observer {
         let imported = self
             .run("import", "- --yes", &file(&fields::long_value()))
             .await;
+
         let revision = &imported["revision"];
         self.run("undo", &format!("{revision} --yes"), "").await;
         self.run("revert", &format!("\x01 --to {revision} --yes"), "")
@@ -158,6 +159,7 @@ impl Observer {
         let added = self
             .run("member add", &format!("new --learner {urls}"), "")
             .await;
+
         let update = format!("{{id}} {urls}");
         let commands = [
             ("member list", ""),
@@ -172,25 +174,27 @@ impl Observer {
     /// Ends the node.
     async fn salvage(&mut self) {
         self.node.server.process.terminate(DEADLINE).await;
-        let run = self.node.client("salvage data --to salvaged.db -w json");
+        let invocation = self.node.client("salvage data --to salvaged.db -w json");
         self.entries
-            .extend(fields::of("salvage", &run.json().await));
+            .extend(fields::collect("salvage", &invocation.json().await));
     }
 
     /// Fields that only some endpoints have: those that are missing, are learners, or have an
     /// alarm.
-    async fn ask_unusual_endpoints(&mut self) {
-        let nobody = format!("--endpoints {} --dial-timeout 10ms", free_address());
+    async fn query_unusual_endpoints(&mut self) {
+        let unreachable_flags = format!("--endpoints {} --dial-timeout 10ms", free_address());
         for command in ["endpoint status", "endpoint health", "endpoint hashkv"] {
-            self.run(command, &nobody, "").await;
+            self.run(command, &unreachable_flags, "").await;
         }
-        let learner = self.node.learner().await;
+
+        let learner = self.node.start_learner().await;
         self.run(
             "endpoint status",
             &format!("--endpoints {}", learner.server.address),
             "",
         )
         .await;
+
         self.node.raise_alarm().await;
         for command in ["endpoint status", "alarm list", "alarm disarm"] {
             self.run(command, "", "").await;
@@ -199,24 +203,29 @@ impl Observer {
 }
 
 #[tokio::test]
-async fn fields_of_commands_remain() {
-    let mut observer = Observer {
-        node: Node::start(WITH_ARCHIVE).await,
+async fn command_fields_match_the_listing() {
+    let mut collector = FieldCollector {
+        node: Node::start(ARCHIVE_FLAG).await,
         entries: Entries::new(),
     };
-    let lease = observer.run("lease grant", "3600", "").await;
-    observer.run_all(KEYS, &lease["ID"]).await;
-    let last = observer.run("get", "a", "").await;
-    observer.run_lasting(&last["header"]["revision"]).await;
-    observer.run("txn", "", TRANSACTION).await;
-    let archive = observer.node.archive().await;
-    observer.run("archive list", &archive, "").await;
-    observer.rewrite_keys().await;
-    observer.run_all(MAINTENANCE, &lease["ID"]).await;
-    observer.run_all(ACCOUNTS, &Value::Null).await;
-    observer.list_services().await;
-    observer.change_members().await;
-    observer.ask_unusual_endpoints().await;
-    observer.salvage().await;
-    check(Kind::CommandFields, &observer.entries).unwrap();
+
+    let lease = collector.run("lease grant", "3600", "").await;
+    collector.run_all(KEY_COMMANDS, &lease["ID"]).await;
+    let last = collector.run("get", "a", "").await;
+    collector
+        .run_streaming_commands(&last["header"]["revision"])
+        .await;
+    collector.run("txn", "", TRANSACTION).await;
+
+    let archive = collector.node.wait_for_archive().await;
+    collector.run("archive list", &archive, "").await;
+    collector.rewrite_keys().await;
+    collector.run_all(MAINTENANCE_COMMANDS, &lease["ID"]).await;
+    collector.run_all(AUTH_COMMANDS, &Value::Null).await;
+    collector.list_services().await;
+    collector.change_members().await;
+    collector.query_unusual_endpoints().await;
+    collector.salvage().await;
+
+    check(Kind::CommandFields, &collector.entries).unwrap();
 }

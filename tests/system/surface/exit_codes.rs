@@ -10,8 +10,8 @@ use quorate_harness::DEADLINE;
 use quorate_surface::{Entries, Kind, check};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::program::{self, Run};
-use super::servers::{Node, WITH_ARCHIVE, free_address};
+use super::program::{self, Invocation};
+use super::servers::{ARCHIVE_FLAG, Node, free_address};
 
 /// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses
 /// connections, and `{late}` that of a server whose requests time out. `{archive}` and `{standby}`
@@ -128,13 +128,13 @@ const CASES: &[(&str, &str)] = &[
     ("help", "--help"),
 ];
 /// Cases of `txn`, each with its input.
-const TRANSACTIONS: [(&str, &str); 3] = [
+const TXN_CASES: [(&str, &str); 3] = [
     ("txn: compares true", "version(a) > 0\n"),
     ("txn: invalid text", "invalid\n"),
     ("txn: a compare false", "version(a) = 0\n"),
 ];
 /// Cases in which a link named `etcdctl` has other codes, each with a command line and its input.
-const AS_ETCDCTL: [(&str, &str, &str); 3] = [
+const ETCDCTL_CASES: [(&str, &str, &str); 3] = [
     ("etcdctl get: no such key", "get missing", ""),
     (
         "etcdctl lease timetolive: no such lease",
@@ -145,16 +145,17 @@ const AS_ETCDCTL: [(&str, &str, &str); 3] = [
 ];
 
 /// Writes the folder of a chaos run in which consecutive puts returned these revisions.
-fn write_run(dir: &Path, revisions: &[u64]) {
-    let put = |(at, revision): (usize, &u64)| {
+fn write_chaos_run(dir: &Path, revisions: &[u64]) {
+    let mut history = String::new();
+    for (index, revision) in revisions.iter().enumerate() {
         let put = serde_json::json!({
-            "client": 1, "endpoint": "n1", "start_ns": 2 * at, "end_ns": 2 * at + 1,
-            "request": {"put": {"key": "r/1", "value": at.to_string()}},
+            "client": 1, "endpoint": "n1", "start_ns": 2 * index, "end_ns": 2 * index + 1,
+            "request": {"put": {"key": "r/1", "value": index.to_string()}},
             "outcome": {"ok": {"revision": revision, "reply": "put"}},
         });
-        format!("{put}\n")
-    };
-    let history: String = revisions.iter().enumerate().map(put).collect();
+        history += &format!("{put}\n");
+    }
+
     let settings = r#"{"operations_min": 1, "faults": [], "strangers": true}"#;
     fs::create_dir(dir).unwrap();
     fs::write(dir.join("history.jsonl"), history).unwrap();
@@ -163,21 +164,22 @@ fn write_run(dir: &Path, revisions: &[u64]) {
 
 /// Starts a server that says of every request that it has timed out. A silent one would need a
 /// short timeout in the client, which an overloaded machine can reach before the request is sent.
-async fn late_server() -> String {
+async fn start_timeout_server() -> String {
     let listener = TcpListener::bind(free_address()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(time_out(stream));
+            tokio::spawn(respond_with_timeouts(stream));
         }
     });
     address
 }
 
-async fn time_out(stream: TcpStream) -> Result<(), h2::Error> {
+async fn respond_with_timeouts(stream: TcpStream) -> Result<(), h2::Error> {
     let mut connection = h2::server::Builder::new()
         .handshake::<_, Bytes>(stream)
         .await?;
+
     // Dropping a request would reset its stream.
     let mut requests = Vec::new();
     while let Some((request, mut respond)) = connection.accept().await.transpose()? {
@@ -189,8 +191,8 @@ async fn time_out(stream: TcpStream) -> Result<(), h2::Error> {
     Ok(())
 }
 
-async fn entry(case: &str, run: Run) -> String {
-    let output = run.output().await;
+async fn exit_code_entry(case: &str, invocation: Invocation) -> String {
+    let output = invocation.output().await;
     // Shown if the test fails.
     eprintln!(
         "{case}: {}: {}",
@@ -201,49 +203,60 @@ async fn entry(case: &str, run: Run) -> String {
 }
 
 #[tokio::test]
-async fn exit_codes_remain() {
-    let mut node = Node::start(WITH_ARCHIVE).await;
-    let nobody = free_address();
-    let late = late_server().await;
-    write_run(&node.dir().join("passed"), &[2, 3]);
-    write_run(&node.dir().join("broken"), &[3, 2]);
-    write_run(&node.dir().join("empty"), &[]);
+async fn exit_codes_match_the_listing() {
+    let mut node = Node::start(ARCHIVE_FLAG).await;
+    let closed_address = free_address();
+    let timeout_address = start_timeout_server().await;
+    write_chaos_run(&node.dir().join("passed"), &[2, 3]);
+    write_chaos_run(&node.dir().join("broken"), &[3, 2]);
+    write_chaos_run(&node.dir().join("empty"), &[]);
     fs::write(
         node.dir().join("keys.json"),
         r#"{"keys": [{"key": "b", "value": "1"}]}"#,
     )
     .unwrap();
-    let standby = node.standby().await;
-    let archive = node.archive().await;
+    let standby = node.start_standby().await;
+    let archive = node.wait_for_archive().await;
+
     let mut entries = Entries::new();
-    for (case, words) in CASES {
-        let words = words.replace("{node}", &node.server.address);
-        let words = words.replace("{nobody}", &nobody).replace("{late}", &late);
-        let words = words
+    for (case, line) in CASES {
+        let line = line.replace("{node}", &node.server.address);
+        let line = line
+            .replace("{nobody}", &closed_address)
+            .replace("{late}", &timeout_address);
+        let line = line
             .replace("{archive}", &archive)
             .replace("{standby}", &standby.server.address);
-        entries.insert(entry(case, node.client(&words)).await);
+        entries.insert(exit_code_entry(case, node.client(&line)).await);
     }
-    for (case, input) in TRANSACTIONS {
-        entries.insert(entry(case, node.client("txn").input(input)).await);
+    for (case, input) in TXN_CASES {
+        entries.insert(exit_code_entry(case, node.client("txn").input(input)).await);
     }
+
     let link = node.dir().join("etcdctl");
     symlink(program::path(), &link).unwrap();
-    for (case, words, input) in AS_ETCDCTL {
-        entries.insert(entry(case, node.client_as(&link, words).input(input)).await);
+    for (case, line, input) in ETCDCTL_CASES {
+        entries.insert(
+            exit_code_entry(case, node.client_with_program(&link, line).input(input)).await,
+        );
     }
-    entries.insert(entry("standby promote: done", standby.client("standby promote")).await);
-    entries.insert(entry("put: on a fenced primary", node.client("put a 1")).await);
+
+    entries
+        .insert(exit_code_entry("standby promote: done", standby.client("standby promote")).await);
+    entries.insert(exit_code_entry("put: on a fenced primary", node.client("put a 1")).await);
+
     let status = node.server.process.terminate(DEADLINE).await;
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
-    entries.insert(entry("salvage: whole", node.client("salvage data --to whole.db")).await);
+    entries
+        .insert(exit_code_entry("salvage: whole", node.client("salvage data --to whole.db")).await);
     fs::remove_dir_all(node.dir().join("data/wal")).unwrap();
     entries.insert(
-        entry(
+        exit_code_entry(
             "salvage: partial",
             node.client("salvage data --to partial.db"),
         )
         .await,
     );
+
     check(Kind::ExitCodes, &entries).unwrap();
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 
 use quorate_surface::{Entries, Kind, check};
 
-use super::program::{self, Run};
+use super::program::{self, Invocation};
 
 /// The name of a link, its arguments, and what only the right command prints for them.
 const CASES: [(&str, &str, &str); 10] = [
@@ -22,13 +22,14 @@ const CASES: [(&str, &str, &str); 10] = [
 ];
 
 #[tokio::test]
-async fn links_remain() {
+async fn symlink_behavior_matches_the_listing() {
     let mut entries = Entries::new();
     for (name, arguments, expected) in CASES {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join(name);
         symlink(program::path(), &link).unwrap();
-        if Run::of(&link, dir.path(), arguments)
+
+        if Invocation::new(&link, dir.path(), arguments)
             .text()
             .await
             .contains(expected)
@@ -36,5 +37,6 @@ async fn links_remain() {
             entries.insert(format!("{name} {arguments} prints {expected:?}"));
         }
     }
+
     check(Kind::Links, &entries).unwrap();
 }

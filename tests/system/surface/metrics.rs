@@ -9,7 +9,7 @@ use super::servers::{Node, Server};
 
 /// Metrics that a node has only after some event, first while it has a learner, and then when that
 /// is dead.
-const WITH_LEARNER: [&str; 6] = [
+const LEARNER_METRICS: [&str; 6] = [
     "etcd_disk_backend_commit_duration_seconds histogram",
     "etcd_disk_backend_snapshot_duration_seconds histogram",
     "etcd_network_peer_received_bytes_total counter",
@@ -17,25 +17,27 @@ const WITH_LEARNER: [&str; 6] = [
     "etcd_network_peer_sent_bytes_total counter",
     "quorate_backup_failures_total counter",
 ];
-const WITH_DEAD_LEARNER: [&str; 2] = [
+const DEAD_LEARNER_METRICS: [&str; 2] = [
     "etcd_network_peer_sent_failures_total counter",
     "quorate_autopilot_actions_total counter",
 ];
 /// What a balancer has once it has read the announcements.
-const OF_BALANCER: [&str; 3] = [
+const BALANCER_METRICS: [&str; 3] = [
     r#"route="/extra",backend="#,
     r#"quorate_lb_backend_info{pool="web",service="extra""#,
     "quorate_lb_rejected_announcements{",
 ];
 
 /// `SERVER NAME TYPE` for each metric, and `SERVER NAME{LABEL}` for each label of its samples.
-fn parse(server: &str, page: &str) -> Entries {
+fn parse_metrics(server: &str, page: &str) -> Entries {
     let label = Regex::new(r#"[{,](\w+)=""#).unwrap();
     let mut entries = Entries::new();
     for line in page.lines() {
         if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
             entries.insert(format!("{server} {name_and_type}"));
-        } else if let Some((name, _)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+        } else if let Some((name, _)) = line.split_once('{')
+            && !line.starts_with('#')
+        {
             let labels = label.captures_iter(line);
             entries.extend(labels.map(|label| format!("{server} {name}{{{}}}", &label[1])));
         }
@@ -47,11 +49,12 @@ fn parse(server: &str, page: &str) -> Entries {
 /// the sources.
 fn check_reference(page: &str) {
     let reference = include_str!("../../../docs/reference/metrics.md");
-    let row = |name: &str| {
+    let find_row = |name: &str| {
         let start = format!("| `{name}` |");
         reference.lines().find(|row| row.starts_with(&start))
     };
-    for entry in parse("", page) {
+
+    for entry in parse_metrics("", page) {
         let (name, expected) = match entry.trim().split_once([' ', '{']).unwrap() {
             (_, "le}") => continue,
             (name, label) if label.ends_with('}') => {
@@ -65,8 +68,9 @@ fn check_reference(page: &str) {
                 (name, format!("| {kind} |"))
             }
         };
+
         // The series of a histogram have a suffix.
-        let row = row(name).or_else(|| row(name.rsplit_once('_')?.0));
+        let row = find_row(name).or_else(|| find_row(name.rsplit_once('_')?.0));
         assert!(
             row.is_some_and(|row| row.contains(&expected)),
             "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct scripts/lib/refdocs/metrics.py"
@@ -75,37 +79,39 @@ fn check_reference(page: &str) {
 }
 
 /// The metrics of a server, once it has the awaited ones.
-async fn once_there(server: &Server, awaited: &[&str]) -> Entries {
+async fn wait_for_metrics(server: &Server, required: &[&str]) -> Entries {
     let name = &server.process.name;
     let page = eventually(&format!("the metrics of the {name}"), || async {
         let page = server.text("/metrics").await?;
         // Cheaper than parsing a thousand lines each time.
-        match awaited.iter().find(|metric| !page.contains(**metric)) {
+        match required.iter().find(|metric| !page.contains(**metric)) {
             Some(metric) => Err(format!("{metric} is missing")),
             None => Ok(page),
         }
     })
     .await;
+
     check_reference(&page);
-    parse(name, &page)
+    parse_metrics(name, &page)
 }
 
 #[tokio::test]
-async fn metrics_remain() {
+async fn metrics_match_the_listing() {
     let node = Node::start("--metrics extensive --reap-after 5s --backup-dir {dir}").await;
-    let learner = node.learner().await;
+    let learner = node.start_learner().await;
     for command in ["put a 1", "lease grant 60", "snapshot save backup"] {
         assert!(
             node.client(command).output().await.status.success(),
             "{command}"
         );
     }
-    let mut entries = once_there(&node.server, &WITH_LEARNER).await;
+
+    let mut entries = wait_for_metrics(&node.server, &LEARNER_METRICS).await;
     drop(learner);
 
-    let (web, balancer) = node.web_and_balancer().await;
-    entries.extend(once_there(&web, &["quorate_web_http_requests_total"]).await);
-    entries.extend(once_there(&balancer, &OF_BALANCER).await);
-    entries.extend(once_there(&node.server, &WITH_DEAD_LEARNER).await);
+    let (web, balancer) = node.start_web_and_balancer().await;
+    entries.extend(wait_for_metrics(&web, &["quorate_web_http_requests_total"]).await);
+    entries.extend(wait_for_metrics(&balancer, &BALANCER_METRICS).await);
+    entries.extend(wait_for_metrics(&node.server, &DEAD_LEARNER_METRICS).await);
     check(Kind::Metrics, &entries).unwrap();
 }

@@ -11,21 +11,21 @@ use tokio::time::timeout;
 
 /// The program of this build or, to write the listing of a release, another one.
 pub(super) fn path() -> PathBuf {
-    let other = std::env::var_os("QUORATE_SURFACE_PROGRAM");
-    other.map_or(quorate_path().into(), PathBuf::from)
+    let override_path = std::env::var_os("QUORATE_SURFACE_PROGRAM");
+    override_path.map_or(quorate_path().into(), PathBuf::from)
 }
 
 /// One run of the program.
-pub(super) struct Run {
+pub(super) struct Invocation {
     command: Command,
     input: String,
 }
 
-impl Run {
-    /// `PROGRAM WORDS` in `dir`, without the variables of whoever runs the tests.
-    pub(super) fn of(program: &Path, dir: &Path, words: &str) -> Run {
+impl Invocation {
+    /// `PROGRAM ARGS` in `dir`, without the variables of whoever runs the tests.
+    pub(super) fn new(program: &Path, dir: &Path, args: &str) -> Invocation {
         let mut command = Command::new(program);
-        command.args(shlex::split(words).unwrap()).current_dir(dir);
+        command.args(shlex::split(args).unwrap()).current_dir(dir);
         command
             .env_clear()
             .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
@@ -33,16 +33,17 @@ impl Run {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);
+
         let input = String::new();
-        Run { command, input }
+        Invocation { command, input }
     }
 
-    pub(super) fn variable(mut self, name: &str, value: &str) -> Run {
+    pub(super) fn env(mut self, name: &str, value: &str) -> Invocation {
         self.command.env(name, value);
         self
     }
 
-    pub(super) fn input(mut self, input: &str) -> Run {
+    pub(super) fn input(mut self, input: &str) -> Invocation {
         input.clone_into(&mut self.input);
         self
     }
@@ -59,13 +60,13 @@ impl Run {
     /// Waits until it has ended.
     pub(super) async fn output(mut self) -> Output {
         self.command.stderr(Stdio::piped());
-        let ended = timeout(DEADLINE, self.start().await.wait_with_output()).await;
-        let output = ended.unwrap_or_else(|_| panic!("does not end: {:?}", self.command.as_std()));
+        let result = timeout(DEADLINE, self.start().await.wait_with_output()).await;
+        let output = result.unwrap_or_else(|_| panic!("does not end: {:?}", self.command.as_std()));
         output.unwrap()
     }
 
     /// Waits until it has ended without an error.
-    pub(super) async fn succeed(self) {
+    pub(super) async fn assert_success(self) {
         let output = self.output().await;
         assert!(output.status.success(), "{output:?}");
     }
@@ -80,19 +81,19 @@ impl Run {
     pub(super) async fn json(self) -> Value {
         let command = format!("{:?}", self.command.as_std());
         let text = self.text().await;
-        let of_a_line = || {
+        let json = serde_json::from_str(&text).ok().or_else(|| {
             text.lines()
                 .find_map(|line| serde_json::from_str(line).ok())
-        };
-        let json = serde_json::from_str(&text).ok().or_else(of_a_line);
+        });
         json.unwrap_or_else(|| panic!("prints no JSON: {command}\n{text}"))
     }
 
     /// Whether it writes this text to standard error. It is killed as soon as it has.
-    pub(super) async fn logs(mut self, text: &str) -> bool {
+    pub(super) async fn stderr_contains(mut self, text: &str) -> bool {
         self.command.stderr(Stdio::piped());
         let mut child = self.start().await;
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+
         let search = async {
             while let Some(line) = lines.next_line().await.unwrap() {
                 if line.contains(text) {
@@ -101,17 +102,19 @@ impl Run {
             }
             false
         };
+
         let is_found = timeout(DEADLINE, search).await.unwrap_or(false);
         child.kill().await.unwrap();
         is_found
     }
 
     /// The first line of a command that keeps running, as JSON.
-    pub(super) async fn first_json(mut self) -> (Value, Child) {
+    pub(super) async fn first_json_line(mut self) -> (Value, Child) {
         let mut child = self.start().await;
         let mut stdout = BufReader::new(child.stdout.as_mut().unwrap());
         let mut line = String::new();
         let read = timeout(DEADLINE, stdout.read_line(&mut line)).await;
+
         let json = read.ok().and_then(|_| serde_json::from_str(&line).ok());
         (
             json.unwrap_or_else(|| panic!("prints no JSON: {:?}\n{line}", self.command.as_std())),

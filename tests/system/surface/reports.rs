@@ -5,72 +5,86 @@ use quorate_surface::{Entries, Kind, check};
 use serde_json::json;
 
 use super::fields;
-use super::servers::{Node, WITH_ARCHIVE};
+use super::servers::{ARCHIVE_FLAG, Node};
 
 /// The route of a report, and the command that prints it. Entries omit the query, and arguments
 /// from the first quoted one on.
-type Report = (&'static str, &'static str);
+struct Report {
+    route: &'static str,
+    command: &'static str,
+}
 
-const STATUS: Report = ("/v1/cluster", "status");
-const AUTOPILOT: Report = ("/v1/cluster/autopilot", "cluster autopilot");
-const HISTORY: Report = (
-    "/v1/history?prefix=&values&limit=5",
-    "history '' --prefix --diff --limit 5",
-);
+const STATUS: Report = Report {
+    route: "/v1/cluster",
+    command: "status",
+};
+const AUTOPILOT: Report = Report {
+    route: "/v1/cluster/autopilot",
+    command: "cluster autopilot",
+};
+const HISTORY: Report = Report {
+    route: "/v1/history?prefix=&values&limit=5",
+    command: "history '' --prefix --diff --limit 5",
+};
 
-/// The fields of a report, once it has the awaited ones. Keeps writing meanwhile if `is_busy`.
-async fn observe(
+/// The fields of a report, once it has the awaited ones. Keeps writing meanwhile if `should_write`.
+async fn collect_report_fields(
     node: &Node,
-    (route, command): Report,
-    awaited: &[&str],
-    is_busy: bool,
+    report: Report,
+    required: &[&str],
+    should_write: bool,
 ) -> Entries {
-    let write = async || {
-        if is_busy {
+    let Report { route, command } = report;
+    let maybe_write = async || {
+        if should_write {
             node.put("busy/key", "value").await;
         }
     };
-    let ask = async || {
-        write().await;
-        node.server.json(route).await
-    };
-    let run = async || {
-        write().await;
-        Ok(node.client(&format!("{command} -w json")).json().await)
-    };
+
     let path = route.split('?').next().unwrap();
+    let mut entries = fields::wait_for_fields(&format!("GET {path}"), required, async || {
+        maybe_write().await;
+        node.server.json(route).await
+    })
+    .await;
+
     let name = command.split(" '").next().unwrap();
-    let mut entries = fields::once_there(&format!("GET {path}"), awaited, ask).await;
-    entries.extend(fields::once_there(name, awaited, run).await);
+    let command_entries = fields::wait_for_fields(name, required, async || {
+        maybe_write().await;
+        Ok(node.client(&format!("{command} -w json")).json().await)
+    })
+    .await;
+    entries.extend(command_entries);
     entries
 }
 
 /// A cluster whose learner has been killed.
-async fn with_dead_learner(flags: &str) -> Node {
+async fn start_with_dead_learner(flags: &str) -> Node {
     let node = Node::start(flags).await;
-    drop(node.learner().await);
+    drop(node.start_learner().await);
     node
 }
 
-async fn with_everything_wrong() -> Entries {
+async fn unhealthy_cluster_fields() -> Entries {
     let flags = "--reap-after 1h --backup-dir {dir} --backup-interval 4s --backup-command false";
-    let node = with_dead_learner(flags).await;
+    let node = start_with_dead_learner(flags).await;
     // A node measures only while somebody watches.
-    let _watching = node
+    let _event_stream = node
         .server
         .http
         .get(node.server.url("/v1/cluster/events"))
         .send()
         .await
         .unwrap();
-    let lasting = [
+
+    let persistent_fields = [
         ".members[].node.backup_failure",
         ".problems[].unreachable",
         ".timeline[].member",
     ];
-    let mut entries = observe(&node, STATUS, &lasting, false).await;
+    let mut entries = collect_report_fields(&node, STATUS, &persistent_fields, false).await;
     entries.extend(
-        observe(
+        collect_report_fields(
             &node,
             STATUS,
             &[".busiest[].prefix", ".members[].load.writes_per_s"],
@@ -78,37 +92,47 @@ async fn with_everything_wrong() -> Entries {
         )
         .await,
     );
+
     node.raise_alarm().await;
-    entries.extend(observe(&node, STATUS, &[".alarms[].kind"], false).await);
-    entries.extend(observe(&node, AUTOPILOT, &[".members[].next.in_ms"], false).await);
+    entries.extend(collect_report_fields(&node, STATUS, &[".alarms[].kind"], false).await);
+    entries
+        .extend(collect_report_fields(&node, AUTOPILOT, &[".members[].next.in_ms"], false).await);
     entries
 }
 
-async fn of_autopilot(flags: &str, awaited: &str) -> Entries {
-    observe(
-        &with_dead_learner(flags).await,
+async fn autopilot_fields(flags: &str, required: &str) -> Entries {
+    collect_report_fields(
+        &start_with_dead_learner(flags).await,
         AUTOPILOT,
-        &[awaited],
+        &[required],
         false,
     )
     .await
 }
 
-async fn of_archive_and_standby() -> Entries {
-    let primary = Node::start(WITH_ARCHIVE).await;
-    let mut entries = observe(
+async fn archive_and_standby_fields() -> Entries {
+    let primary = Node::start(ARCHIVE_FLAG).await;
+    let mut entries = collect_report_fields(
         &primary,
         STATUS,
         &[".archive.timelines[].ranges[].first"],
         false,
     )
     .await;
-    entries.extend(observe(&primary.standby().await, STATUS, &[".standby.state"], false).await);
+    entries.extend(
+        collect_report_fields(
+            &primary.start_standby().await,
+            STATUS,
+            &[".standby.state"],
+            false,
+        )
+        .await,
+    );
     entries
 }
 
 /// A history of six revisions, one more than a page, with every kind of author.
-async fn of_history() -> Entries {
+async fn history_fields() -> Entries {
     let node = Node::start("--bcrypt-cost 4").await;
     for _ in 0..3 {
         let put = json!({"key": "/w==", "value": fields::long_value()});
@@ -120,6 +144,7 @@ async fn of_history() -> Entries {
         let response = post.header("x-forwarded-for", "192.0.2.1").send().await;
         response.unwrap().error_for_status().unwrap();
     }
+
     for command in [
         "put expiring 1 --ttl 5s",
         "user add root:secret",
@@ -129,21 +154,22 @@ async fn of_history() -> Entries {
         "put a 1 --user root:secret",
         "auth disable --user root:secret",
     ] {
-        node.client(command).succeed().await;
+        node.client(command).assert_success().await;
     }
-    observe(&node, HISTORY, &[".revisions[].author.lease"], false).await
+
+    collect_report_fields(&node, HISTORY, &[".revisions[].author.lease"], false).await
 }
 
 #[tokio::test]
-async fn fields_of_reports_remain() {
+async fn report_fields_match_the_listing() {
     // Together, because they mostly wait until the learner counts as dead.
-    let (mut entries, kept, removed, copies, history) = tokio::join!(
-        Box::pin(with_everything_wrong()),
-        Box::pin(of_autopilot("--reap-after 0", ".members[].next.why")),
-        Box::pin(of_autopilot("--reap-after 5s", ".decisions[].action")),
-        Box::pin(of_archive_and_standby()),
-        Box::pin(of_history()),
+    let (mut entries, kept, removed, replication, history) = tokio::join!(
+        Box::pin(unhealthy_cluster_fields()),
+        Box::pin(autopilot_fields("--reap-after 0", ".members[].next.why")),
+        Box::pin(autopilot_fields("--reap-after 5s", ".decisions[].action")),
+        Box::pin(archive_and_standby_fields()),
+        Box::pin(history_fields()),
     );
-    entries.extend([kept, removed, copies, history].into_iter().flatten());
+    entries.extend([kept, removed, replication, history].into_iter().flatten());
     check(Kind::ReportFields, &entries).unwrap();
 }

@@ -162,54 +162,64 @@ pub(super) const WEB: Requests = &[
 ];
 
 #[derive(Default)]
-struct Observer {
+struct RouteCollector {
     routes: Entries,
     fields: Entries,
     /// The fields of earlier responses that are texts or numbers.
-    known: Vec<(String, String)>,
+    placeholders: Vec<(String, String)>,
 }
 
-impl Observer {
+impl RouteCollector {
     async fn send_all(&mut self, server: &Server, requests: Requests) {
         for &request in requests {
             let (line, headers) = request.split_once('\n').unwrap_or((request, ""));
             let mut words = line.splitn(3, ' ');
             let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());
             let body = &body.replace("{long}", &fields::long_value());
-            let response = send(server, method, &self.filled_in(target), headers, body).await;
+            let response = send(
+                server,
+                method,
+                &self.expand_placeholders(target),
+                headers,
+                body,
+            )
+            .await;
+
             let name = &server.process.name;
             let status = response.status().as_u16();
             self.routes
                 .insert(format!("{name} {method} {target} -> {status}"));
+
             let path = target.split('?').next().unwrap_or_default();
             // How a document is worded is not promised.
             if path == "/openapi.json" {
                 continue;
             }
+
             let source = format!("{name} {method} {path} -> {status}");
-            let json = json_of(response).await;
+            let json = read_json_body(response).await;
             // The fields of the cluster report depend on the cluster's state. `reports` waits for
             // each of them.
             if path != "/v1/cluster" {
-                self.fields.extend(fields::of(&source, &json));
+                self.fields.extend(fields::collect(&source, &json));
             }
-            self.remember(&json);
+            self.record_placeholders(&json);
         }
     }
 
-    fn remember(&mut self, json: &Value) {
+    fn record_placeholders(&mut self, json: &Value) {
         for (name, value) in json.as_object().into_iter().flatten() {
             let text = match value {
                 Value::String(text) => text.clone(),
                 Value::Number(number) => number.to_string(),
                 _ => continue,
             };
-            self.known.push((format!("{{{name}}}"), text));
+            self.placeholders.push((format!("{{{name}}}"), text));
         }
     }
 
     /// The fields in the events of a watch, up to the first deletion in [`REST`].
-    async fn watch(&mut self, server: &Server) {
+    async fn collect_watch_fields(&mut self, server: &Server) {
         let mut response = send(server, "GET", "/v1/kv/?prefix=&watch&prev&rev=1", "", "").await;
         let mut received = Vec::new();
         loop {
@@ -220,6 +230,7 @@ impl Observer {
                     .unwrap()
                     .expect("a watch does not end"),
             );
+
             while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
                 let line = Vec::from_iter(received.drain(..=end));
                 let Some(data) = line.strip_prefix(b"data:") else {
@@ -227,7 +238,7 @@ impl Observer {
                 };
                 let event: Value = serde_json::from_slice(data).unwrap();
                 self.fields
-                    .extend(fields::of("node GET /v1/kv/?watch -> 200", &event));
+                    .extend(fields::collect("node GET /v1/kv/?watch -> 200", &event));
                 if event["type"] == "delete" {
                     return;
                 }
@@ -235,28 +246,30 @@ impl Observer {
         }
     }
 
-    fn filled_in(&self, target: &str) -> String {
-        let newest_first = self.known.iter().rev();
+    fn expand_placeholders(&self, target: &str) -> String {
+        let newest_first = self.placeholders.iter().rev();
         newest_first.fold(target.to_owned(), |target, (name, value)| {
             target.replace(name, value)
         })
     }
 
     /// For a route whose response is complete only after some time.
-    async fn get_once_there(&mut self, server: &Server, path: &str, awaited: &[&str]) {
+    async fn poll_until_complete(&mut self, server: &Server, path: &str, required: &[&str]) {
         let route = format!("{} GET {path} -> 200", server.process.name);
-        self.fields
-            .extend(fields::once_there(&route, awaited, async || server.json(path).await).await);
+        self.fields.extend(
+            fields::wait_for_fields(&route, required, async || server.json(path).await).await,
+        );
         self.routes.insert(route);
     }
 }
 
 async fn send(server: &Server, method: &str, target: &str, headers: &str, body: &str) -> Response {
-    let kind = if body.starts_with('{') {
+    let content_type = if body.starts_with('{') {
         "application/json"
     } else {
         "application/x-www-form-urlencoded"
     };
+
     eventually(target, || async {
         let mut request = server
             .http
@@ -265,8 +278,9 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
             request = request.header(name, value);
         }
         let request = request
-            .header(header::CONTENT_TYPE, kind)
+            .header(header::CONTENT_TYPE, content_type)
             .body(body.to_owned());
+
         let response = request.send().await.unwrap();
         // A server on an overloaded machine rightly says that it is not ready.
         if method == "GET" && response.status() == StatusCode::SERVICE_UNAVAILABLE {
@@ -280,9 +294,11 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
 
 /// Null if the response is something else. Its body is not read then, because it may be a stream
 /// without end.
-async fn json_of(response: Response) -> Value {
-    let kind = response.headers().get(header::CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
+async fn read_json_body(response: Response) -> Value {
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    if content_type
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/json"))
+    {
         response.json().await.unwrap_or_default()
     } else {
         Value::Null
@@ -290,49 +306,53 @@ async fn json_of(response: Response) -> Value {
 }
 
 #[tokio::test]
-async fn routes_and_their_fields_remain() {
+async fn routes_and_their_fields_match_the_listing() {
     let node = Node::start("").await;
-    let mut observer = Observer::default();
+    let mut collector = RouteCollector::default();
     for requests in [REST, GATEWAY, PROBES, CONSOLE] {
-        observer.send_all(&node.server, requests).await;
+        collector.send_all(&node.server, requests).await;
     }
-    observer
-        .get_once_there(&node.server, "/v1/cluster/revisions", &["[].revision"])
+    collector
+        .poll_until_complete(&node.server, "/v1/cluster/revisions", &["[].revision"])
         .await;
-    observer.watch(&node.server).await;
+    collector.collect_watch_fields(&node.server).await;
+
     // A node counts requests only while its usage is being polled, so each poll needs a new
     // request.
-    let usage = async || {
+    let fetch_usage = async || {
         send(&node.server, "GET", "/v1/kv/b/c", "", "").await;
         node.server.json("/v1/cluster/usage").await
     };
     let route = format!("{} GET /v1/cluster/usage -> 200", node.server.process.name);
-    let awaited = [
+    let required = [
         ".users[].name",
         ".addresses[].name",
         ".prefixes[].name",
         ".largest[].prefix",
     ];
-    observer
+    collector
         .fields
-        .extend(fields::once_there(&route, &awaited, usage).await);
-    observer.routes.extend(rpc::methods(&node.server).await);
-    observer
-        .routes
-        .extend(rpc::gateway_paths(&node.server).await);
+        .extend(fields::wait_for_fields(&route, &required, fetch_usage).await);
 
-    let (web, balancer) = node.web_and_balancer().await;
-    observer.send_all(&web, WEB).await;
-    let awaited = [
+    collector
+        .routes
+        .extend(rpc::served_methods(&node.server).await);
+    collector
+        .routes
+        .extend(rpc::served_gateway_paths(&node.server).await);
+
+    let (web, balancer) = node.start_web_and_balancer().await;
+    collector.send_all(&web, WEB).await;
+    let required = [
         ".pools[].route",
         ".pools[].backends[].last_check.good",
         ".pools[].rejected_announcements.causes[].reason",
     ];
-    observer
-        .get_once_there(&balancer, "/stats.json", &awaited)
+    collector
+        .poll_until_complete(&balancer, "/stats.json", &required)
         .await;
-    observer.send_all(&balancer, BALANCER).await;
+    collector.send_all(&balancer, BALANCER).await;
 
-    check(Kind::Routes, &observer.routes).unwrap();
-    check(Kind::RouteFields, &observer.fields).unwrap();
+    check(Kind::Routes, &collector.routes).unwrap();
+    check(Kind::RouteFields, &collector.fields).unwrap();
 }

@@ -11,61 +11,71 @@ use tokio::net::TcpStream;
 
 use super::servers::Server;
 
-const HEALTH: [&str; 2] = [
+const HEALTH_METHODS: [&str; 2] = [
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/Watch",
 ];
 /// A frame of gRPC with one byte, which is no message.
-const INVALID: &[u8] = &[0, 0, 0, 0, 1, 0xff];
-const UNIMPLEMENTED: &str = "12";
+const INVALID_FRAME: &[u8] = &[0, 0, 0, 0, 1, 0xff];
+const STATUS_UNIMPLEMENTED: &str = "12";
 
-pub(super) async fn methods(node: &Server) -> Entries {
+pub(super) async fn served_methods(node: &Server) -> Entries {
     let mut entries = Entries::new();
-    for path in Method::ALL.iter().map(|method| method.path()).chain(HEALTH) {
-        if serves_method(node, path).await {
+    for path in Method::ALL
+        .iter()
+        .map(|method| method.path())
+        .chain(HEALTH_METHODS)
+    {
+        if is_method_served(node, path).await {
             entries.insert(format!("node gRPC {path}"));
         }
     }
+
     assert!(
-        !serves_method(node, "/etcdserverpb.KV/Missing").await,
+        !is_method_served(node, "/etcdserverpb.KV/Missing").await,
         "any method seems to exist"
     );
     entries
 }
 
-async fn serves_method(node: &Server, path: &str) -> bool {
+async fn is_method_served(node: &Server, path: &str) -> bool {
     let stream = TcpStream::connect(&node.address).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
+
     let request = Request::post(node.url(path)).header("content-type", "application/grpc");
     let mut client = client.ready().await.unwrap();
     let (response, mut body) = client
         .send_request(request.body(()).unwrap(), false)
         .unwrap();
-    body.send_data(Bytes::from_static(INVALID), true).unwrap();
+    body.send_data(Bytes::from_static(INVALID_FRAME), true)
+        .unwrap();
+
     let response = response.await.unwrap();
     // A stream has its status at the end.
     let status = response.headers().get("grpc-status");
-    response.status() == StatusCode::OK && status.is_none_or(|status| status != UNIMPLEMENTED)
+    response.status() == StatusCode::OK
+        && status.is_none_or(|status| status != STATUS_UNIMPLEMENTED)
 }
 
-pub(super) async fn gateway_paths(node: &Server) -> Entries {
+pub(super) async fn served_gateway_paths(node: &Server) -> Entries {
     let mut entries = Entries::new();
     for path in Method::ALL.iter().flat_map(|method| method.gateway_paths()) {
         for path in [format!("/v3/{path}"), format!("/v3beta/{path}")] {
-            if serves_path(node, &path).await {
+            if is_path_served(node, &path).await {
                 entries.insert(format!("node gateway {path}"));
             }
         }
     }
+
     assert!(
-        !serves_path(node, "/v3/kv/missing").await,
+        !is_path_served(node, "/v3/kv/missing").await,
         "any path seems to exist"
     );
     entries
 }
 
-async fn serves_path(node: &Server, path: &str) -> bool {
+async fn is_path_served(node: &Server, path: &str) -> bool {
     let response = node.http.post(node.url(path)).body("invalid").send().await;
     // A stream may have begun its response before it reads a request.
     matches!(

@@ -8,7 +8,7 @@ use reqwest::{Client, Response, redirect::Policy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::program::{self, Run};
+use super::program::{self, Invocation};
 
 /// An address at which nothing listens yet.
 pub(super) fn free_address() -> String {
@@ -16,7 +16,7 @@ pub(super) fn free_address() -> String {
 }
 
 /// The flag that gives a node an archive in its folder.
-pub(super) const WITH_ARCHIVE: &str = "--archive file://{dir}/archive";
+pub(super) const ARCHIVE_FLAG: &str = "--archive file://{dir}/archive";
 
 /// A process that serves HTTP.
 pub(super) struct Server {
@@ -26,20 +26,21 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts `quorate WORDS`, and waits until it is ready at `address`.
-    async fn start(dir: &Path, address: String, words: &str) -> Server {
-        let words = shlex::split(words).unwrap();
+    /// Starts `quorate ARGS`, and waits until it is ready at `address`.
+    async fn start(dir: &Path, address: String, args: &str) -> Server {
+        let args = shlex::split(args).unwrap();
         let http = Client::builder().no_proxy().redirect(Policy::none());
         let mut server = Server {
-            process: Process::start_program(&program::path(), &words[0].clone(), dir, words),
+            process: Process::start_program(&program::path(), &args[0].clone(), dir, args),
             http: http.timeout(DEADLINE).build().unwrap(),
             address,
         };
+
         let url = server.url("/readyz?exclude=standby");
         eventually(&url, || {
             server.process.check();
             let response = server.http.get(&url).send();
-            async { success(response.await).map(drop) }
+            async { require_success(response.await).map(drop) }
         })
         .await;
         server
@@ -50,7 +51,7 @@ impl Server {
     }
 
     pub(super) async fn text(&self, target: &str) -> Result<String, String> {
-        let response = success(self.http.get(self.url(target)).send().await)?;
+        let response = require_success(self.http.get(self.url(target)).send().await)?;
         response.text().await.map_err(|error| error.to_string())
     }
 
@@ -59,7 +60,7 @@ impl Server {
     }
 }
 
-fn success(response: reqwest::Result<Response>) -> Result<Response, String> {
+fn require_success(response: reqwest::Result<Response>) -> Result<Response, String> {
     let response = response.and_then(Response::error_for_status);
     response.map_err(|error| format!("{error:?}"))
 }
@@ -67,7 +68,7 @@ fn success(response: reqwest::Result<Response>) -> Result<Response, String> {
 /// A node, with a folder for its files and those of the test.
 pub(super) struct Node {
     pub(super) server: Server,
-    peer: String,
+    peer_address: String,
     // The last field, because the process must end before its data are deleted.
     dir: TempDir,
 }
@@ -77,14 +78,18 @@ impl Node {
     pub(super) async fn start(flags: &str) -> Node {
         let dir = tempfile::tempdir().unwrap();
         let client = free_address();
-        let peer = free_address();
-        let words = format!(
-            "node --data-dir {{dir}}/data --listen-client-urls http://{client} --listen-peer-urls http://{peer} \
+        let peer_address = free_address();
+        let args = format!(
+            "node --data-dir {{dir}}/data --listen-client-urls http://{client} --listen-peer-urls http://{peer_address} \
              --min-voters 1 --max-voters 1 --request-timeout 60000 {flags}"
         );
-        let words = words.replace("{dir}", dir.path().to_str().unwrap());
-        let server = Server::start(dir.path(), client, &words).await;
-        Node { server, peer, dir }
+        let args = args.replace("{dir}", dir.path().to_str().unwrap());
+        let server = Server::start(dir.path(), client, &args).await;
+        Node {
+            server,
+            peer_address,
+            dir,
+        }
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -92,16 +97,16 @@ impl Node {
     }
 
     /// A command of the client, for this node.
-    pub(super) fn client(&self, words: &str) -> Run {
-        self.client_as(&program::path(), words)
+    pub(super) fn client(&self, args: &str) -> Invocation {
+        self.client_with_program(&program::path(), args)
     }
 
     /// A client command for this node that runs `program`, such as a link to the binary.
-    pub(super) fn client_as(&self, program: &Path, words: &str) -> Run {
-        Run::of(program, self.dir(), words)
-            .variable("ETCDCTL_ENDPOINTS", &self.server.address)
-            .variable("ETCDCTL_DIAL_TIMEOUT", "60s")
-            .variable("ETCDCTL_COMMAND_TIMEOUT", "60s")
+    pub(super) fn client_with_program(&self, program: &Path, args: &str) -> Invocation {
+        Invocation::new(program, self.dir(), args)
+            .env("ETCDCTL_ENDPOINTS", &self.server.address)
+            .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
     }
 
     pub(super) async fn put(&self, key: &str, value: &str) {
@@ -109,7 +114,7 @@ impl Node {
             .server
             .http
             .put(self.server.url(&format!("/v1/kv/{key}")));
-        success(put.body(value.to_owned()).send().await).unwrap();
+        require_success(put.body(value.to_owned()).send().await).unwrap();
     }
 
     /// Raises the alarm NOSPACE. Nothing can be written afterwards.
@@ -120,58 +125,62 @@ impl Node {
             .server
             .http
             .post(self.server.url("/v3/maintenance/alarm"));
-        success(post.json(&alarm).send().await).unwrap();
+        require_success(post.json(&alarm).send().await).unwrap();
     }
 
     /// Starts another node, which stays a learner. Dropping it kills it.
-    pub(super) async fn learner(&self) -> Node {
-        Node::start(&format!("--name learner --join {}", self.peer)).await
+    pub(super) async fn start_learner(&self) -> Node {
+        Node::start(&format!("--name learner --join {}", self.peer_address)).await
     }
 
-    /// The URL of the archive from [`WITH_ARCHIVE`], once it can be restored.
-    pub(super) async fn archive(&self) -> String {
-        let is_complete =
-            |archive: &Value| archive["backup_unix_ms"].is_u64() && archive["revision"].is_i64();
-        self.reports("archive", is_complete).await;
+    /// The URL of the archive from [`ARCHIVE_FLAG`], once it can be restored.
+    pub(super) async fn wait_for_archive(&self) -> String {
+        self.wait_for_report("archive", |archive| {
+            archive["backup_unix_ms"].is_u64() && archive["revision"].is_i64()
+        })
+        .await;
         format!("file://{}/archive", self.dir().display())
     }
 
     /// Starts another cluster, and waits until it follows this one.
-    pub(super) async fn standby(&self) -> Node {
+    pub(super) async fn start_standby(&self) -> Node {
         let standby = Node::start(&format!("--standby-of {}", self.server.url(""))).await;
         standby
-            .reports("standby", |report| report["state"] == "following")
+            .wait_for_report("standby", |report| report["state"] == "following")
             .await;
         standby
     }
 
     /// Waits until a field of the report about the cluster meets a condition.
-    async fn reports(&self, field: &str, is_met: impl Fn(&Value) -> bool) {
+    async fn wait_for_report(&self, field: &str, condition: impl Fn(&Value) -> bool) {
         eventually(field, || async {
             let report = &self.server.json("/v1/cluster").await?[field];
-            is_met(report)
-                .then_some(())
-                .ok_or_else(|| report.to_string())
+            if condition(report) {
+                Ok(())
+            } else {
+                Err(report.to_string())
+            }
         })
         .await;
     }
 
     /// Starts a web app, and a balancer that knows it twice: as the web app, and as a service with
     /// a path. The address of the balancer is that of its statistics.
-    pub(super) async fn web_and_balancer(&self) -> (Server, Server) {
+    pub(super) async fn start_web_and_balancer(&self) -> (Server, Server) {
         let [web, kv, http, stats] = [(); 4].map(|()| free_address());
         let node = &self.server.address;
         let service =
             json!({"address": format!("http://{web}"), "host": "any", "path": ["/extra"]});
         self.put("services/extra/1", &service.to_string()).await;
         self.put("services/extra/rejected", "invalid").await;
-        let of_web =
+
+        let web_args =
             format!("web --listen {web} --endpoints {node} --console http://{node}/console/");
-        let of_balancer = format!(
+        let balancer_args = format!(
             "balancer --seed {node} --web-seed {web} --web-routes --check-timeout 60s \
              --listen-client {kv} --listen-http {http} --listen-stats {stats}"
         );
-        let web = Server::start(self.dir(), web, &of_web).await;
-        (web, Server::start(self.dir(), stats, &of_balancer).await)
+        let web = Server::start(self.dir(), web, &web_args).await;
+        (web, Server::start(self.dir(), stats, &balancer_args).await)
     }
 }

@@ -13,7 +13,7 @@ use super::servers::{Node, free_address};
 const WRITE_ENVIRONMENT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;
 
 /// Settings of traces, after `OTEL_`.
-const OF_TRACES: [&str; 13] = [
+const TRACE_SETTINGS: [&str; 13] = [
     "ATTRIBUTE_COUNT_LIMIT",
     "ATTRIBUTE_VALUE_LENGTH_LIMIT",
     "BSP_EXPORT_TIMEOUT",
@@ -29,7 +29,7 @@ const OF_TRACES: [&str; 13] = [
     "TRACES_SAMPLER_ARG",
 ];
 /// Settings of their exporter, after `OTEL_EXPORTER_OTLP_` or `OTEL_EXPORTER_OTLP_TRACES_`.
-const OF_EXPORTER: [&str; 8] = [
+const EXPORTER_SETTINGS: [&str; 8] = [
     "CERTIFICATE",
     "CLIENT_CERTIFICATE",
     "CLIENT_KEY",
@@ -41,7 +41,7 @@ const OF_EXPORTER: [&str; 8] = [
 ];
 
 /// The variables that are set for the commands of `lock`, `watch` and `--backup-command`.
-async fn set_for_commands(node: &Node) -> Entries {
+async fn child_process_variables(node: &Node) -> Entries {
     fs::write(node.dir().join("script"), WRITE_ENVIRONMENT).unwrap();
     node.put("a", "1").await;
     let _lock = node.client("lock name -- sh script lock").start().await;
@@ -49,48 +49,49 @@ async fn set_for_commands(node: &Node) -> Entries {
         .client("watch a --rev 1 -- sh script watch")
         .start()
         .await;
+
     let mut entries = Entries::new();
     for command in ["lock", "watch", "backup"] {
-        let read = || async {
+        let environment = eventually(&format!("the command of {command}"), || async {
             fs::read_to_string(node.dir().join(command)).map_err(|error| error.to_string())
-        };
-        let environment = eventually(&format!("the command of {command}"), read).await;
+        })
+        .await;
+
         let names = environment
             .lines()
             .filter_map(|line| Some(line.split_once('=')?.0));
-        // The others are inherited.
-        let is_own = |name: &&str| {
-            name.contains(&format!("_{}", command.to_uppercase()))
+        for name in names {
+            // The others are inherited.
+            if name.contains(&format!("_{}", command.to_uppercase()))
                 && std::env::var_os(name).is_none()
-        };
-        entries.extend(
-            names
-                .filter(is_own)
-                .map(|name| format!("{name} is set for the command of {command}")),
-        );
+            {
+                entries.insert(format!("{name} is set for the command of {command}"));
+            }
+        }
     }
     entries
 }
 
 /// Servers log where they send traces. They end afterwards, because their port is in use.
-async fn for_traces(node: &Node) -> Entries {
-    let used = &node.server.address;
+async fn trace_endpoint_variables(node: &Node) -> Entries {
+    let occupied = &node.server.address;
     let free = free_address();
+
     let mut entries = Entries::new();
     for (server, flags) in [
         (
             "node",
             format!(
-                "--data-dir other --listen-client-urls http://{used} --listen-peer-urls http://{free}"
+                "--data-dir other --listen-client-urls http://{occupied} --listen-peer-urls http://{free}"
             ),
         ),
         (
             "balancer",
             format!(
-                "--seed {used} --listen-client {used} --listen-http {used} --listen-stats {used}"
+                "--seed {occupied} --listen-client {occupied} --listen-http {occupied} --listen-stats {occupied}"
             ),
         ),
-        ("web", format!("--endpoints {used} --listen {used}")),
+        ("web", format!("--endpoints {occupied} --listen {occupied}")),
     ] {
         for endpoint in [
             "OTEL_EXPORTER_OTLP_ENDPOINT",
@@ -98,34 +99,41 @@ async fn for_traces(node: &Node) -> Entries {
         ] {
             let url = format!("http://{free}/collector");
             let variables = [(endpoint, url.as_str()), ("OTEL_SERVICE_NAME", "observed")];
-            let run = node.client(&format!("{server} {flags}"));
-            let run = variables
+            let invocation = node.client(&format!("{server} {flags}"));
+            let invocation = variables
                 .iter()
-                .fold(run, |run, (name, value)| run.variable(name, value));
-            let log = run.text().await;
-            let read = variables.iter().filter(|(_, value)| log.contains(value));
-            entries.extend(read.map(|(name, _)| format!("{name} is read by {server}")));
+                .fold(invocation, |invocation, (name, value)| {
+                    invocation.env(name, value)
+                });
+
+            let log = invocation.text().await;
+            let logged = variables.iter().filter(|(_, value)| log.contains(value));
+            entries.extend(logged.map(|(name, _)| format!("{name} is read by {server}")));
         }
     }
     entries
 }
 
 /// A server complains of an invalid setting of traces. All servers read them with the same code.
-async fn for_settings_of_traces(node: &Node) -> Entries {
-    let used = &node.server.address;
-    let mut settings = Vec::from(OF_TRACES.map(|setting| ("OTEL_", setting)));
+async fn trace_setting_variables(node: &Node) -> Entries {
+    let occupied = &node.server.address;
+    let mut settings = Vec::from(TRACE_SETTINGS.map(|setting| ("OTEL_", setting)));
     for prefix in ["OTEL_EXPORTER_OTLP_", "OTEL_EXPORTER_OTLP_TRACES_"] {
-        settings.extend(OF_EXPORTER.map(|setting| (prefix, setting)));
+        settings.extend(EXPORTER_SETTINGS.map(|setting| (prefix, setting)));
     }
+
     let mut entries = Entries::new();
     for (prefix, setting) in settings {
         let name = format!("{prefix}{setting}");
-        let run = node
-            .client(&format!("web --endpoints {used} --listen {used}"))
-            .variable("OTEL_EXPORTER_OTLP_ENDPOINT", &format!("https://{used}"))
-            .variable("OTEL_TRACES_SAMPLER", "traceidratio");
-        if run
-            .variable(&name, "invalid")
+        let invocation = node
+            .client(&format!("web --endpoints {occupied} --listen {occupied}"))
+            .env(
+                "OTEL_EXPORTER_OTLP_ENDPOINT",
+                &format!("https://{occupied}"),
+            )
+            .env("OTEL_TRACES_SAMPLER", "traceidratio");
+        if invocation
+            .env(&name, "invalid")
             .text()
             .await
             .contains(setting)
@@ -137,32 +145,37 @@ async fn for_settings_of_traces(node: &Node) -> Entries {
 }
 
 /// Other variables that are seen by the complaint about an invalid value.
-async fn with_complaints(node: &Node) -> Entries {
+async fn validated_variables(node: &Node) -> Entries {
     const INVALID: &str = "an-invalid-value";
     fs::write(
         node.dir().join("encrypted"),
         "age-encryption.org/v1\n-> X25519 recipient\n",
     )
     .unwrap();
-    let of_node = format!(
+    let node_args = format!(
         "--data-dir limited --listen-client-urls http://{} --listen-peer-urls http://{}",
         free_address(),
         free_address()
     );
-    let with_tls = format!("a --endpoints https://{}", node.server.address);
+    let tls_args = format!("a --endpoints https://{}", node.server.address);
+
     let mut entries = Entries::new();
-    for (name, command, arguments, complaint) in [
+    for (name, command, arguments, expected_error) in [
         (
             "QUORATE_IDENTITY",
             "snapshot status",
             "encrypted",
             "No such file",
         ),
-        ("QUORATE_READ_MEMORY_BYTES", "node", &of_node, INVALID),
-        ("SSL_CERT_FILE", "get", &with_tls, INVALID),
+        ("QUORATE_READ_MEMORY_BYTES", "node", &node_args, INVALID),
+        ("SSL_CERT_FILE", "get", &tls_args, INVALID),
     ] {
-        let run = node.client(&format!("{command} {arguments}"));
-        if run.variable(name, INVALID).logs(complaint).await {
+        let invocation = node.client(&format!("{command} {arguments}"));
+        if invocation
+            .env(name, INVALID)
+            .stderr_contains(expected_error)
+            .await
+        {
             entries.insert(format!("{name} is read by {command}"));
         }
     }
@@ -170,27 +183,29 @@ async fn with_complaints(node: &Node) -> Entries {
 }
 
 /// The variables with which another program supervises a node.
-async fn for_supervisors(node: &Node) -> Entries {
-    let start = |data: &str| {
+async fn supervisor_variables(node: &Node) -> Entries {
+    let node_command = |data_dir: &str| {
         let client = free_address();
         let peer = free_address();
         node.client(&format!(
-            "node --data-dir {data} --listen-client-urls http://{client} --listen-peer-urls http://{peer}"
+            "node --data-dir {data_dir} --listen-client-urls http://{client} --listen-peer-urls http://{peer}"
         ))
     };
     let mut entries = Entries::new();
+
     let path = node.dir().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    let mut notifying = start("notifying")
-        .variable("NOTIFY_SOCKET", path.to_str().unwrap())
+    let mut notifying = node_command("notifying")
+        .env("NOTIFY_SOCKET", path.to_str().unwrap())
         .start()
         .await;
     if timeout(DEADLINE, socket.recv(&mut [0; 256])).await.is_ok() {
         entries.insert("NOTIFY_SOCKET is read by node".to_owned());
     }
     notifying.kill().await.unwrap();
-    let mut orphan = start("orphan")
-        .variable("QUORATE_EXIT_WITH_PARENT", "1")
+
+    let mut orphan = node_command("orphan")
+        .env("QUORATE_EXIT_WITH_PARENT", "1")
         .start()
         .await;
     if timeout(DEADLINE, orphan.wait())
@@ -203,7 +218,7 @@ async fn for_supervisors(node: &Node) -> Entries {
 }
 
 /// Servers start the requested number of worker threads before they open their ports.
-async fn for_worker_threads(node: &Node) -> Entries {
+async fn worker_thread_variables(node: &Node) -> Entries {
     const THREADS: usize = 200;
     let mut entries = Entries::new();
     for server in ["node", "balancer"] {
@@ -217,17 +232,19 @@ async fn for_worker_threads(node: &Node) -> Entries {
                 node.server.address
             ),
         };
-        let run = node.client(&format!("{server} {flags}"));
-        let mut child = run
-            .variable("TOKIO_WORKER_THREADS", &THREADS.to_string())
+
+        let invocation = node.client(&format!("{server} {flags}"));
+        let mut child = invocation
+            .env("TOKIO_WORKER_THREADS", &THREADS.to_string())
             .start()
             .await;
-        let connect = || async {
+        eventually(server, || async {
             TcpStream::connect(&client)
                 .await
                 .map_err(|error| error.to_string())
-        };
-        eventually(server, connect).await;
+        })
+        .await;
+
         let threads = fs::read_dir(format!("/proc/{}/task", child.id().unwrap())).unwrap();
         if threads.count() > THREADS {
             entries.insert(format!("TOKIO_WORKER_THREADS is read by {server}"));
@@ -238,24 +255,22 @@ async fn for_worker_threads(node: &Node) -> Entries {
 }
 
 #[tokio::test]
-async fn other_variables_remain() {
+async fn other_variables_match_the_listing() {
     let backups =
         "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
     let node = Node::start(backups).await;
-    let mut entries = set_for_commands(&node).await;
-    entries.extend(for_traces(&node).await);
-    entries.extend(for_settings_of_traces(&node).await);
-    entries.extend(with_complaints(&node).await);
-    entries.extend(for_supervisors(&node).await);
-    entries.extend(for_worker_threads(&node).await);
-    let log = node
-        .client("get a")
-        .variable("RUST_LOG", "debug")
-        .text()
-        .await;
-    entries.extend(
-        log.contains("DEBUG")
-            .then(|| "RUST_LOG is read by get".to_owned()),
-    );
+
+    let mut entries = child_process_variables(&node).await;
+    entries.extend(trace_endpoint_variables(&node).await);
+    entries.extend(trace_setting_variables(&node).await);
+    entries.extend(validated_variables(&node).await);
+    entries.extend(supervisor_variables(&node).await);
+    entries.extend(worker_thread_variables(&node).await);
+
+    let log = node.client("get a").env("RUST_LOG", "debug").text().await;
+    if log.contains("DEBUG") {
+        entries.insert("RUST_LOG is read by get".to_owned());
+    }
+
     check(Kind::OtherVariables, &entries).unwrap();
 }

@@ -7,13 +7,13 @@ use quorate_harness::fixtures::{difference, recorded, unpacked};
 use quorate_harness::{Launcher, eventually};
 use serde_json::{Value, json};
 
-use super::nodes::{DATA_AND_HISTORY, Nodes, peers};
+use super::nodes::{DATA_AND_HISTORY_COMMANDS, UpgradedCluster, reserve_peer_urls};
 
 /// The beginning of the peer addresses in the archives.
 const NETWORK: &str = "127.77.3";
 
-fn prepared(name: &str, dir: &Path, peer_url: &str) -> Nodes {
-    Nodes::prepared(
+fn prepare_cluster(name: &str, dir: &Path, peer_url: &str) -> UpgradedCluster {
+    UpgradedCluster::prepare(
         Launcher::new(1)
             .named(name)
             .in_dir(dir)
@@ -21,26 +21,30 @@ fn prepared(name: &str, dir: &Path, peer_url: &str) -> Nodes {
     )
 }
 
-fn follow(standby: &mut Nodes, primary: &Nodes) {
+fn configure_standby(standby: &mut UpgradedCluster, primary: &UpgradedCluster) {
     standby.cluster.nodes[0].add_flags(["--standby-of", &primary.cluster.endpoints()]);
 }
 
 /// Waits until `quorate status` has these fields.
-async fn reports(nodes: &Nodes, fields: Value) {
+async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
     eventually(&format!("the status {fields}"), || async {
-        let status = nodes.ask(0, &["status", "-w", "json"])?;
-        difference(&fields, &serde_json::from_str(&status).unwrap()).map_or(Ok(()), Err)
+        let status = nodes.run_on(0, &["status", "-w", "json"])?;
+        match difference(&fields, &serde_json::from_str(&status).unwrap()) {
+            Some(mismatch) => Err(mismatch),
+            None => Ok(()),
+        }
     })
     .await;
 }
 
 /// Starts a cluster that must accept no writes, and checks that it has its keys.
-async fn start_read_only(nodes: &mut Nodes, state: &str) {
+async fn start_read_only(nodes: &mut UpgradedCluster, state: &str) {
     nodes.is_standby = true;
     nodes.start(0..1).await;
-    reports(nodes, json!({"standby": {"state": state}})).await;
-    nodes.refuses_clients(0);
-    nodes.answers_as_before(
+    wait_for_status(nodes, json!({"standby": {"state": state}})).await;
+
+    nodes.assert_rejects_clients(0);
+    nodes.assert_recorded_responses(
         0,
         &recorded(&nodes.cluster.dir().join("answers.jsonl")),
         &["get"],
@@ -49,35 +53,39 @@ async fn start_read_only(nodes: &mut Nodes, state: &str) {
 
 /// Waits until the standby has caught up, and promotes it. It must then give the recorded answers
 /// of the primary.
-async fn fail_over(primary: &Nodes, standby: &Nodes, answers: &[Value]) {
-    primary.answers_as_before(0, answers, &DATA_AND_HISTORY);
-    let revision = &answers[0]["answer"]["header"]["revision"];
-    reports(
+async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, responses: &[Value]) {
+    primary.assert_recorded_responses(0, responses, &DATA_AND_HISTORY_COMMANDS);
+    let revision = &responses[0]["answer"]["header"]["revision"];
+    wait_for_status(
         standby,
         json!({"standby": {"state": "following", "revision": revision}}),
     )
     .await;
-    standby.ask(0, &["standby", "promote"]).unwrap();
-    standby.answers_as_before(0, answers, &DATA_AND_HISTORY);
-    standby.ask(0, &["put", "greeting", "promoted"]).unwrap();
-    primary.refuses_clients(0);
+
+    standby.run_on(0, &["standby", "promote"]).unwrap();
+    standby.assert_recorded_responses(0, responses, &DATA_AND_HISTORY_COMMANDS);
+    standby.run_on(0, &["put", "greeting", "promoted"]).unwrap();
+    primary.assert_rejects_clients(0);
 }
 
 /// Unpacks each archive twice. The second time, a node has lost its store, and rebuilds it from its
 /// log.
-fn with_and_without_store(archive: &str, node: &str) -> impl Iterator<Item = tempfile::TempDir> {
-    let without = unpacked(archive)
+fn unpack_with_and_without_store(
+    archive: &str,
+    node: &str,
+) -> impl Iterator<Item = tempfile::TempDir> {
+    let without_store = unpacked(archive)
         .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
-    unpacked(archive).chain(without)
+    unpacked(archive).chain(without_store)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_of_an_earlier_build_follows_and_is_promoted() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
-    for dir in with_and_without_store("following", "west1") {
-        let mut east = prepared("east", dir.path(), &peer_urls[0]);
-        let mut west = prepared("west", dir.path(), &peer_urls[1]);
-        follow(&mut west, &east);
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
+    for dir in unpack_with_and_without_store("following", "west1") {
+        let mut east = prepare_cluster("east", dir.path(), &peer_urls[0]);
+        let mut west = prepare_cluster("west", dir.path(), &peer_urls[1]);
+        configure_standby(&mut west, &east);
         start_read_only(&mut west, "following").await;
         east.start(0..1).await;
         fail_over(&east, &west, &recorded(&dir.path().join("east.jsonl"))).await;
@@ -85,16 +93,18 @@ async fn a_standby_of_an_earlier_build_follows_and_is_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_an_earlier_build_fenced_stays_so_until_it_takes_over_again() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
-    for dir in with_and_without_store("fenced", "east1") {
-        let mut east = prepared("east", dir.path(), &peer_urls[0]);
-        let mut west = prepared("west", dir.path(), &peer_urls[1]);
+async fn primary_fenced_by_an_earlier_build_stays_fenced_until_failback() {
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
+    for dir in unpack_with_and_without_store("fenced", "east1") {
+        let mut east = prepare_cluster("east", dir.path(), &peer_urls[0]);
+        let mut west = prepare_cluster("west", dir.path(), &peer_urls[1]);
+
         // While west is down, only its own data tell east that it has handed over.
         start_read_only(&mut east, "fenced").await;
+
         east.cluster.kill_all();
-        follow(&mut east, &west);
-        follow(&mut west, &east);
+        configure_standby(&mut east, &west);
+        configure_standby(&mut west, &east);
         west.start(0..1).await;
         east.start(0..1).await;
         fail_over(&west, &east, &recorded(&dir.path().join("west.jsonl"))).await;
@@ -102,8 +112,8 @@ async fn a_primary_that_an_earlier_build_fenced_stays_so_until_it_takes_over_aga
 }
 
 /// Starts a new cluster from the end of a timeline.
-async fn restored(url: &str, identity: &str, timeline: &str) -> Nodes {
-    let mut nodes = Nodes::prepared(Launcher::new(1));
+async fn restore_timeline(url: &str, identity: &str, timeline: &str) -> UpgradedCluster {
+    let mut nodes = UpgradedCluster::prepare(Launcher::new(1));
     let data_dir = nodes.cluster.members[0].data_dir.to_str().unwrap();
     let restore = [
         "snapshot",
@@ -115,34 +125,42 @@ async fn restored(url: &str, identity: &str, timeline: &str) -> Nodes {
         "--data-dir",
         data_dir,
     ];
-    nodes.ask(0, &restore).unwrap();
+
+    nodes.run_on(0, &restore).unwrap();
     nodes.start(0..1).await;
     nodes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("archive") {
         let dir = dir.path();
         let url = format!("file://{}", dir.join("archive").display());
         let identity = format!("--identity={}", dir.join("archive.key").display());
-        for (timeline, answers) in [("1", "east.jsonl"), ("2", "west.jsonl")] {
-            let nodes = restored(&url, &identity, timeline).await;
-            nodes.answers_as_before(0, &recorded(&dir.join(answers)), &DATA_AND_HISTORY);
+        for (timeline, responses) in [("1", "east.jsonl"), ("2", "west.jsonl")] {
+            let nodes = restore_timeline(&url, &identity, timeline).await;
+            nodes.assert_recorded_responses(
+                0,
+                &recorded(&dir.join(responses)),
+                &DATA_AND_HISTORY_COMMANDS,
+            );
         }
 
-        let mut west = prepared("west", dir, &peer_urls[1]);
+        let mut west = prepare_cluster("west", dir, &peer_urls[1]);
         let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
         west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
         west.start(0..1).await;
-        let revision = west.json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
-        reports(
+
+        let revision =
+            west.run_json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
+        wait_for_status(
             &west,
             json!({"archive": {"timeline": 2, "revision": revision, "gap": null}}),
         )
         .await;
-        west.ask(
+
+        west.run_on(
             0,
             &[
                 "archive",
@@ -154,13 +172,13 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
             ],
         )
         .unwrap();
-        let refused = west.ask(0, &["archive", "verify", &url]).unwrap_err();
-        assert!(refused.contains("encrypted"), "{refused}");
+        let error = west.run_on(0, &["archive", "verify", &url]).unwrap_err();
+        assert!(error.contains("encrypted"), "{error}");
 
         let history = ["history", "", "--prefix"];
-        let nodes = restored(&url, &identity, "2").await;
+        let nodes = restore_timeline(&url, &identity, "2").await;
         assert_eq!(
-            difference(&west.json(0, &history), &nodes.json(0, &history)),
+            difference(&west.run_json(0, &history), &nodes.run_json(0, &history)),
             None
         );
     }
@@ -177,23 +195,25 @@ fn lineage_ids(listing: &Value) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_an_earlier_build_keeps_its_lineage_id() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
-    for dir in with_and_without_store("lineage", "west1") {
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
+    for dir in unpack_with_and_without_store("lineage", "west1") {
         let dir = dir.path();
         let recorded_ids = lineage_ids(&recorded(&dir.join("timelines.jsonl"))[0]);
-        let own_id = recorded_ids.last().unwrap();
-        assert!(own_id.is_string(), "the fixture has no lineage ID");
+        let expected_id = recorded_ids.last().unwrap();
+        assert!(expected_id.is_string(), "the fixture has no lineage ID");
 
         // The archive is new, so the ID can only come from the data directory.
         fs::create_dir(dir.join("archive")).unwrap();
         let url = format!("file://{}", dir.join("archive").display());
-        let mut west = prepared("west", dir, &peer_urls[1]);
+        let mut west = prepare_cluster("west", dir, &peer_urls[1]);
         let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
         west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
         west.start(0..1).await;
-        let revision = west.json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
-        reports(&west, json!({"archive": {"revision": revision}})).await;
-        let listing = west.json(0, &["archive", "list", &url]);
-        assert_eq!(lineage_ids(&listing), std::slice::from_ref(own_id));
+
+        let revision =
+            west.run_json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
+        wait_for_status(&west, json!({"archive": {"revision": revision}})).await;
+        let listing = west.run_json(0, &["archive", "list", &url]);
+        assert_eq!(lineage_ids(&listing), std::slice::from_ref(expected_id));
     }
 }

@@ -9,27 +9,27 @@ use quorate_harness::{DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::nodes::{Nodes, peers};
+use super::nodes::{UpgradedCluster, reserve_peer_urls};
 
 /// The beginning of the peer addresses in the archives.
 const NETWORK: &str = "127.77.4";
 
 /// The first nodes of an archive, one for each URL. Their flags name no other nodes.
-fn prepared(dir: &Path, peer_urls: &[String]) -> Nodes {
-    Nodes::prepared(
+fn prepare_nodes(dir: &Path, peer_urls: &[String]) -> UpgradedCluster {
+    UpgradedCluster::prepare(
         Launcher::new(peer_urls.len())
             .in_dir(dir)
             .peer_urls(peer_urls),
     )
 }
 
-fn identity(data_dir: &Path) -> Value {
+fn read_identity(data_dir: &Path) -> Value {
     serde_json::from_slice(&fs::read(data_dir.join("identity.json")).unwrap()).unwrap()
 }
 
 /// The number, first index and ID of each term in a node's identity.
 fn stored_terms(data_dir: &Path) -> Vec<Vec<Value>> {
-    let identity = identity(data_dir);
+    let identity = read_identity(data_dir);
     let terms = identity["terms"]["terms"].as_array().into_iter().flatten();
     terms
         .map(|term| term.as_array().unwrap()[..3].to_vec())
@@ -38,7 +38,7 @@ fn stored_terms(data_dir: &Path) -> Vec<Vec<Value>> {
 
 /// Removes the terms from the identity, which leaves their IDs only in the log.
 fn remove_stored_terms(data_dir: &Path) {
-    let mut identity = identity(data_dir);
+    let mut identity = read_identity(data_dir);
     for field in ["seal", "terms"] {
         identity.as_object_mut().unwrap().remove(field).unwrap();
     }
@@ -48,35 +48,39 @@ fn remove_stored_terms(data_dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("forked") {
-        let mut majority = prepared(dir.path(), &peer_urls);
+        let mut majority = prepare_nodes(dir.path(), &peer_urls);
         majority.start(1..3).await;
-        let mut founder = prepared(dir.path(), &peer_urls[..1]);
-        founder.cluster.start_all();
+        let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..1]);
+        forked_member.cluster.start_all();
 
         // Only the stored terms contain the revision of the fork.
         let finding =
             "The history of n1 has forked from the history of n2 and n3 after revision 2.";
         eventually("the fork is reported", || async {
-            let status = majority.ask(1, &["status"])?;
-            status.contains(finding).then_some(()).ok_or(status)
+            let status = majority.run_on(1, &["status"])?;
+            if status.contains(finding) {
+                Ok(())
+            } else {
+                Err(status)
+            }
         })
         .await;
-        founder.cluster.nodes[0]
+        forked_member.cluster.nodes[0]
             .until_logged("serves no clients")
             .await;
 
-        let answers = recorded(&dir.path().join("answers.jsonl"));
+        let responses = recorded(&dir.path().join("answers.jsonl"));
         for index in 1..3 {
-            majority.answers_as_before(index, &answers, &["get"]);
+            majority.assert_recorded_responses(index, &responses, &["get"]);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn terms_are_read_from_the_log_of_an_earlier_build() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("forked") {
         let data_dir = dir.path().join("n3");
         let expected = stored_terms(&data_dir);
@@ -87,39 +91,41 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
         remove_stored_terms(&data_dir);
 
         // The node runs alone, so no leader can supply the terms.
-        let mut nodes = prepared(dir.path(), &peer_urls);
+        let mut nodes = prepare_nodes(dir.path(), &peer_urls);
         nodes.cluster.nodes[2].start_again();
         eventually("the terms are stored again", || async {
             let terms = stored_terms(&data_dir);
-            (terms == expected)
-                .then_some(())
-                .ok_or(format!("{terms:?}"))
+            if terms == expected {
+                Ok(())
+            } else {
+                Err(format!("{terms:?}"))
+            }
         })
         .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forked_member_of_an_earlier_build_remembers_the_other_side() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+async fn forked_member_of_an_earlier_build_contacts_its_former_peers() {
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("forked") {
         // The real n2 would call n1, and so reveal an address that must come from n1's data.
         let address = peer_urls[1].trim_start_matches("http://");
-        let other_side = TcpListener::bind(address).await.unwrap();
+        let peer_listener = TcpListener::bind(address).await.unwrap();
 
-        let mut founder = prepared(dir.path(), &peer_urls[..1]);
-        founder.cluster.start_all();
-        let accepted = timeout(DEADLINE, other_side.accept()).await;
+        let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..1]);
+        forked_member.cluster.start_all();
+        let accepted = timeout(DEADLINE, peer_listener.accept()).await;
         accepted.expect("n1 must call n2").unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_an_earlier_build_found_rolled_back_stays_out() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+async fn node_marked_as_rolled_back_by_an_earlier_build_does_not_start() {
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("rolled-back") {
         // The node runs alone, so no peer can tell it what it has lost.
-        let mut nodes = prepared(dir.path(), &peer_urls);
+        let mut nodes = prepare_nodes(dir.path(), &peer_urls);
         let node = &mut nodes.cluster.nodes[2];
         node.start_again();
 
@@ -138,6 +144,7 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
                 .args(["snapshot", "status", "-w", "json"])
                 .arg(file)
                 .run();
+
             assert_eq!(
                 status.status.success(),
                 line["answer"]["incomplete"].is_null()
@@ -151,22 +158,24 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
 /// A node deletes only the backups that the index of its own lineage lists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_of_an_earlier_build_are_rotated() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("marked-backups") {
-        let answers = recorded(&dir.path().join("answers.jsonl"));
-        let old_backup = dir.path().join(answers[1]["ask"][2].as_str().unwrap());
+        let responses = recorded(&dir.path().join("answers.jsonl"));
+        let old_backup = dir.path().join(responses[1]["ask"][2].as_str().unwrap());
         assert!(old_backup.exists());
 
-        let mut nodes = prepared(dir.path(), &peer_urls[..1]);
+        let mut nodes = prepare_nodes(dir.path(), &peer_urls[..1]);
         let backup_dir = format!("--backup-dir={}", dir.path().join("backups").display());
         nodes.cluster.nodes[0].add_flags([&backup_dir, "--backup-interval=1s", "--backup-keep=1"]);
         nodes.start(0..1).await;
-        nodes.ask(0, &["put", "greeting", "upgraded"]).unwrap();
+        nodes.run_on(0, &["put", "greeting", "upgraded"]).unwrap();
 
         eventually("the old backup is deleted", || async {
-            (!old_backup.exists())
-                .then_some(())
-                .ok_or(nodes.cluster.nodes[0].log_tail())
+            if old_backup.exists() {
+                Err(nodes.cluster.nodes[0].log_tail())
+            } else {
+                Ok(())
+            }
         })
         .await;
     }

@@ -4,41 +4,42 @@ use quorate_harness::Launcher;
 use quorate_harness::fixtures::{difference, recorded, unpacked};
 use serde_json::Value;
 
-use super::nodes::{DATA_AND_HISTORY, Nodes, peers};
-use super::{NODES, three_nodes};
+use super::nodes::{DATA_AND_HISTORY_COMMANDS, UpgradedCluster, reserve_peer_urls};
+use super::{NODE_COUNT, prepare_three_nodes};
 
 /// The beginning of the peer addresses in the archive.
 const NETWORK: &str = "127.77.2";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_history_of_earlier_builds_keeps_its_authors_and_can_be_undone() {
-    let (peer_urls, _turn) = peers(NETWORK).await;
+    let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpacked("history") {
-        let answers = recorded(&dir.path().join("answers.jsonl"));
-        let mut nodes = three_nodes(dir.path(), &peer_urls);
-        nodes.start(0..NODES).await;
-        for index in 0..NODES {
-            nodes.answers_as_before(index, &answers, &DATA_AND_HISTORY);
+        let responses = recorded(&dir.path().join("answers.jsonl"));
+        let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
+        nodes.start(0..NODE_COUNT).await;
+        for index in 0..NODE_COUNT {
+            nodes.assert_recorded_responses(index, &responses, &DATA_AND_HISTORY_COMMANDS);
         }
 
-        let mistake = nodes.json(0, &["history", "app/owner"])["revisions"][0].take();
-        assert_eq!(mistake["author"]["user"], "writer");
+        let last_change = nodes.run_json(0, &["history", "app/owner"])["revisions"][0].take();
+        assert_eq!(last_change["author"]["user"], "writer");
         nodes
-            .ask(1, &["undo", &mistake["revision"].to_string(), "--yes"])
+            .run_on(1, &["undo", &last_change["revision"].to_string(), "--yes"])
             .unwrap();
-        nodes.keeps_old_and_new_data().await;
+        nodes.assert_data_survives_restart().await;
+
         assert_eq!(
-            nodes.ask(2, &["get", "app/owner"]).unwrap(),
+            nodes.run_on(2, &["get", "app/owner"]).unwrap(),
             "app/owner\nwriter\n"
         );
-        let revisions = nodes.json(2, &["history", "app/owner"])["revisions"].take();
+        let revisions = nodes.run_json(2, &["history", "app/owner"])["revisions"].take();
         assert_eq!(revisions[0]["author"]["kind"], "client");
-        assert_eq!(revisions[1], mistake);
+        assert_eq!(revisions[1], last_change);
     }
 }
 
 /// What an export keeps of a range: the keys without a lease, and their values.
-fn exportable(range: &Value) -> Value {
+fn exportable_key_values(range: &Value) -> Value {
     let kvs = range["kvs"].as_array().unwrap().iter();
     let permanent = kvs.filter(|kv| kv["lease"].is_null());
     permanent
@@ -49,16 +50,19 @@ fn exportable(range: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exports_of_earlier_builds_are_imported() {
     for dir in unpacked("export") {
-        let mut nodes = Nodes::prepared(Launcher::new(1));
+        let mut nodes = UpgradedCluster::prepare(Launcher::new(1));
         nodes.cluster.start_all();
         nodes.cluster.ready().await;
+
         let file = dir.path().join("export.json");
         nodes
-            .ask(0, &["import", file.to_str().unwrap(), "--yes"])
+            .run_on(0, &["import", file.to_str().unwrap(), "--yes"])
             .unwrap();
-        let before = exportable(&recorded(&dir.path().join("answers.jsonl"))[0]["answer"]);
-        let now = nodes.json(0, &["get", "", "--from-key"]);
-        assert_eq!(now["count"], before.as_array().unwrap().len());
-        assert_eq!(difference(&before, &exportable(&now)), None);
+
+        let expected =
+            exportable_key_values(&recorded(&dir.path().join("answers.jsonl"))[0]["answer"]);
+        let actual = nodes.run_json(0, &["get", "", "--from-key"]);
+        assert_eq!(actual["count"], expected.as_array().unwrap().len());
+        assert_eq!(difference(&expected, &exportable_key_values(&actual)), None);
     }
 }

@@ -6,7 +6,7 @@ use quorate_harness::Finished;
 
 use super::{Shell, Target};
 
-const STORE: &str = "to store it: ";
+const STORE_HINT: &str = "to store it: ";
 /// Begins with a dash, and has a space, a quote and a byte that is not UTF-8.
 const AWKWARD_KEY: &str = r#"-- "$(printf '\055a b\047\377')""#;
 
@@ -21,16 +21,16 @@ impl Shell {
 }
 
 #[tokio::test]
-async fn an_edit_is_private_and_keeps_the_lease() {
+async fn edit_uses_a_private_directory_and_keeps_the_lease() {
     let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put k blue --ttl 1h");
     let lease = || shell.output("./kv get k -w fields | grep Lease");
     let before = lease();
 
-    let shown = shell
+    let output = shell
         .edit("k", r#"ls -ld "${1%/*}"; echo ish >>"$1""#)
         .assert_success();
-    assert!(shown.starts_with("drwx------"), "{shown}");
+    assert!(output.starts_with("drwx------"), "{output}");
     assert_eq!(shell.output("./kv get k --raw"), "blueish");
     assert_eq!(lease(), before);
 
@@ -60,25 +60,31 @@ async fn a_cancelled_edit_writes_nothing() {
 }
 
 #[tokio::test]
-async fn neither_side_is_lost() {
+async fn conflicting_or_failed_edit_preserves_both_versions() {
     let shell = Shell::new(Target::start_nodes(1).await);
-    let put = |value: &str| format!("./kv put {AWKWARD_KEY} {value}");
-    let stored = || shell.run(&format!("./kv get --raw {AWKWARD_KEY}")).stdout;
+    let put_command = |value: &str| format!("./kv put {AWKWARD_KEY} {value}");
+    let stored_value = || shell.run(&format!("./kv get --raw {AWKWARD_KEY}")).stdout;
 
-    for (meanwhile, code, cause, left) in [
-        (put("theirs"), 4, "was changed", "theirs"),
+    for (concurrent_command, code, cause, expected_value) in [
+        (put_command("theirs"), 4, "was changed", "theirs"),
         (format!("./kv del {AWKWARD_KEY}"), 4, "was deleted", ""),
         ("exit 1".to_owned(), 1, "exit code 1", "old"),
     ] {
-        shell.output(&put("old"));
-        let edited = shell.edit(AWKWARD_KEY, &format!("echo mine >\"$1\"; {meanwhile}"));
+        shell.output(&put_command("old"));
+        let edited = shell.edit(
+            AWKWARD_KEY,
+            &format!("echo mine >\"$1\"; {concurrent_command}"),
+        );
         edited.assert_failure(code, cause);
-        assert_eq!(stored(), left.as_bytes());
+        assert_eq!(stored_value(), expected_value.as_bytes());
 
-        shell.paste(&edited, STORE);
-        assert_eq!(stored(), b"mine");
-        if left == "theirs" {
-            assert_eq!(shell.paste(&edited, "to read the other version: "), left);
+        shell.run_suggested_command(&edited, STORE_HINT);
+        assert_eq!(stored_value(), b"mine");
+        if expected_value == "theirs" {
+            assert_eq!(
+                shell.run_suggested_command(&edited, "to read the other version: "),
+                expected_value
+            );
         }
     }
 }

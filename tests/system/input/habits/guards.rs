@@ -1,13 +1,13 @@
-//! Empty input and unset variables destroy nothing silently, and the printed way back works.
+//! Empty input and unset variables destroy nothing silently, and the printed undo command works.
 
 use quorate_harness::Execute;
 
 use super::{Shell, Target};
 
-const UNDO: &str = "to undo this: ";
+const UNDO_HINT: &str = "to undo this: ";
 
 #[tokio::test]
-async fn empty_input_is_refused_by_etcdctl_and_otherwise_undone() {
+async fn empty_input_is_rejected_by_etcdctl_and_can_be_undone_with_kv() {
     let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put k kept");
     shell
@@ -17,7 +17,7 @@ async fn empty_input_is_refused_by_etcdctl_and_otherwise_undone() {
     for line in ["true | ./kv put k", "./kv put k --file /dev/null"] {
         let emptied = shell.run(line);
         emptied.assert_failure(0, "now has an empty value");
-        shell.paste(&emptied, UNDO);
+        shell.run_suggested_command(&emptied, UNDO_HINT);
         assert_eq!(shell.output("./kv get k --raw"), "kept");
     }
     assert_eq!(shell.run("./kv put k ''").text(), "OK\n");
@@ -33,6 +33,7 @@ async fn empty_input_is_refused_by_etcdctl_and_otherwise_undone() {
 async fn a_script_that_deletes_all_keys_gets_a_warning_and_an_undo() {
     let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put a 1; ./kv put busy 1");
+
     for line in [
         "./kv del '' --prefix",
         "./kv rm '' --from-key",
@@ -44,7 +45,7 @@ async fn a_script_that_deletes_all_keys_gets_a_warning_and_an_undo() {
         assert_eq!(shell.output("./kv list"), "");
 
         shell.output("./kv put busy 2");
-        shell.paste(&deleted, UNDO);
+        shell.run_suggested_command(&deleted, UNDO_HINT);
         assert_eq!(shell.output("./kv get a z"), "a\n1\nbusy\n2\n");
     }
 
@@ -60,6 +61,7 @@ async fn a_script_that_deletes_all_keys_gets_a_warning_and_an_undo() {
 async fn other_empty_arguments_get_a_warning() {
     let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv put a 1; ./kv export a >file; ./kv role add r");
+
     for line in [
         "./kv role grant-permission r read '' --prefix",
         "./kv import file --prune --prefix '' --yes",
@@ -69,6 +71,7 @@ async fn other_empty_arguments_get_a_warning() {
             .run(line)
             .assert_failure(0, "applies to all keys in the store");
     }
+
     shell
         .run("./kv user add ada --interactive=false")
         .assert_failure(0, "\"ada\" is empty");
@@ -78,20 +81,27 @@ async fn other_empty_arguments_get_a_warning() {
 async fn a_terminal_gets_instructions_and_time_to_cancel() {
     let shell = Shell::new(Target::start_nodes(1).await);
     // util-linux's `script` runs a command in a pseudoterminal.
-    let typed = |line: &str, keys: &str| {
+    let run_in_terminal = |line: &str, keys: &str| {
         let mut script = shell.command(&format!("TERM=dumb script -qec \"{line}\" /dev/null"));
         script.run_with_input(keys.as_bytes()).text()
     };
 
-    let shown = typed("./kv put k", "typed\n\x04");
-    assert!(shown.contains("end it with Ctrl-D"), "{shown}");
+    let output = run_in_terminal("./kv put k", "typed\n\x04");
+    assert!(output.contains("end it with Ctrl-D"), "{output}");
 
     // Nobody types anything, as in a script that was started from a terminal.
-    for (flag, pauses) in [("", true), ("--yes", false)] {
+    for (flag, should_pause) in [("", true), ("--yes", false)] {
         shell.output("./kv put k v");
-        let shown = typed(&format!("./kv del '' --prefix {flag}"), "");
-        assert!(shown.contains("(1 key)") && shown.contains(UNDO), "{shown}");
-        assert_eq!(shown.contains("press Ctrl-C to cancel"), pauses, "{shown}");
+        let output = run_in_terminal(&format!("./kv del '' --prefix {flag}"), "");
+        assert!(
+            output.contains("(1 key)") && output.contains(UNDO_HINT),
+            "{output}"
+        );
+        assert_eq!(
+            output.contains("press Ctrl-C to cancel"),
+            should_pause,
+            "{output}"
+        );
         assert_eq!(shell.output("./kv get k --prefix"), "");
     }
 }
@@ -100,21 +110,25 @@ async fn a_terminal_gets_instructions_and_time_to_cancel() {
 async fn the_undo_names_the_user_but_no_password() {
     let shell = Shell::new(Target::start_nodes(1).await);
     shell.output("./kv user add root:s3cret; ./kv user grant-role root root; ./kv auth enable");
+
     for login in ["--user root:s3cret", "--user root --password s3cret"] {
-        let shown = shell.run(&format!("./kv put k {login}")).text();
+        let output = shell.run(&format!("./kv put k {login}")).text();
         assert!(
-            shown.ends_with(" --user=root\n") && !shown.contains("s3cret"),
-            "{shown}"
+            output.ends_with(" --user=root\n") && !output.contains("s3cret"),
+            "{output}"
         );
     }
 }
 
 #[tokio::test]
-async fn etcd_is_offered_a_read_instead_of_an_undo() {
+async fn hint_suggests_a_read_instead_of_an_undo_on_etcd() {
     if !quorate_oracle::is_installed() {
         return;
     }
     let shell = Shell::new(Target::start_etcd(1).await);
     let deleted = shell.run("./kv put k 1; ./kv del '' --prefix");
-    assert_eq!(shell.paste(&deleted, "the previous state: "), "k\n1\n");
+    assert_eq!(
+        shell.run_suggested_command(&deleted, "the previous state: "),
+        "k\n1\n"
+    );
 }

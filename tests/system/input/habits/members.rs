@@ -20,8 +20,8 @@ async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
             member.peer_ur_ls[0]
         );
         for line in [update, format!("move-leader {prefix}1")] {
-            let shown = run(&line).assert_success();
-            assert!(shown.contains(&format!("{:x}", member.id)), "{shown}");
+            let output = run(&line).assert_success();
+            assert!(output.contains(&format!("{:x}", member.id)), "{output}");
         }
         run("member remove nobody").assert_failure(2, &format!("the members are {prefix}1"));
     }

@@ -53,10 +53,10 @@ impl Shell {
     /// Runs the command that was printed after `label`, in a shell that does not know the store's
     /// address.
     #[track_caller]
-    fn paste(&self, printed: &Finished, label: &str) -> String {
-        let text = printed.stderr_text();
+    fn run_suggested_command(&self, output: &Finished, label: &str) -> String {
+        let text = output.stderr_text();
         let found = text.lines().find_map(|line| line.split_once(label));
-        let (_, line) = found.unwrap_or_else(|| panic!("no {label:?}: {printed:?}"));
+        let (_, line) = found.unwrap_or_else(|| panic!("no {label:?}: {output:?}"));
         self.command(line)
             .env("ETCDCTL_ENDPOINTS", "not an address")
             .run()

@@ -5,7 +5,7 @@ use std::fs;
 use super::{Shell, Target};
 
 #[tokio::test]
-async fn any_bytes_come_back_from_a_file() {
+async fn binary_values_round_trip_through_put_file_and_get_raw() {
     let shell = Shell::new(Target::start_nodes(1).await);
     let all_bytes: Vec<u8> = (0..=u8::MAX).rev().collect();
     for value in [&all_bytes[..], b"", b"\xef\xbb\xbfa\r\n\n", b"last"] {
@@ -26,7 +26,7 @@ async fn any_bytes_come_back_from_a_file() {
     assert_eq!(shell.output("./kv get k --raw"), "last");
 }
 
-fn check_conditions(shell: &Shell) {
+fn check_conditional_puts(shell: &Shell) {
     shell
         .run("./kv put k 0 --if-revision 1")
         .assert_failure(4, "does not exist");
@@ -49,12 +49,12 @@ fn check_conditions(shell: &Shell) {
 
 #[tokio::test]
 async fn a_false_condition_changes_nothing() {
-    check_conditions(&Shell::new(Target::start_with_balancer(1).await));
+    check_conditional_puts(&Shell::new(Target::start_with_balancer(1).await));
 }
 
 #[tokio::test]
 async fn conditions_work_with_etcd() {
     if quorate_oracle::is_installed() {
-        check_conditions(&Shell::new(Target::start_etcd(1).await));
+        check_conditional_puts(&Shell::new(Target::start_etcd(1).await));
     }
 }

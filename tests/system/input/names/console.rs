@@ -14,7 +14,7 @@ use quorate_harness::free_ports;
 use quorate_needs::Need;
 use serde_json::json;
 
-use super::{SHELLS, Store, generated};
+use super::{SHELLS, TestNode, random_names};
 
 fn has_curl() -> bool {
     let need = Need {
@@ -25,9 +25,9 @@ fn has_curl() -> bool {
 }
 
 /// Opens a page, and allows changes.
-async fn open(store: &Store, page: &str) -> Browser {
+async fn open_for_editing(node: &TestNode, page: &str) -> Browser {
     let browser = Browser::open(1280, true).await;
-    browser.go(&format!("{}/console/#/{page}", store.url)).await;
+    browser.go(&format!("{}/console/#/{page}", node.url)).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
     browser.finds("//button[.='Disable editing']").await;
@@ -35,16 +35,16 @@ async fn open(store: &Store, page: &str) -> Browser {
 }
 
 /// The command in the open dialog, which is then closed.
-async fn in_dialog(browser: &Browser) -> String {
+async fn read_dialog_command(browser: &Browser) -> String {
     browser.finds("//dialog[@open]//code").await;
-    let take = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code').textContent;
+    let script = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code').textContent;
         return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
-    browser.run(take).await.as_str().unwrap().to_owned()
+    browser.run(script).await.as_str().unwrap().to_owned()
 }
 
 /// The commands behind entries in the menu of a row, by the first word of the entry. Empty if there
 /// is none.
-async fn in_menu(
+async fn read_menu_commands(
     browser: &Browser,
     table: &str,
     row: usize,
@@ -52,8 +52,9 @@ async fn in_menu(
 ) -> BTreeMap<String, String> {
     let row = format!("//section[@aria-label='{table}']//tbody/tr[{}]", row + 1);
     // `innerText` is what people copy.
-    let take = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code')?.innerText ?? '';
+    let script = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code')?.innerText ?? '';
         return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
+
     let mut commands = BTreeMap::new();
     for entry in entries {
         for button in [
@@ -64,21 +65,22 @@ async fn in_menu(
                 .act(&format!("{row}//button[{button}]"), "click", json!({}))
                 .await;
         }
+
         browser.finds("//dialog[@open]").await;
-        let line = browser.run(take).await;
+        let line = browser.run(script).await;
         commands.insert((*entry).to_owned(), line.as_str().unwrap().to_owned());
     }
     commands
 }
 
 /// All keys, each with its value and its lease.
-async fn contents(store: &Store) -> BTreeMap<Vec<u8>, (Vec<u8>, i64)> {
-    let all = RangeRequest {
+async fn read_all_keys(node: &TestNode) -> BTreeMap<Vec<u8>, (Vec<u8>, i64)> {
+    let request = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
         ..RangeRequest::default()
     };
-    let kvs = store.client.range(all).await.unwrap().kvs.into_iter();
+    let kvs = node.client.range(request).await.unwrap().kvs.into_iter();
     kvs.map(|kv| (kv.key.to_vec(), (kv.value.to_vec(), kv.lease)))
         .collect()
 }
@@ -88,8 +90,9 @@ async fn commands_change_exactly_their_key() {
     if !quorate_browser::exists() || !has_curl() {
         return;
     }
-    let store = Store::start("n1", &[]).await;
-    let known: [&[u8]; 9] = [
+
+    let node = TestNode::start("n1", &[]).await;
+    let special_keys: [&[u8]; 9] = [
         b"my quorate notes",
         b"-draft",
         b"--",
@@ -100,22 +103,23 @@ async fn commands_change_exactly_their_key() {
         b"k\n",
         b"k\0'",
     ];
-    let mut keys: Vec<Vec<u8>> = known.map(Vec::from).into();
+    let mut keys: Vec<Vec<u8>> = special_keys.map(Vec::from).into();
     keys.extend(
-        generated(2, 8)
+        random_names(2, 8)
             .into_iter()
             .map(|name| (name + "g").into_bytes()),
     );
-    store.client.lease_grant(3600, 7).await.unwrap();
-    for (at, key) in keys.iter().enumerate() {
+
+    node.client.lease_grant(3600, 7).await.unwrap();
+    for (index, key) in keys.iter().enumerate() {
         // The page cannot edit a value with a carriage return, so it shows a command.
-        store
-            .put(key, &format!("{at}\r"), if at == 0 { 7 } else { 0 })
+        node.put(key, &format!("{index}\r"), if index == 0 { 7 } else { 0 })
             .await;
     }
-    std::fs::write(store.dir.path().join("FILE"), "new").unwrap();
-    let mut expected = contents(&store).await;
-    let browser = open(&store, "keys").await;
+    std::fs::write(node.dir.path().join("FILE"), "new").unwrap();
+    let mut expected = read_all_keys(&node).await;
+
+    let browser = open_for_editing(&node, "keys").await;
     browser.finds(r"//button[.='\ufeffk']").await;
     let mut commands = Vec::new();
     for row in 1..=keys.len() {
@@ -129,28 +133,31 @@ async fn commands_change_exactly_their_key() {
                 json!({}),
             )
             .await;
+
         browser.press("Edit").await;
-        let put = in_dialog(&browser).await;
-        let at = browser
+        let put = read_dialog_command(&browser).await;
+        let index = browser
             .run("return parseInt(document.querySelector('.viewer pre').textContent)")
             .await;
-        let key = &keys[at.as_u64().unwrap() as usize];
+        let key = &keys[index.as_u64().unwrap() as usize];
         browser.press("Delete").await;
-        commands.push((key, put, in_dialog(&browser).await));
+        commands.push((key, put, read_dialog_command(&browser).await));
     }
+
     for ((key, put, del), shell) in commands.into_iter().zip(SHELLS.iter().cycle()) {
-        store.paste(shell, &put);
+        node.run_in_shell(shell, &put);
         expected.get_mut(key).unwrap().0 = b"new".into();
-        assert_eq!(contents(&store).await, expected, "{put}");
-        store.paste(shell, &del);
+        assert_eq!(read_all_keys(&node).await, expected, "{put}");
+
+        node.run_in_shell(shell, &del);
         expected.remove(key);
-        assert_eq!(contents(&store).await, expected, "{del}");
+        assert_eq!(read_all_keys(&node).await, expected, "{del}");
     }
     assert!(expected.is_empty());
 }
 
 /// Gives each name a user, and a role with one permission.
-async fn add_accounts(store: &Store, names: &[String]) {
+async fn add_accounts(node: &TestNode, names: &[String]) {
     let ranges: [(&[u8], &[u8]); 8] = [
         (b"\0", b"\0"),
         (b"-k", b"\0"),
@@ -161,34 +168,37 @@ async fn add_accounts(store: &Store, names: &[String]) {
         (b"-a", b"my quorate z"),
         (b"\xef\xbb\xbfk", b""),
     ];
-    for (at, name) in names.iter().enumerate() {
+
+    for (index, name) in names.iter().enumerate() {
         let user = AuthUserAddRequest {
             name: name.clone(),
             options: Some(UserAddOptions { no_password: true }),
             ..Default::default()
         };
-        store.client.user_add(user).await.unwrap();
-        store
-            .client
+        node.client.user_add(user).await.unwrap();
+        node.client
             .role_add(AuthRoleAddRequest { name: name.clone() })
             .await
             .unwrap();
+
         let end = prefix_end(name.as_bytes());
-        let (key, range_end) = ranges.get(at).copied().unwrap_or((name.as_bytes(), &end));
+        let (key, range_end) = ranges
+            .get(index)
+            .copied()
+            .unwrap_or((name.as_bytes(), &end));
         let permission = Permission {
             key: key.to_vec().into(),
             range_end: range_end.to_vec().into(),
             ..Permission::default()
         };
-        store
-            .client
+        node.client
             .role_grant_permission(name, permission)
             .await
             .unwrap();
+
         let user = name.clone();
         let role = name.clone();
-        store
-            .client
+        node.client
             .user_grant_role(AuthUserGrantRoleRequest { user, role })
             .await
             .unwrap();
@@ -200,53 +210,70 @@ async fn commands_change_exactly_their_user_or_role() {
     if !quorate_browser::exists() || !has_curl() {
         return;
     }
-    let store = Store::start("n1", &[]).await;
-    let client = &store.client;
-    let mut names = generated(3, 9);
+
+    let node = TestNode::start("n1", &[]).await;
+    let client = &node.client;
+    let mut names = random_names(3, 9);
     names.extend(["-ann", "two  spaces", "a\0b"].map(str::to_owned));
-    add_accounts(&store, &names).await;
-    let browser = open(&store, "users").await;
+    add_accounts(&node, &names).await;
+
+    let browser = open_for_editing(&node, "users").await;
     for table in ["users", "roles"] {
         browser
             .finds(&format!("//section[@aria-label='{table}']//td"))
             .await;
     }
-    let fits = "return document.documentElement.scrollWidth <= innerWidth";
-    assert_eq!(browser.run(fits).await, true, "long names are wrapped");
-    let listed = client
+    let fits_window_script = "return document.documentElement.scrollWidth <= innerWidth";
+    assert_eq!(
+        browser.run(fits_window_script).await,
+        true,
+        "long names are wrapped"
+    );
+
+    let listed_users = client
         .user_list(AuthUserListRequest {})
         .await
         .unwrap()
         .users;
-    assert_eq!(listed.len(), names.len());
+    assert_eq!(listed_users.len(), names.len());
+
     let mut users = Vec::new();
     let mut roles = Vec::new();
-    for (at, name) in listed.iter().enumerate() {
-        let commands = in_menu(&browser, "users", at, &["Revoke", "Delete"]).await;
+    for (index, name) in listed_users.iter().enumerate() {
+        let commands = read_menu_commands(&browser, "users", index, &["Revoke", "Delete"]).await;
         users.push((name.clone(), commands));
-        let commands = in_menu(&browser, "roles", at, &["Revoke", "Add", "Delete"]).await;
+        let commands =
+            read_menu_commands(&browser, "roles", index, &["Revoke", "Add", "Delete"]).await;
         roles.push((name.clone(), commands));
     }
-    let paste = |at: usize, line: &str| store.paste(SHELLS[at % 2], line);
-    for (at, (name, commands)) in users.iter().enumerate() {
-        paste(at, &commands["Revoke"]);
+
+    let paste = |index: usize, line: &str| node.run_in_shell(SHELLS[index % 2], line);
+    for (index, (name, commands)) in users.iter().enumerate() {
+        paste(index, &commands["Revoke"]);
         let user = client
             .user_get(AuthUserGetRequest { name: name.clone() })
             .await;
         assert!(user.unwrap().roles.is_empty(), "{commands:?}");
-        paste(at, &commands["Delete"]);
-        let left = client
+
+        paste(index, &commands["Delete"]);
+        let remaining = client
             .user_list(AuthUserListRequest {})
             .await
             .unwrap()
             .users;
         assert!(
-            left.iter().eq(users[at + 1..].iter().map(|(name, _)| name)),
+            remaining
+                .iter()
+                .eq(users[index + 1..].iter().map(|(name, _)| name)),
             "{commands:?}"
         );
     }
-    for (at, (name, commands)) in roles.iter().enumerate() {
-        paste(at, &format!("{}\n{}", commands["Revoke"], commands["Add"]));
+
+    for (index, (name, commands)) in roles.iter().enumerate() {
+        paste(
+            index,
+            &format!("{}\n{}", commands["Revoke"], commands["Add"]),
+        );
         let role = client
             .role_get(AuthRoleGetRequest { role: name.clone() })
             .await;
@@ -254,18 +281,21 @@ async fn commands_change_exactly_their_user_or_role() {
             .unwrap()
             .perm
             .into_iter()
-            .map(|one| (one.key, one.range_end))
+            .map(|permission| (permission.key, permission.range_end))
             .collect();
         let added = (!name.contains('\0')).then(|| ("KEY".into(), "KEZ".into()));
         assert_eq!(keys, Vec::from_iter(added), "{commands:?}");
-        paste(at, &commands["Delete"]);
-        let left = client
+
+        paste(index, &commands["Delete"]);
+        let remaining = client
             .role_list(AuthRoleListRequest {})
             .await
             .unwrap()
             .roles;
         assert!(
-            left.iter().eq(roles[at + 1..].iter().map(|(name, _)| name)),
+            remaining
+                .iter()
+                .eq(roles[index + 1..].iter().map(|(name, _)| name)),
             "{commands:?}"
         );
     }
@@ -276,9 +306,11 @@ async fn commands_for_members_and_leases_can_be_pasted() {
     if !quorate_browser::exists() {
         return;
     }
-    let first = "n1 `echo x` \x1b";
-    let store = Store::start(first, &[]).await;
-    let browser = open(&store, "members").await;
+
+    let first_name = "n1 `echo x` \x1b";
+    let node = TestNode::start(first_name, &[]).await;
+    let browser = open_for_editing(&node, "members").await;
+
     let name = "my quorate \"$HOME\" it's";
     let peer = format!("http://127.0.0.1:{}", free_ports(1));
     browser.press("Add a member").await;
@@ -293,17 +325,19 @@ async fn commands_for_members_and_leases_can_be_pasted() {
     }
     browser.press("Add").await;
     browser.sees("Start it with these").await;
-    let lines = in_dialog(&browser).await;
+
+    let lines = read_dialog_command(&browser).await;
     for shell in SHELLS {
-        let (own, cluster) = store.settings(shell, &lines);
-        assert_eq!(own, name);
+        let (member_name, cluster) = node.eval_member_settings(shell, &lines);
+        assert_eq!(member_name, name);
         let mut names: Vec<&str> = cluster
             .split(',')
             .map(|member| member.split_once('=').unwrap().0)
             .collect();
         names.sort_unstable();
-        assert_eq!(names, [name, first]);
+        assert_eq!(names, [name, first_name]);
     }
+
     browser
         .act(
             "//tr[td[.='learner']]//button[@aria-haspopup]",
@@ -312,15 +346,15 @@ async fn commands_for_members_and_leases_can_be_pasted() {
         )
         .await;
     browser.press("Remove the member").await;
-    store.paste("sh", &in_dialog(&browser).await);
+    node.run_in_shell("sh", &read_dialog_command(&browser).await);
     assert_eq!(
-        store.client.member_list(true).await.unwrap().members.len(),
+        node.client.member_list(true).await.unwrap().members.len(),
         1
     );
 
-    store.client.lease_grant(3600, -5).await.unwrap();
-    browser.go(&format!("{}/console/#/leases", store.url)).await;
+    node.client.lease_grant(3600, -5).await.unwrap();
+    browser.go(&format!("{}/console/#/leases", node.url)).await;
     browser.press("Revoke").await;
-    store.paste("sh", &in_dialog(&browser).await);
-    assert!(store.client.lease_leases().await.unwrap().leases.is_empty());
+    node.run_in_shell("sh", &read_dialog_command(&browser).await);
+    assert!(node.client.lease_leases().await.unwrap().leases.is_empty());
 }

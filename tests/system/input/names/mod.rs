@@ -18,15 +18,15 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 const SHELLS: [&str; 2] = ["sh", "bash"];
 
 /// A cluster of one node.
-struct Store {
+struct TestNode {
     node: Process,
     client: Client,
     url: String,
     dir: tempfile::TempDir,
 }
 
-impl Store {
-    async fn start(name: &str, flags: &[&str]) -> Store {
+impl TestNode {
+    async fn start(name: &str, flags: &[&str]) -> TestNode {
         // The log shows this path without quotes.
         let dir = tempfile::Builder::new().prefix(name).tempdir().unwrap();
         let port = free_ports(2);
@@ -40,6 +40,7 @@ impl Store {
         ];
         args.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let node = Process::start("node", dir.path(), args);
+
         let mut config = Config::new([url.clone()]);
         config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
@@ -50,7 +51,8 @@ impl Store {
                 .map_err(|error| error.to_string())
         })
         .await;
-        Store {
+
+        TestNode {
             node,
             client,
             url,
@@ -59,14 +61,14 @@ impl Store {
     }
 
     fn command(&self, program: &str) -> Command {
-        let programs = quorate_dir().display();
+        let bin_dir = quorate_dir().display();
         let mut command = Command::new(program);
         command
             .current_dir(self.dir.path())
             .env_clear()
             .env(
                 "PATH",
-                format!("{programs}:{}", std::env::var("PATH").unwrap()),
+                format!("{bin_dir}:{}", std::env::var("PATH").unwrap()),
             )
             .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
             .env("ETCDCTL_DIAL_TIMEOUT", "60s");
@@ -85,7 +87,7 @@ impl Store {
     }
 
     /// What lines print if they are pasted into a shell. They must succeed.
-    fn paste(&self, shell: &str, lines: &str) -> String {
+    fn run_in_shell(&self, shell: &str, lines: &str) -> String {
         self.command(shell)
             .args(["-ec", lines])
             .run()
@@ -93,10 +95,10 @@ impl Store {
     }
 
     /// The name and the list of members that the settings for a new member give it.
-    fn settings(&self, shell: &str, lines: &str) -> (String, String) {
-        let show = r#"printf '%s\0%s' "$ETCD_NAME" "$ETCD_INITIAL_CLUSTER""#;
-        let shown = self.paste(shell, &format!("{lines}\n{show}"));
-        let (name, cluster) = shown.split_once('\0').unwrap();
+    fn eval_member_settings(&self, shell: &str, lines: &str) -> (String, String) {
+        let print_script = r#"printf '%s\0%s' "$ETCD_NAME" "$ETCD_INITIAL_CLUSTER""#;
+        let output = self.run_in_shell(shell, &format!("{lines}\n{print_script}"));
+        let (name, cluster) = output.split_once('\0').unwrap();
         (name.to_owned(), cluster.to_owned())
     }
 
@@ -110,7 +112,7 @@ impl Store {
 }
 
 /// Different names, made of what shells, terminals and our own commands treat specially.
-fn generated(seed: u64, count: usize) -> Vec<String> {
+fn random_names(seed: u64, count: usize) -> Vec<String> {
     const PIECES: [&str; 26] = [
         "a",
         "名",
@@ -139,12 +141,13 @@ fn generated(seed: u64, count: usize) -> Vec<String> {
         "\u{202e}",
         "\u{feff}",
     ];
-    let mut random = StdRng::seed_from_u64(seed);
+
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut names = Vec::new();
     while names.len() < count {
-        let length = random.random_range(1..=5);
+        let length = rng.random_range(1..=5);
         let name: String = (0..length)
-            .map(|_| *PIECES.choose(&mut random).unwrap())
+            .map(|_| *PIECES.choose(&mut rng).unwrap())
             .collect();
         if !names.contains(&name) {
             names.push(name);

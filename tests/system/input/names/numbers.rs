@@ -2,32 +2,34 @@
 
 use quorate_harness::put;
 
-use super::Store;
+use super::TestNode;
 
 #[tokio::test]
 async fn revisions_can_be_copied_from_the_console() {
-    let store = Store::start("n1", &[]).await;
+    let node = TestNode::start("n1", &[]).await;
     let mut writes = tokio::task::JoinSet::new();
     for _ in 0..1000 {
-        let client = store.client.clone();
+        let client = node.client.clone();
         writes.spawn(async move { put(&client, "other", "").await.unwrap() });
         if writes.len() == 50 {
             writes.join_next().await.unwrap().unwrap();
         }
     }
     writes.join_all().await;
-    store.put(b"k", "old", 0).await;
-    store.put(b"k", "new", 0).await;
+    node.put(b"k", "old", 0).await;
+    node.put(b"k", "new", 0).await;
+
     assert_eq!(
-        store.output(&["get", "k", "--rev", "1,002", "--limit", "1,000"]),
+        node.output(&["get", "k", "--rev", "1,002", "--limit", "1,000"]),
         "k\nold\n"
     );
-    let rest = quorate_harness::Browser::new(store.url.clone());
+    let rest = quorate_harness::Browser::new(node.url.clone());
     assert_eq!(
         rest.page("/v1/kv/k?rev=1,002").await.unwrap(),
         (200, "old".to_owned())
     );
-    store.output(&[
+
+    node.output(&[
         "bench",
         "put",
         "--total",
@@ -39,25 +41,27 @@ async fn revisions_can_be_copied_from_the_console() {
         "--rate",
         "1,000",
     ]);
-    assert_eq!(store.run(&["compact", "1.002"]).status.code(), Some(2));
+
+    assert_eq!(node.run(&["compact", "1.002"]).status.code(), Some(2));
     assert_eq!(
-        store.output(&["compact", "1,002"]),
+        node.output(&["compact", "1,002"]),
         "compacted revision 1002\n"
     );
 }
 
 #[tokio::test]
 async fn ids_can_be_copied_from_json() {
-    let store = Store::start("n1", &[]).await;
+    let node = TestNode::start("n1", &[]).await;
     for id in [7_587_883_297_451_550_223, -7_587_883_297_451_550_223] {
-        store.client.lease_grant(600, id).await.unwrap();
-        let listed = store.output(&["lease", "list"]);
+        node.client.lease_grant(600, id).await.unwrap();
+        let listed = node.output(&["lease", "list"]);
         let printed = listed.lines().nth(1).unwrap();
-        store.output(&["put", "k", "v", "--lease", printed]);
-        let revoked = store.output(&["lease", "revoke", "--", &id.to_string()]);
+        node.output(&["put", "k", "v", "--lease", printed]);
+        let revoked = node.output(&["lease", "revoke", "--", &id.to_string()]);
         assert_eq!(revoked, format!("lease {printed} revoked\n"));
     }
-    let member = store
+
+    let member = node
         .client
         .member_list(true)
         .await
@@ -65,7 +69,7 @@ async fn ids_can_be_copied_from_json() {
         .members
         .remove(0);
     // A member whose ID has at most 16 digits is only named in the hint.
-    let update = store.run(&[
+    let update = node.run(&[
         "member",
         "update",
         &member.id.to_string(),
@@ -83,44 +87,48 @@ async fn ids_can_be_copied_from_json() {
 
 #[tokio::test]
 async fn a_short_id_stays_hexadecimal() {
-    let store = Store::start("n1", &[]).await;
+    let node = TestNode::start("n1", &[]).await;
     for id in [1234, 0x1234] {
-        store.client.lease_grant(600, id).await.unwrap();
+        node.client.lease_grant(600, id).await.unwrap();
     }
+
     assert_eq!(
-        store.output(&["lease", "revoke", "1234"]),
+        node.output(&["lease", "revoke", "1234"]),
         "lease 0000000000001234 revoked\n"
     );
-    let hint = |args: &[&str]| String::from_utf8(store.run(args).stderr).unwrap();
+
+    let hint = |args: &[&str]| String::from_utf8(node.run(args).stderr).unwrap();
     for command in ["revoke", "timetolive", "keep-alive"] {
-        let said = hint(&["lease", command, "1234"]);
+        let stderr = hint(&["lease", command, "1234"]);
         assert!(
-            said.contains("the lease that is 1234 in JSON is 00000000000004d2"),
-            "{said}"
+            stderr.contains("the lease that is 1234 in JSON is 00000000000004d2"),
+            "{stderr}"
         );
     }
     assert!(hint(&["put", "k", "v", "--lease", "1234"]).contains("4d2"));
-    store.output(&["lease", "revoke", "4d2"]);
+
+    node.output(&["lease", "revoke", "4d2"]);
     assert!(!hint(&["lease", "revoke", "1234"]).contains("4d2"));
 }
 
 #[tokio::test]
 async fn ids_of_the_command_line_can_be_sent_over_http() {
-    let store = Store::start("n1", &[]).await;
+    let node = TestNode::start("n1", &[]).await;
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     for (id, text) in [
         (0x4d2, "00000000000004d2"),
         (-5, "fffffffffffffffb"),
         (1234, "1234"),
     ] {
-        store.client.lease_grant(600, id).await.unwrap();
-        let revoke = http.post(format!("{}/v3/lease/revoke", store.url));
-        let answer = revoke
+        node.client.lease_grant(600, id).await.unwrap();
+
+        let revoke = http.post(format!("{}/v3/lease/revoke", node.url));
+        let response = revoke
             .json(&serde_json::json!({ "ID": text }))
             .send()
             .await
             .unwrap();
-        assert_eq!(answer.status(), 200, "{text}");
+        assert_eq!(response.status(), 200, "{text}");
     }
-    assert!(store.client.lease_leases().await.unwrap().leases.is_empty());
+    assert!(node.client.lease_leases().await.unwrap().leases.is_empty());
 }

@@ -2,33 +2,34 @@
 
 use quorate_harness::{DEADLINE, Execute, free_ports, quorate_path};
 
-use super::{SHELLS, Store, generated};
+use super::{SHELLS, TestNode, random_names};
 
 /// Sets the title and a colour, forges a line, and reverses the text after it.
-const NAME: &str = "a\x1b]0;t\x07\u{9b}31m\nforged\u{202e}z";
-const ESCAPED: &str = r"a\x1b]0;t\x07\u009b31m\nforged\u202ez";
+const HOSTILE_NAME: &str = "a\x1b]0;t\x07\u{9b}31m\nforged\u{202e}z";
+const ESCAPED_NAME: &str = r"a\x1b]0;t\x07\u009b31m\nforged\u202ez";
 
-fn assert_is_text(what: &str, printed: &[u8]) {
+fn assert_escaped(context: &str, printed: &[u8]) {
     let printed = std::str::from_utf8(printed).unwrap();
     let is_raw =
         printed.contains(['\x1b', '\x07', '\u{9b}', '\u{202e}']) || printed.contains("\nforged");
-    assert!(!is_raw, "{what}: {printed:?}");
+    assert!(!is_raw, "{context}: {printed:?}");
 }
 
 #[tokio::test]
-async fn names_reach_the_terminal_as_text() {
-    let mut store = Store::start(NAME, &[&format!("--zone={NAME}")]).await;
-    let words = |line: &'static str| -> Vec<&str> {
+async fn names_are_escaped_in_terminal_output() {
+    let mut node = TestNode::start(HOSTILE_NAME, &[&format!("--zone={HOSTILE_NAME}")]).await;
+    let to_args = |line: &'static str| -> Vec<&str> {
         line.split(' ')
-            .map(|word| if word == "NAME" { NAME } else { word })
+            .map(|word| if word == "NAME" { HOSTILE_NAME } else { word })
             .collect()
     };
-    let assert_shows = |line| {
-        let printed = store.output(&words(line));
-        assert_is_text(line, printed.as_bytes());
-        assert!(printed.contains(ESCAPED), "{line}: {printed}");
+    let assert_shows_name = |line| {
+        let printed = node.output(&to_args(line));
+        assert_escaped(line, printed.as_bytes());
+        assert!(printed.contains(ESCAPED_NAME), "{line}: {printed}");
     };
-    let shown = [
+
+    let setup_commands = [
         "user add NAME --no-password",
         "role add NAME",
         "user grant-role NAME NAME",
@@ -36,7 +37,8 @@ async fn names_reach_the_terminal_as_text() {
         "top --once",
         "user get NAME --detail",
     ];
-    shown.into_iter().for_each(assert_shows);
+    setup_commands.into_iter().for_each(assert_shows_name);
+
     for line in [
         "status",
         "member list",
@@ -46,58 +48,58 @@ async fn names_reach_the_terminal_as_text() {
         "role list",
         "role get NAME",
     ] {
-        for form in ["simple", "table", "json", "fields"] {
-            let output = store.run(&[&words(line)[..], &["-w", form]].concat());
-            assert_is_text(line, &output.stdout);
+        for output_format in ["simple", "table", "json", "fields"] {
+            let output = node.run(&[&to_args(line)[..], &["-w", output_format]].concat());
+            assert_escaped(line, &output.stdout);
             let printed = String::from_utf8(output.stdout).unwrap();
-            match form {
+            match output_format {
                 "json" if line != "role get NAME" => {
                     let value: serde_json::Value = serde_json::from_str(&printed).unwrap();
                     assert!(
                         value
                             .to_string()
-                            .contains(&serde_json::json!(NAME).to_string()),
+                            .contains(&serde_json::json!(HOSTILE_NAME).to_string()),
                         "{line}: {printed}"
                     );
                 }
-                "simple" | "table" => assert!(printed.contains(ESCAPED), "{line}: {printed}"),
+                "simple" | "table" => assert!(printed.contains(ESCAPED_NAME), "{line}: {printed}"),
                 _ => {}
             }
         }
     }
-    let revoked = [
+
+    let cleanup_commands = [
         "role revoke-permission NAME \u{202e}",
         "user revoke-role NAME NAME",
         "user delete NAME",
         "role delete NAME",
     ];
-    revoked.into_iter().for_each(assert_shows);
+    cleanup_commands.into_iter().for_each(assert_shows_name);
 
-    store.node.terminate(DEADLINE).await;
-    assert_is_text("the log", store.node.log().as_bytes());
-    assert!(store.node.log().contains(ESCAPED));
-    let recover = store
-        .command(quorate_path())
-        .args(["recover", "data"])
-        .run();
+    node.node.terminate(DEADLINE).await;
+    assert_escaped("the log", node.node.log().as_bytes());
+    assert!(node.node.log().contains(ESCAPED_NAME));
+
+    let recover = node.command(quorate_path()).args(["recover", "data"]).run();
     for printed in [recover.stdout, recover.stderr] {
-        assert_is_text("recover", &printed);
-        assert!(String::from_utf8(printed).unwrap().contains(ESCAPED));
+        assert_escaped("recover", &printed);
+        assert!(String::from_utf8(printed).unwrap().contains(ESCAPED_NAME));
     }
 }
 
 #[tokio::test]
-async fn errors_reach_the_terminal_as_text() {
-    let store = Store::start("n1", &[]).await;
-    let [endpoint, url] = ["endpoints", "peer-urls"].map(|flag| format!("--{flag}={NAME}"));
+async fn errors_are_escaped_in_terminal_output() {
+    let node = TestNode::start("n1", &[]).await;
+    let [endpoint, url] = ["endpoints", "peer-urls"].map(|flag| format!("--{flag}={HOSTILE_NAME}"));
+
     for args in [
         &["member", "add", "n2", &url][..],
         &["endpoint", "health", &endpoint],
-        &["get", NAME],
+        &["get", HOSTILE_NAME],
     ] {
-        let output = store.run(args);
-        assert_is_text(args[0], &output.stdout);
-        assert_is_text(args[0], &output.stderr);
+        let output = node.run(args);
+        assert_escaped(args[0], &output.stdout);
+        assert_escaped(args[0], &output.stderr);
         assert_eq!(
             String::from_utf8(output.stderr).unwrap().lines().count(),
             2,
@@ -108,12 +110,13 @@ async fn errors_reach_the_terminal_as_text() {
 
 #[tokio::test]
 async fn the_settings_of_a_new_member_can_be_pasted() {
-    let first = "n1$(echo x)";
-    let store = Store::start(first, &[]).await;
-    let members = store.client.member_list(true).await.unwrap().members;
+    let first_name = "n1$(echo x)";
+    let node = TestNode::start(first_name, &[]).await;
+    let members = node.client.member_list(true).await.unwrap().members;
     let peer = format!("http://127.0.0.1:{}", free_ports(1));
-    for name in generated(1, 16) {
-        let printed = store.output(&[
+
+    for name in random_names(1, 16) {
+        let printed = node.output(&[
             "member",
             "add",
             "--learner",
@@ -122,32 +125,36 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
             "--",
             &name,
         ]);
-        assert_is_text("member add", printed.as_bytes());
+        assert_escaped("member add", printed.as_bytes());
+
         let (added, lines) = printed.split_once("\n\n").unwrap();
-        let both = [
-            format!("{first}={}", members[0].peer_ur_ls[0]),
+        let expected_members = [
+            format!("{first_name}={}", members[0].peer_ur_ls[0]),
             format!("{name}={peer}"),
         ];
         for shell in SHELLS {
-            let (own, cluster) = store.settings(shell, lines);
-            assert_eq!(own, name);
+            let (member_name, cluster) = node.eval_member_settings(shell, lines);
+            assert_eq!(member_name, name);
             let mut cluster: Vec<&str> = cluster.split(',').collect();
-            cluster.sort_by_key(|member| *member != both[0]);
-            assert_eq!(cluster, both);
+            cluster.sort_by_key(|member| *member != expected_members[0]);
+            assert_eq!(cluster, expected_members);
         }
-        store.output(&["member", "remove", added.split_whitespace().nth(1).unwrap()]);
+
+        node.output(&["member", "remove", added.split_whitespace().nth(1).unwrap()]);
     }
 }
 
 #[tokio::test]
-async fn a_name_never_splits_the_list_of_members() {
-    let store = Store::start("dc=1,rack=2", &[]).await;
+async fn commas_in_names_do_not_split_the_member_list() {
+    let node = TestNode::start("dc=1,rack=2", &[]).await;
     let peer = format!("http://127.0.0.1:{}", free_ports(1));
     let add = |name| ["member", "add", name, "--learner", "--peer-urls", &peer];
-    assert_eq!(store.run(&add("a,b")).status.code(), Some(2));
-    let members = store.client.member_list(true).await.unwrap().members;
+
+    assert_eq!(node.run(&add("a,b")).status.code(), Some(2));
+    let members = node.client.member_list(true).await.unwrap().members;
     assert_eq!(members.len(), 1);
-    let printed = store.output(&add("Zoë 2"));
+
+    let printed = node.output(&add("Zoë 2"));
     assert!(printed.contains("\nETCD_NAME=\"Zoë 2\"\n"), "{printed}");
     assert!(
         printed.contains(&format!("{:x}={}", members[0].id, members[0].peer_ur_ls[0])),

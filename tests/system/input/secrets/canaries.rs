@@ -10,14 +10,15 @@ const PASSWORD: &str = "cAnary7Qx2Lm9Zt4Vb";
 const PIECE_BYTES: usize = 9;
 
 /// Searches for pieces of secrets.
-struct Canaries(Vec<String>);
+struct LeakDetector(Vec<String>);
 
-impl Canaries {
+impl LeakDetector {
     /// The password, and a key file both as text and as the bytes that it encodes.
-    fn of(key: &[u8]) -> Canaries {
+    fn from_key(key: &[u8]) -> LeakDetector {
         let key = std::str::from_utf8(key).unwrap();
         let base64: String = key.lines().filter(|line| !line.starts_with('-')).collect();
         let der = BASE64_STANDARD.decode(&base64).unwrap();
+
         // In PKCS#8 for P-256, this is the private number.
         let secrets = [
             PASSWORD.as_bytes(),
@@ -27,30 +28,30 @@ impl Canaries {
         let pieces = secrets
             .into_iter()
             .flat_map(|secret| secret.windows(PIECE_BYTES));
-        Canaries(pieces.flat_map(spellings).collect())
+        LeakDetector(pieces.flat_map(encodings).collect())
     }
 
     #[track_caller]
-    fn check(&self, what: &str, output: &str) {
-        let joined = squeezed(output);
-        let found = self.0.iter().find(|piece| joined.contains(*piece));
-        assert_eq!(found, None, "{what}:\n{output}");
+    fn assert_no_leak(&self, context: &str, output: &str) {
+        let normalized = normalize(output);
+        let found = self.0.iter().find(|piece| normalized.contains(*piece));
+        assert_eq!(found, None, "{context}:\n{output}");
     }
 }
 
 /// Bytes as text, decimal numbers, hexadecimal digits and base64.
-fn spellings(bytes: &[u8]) -> [String; 4] {
+fn encodings(bytes: &[u8]) -> [String; 4] {
     [
         String::from_utf8_lossy(bytes).into_owned(),
         bytes.iter().map(u8::to_string).collect(),
         bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
         BASE64_STANDARD.encode(bytes),
     ]
-    .map(|text| squeezed(&text))
+    .map(|text| normalize(&text))
 }
 
 /// Text without letter case, and without what separates bytes and lines.
-fn squeezed(text: &str) -> String {
+fn normalize(text: &str) -> String {
     text.replace("\\n", "")
         .replace("0x", "")
         .replace([' ', ',', ':', '\n'], "")
@@ -58,17 +59,17 @@ fn squeezed(text: &str) -> String {
 }
 
 /// A directory with certificates, where `key` has a private key.
-fn with_key() -> (Shell, Canaries) {
+fn setup_with_key() -> (Shell, LeakDetector) {
     let shell = Shell::new();
     shell
         .run("quorate certs .; cp server-key.pem key; cp server.pem cert")
         .unwrap();
-    let canaries = Canaries::of(&shell.read("key"));
-    (shell, canaries)
+    let detector = LeakDetector::from_key(&shell.read("key"));
+    (shell, detector)
 }
 
 /// Runs commands that must fail, or print their help.
-fn check_all(shell: &Shell, canaries: &Canaries, commands: &[String]) {
+fn assert_commands_leak_nothing(shell: &Shell, detector: &LeakDetector, commands: &[String]) {
     for command in commands {
         let outcome = shell.run(&format!(
             "export RUST_LOG=debug QUORATE_LOG_LEVEL=debug; timeout 60 env {command}"
@@ -78,14 +79,15 @@ fn check_all(shell: &Shell, canaries: &Canaries, commands: &[String]) {
             command.ends_with("--help") || command.ends_with("help options"),
             "{command}: {outcome:?}"
         );
+
         let output = outcome.unwrap_or_else(|output| output);
         assert!(!output.is_empty(), "{command}");
-        canaries.check(command, &output);
+        detector.assert_no_leak(command, &output);
     }
 }
 
 /// Scripts that print `key` in a form that cannot be used.
-const DAMAGES: [&str; 6] = [
+const CORRUPT_KEY_SCRIPTS: [&str; 6] = [
     "tr -d '\\n' < key | sed 's/-----END.*//'",
     "sed 's/-----$/----/' key | tr -d '\\n'",
     "sed '3s/^/!/' key",
@@ -95,17 +97,17 @@ const DAMAGES: [&str; 6] = [
 ];
 
 #[test]
-fn the_search_finds_a_key_in_every_spelling() {
-    let (shell, canaries) = with_key();
+fn detector_finds_a_key_in_every_encoding() {
+    let (shell, detector) = setup_with_key();
     for print in [
         "cat key",
         "base64 key",
         "od -An -tu1 key",
         "openssl pkey -in key -text -noout",
     ] {
-        let output = squeezed(&shell.run(print).unwrap());
+        let output = normalize(&shell.run(print).unwrap());
         assert!(
-            canaries.0.iter().any(|piece| output.contains(piece)),
+            detector.0.iter().any(|piece| output.contains(piece)),
             "{print}"
         );
     }
@@ -113,7 +115,7 @@ fn the_search_finds_a_key_in_every_spelling() {
 
 #[test]
 fn a_damaged_key_is_not_shown() {
-    let (shell, canaries) = with_key();
+    let (shell, detector) = setup_with_key();
     let port = free_ports(3);
     let node = format!("quorate node {}", member_flags("http", port));
     let url = format!("https://127.0.0.1:{port}");
@@ -137,44 +139,52 @@ fn a_damaged_key_is_not_shown() {
         format!("quorate health {url} --cacert bad"),
         "quorate certs .".to_owned(),
     ];
-    for damage in DAMAGES {
+
+    for corrupt_script in CORRUPT_KEY_SCRIPTS {
         shell
-            .run(&format!("({damage}) > bad; cp bad client-ca-key.pem"))
+            .run(&format!(
+                "({corrupt_script}) > bad; cp bad client-ca-key.pem"
+            ))
             .unwrap();
-        check_all(&shell, &canaries, &commands);
+        assert_commands_leak_nothing(&shell, &detector, &commands);
     }
 }
 
 #[tokio::test]
 async fn a_damaged_key_is_not_shown_when_it_is_reloaded() {
-    let (shell, canaries) = with_key();
+    let (shell, detector) = setup_with_key();
     let flags = "--cert-file cert --key-file server-key.pem --log-level debug";
-    let (node, port) = shell.member("quorate node", "https", flags);
+    let (node, port) = shell.start_member("quorate node", "https", flags);
     let probe = format!("quorate health https://127.0.0.1:{port}/livez --cacert client-ca.pem");
-    shell.until(&probe).await;
-    for (earlier, damage) in DAMAGES[..3].iter().enumerate() {
+    shell.run_until_success(&probe).await;
+
+    for (previous_warnings, corrupt_script) in CORRUPT_KEY_SCRIPTS[..3].iter().enumerate() {
         shell
-            .run(&format!("({damage}) > bad; mv bad server-key.pem"))
+            .run(&format!("({corrupt_script}) > bad; mv bad server-key.pem"))
             .unwrap();
         eventually("a warning", || async {
             shell.run(&probe)?;
             let warnings = node.log().matches("keeping the old ones").count();
-            (warnings > earlier)
-                .then_some(())
-                .ok_or_else(|| node.log_tail())
+            if warnings > previous_warnings {
+                Ok(())
+            } else {
+                Err(node.log_tail())
+            }
         })
         .await;
     }
-    canaries.check("the log", &node.log());
+
+    detector.assert_no_leak("the log", &node.log());
 }
 
 #[test]
 fn a_secret_in_the_place_of_a_path_is_not_shown() {
-    let (shell, canaries) = with_key();
+    let (shell, detector) = setup_with_key();
     let port = free_ports(3);
     let node = format!("quorate node {}", member_flags("http", port));
     let client =
         format!("quorate get k --endpoints https://127.0.0.1:{port} --cacert cert --cert cert");
+
     for key in [
         "\"$(cat key)\"",
         "\"$(base64 key)\"",
@@ -190,8 +200,9 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
             format!("QUORATE_KEY_FILE={key} quorate balancer --help"),
             format!("ETCDCTL_KEY={key} quorate help options"),
         ];
-        check_all(&shell, &canaries, &commands);
+        assert_commands_leak_nothing(&shell, &detector, &commands);
     }
+
     let commands = [
         "",
         "jwt,",
@@ -200,21 +211,22 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
         "jwt,secret=",
         "jwt,ttl=",
     ];
-    check_all(
+    assert_commands_leak_nothing(
         &shell,
-        &canaries,
+        &detector,
         &commands.map(|start| format!("{node} --auth-token {start}{PASSWORD}")),
     );
 }
 
 #[test]
 fn a_password_is_not_shown() {
-    let (shell, canaries) = with_key();
+    let (shell, detector) = setup_with_key();
     shell.write("latin1", [PASSWORD.as_bytes(), b"\xe9"].concat());
     shell.write("long", PASSWORD.repeat(200_000));
     let port = free_ports(3);
     let endpoint = format!("--endpoints 127.0.0.1:{port}");
     let web = format!("quorate web --listen 127.0.0.1:{port} {endpoint}");
+
     let variables = [
         "QUORATE_USER",
         "QUORATE_PASSWORD",
@@ -225,7 +237,7 @@ fn a_password_is_not_shown() {
     let variables = variables
         .map(|variable| format!("{variable}={PASSWORD}"))
         .join(" ");
-    let helps = [
+    let help_commands = [
         "node --help",
         "balancer --help",
         "web --help",
@@ -233,7 +245,8 @@ fn a_password_is_not_shown() {
         "help options",
     ]
     .map(|command| format!("{variables} quorate {command}"));
-    check_all(&shell, &canaries, &helps);
+    assert_commands_leak_nothing(&shell, &detector, &help_commands);
+
     let commands = [
         format!("{web} --user a:{PASSWORD} --password-file /dev/null"),
         format!("{web} --user a --password-file latin1"),
@@ -244,12 +257,12 @@ fn a_password_is_not_shown() {
             "quorate get k {endpoint} --user a:{PASSWORD} --dial-timeout 100ms --command-timeout 100ms"
         ),
     ];
-    check_all(&shell, &canaries, &commands);
+    assert_commands_leak_nothing(&shell, &detector, &commands);
 }
 
 #[test]
 fn a_broken_configuration_file_is_not_quoted() {
-    let (shell, canaries) = with_key();
+    let (shell, detector) = setup_with_key();
     let key = String::from_utf8(shell.read("key")).unwrap();
     let files = [
         format!("discovery-password: \"{PASSWORD}\n"),
@@ -260,16 +273,17 @@ fn a_broken_configuration_file_is_not_quoted() {
         format!("client-transport-security:\n  key-file: {key}"),
         key,
     ];
-    let commands = files.iter().enumerate().map(|(at, text)| {
-        shell.write(&format!("file{at}"), text);
-        format!("quorate node --config-file file{at}")
+
+    let commands = files.iter().enumerate().map(|(index, text)| {
+        shell.write(&format!("file{index}"), text);
+        format!("quorate node --config-file file{index}")
     });
-    check_all(&shell, &canaries, &commands.collect::<Vec<_>>());
+    assert_commands_leak_nothing(&shell, &detector, &commands.collect::<Vec<_>>());
 }
 
 #[test]
 fn a_password_in_a_url_is_not_shown() {
-    let (shell, canaries) = with_key();
+    let (shell, detector) = setup_with_key();
     let port = free_ports(3);
     let url = format!("http://me:{PASSWORD}@127.0.0.1:{port}");
     let node = format!("quorate node {}", member_flags("http", port));
@@ -285,21 +299,26 @@ fn a_password_in_a_url_is_not_shown() {
         ),
         format!("OTEL_EXPORTER_OTLP_ENDPOINT={url} {node} --cert-file missing --key-file key"),
     ];
-    check_all(&shell, &canaries, &commands);
+
+    assert_commands_leak_nothing(&shell, &detector, &commands);
 }
 
 #[tokio::test]
 async fn logins_leave_no_password_in_logs_and_pages() {
-    let (shell, canaries) = with_key();
-    let (node, port) = shell.member("quorate node", "http", "--log-level debug");
+    let (shell, detector) = setup_with_key();
+    let (node, port) = shell.start_member("quorate node", "http", "--log-level debug");
     let url = format!("http://127.0.0.1:{port}");
-    shell.until(&format!("quorate health {url}/readyz")).await;
+    shell
+        .run_until_success(&format!("quorate health {url}/readyz"))
+        .await;
+
     let client = format!("RUST_LOG=debug quorate --endpoints {url} --command-timeout 60s");
     let mut output = shell
         .run(&format!(
             "{client} user add root:{PASSWORD}; {client} user grant-role root root; {client} auth enable"
         ))
         .unwrap();
+
     for user in [
         format!("root:{PASSWORD}x"),
         format!("root:{PASSWORD} --password x"),
@@ -308,20 +327,23 @@ async fn logins_leave_no_password_in_logs_and_pages() {
             .run(&format!("{client} get k --user {user}"))
             .unwrap_err();
     }
-    let front = free_ports(3);
+
+    let balancer_port = free_ports(3);
     let flags = format!("--seed {url} --user root:{PASSWORD} --log-level debug");
     let balancer = shell.start(
         "balancer",
-        &format!("quorate balancer {} {flags}", balancer_flags(front)),
+        &format!("quorate balancer {} {flags}", balancer_flags(balancer_port)),
     );
     output += &shell
-        .until(&format!(
-            "quorate put k v --endpoints 127.0.0.1:{front} --user root:{PASSWORD}"
+        .run_until_success(&format!(
+            "quorate put k v --endpoints 127.0.0.1:{balancer_port} --user root:{PASSWORD}"
         ))
         .await;
-    let stats = format!("http://127.0.0.1:{}", front + 2);
+
+    let stats = format!("http://127.0.0.1:{}", balancer_port + 2);
     let pages =
         format!("curl -sS --noproxy '*' {stats}/ {stats}/metrics {url}/metrics {url}/v1/cluster");
     output += &shell.run(&pages).unwrap();
-    canaries.check("logins", &(output + &node.log() + &balancer.log()));
+
+    detector.assert_no_leak("logins", &(output + &node.log() + &balancer.log()));
 }

@@ -22,27 +22,27 @@ use rustls::{
 
 use super::{
     Shell, balancer_flags,
-    issuing::{Form, Owner, armored, with_signature_of},
+    issuing::{CertForm, CertSubject, encode_pem, with_signature_of},
 };
 
 /// Versions of TLS.
-type Versions = &'static [&'static SupportedProtocolVersion];
-const BOTH: Versions = &[&TLS12, &TLS13];
+type TlsVersions = &'static [&'static SupportedProtocolVersion];
+const ALL_TLS_VERSIONS: TlsVersions = &[&TLS12, &TLS13];
 /// etcd 3.5.1 has no other.
-const OF_ETCD: Versions = &[&TLS12];
+const ETCD_TLS_VERSIONS: TlsVersions = &[&TLS12];
 
-const FORMS: [Form; 6] = [
-    Form::Plain,
-    Form::Version1,
-    Form::Ca,
-    Form::AnyUsage,
-    Form::CriticalPolicy,
-    Form::Mixed,
+const FORMS: [CertForm; 6] = [
+    CertForm::Plain,
+    CertForm::Version1,
+    CertForm::Ca,
+    CertForm::AnyUsage,
+    CertForm::CriticalPolicy,
+    CertForm::Mixed,
 ];
 
 /// What is special about a chain, besides the form of its first certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Twist {
+enum ChainVariant {
     None,
     Intermediate,
     MixedIntermediate,
@@ -68,8 +68,8 @@ enum Twist {
     PathTooLong,
 }
 
-const TWISTS: [Twist; 21] = {
-    use Twist::*;
+const CHAIN_VARIANTS: [ChainVariant; 21] = {
+    use ChainVariant::*;
     [
         None,
         Intermediate,
@@ -95,79 +95,93 @@ const TWISTS: [Twist; 21] = {
     ]
 };
 
-struct Case {
-    form: Form,
-    twist: Twist,
-    presented: Arc<SingleCertAndKey>,
-    revoked: Option<Owner>,
+struct TestCase {
+    form: CertForm,
+    variant: ChainVariant,
+    cert_resolver: Arc<SingleCertAndKey>,
+    revoked: Option<CertSubject>,
 }
 
-impl Case {
-    fn all(ca: &Owner) -> Vec<Case> {
-        let all = FORMS
-            .into_iter()
-            .flat_map(|form| TWISTS.map(|twist| (form, twist)));
-        // Version 1 has no extensions that could be wrong.
-        let exists = |(form, twist): &(Form, Twist)| match twist {
-            Twist::Reformed => *form != Form::Plain,
-            Twist::WrongUsage => matches!(form, Form::Plain | Form::Ca | Form::CriticalPolicy),
-            Twist::UnknownCriticalExtension | Twist::ExcludedName => *form != Form::Version1,
-            _ => true,
-        };
-        all.filter(exists)
-            .map(|(form, twist)| Case::new(ca, form, twist))
-            .collect()
+impl TestCase {
+    fn all(ca: &CertSubject) -> Vec<TestCase> {
+        let mut cases = Vec::new();
+        for form in FORMS {
+            for variant in CHAIN_VARIANTS {
+                // Version 1 has no extensions that could be wrong.
+                let is_possible = match variant {
+                    ChainVariant::Reformed => form != CertForm::Plain,
+                    ChainVariant::WrongUsage => matches!(
+                        form,
+                        CertForm::Plain | CertForm::Ca | CertForm::CriticalPolicy
+                    ),
+                    ChainVariant::UnknownCriticalExtension | ChainVariant::ExcludedName => {
+                        form != CertForm::Version1
+                    }
+                    _ => true,
+                };
+                if is_possible {
+                    cases.push(TestCase::new(ca, form, variant));
+                }
+            }
+        }
+        cases
     }
 
-    fn new(ca: &Owner, form: Form, twist: Twist) -> Case {
-        let mut leaf = Owner::new(
+    fn new(ca: &CertSubject, form: CertForm, variant: ChainVariant) -> TestCase {
+        let mut leaf = CertSubject::new(
             "leaf",
-            if twist == Twist::Reformed {
-                Form::Plain
+            if variant == ChainVariant::Reformed {
+                CertForm::Plain
             } else {
                 form
             },
         );
         let params = &mut leaf.params;
-        match twist {
-            Twist::Expired => params.not_after = date_time_ymd(2000, 1, 1),
-            Twist::NotYetValid => params.not_before = date_time_ymd(3000, 1, 1),
-            Twist::WrongHost => drop(params.subject_alt_names.remove(0)),
-            Twist::WrongUsage => {
+        match variant {
+            ChainVariant::Expired => params.not_after = date_time_ymd(2000, 1, 1),
+            ChainVariant::NotYetValid => params.not_before = date_time_ymd(3000, 1, 1),
+            ChainVariant::WrongHost => drop(params.subject_alt_names.remove(0)),
+            ChainVariant::WrongUsage => {
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]
             }
-            Twist::UnknownCriticalExtension => leaf.add_critical(&[1, 2, 3, 4], &[5, 0]),
+            ChainVariant::UnknownCriticalExtension => {
+                leaf.add_critical_extension(&[1, 2, 3, 4], &[5, 0])
+            }
             _ => {}
         }
-        let (issuer, chain) = issuer(ca, twist).unzip();
+
+        let (issuer, chain) = build_issuer_chain(ca, variant).unzip();
         let signed = leaf.issued_by(issuer.as_ref().unwrap_or(ca));
-        match twist {
-            Twist::Renamed => leaf
+        match variant {
+            ChainVariant::Renamed => leaf
                 .params
                 .distinguished_name
                 .push(rcgen::DnType::CommonName, "root"),
-            Twist::Reformed => leaf.add(form),
+            ChainVariant::Reformed => leaf.apply_form(form),
             _ => {}
         }
-        // Only these two twists make it differ from what was signed.
-        let own = with_signature_of(&leaf.issued_by(issuer.as_ref().unwrap_or(ca)), &signed);
-        let chain = std::iter::once(own)
+
+        // Only these two variants make it differ from what was signed.
+        let leaf_der = with_signature_of(&leaf.issued_by(issuer.as_ref().unwrap_or(ca)), &signed);
+        let chain = std::iter::once(leaf_der)
             .chain(chain.unwrap_or_default())
             .map(Into::into)
             .collect();
-        let key = if twist == Twist::WrongKey {
+
+        let key = if variant == ChainVariant::WrongKey {
             &ca.key
         } else {
             &leaf.key
         };
         let key = any_supported_type(&key.serialize_der().try_into().unwrap()).unwrap();
-        Case {
+
+        TestCase {
             form,
-            twist,
-            presented: Arc::new(CertifiedKey::new(chain, key).into()),
-            revoked: match twist {
-                Twist::Revoked => Some(leaf),
-                Twist::RevokedIntermediate => issuer,
+            variant,
+            cert_resolver: Arc::new(CertifiedKey::new(chain, key).into()),
+            revoked: match variant {
+                ChainVariant::Revoked => Some(leaf),
+                ChainVariant::RevokedIntermediate => issuer,
                 _ => None,
             },
         }
@@ -175,76 +189,85 @@ impl Case {
 
     fn is_valid(&self) -> bool {
         matches!(
-            self.twist,
-            Twist::None | Twist::Intermediate | Twist::MixedIntermediate
+            self.variant,
+            ChainVariant::None | ChainVariant::Intermediate | ChainVariant::MixedIntermediate
         )
     }
 }
 
 /// Who issues the first certificate, unless the trusted CA does, and the rest of the chain.
-fn issuer(ca: &Owner, twist: Twist) -> Option<(Owner, Vec<Vec<u8>>)> {
-    let mut issuer = Owner::new("intermediate", Form::Mixed);
-    match twist {
-        Twist::MixedIntermediate | Twist::RevokedIntermediate => {}
-        Twist::Intermediate => issuer = Owner::new("intermediate", Form::Ca),
-        Twist::IssuerIsNoCa => issuer.params.is_ca = IsCa::NoCa,
-        Twist::IssuerHasVersion1 => issuer.add(Form::Version1),
-        Twist::ExpiredIntermediate => issuer.params.not_after = date_time_ymd(2000, 1, 1),
-        Twist::ExcludedName => {
+fn build_issuer_chain(
+    ca: &CertSubject,
+    variant: ChainVariant,
+) -> Option<(CertSubject, Vec<Vec<u8>>)> {
+    let mut issuer = CertSubject::new("intermediate", CertForm::Mixed);
+    match variant {
+        ChainVariant::MixedIntermediate | ChainVariant::RevokedIntermediate => {}
+        ChainVariant::Intermediate => issuer = CertSubject::new("intermediate", CertForm::Ca),
+        ChainVariant::IssuerIsNoCa => issuer.params.is_ca = IsCa::NoCa,
+        ChainVariant::IssuerHasVersion1 => issuer.apply_form(CertForm::Version1),
+        ChainVariant::ExpiredIntermediate => issuer.params.not_after = date_time_ymd(2000, 1, 1),
+        ChainVariant::ExcludedName => {
             issuer.params.name_constraints = Some(NameConstraints {
                 permitted_subtrees: vec![GeneralSubtree::DnsName("example.com".to_owned())],
                 excluded_subtrees: Vec::new(),
             });
         }
-        Twist::OtherCa | Twist::OtherCaOfSameName => {
-            let other = Owner::new(
-                if twist == Twist::OtherCa {
+        ChainVariant::OtherCa | ChainVariant::OtherCaOfSameName => {
+            let other = CertSubject::new(
+                if variant == ChainVariant::OtherCa {
                     "other"
                 } else {
                     "ca"
                 },
-                Form::Ca,
+                CertForm::Ca,
             );
             let chain = vec![other.issued_by(&other)];
             return Some((other, chain));
         }
-        Twist::ReformedIntermediate => {
-            let mut issuer = Owner::new("intermediate", Form::Ca);
+        ChainVariant::ReformedIntermediate => {
+            let mut issuer = CertSubject::new("intermediate", CertForm::Ca);
             let signed = issuer.issued_by(ca);
-            issuer.add(Form::CriticalPolicy);
+            issuer.apply_form(CertForm::CriticalPolicy);
             let chain = vec![with_signature_of(&issuer.issued_by(ca), &signed)];
             return Some((issuer, chain));
         }
-        Twist::PathTooLong => {
-            let mut upper = Owner::new("upper", Form::Mixed);
+        ChainVariant::PathTooLong => {
+            let mut upper = CertSubject::new("upper", CertForm::Mixed);
             upper.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             let chain = vec![issuer.issued_by(&upper), upper.issued_by(ca)];
             return Some((issuer, chain));
         }
         _ => return None,
     }
+
     let chain = vec![issuer.issued_by(ca)];
     Some((issuer, chain))
 }
 
 /// A directory with the trusted CA in `ca.pem`.
-fn with_ca() -> (Shell, Owner) {
+fn setup_with_ca() -> (Shell, CertSubject) {
     let shell = Shell::new();
-    let ca = Owner::new("ca", Form::Ca);
-    save(&shell, "ca", &ca, &ca);
+    let ca = CertSubject::new("ca", CertForm::Ca);
+    write_cert_and_key(&shell, "ca", &ca, &ca);
     (shell, ca)
 }
 
-fn save(shell: &Shell, name: &str, owner: &Owner, ca: &Owner) {
+fn write_cert_and_key(shell: &Shell, name: &str, subject: &CertSubject, ca: &CertSubject) {
     shell.write(
         &format!("{name}.pem"),
-        armored("CERTIFICATE", &owner.issued_by(ca)),
+        encode_pem("CERTIFICATE", &subject.issued_by(ca)),
     );
-    shell.write(&format!("{name}.key"), owner.key.serialize_pem());
+    shell.write(&format!("{name}.key"), subject.key.serialize_pem());
 }
 
 /// Whether the server at a port answers a client.
-fn answers(port: u16, ca: &Owner, case: &Case, version: &'static SupportedProtocolVersion) -> bool {
+fn is_client_accepted(
+    port: u16,
+    ca: &CertSubject,
+    case: &TestCase,
+    version: &'static SupportedProtocolVersion,
+) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(ca.issued_by(ca).into()).unwrap();
     let config = ClientConfig::builder_with_provider(default_provider().into());
@@ -252,81 +275,95 @@ fn answers(port: u16, ca: &Owner, case: &Case, version: &'static SupportedProtoc
         .with_protocol_versions(&[version])
         .unwrap()
         .with_root_certificates(roots);
-    let config = config.with_client_cert_resolver(case.presented.clone());
+    let config = config.with_client_cert_resolver(case.cert_resolver.clone());
+
     let connection = ClientConnection::new(config.into(), "localhost".try_into().unwrap()).unwrap();
     let Ok(socket) = TcpStream::connect(("127.0.0.1", port)) else {
         return false;
     };
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.set_nodelay(true).unwrap();
+
     let mut stream = StreamOwned::new(connection, socket);
-    let mut start = [0; 5];
+    let mut response_prefix = [0; 5];
     let sent = stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    sent.and_then(|()| stream.read_exact(&mut start)).is_ok() && start == *b"HTTP/"
+    sent.and_then(|()| stream.read_exact(&mut response_prefix))
+        .is_ok()
+        && response_prefix == *b"HTTP/"
 }
 
-async fn judges_clients(program: &str, versions: Versions) {
-    let (shell, ca) = with_ca();
-    save(&shell, "server", &Owner::new("server", Form::Plain), &ca);
-    let cases = Case::all(&ca);
-    let revoked: Vec<&Owner> = cases
+async fn check_client_verification(program: &str, versions: TlsVersions) {
+    let (shell, ca) = setup_with_ca();
+    write_cert_and_key(
+        &shell,
+        "server",
+        &CertSubject::new("server", CertForm::Plain),
+        &ca,
+    );
+    let cases = TestCase::all(&ca);
+    let revoked: Vec<&CertSubject> = cases
         .iter()
         .filter_map(|case| case.revoked.as_ref())
         .collect();
-    shell.write("ca.crl", ca.revokes(&revoked));
+    shell.write("ca.crl", ca.revocation_list(&revoked));
+
     let flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-cert-auth --client-crl-file ca.crl";
-    let (server, port) = shell.member(program, "https", flags);
-    let serves = || {
-        answers(port, &ca, &cases[0], &TLS12)
-            .then_some(())
-            .ok_or_else(|| server.log_tail())
-    };
-    eventually("a server", || std::future::ready(serves())).await;
+    let (server, port) = shell.start_member(program, "https", flags);
+    eventually("a server", || async {
+        if is_client_accepted(port, &ca, &cases[0], &TLS12) {
+            Ok(())
+        } else {
+            Err(server.log_tail())
+        }
+    })
+    .await;
+
     for case in &cases {
         for &version in versions {
             assert_eq!(
-                answers(port, &ca, case, version),
-                case.is_valid() || case.twist == Twist::WrongHost,
+                is_client_accepted(port, &ca, case, version),
+                case.is_valid() || case.variant == ChainVariant::WrongHost,
                 "{:?}, {:?}, {version:?}",
                 case.form,
-                case.twist
+                case.variant
             );
         }
     }
 }
 
 #[tokio::test]
-async fn a_node_judges_clients() {
-    judges_clients("quorate node", BOTH).await;
+async fn node_accepts_only_valid_client_certificates() {
+    check_client_verification("quorate node", ALL_TLS_VERSIONS).await;
 }
 
 #[tokio::test]
-async fn etcd_judges_clients_alike() {
+async fn etcd_accepts_the_same_client_certificates() {
     if oracle::is_installed() {
-        judges_clients(
+        check_client_verification(
             &format!("'{}'", oracle::dir().join("etcd").display()),
-            OF_ETCD,
+            ETCD_TLS_VERSIONS,
         )
         .await;
     }
 }
 
-async fn judges_servers(program: &str, versions: Versions) {
-    let (shell, ca) = with_ca();
+async fn check_server_verification(program: &str, versions: TlsVersions) {
+    let (shell, ca) = setup_with_ca();
     // Clients have no revocation lists.
-    for (at, case) in Case::all(&ca)
+    for (index, case) in TestCase::all(&ca)
         .iter()
         .filter(|case| case.revoked.is_none())
         .enumerate()
     {
-        let version = versions[at % versions.len()];
+        let version = versions[index % versions.len()];
         let config = ServerConfig::builder_with_provider(default_provider().into());
         let config = config
             .with_protocol_versions(&[version])
             .unwrap()
             .with_no_client_auth();
-        let mut config = config.with_cert_resolver(case.presented.clone());
+        let mut config = config.with_cert_resolver(case.cert_resolver.clone());
         config.alpn_protocols = vec![b"h2".to_vec()];
+
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let flags = format!(
@@ -337,36 +374,40 @@ async fn judges_servers(program: &str, versions: Versions) {
             "client",
             &format!("{program} get k {flags} --dial-timeout 60s --command-timeout 60s"),
         );
-        let accept = || std::future::ready(listener.accept().map_err(|_| client.log_tail()));
-        let (mut socket, _) = eventually("a connection", accept).await;
+
+        let (mut socket, _) = eventually("a connection", || {
+            std::future::ready(listener.accept().map_err(|_| client.log_tail()))
+        })
+        .await;
         socket.set_nonblocking(false).unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         let handshake = ServerConnection::new(config.into())
             .unwrap()
             .complete_io(&mut socket);
+
         // Version 1 has no alternative names, so it is never valid for a host.
-        let expected = case.is_valid() && case.form != Form::Version1;
+        let expected = case.is_valid() && case.form != CertForm::Version1;
         assert_eq!(
             handshake.is_ok(),
             expected,
             "{:?}, {:?}: {handshake:?}",
             case.form,
-            case.twist
+            case.variant
         );
     }
 }
 
 #[tokio::test]
-async fn the_client_judges_servers() {
-    judges_servers("quorate", BOTH).await;
+async fn client_accepts_only_valid_server_certificates() {
+    check_server_verification("quorate", ALL_TLS_VERSIONS).await;
 }
 
 #[tokio::test]
-async fn etcdctl_judges_servers_alike() {
+async fn etcdctl_accepts_the_same_server_certificates() {
     if oracle::is_installed() {
-        judges_servers(
+        check_server_verification(
             &format!("'{}'", oracle::dir().join("etcdctl").display()),
-            OF_ETCD,
+            ETCD_TLS_VERSIONS,
         )
         .await;
     }
@@ -375,27 +416,49 @@ async fn etcdctl_judges_servers_alike() {
 /// Members, the balancer and the client present these forms, and their names count.
 #[tokio::test]
 async fn all_programs_work_with_unusual_certificates() {
-    let (shell, ca) = with_ca();
-    save(&shell, "server", &Owner::new("member", Form::Mixed), &ca);
-    save(&shell, "old", &Owner::new("member", Form::Version1), &ca);
-    save(&shell, "guest", &Owner::new("guest", Form::Version1), &ca);
-    save(&shell, "proxy", &Owner::new("", Form::Version1), &ca);
+    let (shell, ca) = setup_with_ca();
+    write_cert_and_key(
+        &shell,
+        "server",
+        &CertSubject::new("member", CertForm::Mixed),
+        &ca,
+    );
+    write_cert_and_key(
+        &shell,
+        "old",
+        &CertSubject::new("member", CertForm::Version1),
+        &ca,
+    );
+    write_cert_and_key(
+        &shell,
+        "guest",
+        &CertSubject::new("guest", CertForm::Version1),
+        &ca,
+    );
+    write_cert_and_key(
+        &shell,
+        "proxy",
+        &CertSubject::new("", CertForm::Version1),
+        &ca,
+    );
+
     let port = free_ports(7);
-    let url = |at: u16| format!("https://127.0.0.1:{}", port + at);
-    let serving = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem";
-    let _members = [0, 1].map(|at| {
+    let url = |index: u16| format!("https://127.0.0.1:{}", port + index);
+    let server_flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem";
+    let _members = [0, 1].map(|index| {
         let command = format!(
-            "quorate node --name m{at} --data-dir m{at} --listen-client-urls {client} --advertise-client-urls {client} \
-             --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster m0={},m1={} {serving} \
+            "quorate node --name m{index} --data-dir m{index} --listen-client-urls {client} --advertise-client-urls {client} \
+             --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster m0={},m1={} {server_flags} \
              --peer-cert-file server.pem --peer-key-file server.key --peer-trusted-ca-file ca.pem --peer-cert-allowed-cn member {}",
             url(2),
             url(3),
-            ["", "--peer-client-cert-file old.pem --peer-client-key-file old.key"][usize::from(at)],
-            client = url(at),
-            peer = url(2 + at),
+            ["", "--peer-client-cert-file old.pem --peer-client-key-file old.key"][usize::from(index)],
+            client = url(index),
+            peer = url(2 + index),
         );
-        shell.start(&format!("m{at}"), &command)
+        shell.start(&format!("m{index}"), &command)
     });
+
     let backend = format!(
         "--seed {} --backend-cacert ca.pem --backend-cert proxy.pem --backend-key proxy.key",
         url(0)
@@ -403,47 +466,64 @@ async fn all_programs_work_with_unusual_certificates() {
     let _balancer = shell.start(
         "balancer",
         &format!(
-            "quorate balancer {} {serving} {backend}",
+            "quorate balancer {} {server_flags} {backend}",
             balancer_flags(port + 4)
         ),
     );
-    let as_owner = |name: &str| format!("--cacert ca.pem --cert {name}.pem --key {name}.key");
+
+    let client_flags = |name: &str| format!("--cacert ca.pem --cert {name}.pem --key {name}.key");
     shell
-        .until(&format!(
+        .run_until_success(&format!(
             "quorate put k v --endpoints {} {}",
             url(4),
-            as_owner("guest")
+            client_flags("guest")
         ))
         .await;
-    let hello = |name| format!("quorate health {}/quorate/hello {}", url(2), as_owner(name));
-    shell.until(&hello("old")).await;
-    shell.run(&hello("guest")).unwrap_err();
+
+    let hello_command = |name| {
+        format!(
+            "quorate health {}/quorate/hello {}",
+            url(2),
+            client_flags(name)
+        )
+    };
+    shell.run_until_success(&hello_command("old")).await;
+    shell.run(&hello_command("guest")).unwrap_err();
 }
 
 /// As when a new list is appended to a file.
 #[tokio::test]
-async fn every_list_of_a_ca_counts() {
-    let (shell, ca) = with_ca();
-    save(&shell, "server", &Owner::new("server", Form::Plain), &ca);
-    let [valid, revoked] =
-        [Twist::None, Twist::Revoked].map(|twist| Case::new(&ca, Form::Plain, twist));
+async fn every_revocation_list_in_a_file_is_applied() {
+    let (shell, ca) = setup_with_ca();
+    write_cert_and_key(
+        &shell,
+        "server",
+        &CertSubject::new("server", CertForm::Plain),
+        &ca,
+    );
+    let [valid, revoked] = [ChainVariant::None, ChainVariant::Revoked]
+        .map(|variant| TestCase::new(&ca, CertForm::Plain, variant));
     let lists = [
-        ca.revokes(&[]),
-        ca.revokes(&[revoked.revoked.as_ref().unwrap()]),
+        ca.revocation_list(&[]),
+        ca.revocation_list(&[revoked.revoked.as_ref().unwrap()]),
     ];
     shell.write(
         "ca.crl",
         lists
-            .map(|list| format!("\u{feff}{}", armored("X509 CRL", &list).trim_end()))
+            .map(|list| format!("\u{feff}{}", encode_pem("X509 CRL", &list).trim_end()))
             .concat(),
     );
+
     let flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-crl-file ca.crl";
-    let (node, port) = shell.member("quorate node", "https", flags);
-    let serves = || {
-        answers(port, &ca, &valid, &TLS13)
-            .then_some(())
-            .ok_or_else(|| node.log_tail())
-    };
-    eventually("a node", || std::future::ready(serves())).await;
-    assert!(!answers(port, &ca, &revoked, &TLS13));
+    let (node, port) = shell.start_member("quorate node", "https", flags);
+    eventually("a node", || async {
+        if is_client_accepted(port, &ca, &valid, &TLS13) {
+            Ok(())
+        } else {
+            Err(node.log_tail())
+        }
+    })
+    .await;
+
+    assert!(!is_client_accepted(port, &ca, &revoked, &TLS13));
 }

@@ -6,12 +6,12 @@ use quorate_harness::free_ports;
 
 use super::{
     Shell, balancer_flags,
-    issuing::{Form, Owner, armored},
+    issuing::{CertForm, CertSubject, encode_pem},
     member_flags, utf16,
 };
 
 /// Variants of `text` as editors, shells and templates save it.
-fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+fn file_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let big_endian = utf16(text)
         .chunks(2)
         .flat_map(|unit| [unit[1], unit[0]])
@@ -38,6 +38,7 @@ fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("UTF-16", utf16(&text.replace('\n', "\r\n"))),
         ("UTF-16BE", big_endian),
     ];
+
     texts
         .into_iter()
         .map(|(name, text)| (name, text.into_bytes()))
@@ -48,47 +49,64 @@ fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn no_layout_loses_a_certificate_or_a_key() {
     let shell = Shell::new();
-    let owner = Owner::new("ca", Form::Ca);
+    let ca = CertSubject::new("ca", CertForm::Ca);
     let file = shell.dir().join("file");
-    let both = [
-        owner.issued_by(&owner),
-        Owner::new("leaf", Form::Plain).issued_by(&owner),
+    let expected = [
+        ca.issued_by(&ca),
+        CertSubject::new("leaf", CertForm::Plain).issued_by(&ca),
     ];
-    let certificates = || {
+    let load_certificates = || {
         pem::certificates(&file)
             .unwrap()
             .iter()
             .map(|der| der.to_vec())
             .collect::<Vec<_>>()
     };
-    let [one, other] = both.each_ref().map(|der| armored("CERTIFICATE", der));
-    for (first_name, first) in layouts(&one) {
-        for (second_name, second) in layouts(&other) {
+
+    let [ca_pem, leaf_pem] = expected
+        .each_ref()
+        .map(|der| encode_pem("CERTIFICATE", der));
+    for (first_name, first) in file_layouts(&ca_pem) {
+        for (second_name, second) in file_layouts(&leaf_pem) {
             shell.write("file", [&*first, &second].concat());
-            assert_eq!(certificates(), both, "{first_name}, then {second_name}");
+            assert_eq!(
+                load_certificates(),
+                expected,
+                "{first_name}, then {second_name}"
+            );
         }
     }
-    shell.write("file", both.concat());
-    assert_eq!(certificates(), both, "DER");
+
+    shell.write("file", expected.concat());
+    assert_eq!(load_certificates(), expected, "DER");
+
     for comment in ["#", "  # ", "// ", "; "] {
-        let out: String = other
+        let commented_out: String = leaf_pem
             .lines()
             .map(|line| format!("{comment}{line}\n"))
             .collect();
         shell.write(
             "file",
-            format!("{one}{out}{comment}{}", other.replace('\n', "\\n")),
+            format!(
+                "{ca_pem}{commented_out}{comment}{}",
+                leaf_pem.replace('\n', "\\n")
+            ),
         );
-        assert_eq!(certificates(), both[..1], "commented out with {comment:?}");
+        assert_eq!(
+            load_certificates(),
+            expected[..1],
+            "commented out with {comment:?}"
+        );
     }
-    let key = owner.key.serialize_der();
-    let others = [
+
+    let key = ca.key.serialize_der();
+    let other_formats = [
         ("DER", key.clone()),
-        ("wrong label", armored("RSA PRIVATE KEY", &key).into()),
+        ("wrong label", encode_pem("RSA PRIVATE KEY", &key).into()),
     ];
-    for (name, bytes) in layouts(&(one + &owner.key.serialize_pem()))
+    for (name, bytes) in file_layouts(&(ca_pem + &ca.key.serialize_pem()))
         .into_iter()
-        .chain(others)
+        .chain(other_formats)
     {
         shell.write("file", bytes);
         assert_eq!(pem::private_key(&file).unwrap().secret_der(), key, "{name}");
@@ -96,14 +114,15 @@ fn no_layout_loses_a_certificate_or_a_key() {
 }
 
 #[test]
-fn files_that_cannot_be_used_are_named() {
+fn unusable_file_is_reported_with_its_flag_and_cause() {
     let shell = Shell::new();
     shell
         .run("quorate certs .; cp server.pem cert; cp server-key.pem key")
         .unwrap();
     let flags = member_flags("https", free_ports(2));
-    let weak = "openssl genrsa 1024";
-    for (flag, make, cause) in [
+    let generate_weak_key = "openssl genrsa 1024";
+
+    for (flag, generate_script, cause) in [
         (
             "key-file",
             "openssl pkcs8 -topk8 -in key -passout pass:abcd",
@@ -124,10 +143,10 @@ fn files_that_cannot_be_used_are_named() {
             "openssl pkcs12 -export -in cert -inkey key -passout pass:",
             "PKCS#12",
         ),
-        ("key-file", weak, "a weak RSA key of 1024 bits"),
+        ("key-file", generate_weak_key, "a weak RSA key of 1024 bits"),
         (
             "key-file",
-            &format!("{weak} | openssl rsa -outform DER"),
+            &format!("{generate_weak_key} | openssl rsa -outform DER"),
             "a weak RSA key of 1024 bits",
         ),
         (
@@ -188,15 +207,16 @@ fn files_that_cannot_be_used_are_named() {
     ] {
         shell
             .run(&format!(
-                "cp cert cert-file; cp key key-file; ({make}) > {flag}"
+                "cp cert cert-file; cp key key-file; ({generate_script}) > {flag}"
             ))
             .unwrap();
+
         let node =
             format!("timeout 60 quorate node {flags} --cert-file cert-file --key-file key-file");
-        let said = shell.run(&node).unwrap_err();
+        let output = shell.run(&node).unwrap_err();
         assert!(
-            said.contains(&format!("--{flag} {flag}: ")) && said.contains(cause),
-            "{make}: {said}"
+            output.contains(&format!("--{flag} {flag}: ")) && output.contains(cause),
+            "{generate_script}: {output}"
         );
     }
 }
@@ -206,12 +226,13 @@ fn files_that_cannot_be_used_are_named() {
 async fn a_certificate_that_is_skipped_is_reported() {
     let shell = Shell::new();
     shell.run("quorate certs .").unwrap();
-    let (_node, port) = shell.member(
+    let (_node, port) = shell.start_member(
         "quorate node",
         "https",
         "--cert-file server.pem --key-file server-key.pem",
     );
-    for (make, cause) in [
+
+    for (generate_script, cause) in [
         ("sed 1d peer-ca.pem", "is base64 without a BEGIN marker"),
         (
             "sed '1s/-//' peer-ca.pem",
@@ -228,16 +249,16 @@ async fn a_certificate_that_is_skipped_is_reported() {
         ),
     ] {
         shell
-            .run(&format!("(cat client-ca.pem; {make}) > bundle"))
+            .run(&format!("(cat client-ca.pem; {generate_script}) > bundle"))
             .unwrap();
-        let said = shell
-            .until(&format!(
+        let output = shell
+            .run_until_success(&format!(
                 "quorate put k v --endpoints https://127.0.0.1:{port} --cacert bundle"
             ))
             .await;
         assert!(
-            said.contains("a part of bundle is skipped") && said.contains(cause),
-            "{make}: {said}"
+            output.contains("a part of bundle is skipped") && output.contains(cause),
+            "{generate_script}: {output}"
         );
     }
 }
@@ -245,46 +266,50 @@ async fn a_certificate_that_is_skipped_is_reported() {
 #[tokio::test]
 async fn a_chain_may_be_reversed() {
     let shell = Shell::new();
-    let [root, middle] = ["root", "middle"].map(|name| Owner::new(name, Form::Ca));
-    let leaf = Owner::new("leaf", Form::Plain);
+    let [root, intermediate] = ["root", "middle"].map(|name| CertSubject::new(name, CertForm::Ca));
+    let leaf = CertSubject::new("leaf", CertForm::Plain);
     let chain = [
         root.issued_by(&root),
-        middle.issued_by(&root),
-        leaf.issued_by(&middle),
+        intermediate.issued_by(&root),
+        leaf.issued_by(&intermediate),
     ];
-    let chain = chain.map(|der| armored("CERTIFICATE", &der));
+    let chain = chain.map(|der| encode_pem("CERTIFICATE", &der));
     shell.write("root", &chain[0]);
     shell.write("chain", chain.concat());
     shell.write("key", leaf.key.serialize_pem());
+
     let flags = "--cert-file chain --key-file key --trusted-ca-file root";
-    let (_node, port) = shell.member("quorate node", "https", flags);
+    let (_node, port) = shell.start_member("quorate node", "https", flags);
     let url = format!("https://127.0.0.1:{port}");
     shell
-        .until(&format!(
+        .run_until_success(&format!(
             "quorate put k v --endpoints {url} --cacert root --cert chain --key key"
         ))
         .await;
+
     // The name that matters is that of the certificate which it would present.
     let backend =
         format!("--seed {url} --backend-cacert root --backend-cert chain --backend-key key");
-    let said = shell.run(&format!(
+    let output = shell.run(&format!(
         "timeout 60 quorate balancer {} {backend}",
         balancer_flags(free_ports(3))
     ));
     assert!(
-        said.as_ref()
+        output
+            .as_ref()
             .unwrap_err()
             .contains("the common name \"leaf\""),
-        "{said:?}"
+        "{output:?}"
     );
 }
 
 #[tokio::test]
-async fn a_weak_ca_and_a_weak_signature_are_named() {
+async fn weak_ca_and_weak_signature_are_reported() {
     let shell = Shell::new();
     shell
         .run("quorate certs .; echo subjectAltName=IP:127.0.0.1 > names")
         .unwrap();
+
     for (bits, digest, cause) in [
         (1024, "sha256", "its CA has a weak RSA key of 1024 bits"),
         (2048, "sha1", "such as SHA-1"),
@@ -294,39 +319,41 @@ async fn a_weak_ca_and_a_weak_signature_are_named() {
              openssl req -new -key server-key.pem -subj /CN=a | openssl x509 -req -{digest} -CA ca -CAkey ca.key -set_serial 1 -extfile names -out cert"
         );
         shell.run(&issue).unwrap();
-        let (_node, port) = shell.member(
+
+        let (_node, port) = shell.start_member(
             "quorate node",
             "https",
             "--cert-file cert --key-file server-key.pem",
         );
-        shell.until(&format!("quorate health https://127.0.0.1:{port}/livez --cacert ca 2>&1 | tee /dev/stderr | grep '{cause}'")).await;
+        shell.run_until_success(&format!("quorate health https://127.0.0.1:{port}/livez --cacert ca 2>&1 | tee /dev/stderr | grep '{cause}'")).await;
     }
 }
 
 /// A node only starts if it can sign a token with the private key and verify it with the public
 /// one.
 #[tokio::test]
-async fn keys_of_tokens_in_the_formats_of_openssl() {
+async fn jwt_keys_are_accepted_in_all_openssl_formats() {
     let shell = Shell::new();
-    let make = "openssl ecparam -genkey -name secp384r1 -out ec; openssl req -x509 -key ec -subj /CN=a -out ec.crt
+    let generate_script = "openssl ecparam -genkey -name secp384r1 -out ec; openssl req -x509 -key ec -subj /CN=a -out ec.crt
                 openssl genrsa -out rsa 2048; openssl rsa -in rsa -outform DER -out rsa.der
                 openssl rsa -in rsa -RSAPublicKey_out -out rsa.pub; openssl rsa -in rsa -pubout -out rsa.info";
-    shell.run(make).unwrap();
+    shell.run(generate_script).unwrap();
     for file in ["rsa", "rsa.info"] {
         shell.write(file, utf16(&String::from_utf8(shell.read(file)).unwrap()));
     }
+
     for options in [
         "ES384,priv-key=ec,pub-key=ec.crt",
         "RS256,priv-key=rsa.der,pub-key=rsa.pub",
         "PS256,priv-key=rsa,pub-key=rsa.info",
     ] {
-        let (_node, port) = shell.member(
+        let (_node, port) = shell.start_member(
             "quorate node",
             "http",
             &format!("--auth-token jwt,sign-method={options}"),
         );
         shell
-            .until(&format!(
+            .run_until_success(&format!(
                 "quorate health http://127.0.0.1:{port}/readyz || ! cat {port}.log"
             ))
             .await;
@@ -334,7 +361,7 @@ async fn keys_of_tokens_in_the_formats_of_openssl() {
 }
 
 #[test]
-fn certs_renews_with_a_ca_that_was_saved_again() {
+fn certs_renews_with_a_ca_saved_as_utf16() {
     let shell = Shell::new();
     shell
         .run("quorate certs . --host a.example; cp client-ca.pem clean")
@@ -342,9 +369,11 @@ fn certs_renews_with_a_ca_that_was_saved_again() {
     for file in ["client-ca.pem", "client-ca-key.pem", "server.pem"] {
         shell.write(file, utf16(&String::from_utf8(shell.read(file)).unwrap()));
     }
+
     shell
         .run("quorate certs .; openssl verify -CAfile clean -verify_hostname a.example server.pem")
         .unwrap();
+
     let encoded = BASE64_STANDARD.encode(shell.read("peer-ca.pem"));
     shell.write("peer-ca.pem", encoded);
     assert!(
@@ -363,8 +392,9 @@ fn endless_files_are_refused() {
         .unwrap();
     let port = free_ports(3);
     let node = format!("node {}", member_flags("https", port));
-    let serving = format!("{node} --cert-file server.pem --key-file server-key.pem");
+    let tls_node = format!("{node} --cert-file server.pem --key-file server-key.pem");
     let url = format!("https://127.0.0.1:{port}");
+
     for (command, limit) in [
         (
             format!("get k --endpoints {url} --cacert /dev/zero"),
@@ -376,11 +406,11 @@ fn endless_files_are_refused() {
             "16 MiB",
         ),
         (
-            format!("{serving} --trusted-ca-file client-ca.pem --client-crl-file /dev/zero"),
+            format!("{tls_node} --trusted-ca-file client-ca.pem --client-crl-file /dev/zero"),
             "64 MiB",
         ),
         (
-            format!("{serving} --auth-token jwt,sign-method=RS256,pub-key=/dev/zero"),
+            format!("{tls_node} --auth-token jwt,sign-method=RS256,pub-key=/dev/zero"),
             "16 MiB",
         ),
         ("certs zero".to_owned(), "16 MiB"),
@@ -398,10 +428,10 @@ fn endless_files_are_refused() {
         let script = format!(
             "ulimit -d 600000; unset SSL_CERT_DIR; SSL_CERT_FILE=/dev/zero TOKIO_WORKER_THREADS=2 timeout 60 quorate {command}"
         );
-        let said = shell.run(&script).unwrap_err();
+        let output = shell.run(&script).unwrap_err();
         assert!(
-            said.contains(&format!("the limit of {limit}")),
-            "{command}: {said}"
+            output.contains(&format!("the limit of {limit}")),
+            "{command}: {output}"
         );
     }
 }

@@ -15,7 +15,7 @@ use x509_parser::{
 
 /// A form of certificate that Go accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum CertForm {
     Plain,
     Version1,
     Ca,
@@ -26,15 +26,15 @@ pub(super) enum Form {
 }
 
 /// A certificate that can be issued, and its key.
-pub(super) struct Owner {
+pub(super) struct CertSubject {
     pub(super) params: CertificateParams,
     pub(super) key: KeyPair,
     is_version_1: bool,
 }
 
-impl Owner {
+impl CertSubject {
     /// For 127.0.0.1 and localhost, with a new key and serial number.
-    pub(super) fn new(name: &str, form: Form) -> Owner {
+    pub(super) fn new(name: &str, form: CertForm) -> CertSubject {
         let mut params =
             CertificateParams::new(["127.0.0.1", "localhost"].map(str::to_owned)).unwrap();
         params.distinguished_name = DistinguishedName::new();
@@ -44,40 +44,43 @@ impl Owner {
                 .wrapping_add(1 << 40)
                 .into(),
         );
+
         let key = KeyPair::generate().unwrap();
-        let mut owner = Owner {
+        let mut subject = CertSubject {
             params,
             key,
             is_version_1: false,
         };
-        owner.add(form);
-        owner
+        subject.apply_form(form);
+        subject
     }
 
-    pub(super) fn add(&mut self, form: Form) {
+    pub(super) fn apply_form(&mut self, form: CertForm) {
         match form {
-            Form::Plain => {}
-            Form::Version1 => self.is_version_1 = true,
-            Form::Ca => self.params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
-            Form::AnyUsage => self.params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any],
-            // The policy 1.2.3.4.
-            Form::CriticalPolicy => {
-                self.add_critical(&[2, 5, 29, 32], &[0x30, 7, 0x30, 5, 6, 3, 42, 3, 4])
+            CertForm::Plain => {}
+            CertForm::Version1 => self.is_version_1 = true,
+            CertForm::Ca => self.params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+            CertForm::AnyUsage => {
+                self.params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]
             }
-            Form::Mixed => [Form::Ca, Form::AnyUsage, Form::CriticalPolicy]
+            // The policy 1.2.3.4.
+            CertForm::CriticalPolicy => {
+                self.add_critical_extension(&[2, 5, 29, 32], &[0x30, 7, 0x30, 5, 6, 3, 42, 3, 4])
+            }
+            CertForm::Mixed => [CertForm::Ca, CertForm::AnyUsage, CertForm::CriticalPolicy]
                 .into_iter()
-                .for_each(|form| self.add(form)),
+                .for_each(|form| self.apply_form(form)),
         }
     }
 
-    pub(super) fn add_critical(&mut self, id: &[u64], value: &[u8]) {
-        let mut extension = CustomExtension::from_oid_content(id, value.to_vec());
+    pub(super) fn add_critical_extension(&mut self, oid: &[u64], value: &[u8]) {
+        let mut extension = CustomExtension::from_oid_content(oid, value.to_vec());
         extension.set_criticality(true);
         self.params.custom_extensions.push(extension);
     }
 
-    /// The certificate of this owner in DER, signed by `ca`.
-    pub(super) fn issued_by(&self, ca: &Owner) -> Vec<u8> {
+    /// The certificate of this subject in DER, signed by `ca`.
+    pub(super) fn issued_by(&self, ca: &CertSubject) -> Vec<u8> {
         let issuer = Issuer::from_params(&ca.params, &ca.key);
         let certificate = self
             .params
@@ -88,19 +91,20 @@ impl Owner {
         if !self.is_version_1 {
             return certificate;
         }
+
         // rcgen only writes version 3. Version 1 lacks the first field and the extensions.
-        let parts = fields(&certificate);
-        let signed = sequence(&fields(parts[0])[1..7]);
+        let parts = der_fields(&certificate);
+        let signed = der_sequence(&der_fields(parts[0])[1..7]);
         let signature = BitString::new(0, &ca.key.sign(&signed).unwrap())
             .to_der_vec()
             .unwrap();
-        sequence(&[&signed, parts[1], &signature])
+        der_sequence(&[&signed, parts[1], &signature])
     }
 
     /// A revocation list in DER.
-    pub(super) fn revokes(&self, owners: &[&Owner]) -> Vec<u8> {
-        let revoked = owners.iter().map(|owner| RevokedCertParams {
-            serial_number: owner.params.serial_number.clone().unwrap(),
+    pub(super) fn revocation_list(&self, subjects: &[&CertSubject]) -> Vec<u8> {
+        let revoked = subjects.iter().map(|subject| RevokedCertParams {
+            serial_number: subject.params.serial_number.clone().unwrap(),
             revocation_time: SystemTime::now().into(),
             reason_code: None,
             invalidity_date: None,
@@ -113,6 +117,7 @@ impl Owner {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
+
         list.signed_by(&Issuer::from_params(&self.params, &self.key))
             .unwrap()
             .der()
@@ -122,13 +127,13 @@ impl Owner {
 
 /// A certificate with the signature of another one.
 pub(super) fn with_signature_of(certificate: &[u8], other: &[u8]) -> Vec<u8> {
-    let own = fields(certificate);
-    let other = fields(other);
-    sequence(&[own[0], other[1], other[2]])
+    let original = der_fields(certificate);
+    let other = der_fields(other);
+    der_sequence(&[original[0], other[1], other[2]])
 }
 
 /// DER as PEM.
-pub(super) fn armored(label: &str, der: &[u8]) -> String {
+pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
     let lines: Vec<String> = der
         .chunks(48)
         .map(|line| BASE64_STANDARD.encode(line))
@@ -139,15 +144,17 @@ pub(super) fn armored(label: &str, der: &[u8]) -> String {
     )
 }
 
-fn fields(sequence: &[u8]) -> Vec<&[u8]> {
+/// Splits a DER sequence into its encoded fields.
+fn der_fields(sequence: &[u8]) -> Vec<&[u8]> {
     let mut rest = Any::from_der(sequence).unwrap().1.data;
-    let next = || {
-        let after = Any::from_der(rest).ok()?.0;
-        rest.split_off(..rest.len() - after.len())
-    };
-    std::iter::from_fn(next).collect()
+    let mut encoded_fields = Vec::new();
+    while let Ok((after, _)) = Any::from_der(rest) {
+        encoded_fields.push(&rest[..rest.len() - after.len()]);
+        rest = after;
+    }
+    encoded_fields
 }
 
-fn sequence(fields: &[&[u8]]) -> Vec<u8> {
+fn der_sequence(fields: &[&[u8]]) -> Vec<u8> {
     Sequence::new(fields.concat().into()).to_der_vec().unwrap()
 }

@@ -31,10 +31,10 @@ impl Shell {
         std::fs::write(self.dir().join(file), bytes).unwrap();
     }
 
-    fn arguments(&self, script: &str) -> Vec<String> {
-        let programs = quorate_dir().display();
+    fn bash_args(&self, script: &str) -> Vec<String> {
+        let bin_dir = quorate_dir().display();
         let script = format!(
-            "cd '{}'; PATH='{programs}':$PATH\n{script}",
+            "cd '{}'; PATH='{bin_dir}':$PATH\n{script}",
             self.dir().display()
         );
         vec!["-ec".to_owned(), script]
@@ -42,7 +42,7 @@ impl Shell {
 
     /// Runs a script. Returns all its output, as an error if it failed.
     fn run(&self, script: &str) -> Result<String, String> {
-        let output = Command::new("/bin/bash").args(self.arguments(script)).run();
+        let output = Command::new("/bin/bash").args(self.bash_args(script)).run();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if output.status.success() {
             Ok(text)
@@ -52,18 +52,18 @@ impl Shell {
     }
 
     /// Runs a script until it succeeds.
-    async fn until(&self, script: &str) -> String {
+    async fn run_until_success(&self, script: &str) -> String {
         eventually(script, || std::future::ready(self.run(script))).await
     }
 
     /// Starts a server.
     fn start(&self, name: &str, command: &str) -> Process {
-        let arguments = self.arguments(&format!("exec {command}"));
+        let arguments = self.bash_args(&format!("exec {command}"));
         Process::start_program(Path::new("/bin/bash"), name, self.dir(), arguments)
     }
 
     /// Starts a single member with `quorate node` or etcd. Also returns its port for clients.
-    fn member(&self, program: &str, scheme: &str, flags: &str) -> (Process, u16) {
+    fn start_member(&self, program: &str, scheme: &str, flags: &str) -> (Process, u16) {
         let port = free_ports(2);
         let command = format!("{program} {} {flags}", member_flags(scheme, port));
         (self.start(&port.to_string(), &command), port)
