@@ -241,7 +241,7 @@ impl ReadIndex {
     /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and
     /// become no faster. Returns `false` if Raft has stopped.
     pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
-        let target_duration = peer_timeouts(&self.leadership).base();
+        let target_duration = peer_timeouts(&self.leadership).effective_election_timeout();
         let mut previous_duration = Duration::MAX;
         loop {
             let started_at = Instant::now();

@@ -1,6 +1,6 @@
 //! `GET /v1/cluster/autopilot`: the leader's view of the members, and the changes that it plans, as
 //! JSON. Available to every user, like the list of members. See
-//! [`Report`](crate::cluster::membership::report::Report) for the fields.
+//! [`AutopilotReport`](crate::cluster::membership::report::AutopilotReport) for the fields.
 
 use axum::{
     Json, Router,

@@ -3,7 +3,7 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `GET /v1/cluster` | the state as JSON, see [`kv_proto::cluster::HandlerState`] |
+//! | `GET /v1/cluster` | the state as JSON, see [`kv_proto::cluster::Cluster`] |
 //! | `GET /v1/cluster/events` | the same as server-sent events, once a second and whenever the leader or the members change |
 //! | `GET /v1/cluster/evidence` | what the members have seen of their links and machines, for a bug report |
 //! | `GET /v1/cluster/load` | the requests per second in the last hour |

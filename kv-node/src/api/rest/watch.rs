@@ -173,7 +173,7 @@ fn parse_resume_position(headers: &HeaderMap) -> Result<Option<Revision>, Proble
     let parse_number = |text: &str| {
         text.parse::<i64>()
             .ok()
-            .filter(|parse_number| (0..i64::MAX).contains(parse_number))
+            .filter(|number| (0..i64::MAX).contains(number))
     };
     let next = id.to_str().ok().and_then(|id| match id.split_once('.') {
         Some((main, sub)) => Some(Revision {

@@ -61,7 +61,7 @@ impl LeaderTransfer {
                 // The leader counts as lost until after the next probe.
                 leader_contact.distrust(leader, 3 * request.limit, request.limit / 2);
             } else if !is_unreachable {
-                sleep(deadlines.base()).await;
+                sleep(deadlines.effective_election_timeout()).await;
             }
 
             self.0.unreachable_followers.lock().clear();

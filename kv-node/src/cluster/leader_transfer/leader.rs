@@ -206,7 +206,9 @@ impl LeaderTransfer {
             .history
             .lock()
             .was_leader_call_overdue_within(term_started_at, deadlines.call());
-        if follows_fault && term_started_at.elapsed() < deadlines.base() * 3 / 4 {
+        if follows_fault
+            && term_started_at.elapsed() < deadlines.effective_election_timeout() * 3 / 4
+        {
             request.limit /= 2;
         }
         request

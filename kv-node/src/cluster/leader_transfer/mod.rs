@@ -34,8 +34,8 @@
 //! 4. **Repeat.** After a recent *false alarm* (overdue work although the links proved healthy),
 //!    two checks must find a better leader (`Watchdog::confirm_transfer`). This rule does not apply
 //!    to the leader's own fault or to a priority.
-//! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*,
-//!    which keeps the leadership from coming straight back. For a priority, it calls
+//! 5. **Transfer.** After a fault, the leader calls [`transfer::force_transfer`] and enters a
+//!    *cooldown*, which keeps the leadership from coming straight back. For a priority, it calls
 //!    [`transfer::transfer_leader`], which waits until the successor has all entries.
 //!
 //! For example, A leads B and C, and the link between A and C fails. C's heartbeats become overdue.

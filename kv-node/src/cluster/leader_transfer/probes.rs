@@ -70,7 +70,7 @@ impl LeaderTransfer {
     ) -> Connectivity {
         let deadlines = self.0.network.timeouts();
         let started_at = Instant::now();
-        let slack = deadlines.base() / 8;
+        let slack = deadlines.effective_election_timeout() / 8;
         let mut pending_reports: FuturesUnordered<_> = voters
             .iter()
             .map(|id| self.request_report(*id, &request))

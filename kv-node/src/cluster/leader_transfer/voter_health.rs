@@ -69,7 +69,7 @@ impl LeaderTransfer {
         let mut health = self.0.health.subscribe();
         let changed = health.wait_for(|health| Some(*health) != last_reported);
         let _ = timeout(
-            LONG_POLL_ELECTION_TIMEOUTS * self.0.network.timeouts().base(),
+            LONG_POLL_ELECTION_TIMEOUTS * self.0.network.timeouts().effective_election_timeout(),
             changed,
         )
         .await;
@@ -78,7 +78,7 @@ impl LeaderTransfer {
 
     /// Keeps a voter's entry in `voters` up to date. A voter that does not answer has none.
     pub(super) async fn poll_health(&self, id: u64, voters: &Mutex<BTreeMap<u64, VoterHealth>>) {
-        let base_timeout = self.0.network.timeouts().base();
+        let base_timeout = self.0.network.timeouts().effective_election_timeout();
         loop {
             let last_reported = voters.lock().get(&id).copied();
             let response = async {

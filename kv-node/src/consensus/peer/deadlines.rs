@@ -24,7 +24,7 @@ impl PeerTimeouts {
     }
 
     /// The election timeout, but not less than its default.
-    pub(crate) fn base(self) -> Duration {
+    pub(crate) fn effective_election_timeout(self) -> Duration {
         self.base
     }
 

@@ -119,7 +119,8 @@ impl LinkProber {
                 usual_round_trip.min(round_trip)
             });
         result.round_trip = Some(round_trip);
-        result.is_blocked = echo_round_trip.is_none() || round_trip > deadlines.base();
+        result.is_blocked =
+            echo_round_trip.is_none() || round_trip > deadlines.effective_election_timeout();
         result.is_delayed =
             started_at.elapsed() > usual_round_trip * ROUND_TRIPS + limits::RETRANSMISSION_DELAY;
 

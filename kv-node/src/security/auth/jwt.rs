@@ -127,7 +127,7 @@ impl Jwt {
             };
 
         let mut validation = Validation::new(algorithm);
-        // `verifying_key` checks the expiry itself, because it uses the node's clock.
+        // `verify` checks the expiry itself, because it uses the node's clock.
         validation.validate_exp = false;
         validation.required_spec_claims.clear();
         let jwt = Jwt {
