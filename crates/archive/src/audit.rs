@@ -82,7 +82,7 @@ impl Auditor {
         let result = self
             .verify_chain(archive, head, &backup, first_missing)
             .await;
-        planted!("missing-objects-unnoticed" => let result = Ok(()));
+        test_only_bug!("missing-objects-unnoticed" => let result = Ok(()));
         match result {
             Err(damage @ ArchiveError::Damaged { .. }) => return Ok(AuditResult::Broken(damage)),
             result => result?,

@@ -250,7 +250,7 @@ impl Archive {
                 object_store::Error::AlreadyExists { .. }
                 | object_store::Error::Precondition { .. },
             ) => {
-                planted!("conflict-counts-as-stored" => return Ok(false));
+                test_only_bug!("conflict-counts-as-stored" => return Ok(false));
                 // `object_store` returns the same error for S3's 409, which only means that the
                 // upload is to be repeated.
                 match self.size_of(name).await? {

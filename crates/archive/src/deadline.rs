@@ -46,7 +46,7 @@ impl Deadline {
         response: impl Future<Output = T>,
     ) -> Result<T, ArchiveError> {
         let timeout = IDLE_TIMEOUT + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN);
-        planted!("deadline-for-whole-upload" => let timeout = IDLE_TIMEOUT);
+        test_only_bug!("deadline-for-whole-upload" => let timeout = IDLE_TIMEOUT);
 
         tokio::select! {
             biased;

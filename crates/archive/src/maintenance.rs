@@ -83,7 +83,7 @@ fn find_timeline<'a>(timelines: &'a [Timeline], head: &Head) -> Option<&'a Timel
 /// Whether `current` continues the history of `other`. A cluster that has missed a promotion runs
 /// on older disks, and lacks what the promoted cluster wrote.
 fn is_continuation(current: &Timeline, other: &Timeline) -> bool {
-    planted!("practice-restore-takes-over" => return true);
+    test_only_bug!("practice-restore-takes-over" => return true);
     let (Some(current), Some(other)) = (current.lineage(), other.lineage()) else {
         return false;
     };
@@ -186,7 +186,7 @@ impl Archive {
                 });
                 let names: Vec<String> = parts.map(|part| part.name(timeline)).collect();
                 if !names.is_empty() {
-                    planted!("conflict-counts-as-stored" => self.delete(names.clone()).await?);
+                    test_only_bug!("conflict-counts-as-stored" => self.delete(names.clone()).await?);
                     self.read_and_concatenate(timeline, &[*object], intact_from)
                         .await?;
                     self.delete(names).await?;

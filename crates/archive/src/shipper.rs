@@ -550,7 +550,7 @@ async fn check_continuity(
         Epoch::from_revision(end.revision) <= Epoch::from_revision(header.to.revision);
     let identity =
         |writer: &WriterIdentity| (writer.incarnation, writer.lineage.id, writer.lineage.since);
-    planted!("compacted-counts-as-same-history" if evidence == Evidence::Inconclusive && is_same_epoch => return Ok(Continuity::Continues));
+    test_only_bug!("compacted-counts-as-same-history" if evidence == Evidence::Inconclusive && is_same_epoch => return Ok(Continuity::Continues));
 
     let continues = match (cluster.writer(), &header.writer) {
         (Some(local), Some(writer))

@@ -30,7 +30,7 @@ impl TimelineClock {
             clock.clone_from(&head.clock);
             clock.observe_reader_clock(head.to.revision, now_ms);
         }
-        planted!("clock-steps-ignored" => let clock = ClockSteps::default());
+        test_only_bug!("clock-steps-ignored" => let clock = ClockSteps::default());
 
         TimelineClock {
             clock,

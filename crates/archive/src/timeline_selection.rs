@@ -237,7 +237,7 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> b
     if a_start == FAILED_BACK_START || b_start == FAILED_BACK_START {
         return false;
     }
-    planted!("practice-restore-takes-over" => return false);
+    test_only_bug!("practice-restore-takes-over" => return false);
 
     let (earlier, later) = if a_start < b_start { (a, b) } else { (b, a) };
     let (Some(earlier_lineage), Some(later_lineage)) = (earlier.lineage(), later.lineage()) else {

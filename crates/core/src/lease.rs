@@ -97,7 +97,7 @@ impl State {
             let lease = self.lease(id);
             let has_expired =
                 lease.is_some_and(|lease| lease.expires_at_ms <= self.leases.clock_ms());
-            planted!("lease-ended-by-stale-list" => let has_expired = lease.is_some());
+            test_only_bug!("lease-ended-by-stale-list" => let has_expired = lease.is_some());
             if has_expired {
                 self.delete_lease(values, id, effects);
                 expired.push(id);

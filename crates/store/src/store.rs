@@ -491,7 +491,7 @@ impl Store {
         }
 
         live.wait_written(pushed_count)?;
-        planted!("purge-beyond-durable" =>
+        test_only_bug!("purge-beyond-durable" =>
             return Ok(crate::planted::mark_durable_unsynced(&self.inner.durable_index, index)));
         live.engine
             .sync()

@@ -125,7 +125,7 @@ impl TimeResolver {
         now_ms: u64,
     ) -> Result<Result<Around, AmbiguousTime>, StoreFault> {
         let clock = self.clock_steps(store, now_ms)?;
-        planted!("clock-steps-ignored" => let clock = ClockSteps::default());
+        test_only_bug!("clock-steps-ignored" => let clock = ClockSteps::default());
 
         let revision_and_time = |authorship: &Authorship| (authorship.revision, authorship.unix_ms);
         let locate = |unix_ms| {

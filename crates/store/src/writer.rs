@@ -235,7 +235,7 @@ impl EngineWriter {
                 compacted,
             } => {
                 meta.revision = *revision;
-                planted!("applied-point-lags" if point.index % 2 == 0 => return Ok(()));
+                test_only_bug!("applied-point-lags" if point.index % 2 == 0 => return Ok(()));
                 meta.applied = Some(point.clone());
                 meta.compacted = *compacted;
             }

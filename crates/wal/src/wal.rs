@@ -189,7 +189,7 @@ impl Wal {
             }
 
             state.cache.truncate_after(last);
-            planted!("truncate-forgotten" => return Ok(Vec::new()));
+            test_only_bug!("truncate-forgotten" => return Ok(Vec::new()));
             Ok(vec![Record::Truncate(state.index.last())])
         });
     }

@@ -217,8 +217,8 @@ impl Writer {
         }
 
         self.flush()?;
-        planted!("ack-before-sync" => return Ok(()));
-        planted!("vote-not-synced" if crate::planted::are_votes(&progress.batch.records) => return Ok(()));
+        test_only_bug!("ack-before-sync" => return Ok(()));
+        test_only_bug!("vote-not-synced" if crate::planted::are_votes(&progress.batch.records) => return Ok(()));
         if progress.encoded_count > 0 {
             self.sync()?;
         }

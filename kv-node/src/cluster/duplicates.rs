@@ -100,7 +100,7 @@ impl DuplicateCheck {
         id: u64,
         listed: &Member,
     ) -> Option<MemberProcess> {
-        planted!("copy-displaces-member" => return None);
+        test_only_bug!("copy-displaces-member" => return None);
         let process = timeout(
             self.election_timeout / 2,
             self.find_process_at(listed.address()?, id),
@@ -156,7 +156,7 @@ impl DuplicateCheck {
 
     /// Whether this node advertises other peer URLs than its disk lists.
     pub(crate) fn has_new_address(&self) -> bool {
-        planted!("copy-displaces-member" => return false);
+        test_only_bug!("copy-displaces-member" => return false);
         let local_hello = self.local_hello();
         let listed = local_hello.members.get(&local_hello.seen.node_id);
         listed.is_some_and(|listed| !listed.shares_url(&local_hello.seen.member.peer_urls))

@@ -49,7 +49,7 @@ pub(crate) async fn query_members(
 
 /// The ID of the cluster that has replaced this node's cluster, according to these responses.
 pub(crate) fn find_successor(identity: &Identity, responses: &[HelloResponse]) -> Option<u64> {
-    planted!("replaced-members-serve" => return None);
+    test_only_bug!("replaced-members-serve" => return None);
     let successor = responses.iter().find(|hello| {
         let mut predecessors = hello.predecessors.iter();
         predecessors.any(|predecessor| is_replaced(identity, predecessor, responses))

@@ -249,7 +249,7 @@ impl LogSurvey {
         report: &LogReport,
         identity: &Identity,
     ) -> Result<bool, ControlError> {
-        planted!("stale-flags-surveyed" => return Ok(false));
+        test_only_bug!("stale-flags-surveyed" => return Ok(false));
         if report.member_id != identity.node_id && identity.members.contains_key(&report.member_id)
         {
             return Ok(false);

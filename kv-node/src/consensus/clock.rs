@@ -64,7 +64,7 @@ impl ClusterClock {
     pub(crate) fn apply_timestamp(&self, term: u64, clock_ms: u64) {
         let now = (self.monotonic)();
         let mut state = self.state.lock();
-        planted!("lease-clock-counts-twice" => return state.base_ms = clock_ms);
+        test_only_bug!("lease-clock-counts-twice" => return state.base_ms = clock_ms);
         if state.stamped_term != Some(term) {
             state.base_ms = clock_ms;
             state.base_time = now;

@@ -143,7 +143,7 @@ impl ReadIndex {
         }
 
         let index = index?;
-        planted!("read-before-applied" => return Ok(()));
+        test_only_bug!("read-before-applied" => return Ok(()));
         self.wait_until_applied(index, deadline).await?;
         self.has_caught_up.store(true, Ordering::Relaxed);
         Ok(())
@@ -356,7 +356,7 @@ fn peer_timeouts(leadership: &Leadership) -> PeerTimeouts {
 }
 
 async fn confirm_leadership(raft: &Raft) -> Result<u64, ReadBarrierError> {
-    planted!("read-without-quorum" => return Ok(unconfirmed_index(raft)));
+    test_only_bug!("read-without-quorum" => return Ok(unconfirmed_index(raft)));
     let confirmed = run_until_shutdown(raft, raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
     match confirmed.ok_or(ReadBarrierError::Stopped)? {
         Ok((read, _)) => Ok(read.log_id().index),
@@ -398,7 +398,7 @@ impl ReadIndexWorker {
         let mut waiters = Vec::new();
         while recv_batch(&mut receiver, &mut waiters, PENDING_MAX).await {
             let result = self.run_round().await;
-            planted!("read-joins-old-round" => while let Ok(new) = receiver.try_recv() { waiters.push(new) });
+            test_only_bug!("read-joins-old-round" => while let Ok(new) = receiver.try_recv() { waiters.push(new) });
             for waiter in waiters.drain(..) {
                 // The caller may have timed out.
                 let _ = waiter.send(result);

@@ -2,7 +2,7 @@
 
 /// Makes a mistake if it is enabled, see `quorate_planted::when`. Without the
 /// feature `planted`, this does nothing.
-macro_rules! planted {
+macro_rules! test_only_bug {
     ($($mistake:tt)*) => {
         #[cfg(feature = "planted")]
         quorate_planted::when!($($mistake)*);

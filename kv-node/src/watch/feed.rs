@@ -415,7 +415,7 @@ impl Feed {
                 };
                 // More may have been published since.
                 if watch.next_revision > registry.published {
-                    planted!("watch-skips-at-sync" => watch.next_revision += 1);
+                    test_only_bug!("watch-skips-at-sync" => watch.next_revision += 1);
                     self.lagging.remove(&watch.spec.interest, watch.entry_id);
                     watch.entry_id =
                         registry.insert(&self.inbox, key.0, watch.next_revision, &watch.spec);
@@ -430,7 +430,7 @@ impl Feed {
 
     /// Ends the watches that need compacted events.
     fn end_compacted(&mut self, compacted: i64) {
-        planted!("watch-hides-compaction" => return self.skip_to(compacted));
+        test_only_bug!("watch-hides-compaction" => return self.skip_to(compacted));
         let compacted_watches: Vec<WatchKey> = self
             .watches
             .iter()

@@ -183,7 +183,7 @@ async fn propose_change(
 
     session.read_barrier().await?;
     let cluster_config = session.node().cluster_config();
-    planted!("stale-fence-obeyed" => let primary_term = None);
+    test_only_bug!("stale-fence-obeyed" => let primary_term = None);
     if primary_term.is_some_and(|primary_term| {
         cluster_config.history.as_ref().map(Lineage::primary_term) != Some(primary_term)
     }) {

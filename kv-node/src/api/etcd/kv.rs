@@ -103,7 +103,7 @@ impl KvService {
             session.read_txn(claim, txn, consistency).await?
         } else {
             session.check_size(request_bytes).await?;
-            planted!("txn-compares-early" => let txn = crate::api::request::planted::evaluate_compares_early(session, txn).await?);
+            test_only_bug!("txn-compares-early" => let txn = crate::api::request::planted::evaluate_compares_early(session, txn).await?);
             let command = Command::Txn(txn);
             session.reserve_memory(claim, &command).await?;
             session.propose(command).await?

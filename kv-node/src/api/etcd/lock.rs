@@ -27,7 +27,7 @@ impl LockService {
     ) -> Result<pb::LockResponse, ApiError> {
         let queue = LockQueue::new(&request.name);
         let joined = queue.join(session, request.lease, Bytes::new()).await?;
-        planted!("lock-not-waited-for" => return Ok(self.lock_response(joined.entry.key)));
+        test_only_bug!("lock-not-waited-for" => return Ok(self.lock_response(joined.entry.key)));
         queue.wait_until_first(session, &joined.entry).await?;
         Ok(self.lock_response(joined.entry.key))
     }

@@ -470,7 +470,7 @@ impl Session {
         let keys = KeyRange::new(&range.key, &range.range_end);
         let caller = self.prepare_read(keys, consistency).await?;
 
-        planted!("range-torn" => return super::planted::read_torn_range(&self.api, &caller, range).await);
+        test_only_bug!("range-torn" => return super::planted::read_torn_range(&self.api, &caller, range).await);
         let result = self.api.range_as_caller(claim, &caller, range).await;
         self.audit_context()
             .record_read("get", keys, result.as_ref().err());

@@ -76,14 +76,14 @@ impl CallerTracker {
 
     /// Waits until the port has been open for long enough to receive a call.
     pub(super) async fn listen(&self) {
-        planted!("empty-founder-serves" => return);
+        test_only_bug!("empty-founder-serves" => return);
         sleep_until(self.opened_at + self.listen_duration).await;
     }
 
     /// The latest caller, unless its cluster has stopped calling. After a first call, a few may get
     /// lost.
     pub(super) fn active_caller(&self) -> Option<PeerCaller> {
-        planted!("empty-founder-serves" => return None);
+        test_only_bug!("empty-founder-serves" => return None);
         let (caller, called_at) = (*self.latest_call.lock())?;
         (called_at.elapsed() < self.listen_duration * 4).then_some(caller)
     }

@@ -20,7 +20,7 @@ impl LeaderTransfer {
     /// A wrong result of one follower does no harm, because the leader is replaced only if a
     /// majority agrees.
     pub(super) async fn monitor_leader(&self, leader_contact: &LeaderContact) {
-        planted!("useless-leader-stays" => return);
+        test_only_bug!("useless-leader-stays" => return);
         let deadlines = self.0.network.timeouts();
         let mut request = ProbeRequest::new(CheckKind::Small, deadlines.tick());
         let mut busy_until = Instant::now();

@@ -269,7 +269,7 @@ fn choose_successor(
     watchdog: &Watchdog,
     current: &ClusterSample,
 ) -> Option<u64> {
-    planted!("useless-leader-stays" => return None);
+    test_only_bug!("useless-leader-stays" => return None);
     result.reports.get_mut(&result.leader)?.health = current.leader_health;
     let health = |id: &u64| result.reports[id].health;
     let match_index = |id: &u64| {

@@ -104,7 +104,7 @@ impl LeaseKeeper {
             return Ok(LeaseResponse::deferred_to_log(ids));
         }
 
-        planted!("lease-renewed-without-quorum" if operation == LeaseOperation::Renew => return self.execute(term, operation, ids));
+        test_only_bug!("lease-renewed-without-quorum" if operation == LeaseOperation::Renew => return self.execute(term, operation, ids));
         if operation == LeaseOperation::Renew {
             self.postpone_expiry(term, ids);
         }

@@ -47,7 +47,7 @@ impl LeaseLedger {
             return Some(0);
         };
         let is_expiring = self.expiring.contains(&id);
-        planted!("lease-renewed-while-expiring" => let is_expiring = false);
+        test_only_bug!("lease-renewed-while-expiring" => let is_expiring = false);
         if is_expiring {
             return None;
         }

@@ -18,7 +18,7 @@ impl Membership {
     /// The answer to an announcement that would change a member, unless it comes from that member
     /// or the member is gone.
     pub(super) async fn check_incumbent(&self, request: &MemberRequest) -> Option<MemberResponse> {
-        planted!("copy-displaces-member" => return None);
+        test_only_bug!("copy-displaces-member" => return None);
         let id = request.node_id;
         let peer = self.roster().peers.remove(&id)?;
         let listed = &peer.member;

@@ -223,7 +223,7 @@ fn track_acknowledgement(
     term: u64,
     response: AppendRpcResult,
 ) -> AppendRpcResult {
-    planted!("older-disk-goes-on" => return response);
+    test_only_bug!("older-disk-goes-on" => return response);
     match &response {
         // Without an entry, a heartbeat may be answered before the vote is stored.
         Ok(Ok(Some(confirmed))) => {
@@ -322,7 +322,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             };
 
             let mut client = self.client()?;
-            planted!("unanswered-append-counts" => return Ok(append_without_waiting(client, first, input)));
+            test_only_bug!("unanswered-append-counts" => return Ok(append_without_waiting(client, first, input)));
             let promises = self.network.promises().clone();
             let target = self.target;
             let term = first.vote.leader_id.term;
@@ -458,7 +458,7 @@ impl NetVote<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.vote(frame).await;
         let response: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, send).await;
-        planted!("vote-request-is-grant" if response.is_err() => return Ok(fake_granted_vote(&request)));
+        test_only_bug!("vote-request-is-grant" if response.is_err() => return Ok(fake_granted_vote(&request)));
 
         if response
             .as_ref()
@@ -478,7 +478,7 @@ impl NetVote<TypeConfig> for Connection {
         let send = async |mut client: Client, frame| client.pre_vote(frame).await;
         let response: Result<VoteResponse<_>, _> =
             self.call(RPCTypes::PreVote, &request, send).await;
-        planted!("vote-request-is-grant" if response.is_err() => return Ok(fake_granted_vote(&request)));
+        test_only_bug!("vote-request-is-grant" if response.is_err() => return Ok(fake_granted_vote(&request)));
         response
     }
 }

@@ -74,7 +74,7 @@ pub(crate) fn request_for_leader<T>(message: T, history: &TermHistory) -> Reques
 /// If the sender follows another term. The sender tries again, which succeeds once a heartbeat has
 /// reached it.
 pub(crate) fn check_follower<T>(request: &Request<T>, history: &TermHistory) -> Result<(), Status> {
-    planted!("terms-trusted" => return Ok(()));
+    test_only_bug!("terms-trusted" => return Ok(()));
     let Some(header) = request.metadata().get(TERM_ID_HEADER) else {
         return Ok(());
     };

@@ -366,7 +366,7 @@ pub(crate) fn vote_rejection(
     leader_contact: &LeaderContact,
     request: &VoteRequest<TypeConfig>,
 ) -> Option<VoteResponse<TypeConfig>> {
-    planted!("given-up-leader-stays-lost" => return None);
+    test_only_bug!("given-up-leader-stays-lost" => return None);
     let vote = raft.server_metrics().borrow_watched().vote;
     let election_timeout = Duration::from_millis(raft.config().election_timeout_min);
     let has_leader =

@@ -278,7 +278,7 @@ impl PeerLogs {
 
     /// The member because of which this starting node must not vote for the candidate.
     fn find_member_ahead_of(&self, candidate: &LogSummary) -> Option<u64> {
-        planted!("starting-node-votes" => return None);
+        test_only_bug!("starting-node-votes" => return None);
         let local_log = self.summary_while_starting()?;
         let is_in_grace = self.is_in_grace_period();
         let mut reports = self.reports().into_iter();

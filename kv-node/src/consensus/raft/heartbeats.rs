@@ -190,7 +190,7 @@ impl HeartbeatResponder {
         if !self.matches_stored_state(&request) {
             let responses = self.raft.stream_append(stream::iter([request]));
             let response = std::pin::pin!(responses).next().await?.ok()?;
-            planted!("older-disk-goes-on" => return Some(response));
+            test_only_bug!("older-disk-goes-on" => return Some(response));
             if let Err(AppendError::Conflict { log_id: lost, .. }) = response {
                 tracing::error!(
                     "the log lacks entry {}, which this member has confirmed",

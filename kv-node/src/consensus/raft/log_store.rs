@@ -313,7 +313,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 .save_committed(to_commit_mark(position(&committed)));
         }
 
-        planted!("flushed-early" => return append_with_early_ack(&self.wal, entries, callback));
+        test_only_bug!("flushed-early" => return append_with_early_ack(&self.wal, entries, callback));
         let last = entries.last().map_or(0, |entry| entry.position.index);
         self.instruments.record_stage(Stage::Appended, last);
         let instruments = self.instruments.clone();

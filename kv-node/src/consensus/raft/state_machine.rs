@@ -536,7 +536,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.hub.replaced(self.store.revision());
 
         let point = RaftPoint::from_store(&self.store)?;
-        planted!("membership-before-snapshot" => let point = with_stale_membership(&self.point, point));
+        test_only_bug!("membership-before-snapshot" => let point = with_stale_membership(&self.point, point));
         self.point = point;
         assert_eq!(
             self.point.last_applied, meta.last_log_id,

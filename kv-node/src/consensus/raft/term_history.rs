@@ -386,7 +386,7 @@ impl TermHistory {
             // The entries that follow a snapshot can arrive before it is installed. The last known
             // term must not extend over the gap.
             let follows_gap = index > state.log.last + 1;
-            planted!("unknown-terms-differ" => let follows_gap = false);
+            test_only_bug!("unknown-terms-differ" => let follows_gap = false);
             if follows_gap {
                 state.log.terms.clear();
             }
@@ -431,7 +431,7 @@ impl TermHistory {
         let committed = state
             .raft_committed
             .filter(|committed| Some(*committed) > last);
-        planted!("terms-trusted" => let committed = None);
+        test_only_bug!("terms-trusted" => let committed = None);
         if let Some(committed) = committed {
             return Err(fork_io_error(&format!(
                 "the leader asks to remove entry {committed}, which is committed"

@@ -318,7 +318,7 @@ impl LeaderCaller {
         let leader = format!("{:x}", self.leader);
         let proposals = batch.len();
         tracing::warn!(leader, proposals, why = %error, "the outcome of forwarded proposals is unknown");
-        planted!("unknown-reported-as-failed" => return reply_to_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
+        test_only_bug!("unknown-reported-as-failed" => return reply_to_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
         reply_to_all(batch, || Attempt::Failed(error));
     }
 
@@ -340,7 +340,7 @@ impl LeaderCaller {
                 failure => request.reply(failure),
             }
         }
-        planted!("write-not-applied-here" => succeeded.drain(..).for_each(|(request, attempt)| request.reply(attempt)));
+        test_only_bug!("write-not-applied-here" => succeeded.drain(..).for_each(|(request, attempt)| request.reply(attempt)));
         if succeeded.is_empty() {
             return;
         }
@@ -362,7 +362,7 @@ impl LeaderCaller {
 /// Whether a failed call was certainly not executed: it was never sent, or the peer rejected it
 /// before reading its body.
 fn was_not_executed(status: &Status) -> bool {
-    planted!("retry-of-unknown" => return true);
+    test_only_bug!("retry-of-unknown" => return true);
     was_never_accepted(status) || status.code() == tonic::Code::FailedPrecondition
 }
 

@@ -178,7 +178,7 @@ impl LogSummary {
 
     /// Whether an entry can be one of those before the oldest remembered term.
     pub(crate) fn may_have_forgotten(&self, term: u64, index: u64) -> bool {
-        planted!("unknown-terms-differ" => return false);
+        test_only_bug!("unknown-terms-differ" => return false);
         let oldest = self.terms.first();
         oldest.is_some_and(|oldest| index < oldest.first && term <= oldest.term)
     }
@@ -190,7 +190,7 @@ impl LogSummary {
     /// term before a jump of that size is unknown.
     fn reliable_record_at(&self, index: u64) -> Option<&TermRecord> {
         let record = self.record_at(index)?;
-        planted!("unknown-terms-differ" => return Some(record));
+        test_only_bug!("unknown-terms-differ" => return Some(record));
         let jump = self
             .record_after(index)
             .map_or(0, |next| next.term.saturating_sub(record.term));
@@ -272,7 +272,7 @@ impl LogSummary {
 
     fn forget_excess_terms(&mut self) {
         let excess = self.terms.len().saturating_sub(REMEMBERED_TERMS_MAX);
-        planted!("unknown-terms-differ" => let excess = self.terms.len().saturating_sub(TERMS_MAX));
+        test_only_bug!("unknown-terms-differ" => let excess = self.terms.len().saturating_sub(TERMS_MAX));
         self.terms.drain(..excess);
     }
 
@@ -325,7 +325,7 @@ impl LogSummary {
     /// index, or one term had two leaders. Neither can happen while all disks are intact, however
     /// old the summaries are.
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
-        planted!("terms-trusted" => return false);
+        test_only_bug!("terms-trusted" => return false);
         let has_reused_term = self.terms.iter().any(|local| {
             let remote = other.record_for_term(local.term);
             remote.is_some_and(|remote| are_known_and_different(remote.id, local.id))
@@ -340,7 +340,7 @@ impl LogSummary {
 
     /// Whether this log certainly lacks the entry that the other one has at an index.
     fn lacks_entry_at(&self, other: &LogSummary, index: u64) -> bool {
-        planted!("terms-trusted" => return false);
+        test_only_bug!("terms-trusted" => return false);
         if index > self.last {
             return true;
         }
@@ -365,7 +365,7 @@ impl LogSummary {
     /// show that: a member may have been down while its cluster was promoted, or may have the ID of
     /// a leader that never committed anything.
     fn has_different_first_leader(&self, other: &LogSummary) -> bool {
-        planted!("unknown-terms-differ" => return are_known_and_different(self.lineage, other.lineage));
+        test_only_bug!("unknown-terms-differ" => return are_known_and_different(self.lineage, other.lineage));
         let first_leader = other
             .record_at(FIRST_LEADER_INDEX)
             .and_then(|record| record.id);

@@ -22,7 +22,7 @@ fn is_fence_applicable(
     head: Option<&Head>,
     revision: i64,
 ) -> bool {
-    planted!("stale-fence-obeyed" => return true);
+    test_only_bug!("stale-fence-obeyed" => return true);
     let is_same_epoch = head.is_some_and(|head| {
         Epoch::from_revision(head.header.to.revision) == Epoch::from_revision(revision)
     });

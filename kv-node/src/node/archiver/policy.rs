@@ -46,7 +46,7 @@ fn unmaintained_archive_url(
     options: &CopyOptions,
     cluster_config: &ClusterConfig,
 ) -> Option<String> {
-    planted!("missing-archive-flag-unnoticed" => return None);
+    test_only_bug!("missing-archive-flag-unnoticed" => return None);
     if options.archive.is_some() || options.stops_archiving {
         return None;
     }

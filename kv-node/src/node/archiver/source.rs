@@ -92,7 +92,7 @@ impl Cluster for ChangeSource<'_> {
     }
 
     fn may_stop_encrypting(&self) -> bool {
-        planted!("leader-without-key-uploads" => return true);
+        test_only_bug!("leader-without-key-uploads" => return true);
         self.options.stops_encrypting || self.node.cluster_config().has_stopped_encrypting
     }
 }
@@ -100,7 +100,7 @@ impl Cluster for ChangeSource<'_> {
 /// Uploads the changes since the last segment, once the node accepts no more writes. They are all
 /// committed, so a new leader can safely upload at the same time.
 pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
-    planted!("stop-without-last-upload" => return);
+    test_only_bug!("stop-without-last-upload" => return);
     let has_led_recently = node
         .inner
         .last_led_at

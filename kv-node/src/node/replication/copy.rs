@@ -115,7 +115,7 @@ impl StandbyLeader<'_> {
 
             let is_large =
                 estimated_bytes(part) > self.entry_bytes_max && self.node.can_amend_config();
-            planted!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));
+            test_only_bug!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));
             if is_large {
                 assert_eq!(
                     first, last,

@@ -346,7 +346,7 @@ impl FailoverDriver<'_> {
 
         let progress = || {
             let transferred = self.transfer.total_progress(upstream);
-            planted!("force-gives-up-on-slow-download" => let transferred = 0);
+            test_only_bug!("force-gives-up-on-slow-download" => let transferred = 0);
             (transferred, self.leader.node.store().revision())
         };
         let mut last_progress = progress();

@@ -98,7 +98,7 @@ impl<'a> Replicator<'a> {
 
         // The successor of a fenced cluster is about to begin a timeline.
         let expects_timeline = recheck_timeline || matches!(role, Role::Fenced { .. });
-        planted!("promotion-misses-new-timeline" => let expects_timeline = false);
+        test_only_bug!("promotion-misses-new-timeline" => let expects_timeline = false);
         if expects_timeline {
             cursor.invalidate_timeline();
         }
@@ -218,7 +218,7 @@ impl<'a> Replicator<'a> {
     /// barrier, so lag cannot explain that. An archive, or a source that is a standby itself, may
     /// only be behind.
     fn has_lost_revision(&self, changes: &Changes, revision: i64) -> bool {
-        planted!("source-rollback-forgotten" => return false);
+        test_only_bug!("source-rollback-forgotten" => return false);
         matches!(self.upstream, Upstream::Cluster(..))
             && self.leader.node.role().remote_cluster_id() == Some(changes.cluster_id)
             && changes.source.is_none()
@@ -415,7 +415,7 @@ impl<'a> Replicator<'a> {
         let node = self.leader.node;
         let is_other_lineage = matches!(self.upstream, Upstream::Cluster(..))
             && are_lineages_different(expected.lineage, cursor.lineage.as_ref());
-        planted!("compacted-counts-as-same-history" => let is_other_lineage = false);
+        test_only_bug!("compacted-counts-as-same-history" => let is_other_lineage = false);
         if is_other_lineage || self.is_disputed(cursor.lineage.as_ref()) {
             return Err(ReplicationError::OtherHistory);
         }
@@ -477,7 +477,7 @@ impl<'a> Replicator<'a> {
             <= Epoch::from_revision(target_revision)
             && !are_lineages_different(expected.lineage, lineage.as_ref())
             && is_same_history(expected.lineage, lineage.as_ref(), evidence);
-        planted!("compacted-counts-as-same-history" => let has_same_history = true);
+        test_only_bug!("compacted-counts-as-same-history" => let has_same_history = true);
 
         // An older backup than the one that was partly copied may differ only in what is compacted.
         if evidence == Evidence::Contradicts && summary.revision > target_revision {
@@ -579,7 +579,7 @@ fn is_same_history(local: Option<&Lineage>, remote: Option<&Lineage>, evidence: 
 /// since the last revision, and the successor of a fenced primary lacks the last ones until it is
 /// promoted. It would then copy their loss from here.
 fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over: bool) -> bool {
-    planted!("fenced-primary-copies-from-successor" => let has_taken_over = true);
+    test_only_bug!("fenced-primary-copies-from-successor" => let has_taken_over = true);
     let has_no_new_revision =
         Some(changes.cluster_id) == role.remote_cluster_id() && changes.to.revision <= revision;
     has_no_new_revision
@@ -609,7 +609,7 @@ fn is_from_standby_of(changes: &Changes, local_id: u64) -> bool {
 
 /// Why a standby is outdated although it has caught up with its source.
 fn stale_reason(cursor: &StreamCursor, local_id: u64) -> Option<String> {
-    planted!("left-behind-unnoticed" => return None);
+    test_only_bug!("left-behind-unnoticed" => return None);
     let cause = match (cursor.role, cursor.replaced_by) {
         (Some(Role::Fenced { by, .. }), _) if by != local_id => {
             format!("its source has handed over to cluster {by:x}")

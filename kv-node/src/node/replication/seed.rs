@@ -119,7 +119,7 @@ async fn begin_seeding(
     } else {
         complete_revision
     };
-    planted!("seeding-gives-up-old-state" => let fallback = None);
+    test_only_bug!("seeding-gives-up-old-state" => let fallback = None);
 
     let seeding = StandbyChange::redirect(
         Role::Seeding {

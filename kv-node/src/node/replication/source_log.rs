@@ -96,7 +96,7 @@ impl SourceHistory {
 
     /// Whether the source still has the entry at an earlier position.
     pub(super) fn compare_position(&self, position: CopiedPosition) -> Evidence {
-        planted!("source-rollback-forgotten" => return Evidence::Inconclusive);
+        test_only_bug!("source-rollback-forgotten" => return Evidence::Inconclusive);
         // A cluster that was rolled back as a standby has copied everything again before its
         // promotion.
         if self.lineage.promotions > position.promotions {

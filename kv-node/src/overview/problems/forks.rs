@@ -124,7 +124,7 @@ fn logs_conflict(left: ReportingMember<'_>, right: ReportingMember<'_>) -> bool 
 }
 
 pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    planted!("fork-unreported" => return None);
+    test_only_bug!("fork-unreported" => return None);
     check_conflicting_logs(input)
         .or_else(|| check_outvoted(input))
         .or_else(|| check_withheld_votes(input))

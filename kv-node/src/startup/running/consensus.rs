@@ -95,7 +95,7 @@ impl Running {
         let is_restored = self.local.lock().identity().restored.is_some();
 
         let config = raft_config(&self.settings, ids.cluster_id);
-        planted!("openraft-times-elections" => let config = with_elections(config));
+        test_only_bug!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
             ids.member_id,
             Arc::new(

@@ -71,7 +71,7 @@ impl Running {
             return Ok(());
         };
         if local_cluster != peer_cluster {
-            planted!("stranger-stops-majority" => return Err(RunError::Removed));
+            test_only_bug!("stranger-stops-majority" => return Err(RunError::Removed));
             tracing::warn!(
                 "the data directory belongs to cluster {local_cluster:x}, but the node at {url} belongs to cluster {peer_cluster:x}: \
                  ignoring it. If both should be in one cluster, stop the node with the wrong data, move its data \

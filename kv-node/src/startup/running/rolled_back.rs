@@ -91,7 +91,7 @@ impl Running {
         wal: &Wal,
         store: &Store,
     ) -> Result<(), RunError> {
-        planted!("older-disk-goes-on" => return Ok(()));
+        test_only_bug!("older-disk-goes-on" => return Ok(()));
         let identity = self.local.lock().identity().clone();
         if identity.rolled_back {
             return Err(RunError::RolledBack(identity.node_id));

@@ -271,7 +271,7 @@ impl PromotionAttempt {
         match &self.stage {
             PromotionStage::Starting => {
                 let recheck_timeline = true;
-                planted!("promotion-misses-new-timeline" => let recheck_timeline = false);
+                test_only_bug!("promotion-misses-new-timeline" => let recheck_timeline = false);
                 Action::Follow { recheck_timeline }
             }
             PromotionStage::CatchingUp { .. } => Action::Follow {
@@ -316,7 +316,7 @@ impl PromotionAttempt {
                 reason,
                 is_permanent,
             } => {
-                planted!("failing-step-counts-as-progress" => self.record_progress(now));
+                test_only_bug!("failing-step-counts-as-progress" => self.record_progress(now));
                 self.is_source_exhausted |= is_permanent;
                 self.record_failure(Some(reason));
             }
