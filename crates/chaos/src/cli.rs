@@ -1,4 +1,9 @@
 //! The command line, and the steps of a run.
+//!
+//! The frontend consists of the balancer and the web apps. Visitors are simulated browsers that
+//! register names through the web apps' form, and `site` holds what they observed. Outside writes
+//! come from clients that the history does not record, such as the web apps. Capabilities say which
+//! kinds of faults a cluster allows.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -189,14 +194,7 @@ async fn try_run(
         "--etcd can only be used with the busy fault"
     );
 
-    let (capabilities, skip_reasons) = choose_capabilities(fault, args)?;
-    if capabilities.partitioning == PartitionSupport::Packets || capabilities.disks {
-        sandbox::enter()?;
-    }
-    for reason in skip_reasons {
-        outln!("skipping some faults: {reason}");
-    }
-
+    let capabilities = prepare_capabilities(fault, args)?;
     let started = chrono::Utc::now();
     let seed = args.seed.unwrap_or_else(rand::random);
     let dir = create_run_dir(args, started)?;
@@ -275,6 +273,19 @@ async fn try_run(
     summary.print();
     outln!("Report: {}", dir.join("report.html").display());
     Ok(summary.conclusion())
+}
+
+/// Chooses the capabilities, and enters the sandbox if they need it.
+fn prepare_capabilities(fault: Scenario, args: &Args) -> anyhow::Result<Capabilities> {
+    let (capabilities, skip_reasons) = choose_capabilities(fault, args)?;
+    if capabilities.partitioning == PartitionSupport::Packets || capabilities.disks {
+        // Restarts this program in private network and mount namespaces.
+        sandbox::enter()?;
+    }
+    for reason in skip_reasons {
+        outln!("skipping some faults: {reason}");
+    }
+    Ok(capabilities)
 }
 
 fn build_schedule(fault: Scenario, args: &Args, capabilities: Capabilities, seed: u64) -> Schedule {

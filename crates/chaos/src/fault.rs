@@ -1,4 +1,8 @@
 //! Describes faults as data, and injects them.
+//!
+//! The cluster is either a temporary one that the run has started, or the user's: a demo, or that
+//! of Docker Compose. A guest is a node that the run adds to the user's cluster, and the only kind
+//! that it may remove there. The frontend consists of the balancer and the web apps.
 
 use std::cell::Cell;
 use std::fmt;
@@ -24,6 +28,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could
 /// cost the quorum.
 const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
+/// As a percentage of lost packets: links that are not cut lose none.
+const NO_RANDOM_LOSS: u8 = 0;
 
 /// The node affected by a fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,7 +142,7 @@ pub(crate) enum FaultKind {
         /// arrives late.
         leader: Option<Victim>,
     },
-    /// All nodes are killed, and restored from the archive, see `loss`.
+    /// All nodes are killed, and restored from the archive, see `cluster_loss`.
     LoseCluster,
     /// All nodes are restarted one after the other, with SIGTERM.
     RollingRestart,
@@ -276,7 +282,8 @@ impl Fault {
                 cluster.set_paused(&victim.node, false)?;
             }
             FaultKind::AddLearner => {
-                cluster.add_guest(false).await?;
+                let is_voter = false;
+                cluster.add_guest(is_voter).await?;
                 tokio::time::sleep(duration).await;
                 cluster.remove_guests().await?;
             }
@@ -292,9 +299,9 @@ impl Fault {
                 cluster.add_node(Build::Initial).await?;
             }
             FaultKind::Partition { cut_links, .. } => {
-                cluster.drop_packets(cut_links, 0)?;
+                cluster.drop_packets(cut_links, NO_RANDOM_LOSS)?;
                 tokio::time::sleep(duration).await;
-                cluster.drop_packets(&[], 0)?;
+                cluster.drop_packets(&[], NO_RANDOM_LOSS)?;
             }
             FaultKind::Disconnect(victim) => {
                 cluster.disconnect(&victim.node)?;
@@ -304,7 +311,7 @@ impl Fault {
             FaultKind::Loss { percent } => {
                 cluster.drop_packets(&[], *percent)?;
                 tokio::time::sleep(duration).await;
-                cluster.drop_packets(&[], 0)?;
+                cluster.drop_packets(&[], NO_RANDOM_LOSS)?;
             }
             FaultKind::Clock {
                 victim,
@@ -475,7 +482,8 @@ async fn add_and_remove_voters(
 
 async fn add_voter(cluster: &mut Cluster) -> anyhow::Result<String> {
     if !cluster.is_temporary() {
-        return cluster.add_guest(true).await;
+        let is_voter = true;
+        return cluster.add_guest(is_voter).await;
     }
     let name = cluster.add_node(Build::Initial).await?;
     cluster.wait_until_healthy().await?;
@@ -487,7 +495,8 @@ async fn add_and_remove_voting_guest(
     make_leader: bool,
     duration: Duration,
 ) -> anyhow::Result<()> {
-    let name = cluster.add_guest(true).await?;
+    let is_voter = true;
+    let name = cluster.add_guest(is_voter).await?;
     if make_leader {
         cluster.transfer_leadership(&name).await?;
     }

@@ -1,4 +1,4 @@
-//! The arguments of `bench`.
+//! The arguments of `bench`. `GroupedDigitsParser` also accepts numbers such as `100,000`.
 
 use std::time::Duration;
 

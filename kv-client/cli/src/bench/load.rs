@@ -185,6 +185,11 @@ impl Pacer {
         }
     }
 
+    /// Starts now, without a limit on the rate or the duration.
+    pub(super) fn start_unthrottled(total: u64) -> Pacer {
+        Pacer::start(total, None, None)
+    }
+
     /// Ends the load early.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);

@@ -69,11 +69,12 @@ struct Contender {
 pub(crate) async fn run(global: &Global, args: &LockBenchArgs) -> Result<Exit, Failure> {
     warn_if_unoptimized();
     let connections = connect(global, args.conns).await?;
+    let rate_limit = None;
     let plan = Arc::new(LockPlan {
         name: args.name.clone().into(),
         is_interrupted: watch::Sender::new(false),
         client: global.connect(global.config())?,
-        pacer: Pacer::start(args.total, args.duration, None),
+        pacer: Pacer::start(args.total, args.duration, rate_limit),
         auth: Auth::new(global.config().credentials),
         request_timeout: global.command_timeout,
     });

@@ -104,7 +104,7 @@ impl<'a> KvLoad<'a> {
         let puts = KvLoad::write_only("fill", self.args, WriteMode::Put);
         let plan = puts.build_plan(
             global,
-            Pacer::start(count, None, None),
+            Pacer::start_unthrottled(count),
             KeyOrder::Sequential(0),
         )?;
         let (_, results) = run_clients(

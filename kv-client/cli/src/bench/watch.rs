@@ -102,7 +102,8 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
     let elapsed = load.started.elapsed();
 
     drop(idle_watches);
-    delete_keys(global, &load.keys, 0, args.key_count).await?;
+    let first_number = 0;
+    delete_keys(global, &load.keys, first_number, args.key_count).await?;
 
     let settings = [
         ("watchers", u64::from(args.watchers)),

@@ -1,4 +1,5 @@
-//! The etcd cluster that is copied.
+//! The etcd cluster that `migrate` copies. The cutover is the last step of a migration: it stops
+//! writes to etcd, and lets the new cluster accept them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -45,7 +46,11 @@ impl SourceCluster {
         };
 
         let client = global.connect(config.clone())?;
-        let response = client.member_list(true).await.map_err(source_failure)?;
+        let linearizable = true;
+        let response = client
+            .member_list(linearizable)
+            .await
+            .map_err(source_failure)?;
         Ok(SourceCluster {
             client,
             config,
@@ -157,7 +162,8 @@ impl SourceCluster {
 
         let client = &self.client;
         let requests = stream::iter(uncached_ids).map(|id| async move {
-            let lease = client.lease_time_to_live(id, false).await?;
+            let with_keys = false;
+            let lease = client.lease_time_to_live(id, with_keys).await?;
             Ok::<_, Error>((id, lease.granted_ttl))
         });
         let fetched_ttls: Vec<(i64, i64)> = requests

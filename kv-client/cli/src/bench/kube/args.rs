@@ -1,4 +1,4 @@
-//! The arguments of `bench kube`.
+//! The arguments of `bench kube`. `GroupedDigitsParser` also accepts numbers such as `100,000`.
 
 use std::time::Duration;
 

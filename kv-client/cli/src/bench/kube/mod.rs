@@ -80,7 +80,7 @@ impl<'a> KubeBench<'a> {
 
         let count = args.pods - args.existing;
         let started = Instant::now();
-        let writer = self.new_writer(Pacer::start(count, None, None));
+        let writer = self.new_writer(Pacer::start_unthrottled(count));
         let clients = connections.iter().cycle().take(args.clients as usize);
         let clients =
             clients.map(|connection| writer.clone().create(connection.clone(), args.existing));
@@ -252,9 +252,10 @@ impl<'a> KubeBench<'a> {
 
         let started = Instant::now();
         let mut latencies = Latencies::new();
+        let physical = true;
         let compacted = self
             .interrupt_handler
-            .run_until_interrupted(reader.compact(revision, true, &mut latencies))
+            .run_until_interrupted(reader.compact(revision, physical, &mut latencies))
             .await;
         if compacted.transpose()?.is_none() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Makes any number of different pods from the samples.
+//! Makes any number of different pods from the samples, which are encoded pods of a real cluster.
 //!
 //! A pod is a function of its number and version, so a run can update what an earlier one created,
 //! and nothing is kept in memory. It costs a copy and a few hundred bytes that are overwritten in

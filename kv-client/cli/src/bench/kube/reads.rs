@@ -59,7 +59,11 @@ impl<'a> PodReader<'a> {
             let request = TxnRequest {
                 success: numbers
                     .iter()
-                    .map(|number| read_key_op(pods.generate(*number, 1).0))
+                    .map(|number| {
+                        let any_version = 1;
+                        let (key, _) = pods.generate(*number, any_version);
+                        read_key_op(key)
+                    })
                     .collect(),
                 ..Default::default()
             };
@@ -150,7 +154,9 @@ impl<'a> PodReader<'a> {
             let compact = async {
                 let revision = previous_revision?.min(self.list_revision.get().unwrap_or(i64::MAX));
                 if revision > compacted {
-                    self.compact(revision, false, &mut results.writes).await?;
+                    let physical = false;
+                    self.compact(revision, physical, &mut results.writes)
+                        .await?;
                     compacted = revision;
                 }
                 Ok::<_, Error>(())

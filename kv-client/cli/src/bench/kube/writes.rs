@@ -20,6 +20,10 @@ use crate::bench::load::{ERROR_BACKOFF, LoadResults, Pacer, with_timeout};
 /// A failed creation is retried, so that one election does not end a run of an hour.
 const CREATE_ATTEMPTS: u32 = 10;
 const CREATE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The version of a new pod.
+const FIRST_VERSION: u64 = 1;
+/// In a comparison, the revision of a key that does not exist.
+const ABSENT_REVISION: i64 = 0;
 
 /// What a client knows of a pod.
 #[derive(Clone, Copy)]
@@ -67,9 +71,9 @@ impl PodWriter {
         let mut results = LoadResults::new();
         'pods: while let Some((number, due)) = self.pacer.next().await {
             for _ in 0..CREATE_ATTEMPTS {
-                let (key, value) = self.pods.generate(first_number + number, 1);
+                let (key, value) = self.pods.generate(first_number + number, FIRST_VERSION);
                 if self
-                    .write(&connection, key, value, 0, due, &mut results)
+                    .write(&connection, key, value, ABSENT_REVISION, due, &mut results)
                     .await
                     .is_some()
                 {
