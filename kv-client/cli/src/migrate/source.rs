@@ -1,7 +1,7 @@
 //! The etcd cluster that `migrate` copies. The cutover is the last step of a migration: it stops
 //! writes to etcd, and lets the new cluster accept them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Seek;
 use std::path::Path;
@@ -10,7 +10,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use kv_client::{Client, Code, Config, Credentials, Error, Watch};
 use kv_core::{KeyValue, Record, Revision};
 use kv_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, RangeRequest, WatchCreateRequest, alarm_request::AlarmAction,
+    AlarmMember, AlarmRequest, AlarmType, RangeRequest, WatchCreateRequest,
+    alarm_request::AlarmAction,
 };
 use kv_proto::mvccpb::{Event, event::EventType};
 
@@ -215,7 +216,8 @@ impl SourceCluster {
     /// Until 3.5, NOSPACE would take its place if it was raised later, so it is raised first.
     pub(super) async fn stop_writes(&self) -> Result<i64, Failure> {
         for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
-            self.change_alarm(AlarmAction::Activate, alarm).await?;
+            self.change_alarm(AlarmAction::Activate, alarm, self.member_id)
+                .await?;
         }
         self.revision().await
     }
@@ -231,24 +233,37 @@ impl SourceCluster {
 
     /// Undoes [`SourceCluster::stop_writes`].
     pub(super) async fn resume_writes(&self) -> Result<(), Failure> {
+        self.disarm_alarms().await.map_err(|failure| Failure {
+            message: format!(
+                "the cutover has failed, and etcd may still reject writes: {}",
+                failure.message
+            ),
+            hint: "run `etcdctl alarm disarm` if it does".to_owned(),
+            ..failure
+        })
+    }
+
+    async fn disarm_alarms(&self) -> Result<(), Failure> {
+        let active = self.client.alarm(AlarmRequest::default()).await?.alarms;
+        let member_ids = members_to_disarm(&active, self.member_id);
         for alarm in [AlarmType::Corrupt, AlarmType::Nospace] {
-            let cleared = self.change_alarm(AlarmAction::Deactivate, alarm).await;
-            cleared.map_err(|failure| Failure {
-                message: format!(
-                    "the cutover has failed, and etcd may still reject writes: {}",
-                    failure.message
-                ),
-                hint: "run `etcdctl alarm disarm` if it does".to_owned(),
-                ..failure
-            })?;
+            for member_id in &member_ids {
+                self.change_alarm(AlarmAction::Deactivate, alarm, *member_id)
+                    .await?;
+            }
         }
         Ok(())
     }
 
-    async fn change_alarm(&self, action: AlarmAction, alarm: AlarmType) -> Result<(), Failure> {
+    async fn change_alarm(
+        &self,
+        action: AlarmAction,
+        alarm: AlarmType,
+        member_id: u64,
+    ) -> Result<(), Failure> {
         let request = AlarmRequest {
             action: action.into(),
-            member_id: self.member_id,
+            member_id,
             alarm: alarm.into(),
         };
 
@@ -262,6 +277,20 @@ impl SourceCluster {
         };
         Ok(())
     }
+}
+
+/// The members for which a cutover may have raised alarms. This run uses `current_id`, but an
+/// earlier one may have seen another member list.
+///
+/// A cutover raises NOSPACE first and disarms it last, so CORRUPT alone was raised by etcd. If a
+/// member really lacks space, etcd raises NOSPACE again.
+fn members_to_disarm(active: &[AlarmMember], current_id: u64) -> BTreeSet<u64> {
+    active
+        .iter()
+        .filter(|alarm| alarm.alarm() == AlarmType::Nospace)
+        .map(|alarm| alarm.member_id)
+        .chain([current_id])
+        .collect()
 }
 
 fn source_failure(error: Error) -> Failure {
@@ -294,4 +323,28 @@ pub(super) fn event_to_record(event: Event, last: Option<Revision>) -> Option<(R
         Record::Delete { key: kv.key }
     };
     Some((Revision { main, sub }, record))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alarms_of_earlier_cutovers_are_disarmed_but_real_corruption_is_not() {
+        let [current, earlier, corrupted] = [1, 2, 3];
+        let active = [
+            (earlier, AlarmType::Nospace),
+            (earlier, AlarmType::Corrupt),
+            (corrupted, AlarmType::Corrupt),
+        ]
+        .map(|(member_id, alarm)| AlarmMember {
+            member_id,
+            alarm: alarm.into(),
+        });
+
+        assert_eq!(
+            members_to_disarm(&active, current),
+            BTreeSet::from([current, earlier])
+        );
+    }
 }
