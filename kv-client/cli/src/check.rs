@@ -10,6 +10,7 @@ use super::{
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
     global::{Global, WriteOut},
+    interrupts::Interrupts,
     json,
     output::{new_table, print},
     values::parse_duration,
@@ -114,7 +115,7 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResul
     let workload = args.load.workload(args);
     let performance = bench::run_workload(global, &workload).await;
 
-    // Clean up, even if the load has failed.
+    // Clean up, even if the load has failed or was interrupted.
     let delete = DeleteRangeRequest {
         key: key.into(),
         range_end,
@@ -122,9 +123,31 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResul
     };
     let deleted = session.client.delete_range(delete).await?;
 
+    let interrupted = || {
+        Failure::new(
+            Exit::Other,
+            "interrupted",
+            "the keys of the check were deleted",
+        )
+    };
+    let performance = performance.transpose().ok_or_else(interrupted)?;
+
+    // The load has installed signal handlers, so Ctrl-C no longer ends the process by itself.
+    let mut interrupts = Interrupts::listen()?;
+    let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
+    tokio::select! {
+        result = Box::pin(reclaim_space(&session, args, revision)) => result?,
+        () = interrupts.next() => return Err(interrupted()),
+    }
+
+    session.show_perf_result(&workload, &performance?)
+}
+
+/// Compacts up to `revision` and defragments, if the arguments ask for it.
+async fn reclaim_space(session: &Session, args: &PerfArgs, revision: i64) -> Result<(), Failure> {
     if args.auto_compact {
         let request = CompactionRequest {
-            revision: deleted.header.as_ref().map_or(0, |header| header.revision),
+            revision,
             physical: true,
         };
         session.client.compact(request).await?;
@@ -132,8 +155,7 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResul
     if args.auto_defrag {
         session.defrag(EndpointArgs { cluster: false }).await?;
     }
-
-    session.show_perf_result(&workload, &performance?)
+    Ok(())
 }
 
 impl Session {

@@ -31,6 +31,8 @@ const HISTOGRAM_DIGITS: u8 = 2;
 const ERROR_KINDS_MAX: usize = 32;
 /// Pause of a client after an error, which avoids a busy loop while a server is down.
 pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(10);
+/// How often a client that waits for its next request checks whether the load was stopped.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Size of the random buffer from which all values are cut.
 const PAYLOAD_BYTES: usize = 1 << 20;
 
@@ -195,6 +197,10 @@ impl Pacer {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
     /// How many numbers have been given out, at least one for each request.
     pub(super) fn issued_count(&self) -> u64 {
         self.next_number.load(Ordering::Relaxed)
@@ -204,7 +210,7 @@ impl Pacer {
     pub(super) async fn next(&self) -> Option<(u64, Instant)> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let now = Instant::now();
-        let stopped = self.stopped.load(Ordering::Relaxed);
+        let stopped = self.is_stopped();
         if stopped || number >= self.total || self.deadline.is_some_and(|deadline| now >= deadline)
         {
             return None;
@@ -218,6 +224,12 @@ impl Pacer {
             return None;
         }
 
+        while Instant::now() + STOP_POLL_INTERVAL < due {
+            sleep(STOP_POLL_INTERVAL).await;
+            if self.is_stopped() {
+                return None;
+            }
+        }
         sleep_until(due).await;
         Some((number, due))
     }
@@ -473,6 +485,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
+    use futures::FutureExt;
 
     use super::{KeyGenerator, Pacer, ValueGenerator};
 
@@ -532,5 +545,17 @@ mod tests {
             count += 1;
         }
         assert_eq!(count, 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stop_ends_the_wait_for_a_distant_request() {
+        let one_per_second = Some(1);
+        let pacer = Pacer::start(u64::MAX, None, one_per_second);
+        assert!(pacer.next().await.is_some());
+
+        let mut waiting = std::pin::pin!(pacer.next());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        pacer.stop();
+        assert_eq!(waiting.await, None);
     }
 }

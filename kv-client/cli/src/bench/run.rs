@@ -230,11 +230,12 @@ const WORKLOAD_VALUE_BYTES: usize = 1_024;
 /// Connections of a [`WriteWorkload`].
 const WORKLOAD_CONNECTIONS: u32 = 50;
 
-/// Runs a load, with progress on a terminal.
+/// Runs a load, with progress on a terminal. After Ctrl-C, waits for the writes in flight, and
+/// returns `None`.
 pub(crate) async fn run_workload(
     global: &Global,
     workload: &WriteWorkload,
-) -> Result<Performance, Failure> {
+) -> Result<Option<Performance>, Failure> {
     let keys = KeyGenerator::new(&workload.prefix, WORKLOAD_KEY_BYTES, WORKLOAD_KEYS)
         .ok_or_else(|| Failure::usage("the prefix is too long", "choose a shorter --prefix"))?;
     let connections = connect(global, workload.clients.min(WORKLOAD_CONNECTIONS)).await?;
@@ -252,16 +253,21 @@ pub(crate) async fn run_workload(
         auth: Auth::new(global.config().credentials),
     });
 
+    let handler_plan = plan.clone();
+    let _interrupt_task = on_interrupt(move || handler_plan.pacer.stop())?;
     let bar = progress_bar("check", Some(total));
     let (elapsed, results) = run_clients(&plan, &connections, workload.clients, bar).await;
+    if plan.pacer.is_stopped() {
+        return Ok(None);
+    }
 
     let writes = &results.writes;
-    Ok(Performance {
+    Ok(Some(Performance {
         writes_per_s: writes.histogram.len() as f64 / elapsed.max(workload.duration).as_secs_f64(),
         max_latency: Duration::from_micros(writes.max_us),
         latency_stddev: Duration::from_secs_f64(writes.histogram.stdev() / 1e6),
         errors: results.errors.values().sum(),
-    })
+    }))
 }
 
 fn key_generator(args: &BenchArgs) -> Result<KeyGenerator, Failure> {

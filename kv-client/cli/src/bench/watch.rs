@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::args::WatchBenchArgs;
 use super::load::{KeyGenerator, Latencies, LoadResults, Pacer};
 use super::report::{BenchReport, summarize_latencies};
-use super::run::{PROGRESS_INTERVAL, delete_keys, exit_status, progress_bar};
+use super::run::{PROGRESS_INTERVAL, delete_keys, exit_status, on_interrupt, progress_bar};
 use crate::{Exit, Failure, Global, WriteOut, print};
 use kv_client::{Client, Config, Error, Watch, WatchItem, prefix_end};
 
@@ -70,6 +70,9 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
         pacer: Pacer::start(args.total, args.duration, args.rate),
         events: AtomicU64::new(0),
     });
+
+    let handler_load = load.clone();
+    let _interrupt_task = on_interrupt(move || handler_load.pacer.stop())?;
 
     // The number of successful puts, once it is known.
     let (sender, put_count) = watch::channel(None);
