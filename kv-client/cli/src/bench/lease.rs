@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::args::LeaseBenchArgs;
-use super::load::{Latencies, LoadResults, with_timeout};
+use super::load::{Latencies, LoadResults, RequestError, with_timeout};
 use super::report::{BenchReport, summarize_latencies};
 use super::run::{PROGRESS_INTERVAL, connect, exit_status, on_interrupt, progress_bar};
 use crate::{Exit, Failure, Global, WriteOut, exit::rejection_code, print};
@@ -43,6 +43,16 @@ struct SharedState {
 }
 
 impl SharedState {
+    /// Applies the request timeout, and discards the token if the server rejects it.
+    async fn wait_for_response<T>(
+        &self,
+        response: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, RequestError> {
+        with_timeout(self.request_timeout, response)
+            .await
+            .inspect_err(|error| error.discard_rejected_token(&self.auth))
+    }
+
     /// Whether another one of `total` operations is to begin.
     fn claim_next(&self, total: u64) -> bool {
         self.started_ops.fetch_add(1, Ordering::Relaxed) < total
@@ -181,7 +191,7 @@ impl Worker {
 
             let started = Instant::now();
             let response = async { self.lease_client().await?.lease_grant(request).await };
-            match with_timeout(self.shared.request_timeout, response).await {
+            match self.shared.wait_for_response(response).await {
                 Ok(response) => {
                     self.latencies.record(started.elapsed());
                     self.lease_ids.push(response.get_ref().id);
@@ -214,7 +224,7 @@ impl Worker {
                 .lease_keep_alive(request_stream)
                 .await
         };
-        let mut responses = match with_timeout(self.shared.request_timeout, open_stream).await {
+        let mut responses = match self.shared.wait_for_response(open_stream).await {
             Ok(responses) => responses.into_inner(),
             Err(error) => {
                 self.results.count_errors(error.kind(), 1);
@@ -238,7 +248,7 @@ impl Worker {
                 let response = responses.message().await?;
                 response.ok_or_else(|| Status::unavailable("the server ended the stream"))
             };
-            match with_timeout(self.shared.request_timeout, response).await {
+            match self.shared.wait_for_response(response).await {
                 Ok(response) if response.ttl > 0 => self.latencies.record(started.elapsed()),
                 Ok(_) => self.results.count_errors("lease lost", 1),
                 Err(error) => {
@@ -260,10 +270,7 @@ impl Worker {
                     .lease_revoke(LeaseRevokeRequest { id })
                     .await
             };
-            if with_timeout(self.shared.request_timeout, response)
-                .await
-                .is_err()
-            {
+            if self.shared.wait_for_response(response).await.is_err() {
                 revoke_with_failover(&self.shared.client, id, &mut self.results).await;
             }
         }

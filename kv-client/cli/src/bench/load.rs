@@ -452,6 +452,13 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
+    /// Discards the token if this error rejects it, so that the next request gets a new one.
+    pub(super) fn discard_rejected_token(&self, auth: &Auth) {
+        if let RequestError::Failed(failure) = self {
+            auth.discard_rejected_token(failure);
+        }
+    }
+
     /// The label under which the error is counted: the server's message. Messages of this library
     /// are not used, because they contain ports and system errors.
     pub(super) fn kind(&self) -> &str {

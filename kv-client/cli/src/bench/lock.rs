@@ -138,6 +138,7 @@ impl Contender {
             match result {
                 Ok(()) => results.writes.record(due.elapsed()),
                 Err(error) => {
+                    error.discard_rejected_token(&plan.auth);
                     results.count_errors(error.kind(), 1);
                     // This client may hold the lock, which would block all others.
                     self.revoke_lease(&mut results).await;
