@@ -24,7 +24,7 @@ use crate::{
     cluster::{
         Build, Cluster, ClusterConfig, Software, current_binary, is_in_memory, set_credentials,
     },
-    fault::InjectedFault,
+    fault::{InjectedFault, OPERATIONS_PER_FAULT_MIN},
     minio::Minio,
     partition::{PartitionShape, RING_NODES_MIN},
     report::{self, Conclusion, RunInfo, RunSummary},
@@ -39,8 +39,6 @@ use crate::{
 
 /// Exit code of an inconclusive run.
 const UNDECIDED_EXIT_CODE: u8 = 2;
-/// Minimum number of answered operations per fault. A run with fewer is inconclusive.
-const OPERATIONS_PER_FAULT_MIN: u64 = 100;
 /// Log entries between two purges during upgrades, so few that an empty node needs a snapshot.
 const UPGRADE_SNAPSHOT_COUNT: u64 = 200;
 /// Default duration of the fault `busy`, in seconds.

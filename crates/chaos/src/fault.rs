@@ -4,6 +4,8 @@
 //! of Docker Compose. A guest is a node that the run adds to the user's cluster, and the only kind
 //! that it may remove there. The frontend consists of the balancer and the web apps.
 
+mod timer;
+
 use std::cell::Cell;
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -17,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Build, Cluster, DataPart, metrics::ElectionCounts};
 use crate::restore::RestorePlan;
 use crate::upgrade::{self, FeatureChecks};
+pub(crate) use timer::{FaultTimer, OPERATIONS_PER_FAULT_MIN, wait_for_answered_operations};
 
 /// Interval between the jumps of a wall clock that goes back and forth.
 const STROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,7 +59,7 @@ pub(crate) struct Fault {
     /// The kind of fault, with its parameters.
     #[serde(flatten)]
     pub(crate) kind: FaultKind,
-    /// The duration in milliseconds.
+    /// The planned duration in milliseconds. `FaultTimer` extends it while the load is too low.
     pub(crate) hold_ms: u64,
 }
 
@@ -261,15 +264,15 @@ impl Fault {
     pub(crate) async fn run(
         &self,
         cluster: &mut Cluster,
+        timer: &FaultTimer,
         interrupted: &Cell<bool>,
         features: Option<&mut FeatureChecks>,
     ) -> anyhow::Result<FaultEffects> {
-        let duration = Duration::from_millis(self.hold_ms);
         let mut effects = FaultEffects::default();
 
         match &self.kind {
             FaultKind::Kill(victim) => {
-                let seconds = kill_and_restart(cluster, &victim.node, duration)
+                let seconds = kill_and_restart(cluster, &victim.node, timer)
                     .await?
                     .as_secs_f64();
                 effects.note = Some(format!(
@@ -278,39 +281,37 @@ impl Fault {
             }
             FaultKind::Pause(victim) => {
                 cluster.set_paused(&victim.node, true)?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.set_paused(&victim.node, false)?;
             }
             FaultKind::AddLearner => {
                 let is_voter = false;
                 cluster.add_guest(is_voter).await?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.remove_guests().await?;
             }
             FaultKind::RemoveGuest(victim) => {
-                add_and_remove_voting_guest(cluster, victim.leads, duration).await?
+                add_and_remove_voting_guest(cluster, victim.leads, timer).await?
             }
-            FaultKind::AddNode => {
-                effects.note = Some(add_and_remove_voters(cluster, duration).await?)
-            }
+            FaultKind::AddNode => effects.note = Some(add_and_remove_voters(cluster, timer).await?),
             FaultKind::RemoveNode(victim) => {
                 cluster.remove_node(&victim.node).await?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.add_node(Build::Initial).await?;
             }
             FaultKind::Partition { cut_links, .. } => {
                 cluster.drop_packets(cut_links, NO_RANDOM_LOSS)?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.drop_packets(&[], NO_RANDOM_LOSS)?;
             }
             FaultKind::Disconnect(victim) => {
                 cluster.disconnect(&victim.node)?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.reconnect(&victim.node)?;
             }
             FaultKind::Loss { percent } => {
                 cluster.drop_packets(&[], *percent)?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.drop_packets(&[], NO_RANDOM_LOSS)?;
             }
             FaultKind::Clock {
@@ -318,7 +319,7 @@ impl Fault {
                 offset_s,
                 strobe,
             } => {
-                move_clock(cluster, &victim.node, *offset_s, *strobe, duration).await?;
+                move_clock(cluster, &victim.node, *offset_s, *strobe, timer).await?;
             }
             FaultKind::SlowDisk {
                 victim,
@@ -327,11 +328,11 @@ impl Fault {
             } => {
                 let frozen = Duration::from_millis(*frozen_ms);
                 let thawed = Duration::from_millis(*thawed_ms);
-                slow_down_disk(cluster, &victim.node, frozen, thawed, duration).await?;
+                slow_down_disk(cluster, &victim.node, frozen, thawed, timer).await?;
             }
             FaultKind::FullDisk(victim) => {
                 cluster.set_disk_full(&victim.node, true)?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
                 cluster.set_disk_full(&victim.node, false)?;
             }
             FaultKind::Corrupt {
@@ -343,15 +344,15 @@ impl Fault {
                 cluster.kill(&victim.node).await?;
                 let mut rng = StdRng::seed_from_u64(*seed);
                 let flipped = cluster.corrupt_files(&victim.node, *part, *bits, &mut rng)?;
-                tokio::time::sleep(duration).await;
+                timer.wait_for_duration_and_load().await;
 
                 let outcome = cluster.start_corrupted(&victim.node).await?;
                 effects.note = Some(format!("{outcome} (flipped: {flipped})"));
             }
-            FaultKind::RestoreDisks(restore) => restore.run(cluster, duration).await?,
+            FaultKind::RestoreDisks(restore) => restore.run(cluster, timer).await?,
             FaultKind::Busy { spinning, writing } => {
                 let neighbours = cluster.start_noisy_neighbours(*spinning, *writing)?;
-                let elections = count_elections(cluster, duration, interrupted).await?;
+                let elections = count_elections(cluster, timer, interrupted).await?;
                 neighbours.shut_down().await?;
 
                 effects.elections = Some(elections);
@@ -363,25 +364,23 @@ impl Fault {
                 effects.note = Some(format!("{elections}{suffix}"));
             }
             FaultKind::PauseArchive { leader } => {
-                pause_archive(cluster, leader.as_ref(), duration).await?
+                pause_archive(cluster, leader.as_ref(), timer).await?
             }
             FaultKind::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
-            FaultKind::RollingRestart => restart_each_node(cluster, duration).await?,
-            FaultKind::Upgrade { order } => {
-                upgrade::run(cluster, order, duration, features).await?
-            }
+            FaultKind::RollingRestart => restart_each_node(cluster, timer).await?,
+            FaultKind::Upgrade { order } => upgrade::run(cluster, order, timer, features).await?,
             FaultKind::KillWebApp { web_app } => {
-                cluster.servers()?.kill_web_app(web_app, duration).await?
+                cluster.servers()?.kill_web_app(web_app, timer).await?
             }
             FaultKind::PauseWebApp { web_app } => {
-                cluster.servers()?.pause_web_app(web_app, duration).await?
+                cluster.servers()?.pause_web_app(web_app, timer).await?
             }
-            FaultKind::AddWebApp => cluster.servers()?.add_web_app(duration).await?,
+            FaultKind::AddWebApp => cluster.servers()?.add_web_app(timer).await?,
             FaultKind::RemoveWebApp { web_app } => {
-                cluster.servers()?.remove_web_app(web_app, duration).await?
+                cluster.servers()?.remove_web_app(web_app, timer).await?
             }
-            FaultKind::KillBalancer => cluster.servers()?.kill_balancer(duration).await?,
-            FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(duration).await?,
+            FaultKind::KillBalancer => cluster.servers()?.kill_balancer(timer).await?,
+            FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(timer).await?,
         }
 
         cluster.wait_until_healthy().await?;
@@ -390,50 +389,50 @@ impl Fault {
     }
 }
 
-/// Takes at least `duration`. Returns the time from the kill until all nodes were seen to serve
-/// requests.
+/// Returns the time from the kill until all nodes were seen to serve requests.
 async fn kill_and_restart(
     cluster: &mut Cluster,
     node: &str,
-    duration: Duration,
+    timer: &FaultTimer,
 ) -> anyhow::Result<Duration> {
     let killed_at = Instant::now();
     cluster.kill(node).await?;
     // A demo chooses the time of the restart itself, so waiting here would falsify the measurement.
     if !cluster.is_demo() {
-        tokio::time::sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
     }
 
     cluster.start_node(node)?;
     cluster.wait_until_serving().await?;
 
     let outage = killed_at.elapsed();
-    tokio::time::sleep(duration.saturating_sub(outage)).await;
+    tokio::time::sleep(timer.duration().saturating_sub(outage)).await;
+    timer.wait_for_load().await;
     Ok(outage)
 }
 
-/// Alternately blocks and allows a node's disk writes, for at least `duration`.
+/// Alternately blocks and allows a node's disk writes.
 async fn slow_down_disk(
     cluster: &mut Cluster,
     node: &str,
     frozen: Duration,
     thawed: Duration,
-    duration: Duration,
+    timer: &FaultTimer,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + duration;
-    while Instant::now() < deadline {
+    let deadline = Instant::now() + timer.duration();
+    while Instant::now() < deadline || timer.needs_more_load() {
         cluster.freeze_disk(node, frozen).await?;
         tokio::time::sleep(thawed).await;
     }
     Ok(())
 }
 
-async fn restart_each_node(cluster: &mut Cluster, pause: Duration) -> anyhow::Result<()> {
+async fn restart_each_node(cluster: &mut Cluster, timer: &FaultTimer) -> anyhow::Result<()> {
     for node in cluster.node_names() {
         cluster.terminate(&node).await?;
         cluster.start_node(&node)?;
         cluster.wait_until_serving().await?;
-        tokio::time::sleep(pause).await;
+        timer.wait_for_duration_and_load().await;
     }
     Ok(())
 }
@@ -442,7 +441,7 @@ async fn restart_each_node(cluster: &mut Cluster, pause: Duration) -> anyhow::Re
 /// numbers of voters as text.
 async fn add_and_remove_voters(
     cluster: &mut Cluster,
-    duration: Duration,
+    timer: &FaultTimer,
 ) -> anyhow::Result<String> {
     let before = cluster.voters().await?;
     let added = [add_voter(cluster).await?, add_voter(cluster).await?];
@@ -455,7 +454,7 @@ async fn add_and_remove_voters(
         "after {added:?} were added to {before:?}, the voters are {during:?}"
     );
 
-    tokio::time::sleep(duration).await;
+    timer.wait_for_duration_and_load().await;
 
     if cluster.is_temporary() {
         for name in &added {
@@ -493,24 +492,25 @@ async fn add_voter(cluster: &mut Cluster) -> anyhow::Result<String> {
 async fn add_and_remove_voting_guest(
     cluster: &mut Cluster,
     make_leader: bool,
-    duration: Duration,
+    timer: &FaultTimer,
 ) -> anyhow::Result<()> {
     let is_voter = true;
     let name = cluster.add_guest(is_voter).await?;
     if make_leader {
         cluster.transfer_leadership(&name).await?;
     }
-    tokio::time::sleep(duration).await;
+    timer.wait_for_duration_and_load().await;
     cluster.remove_guests().await
 }
 
 async fn pause_archive(
     cluster: &mut Cluster,
     leader: Option<&Victim>,
-    duration: Duration,
+    timer: &FaultTimer,
 ) -> anyhow::Result<()> {
     cluster.archive()?.set_paused(true)?;
-    tokio::time::sleep(duration / 2).await;
+    tokio::time::sleep(timer.duration() / 2).await;
+    timer.wait_for_load().await;
 
     let victim = match leader {
         Some(leader) => leader.node.clone(),
@@ -520,25 +520,27 @@ async fn pause_archive(
         }
     };
     cluster.kill(&victim).await?;
-    tokio::time::sleep(duration / 2).await;
+    tokio::time::sleep(timer.duration() / 2).await;
 
     cluster.archive()?.set_paused(false)?;
     cluster.start_node(&victim)
 }
 
-/// Counts the elections during `duration`, and regularly prints the number.
+/// Counts the elections during the fault, and regularly prints the number.
 async fn count_elections(
     cluster: &mut Cluster,
-    duration: Duration,
+    timer: &FaultTimer,
     interrupted: &Cell<bool>,
 ) -> anyhow::Result<ElectionCounts> {
     let before = cluster.elections().await?;
     let started = Instant::now();
     let mut last_report = started;
 
-    while started.elapsed() < duration && !interrupted.get() {
-        tokio::time::sleep(INTERRUPT_POLL_INTERVAL.min(duration.saturating_sub(started.elapsed())))
-            .await;
+    while started.elapsed() < timer.duration() && !interrupted.get() {
+        tokio::time::sleep(
+            INTERRUPT_POLL_INTERVAL.min(timer.duration().saturating_sub(started.elapsed())),
+        )
+        .await;
         cluster.check_alive()?;
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
@@ -549,6 +551,9 @@ async fn count_elections(
             );
         }
     }
+    while !interrupted.get() && timer.needs_more_load() {
+        tokio::time::sleep(INTERRUPT_POLL_INTERVAL).await;
+    }
 
     Ok(cluster.elections().await?.since(before))
 }
@@ -558,9 +563,9 @@ async fn move_clock(
     node: &str,
     offset_s: i64,
     strobe: bool,
-    duration: Duration,
+    timer: &FaultTimer,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + duration;
+    let deadline = Instant::now() + timer.duration();
     let mut is_shifted = true;
     while Instant::now() < deadline {
         cluster.set_clock(node, if is_shifted { offset_s } else { 0 })?;
@@ -574,6 +579,10 @@ async fn move_clock(
         is_shifted = !is_shifted;
     }
 
+    if timer.needs_more_load() {
+        cluster.set_clock(node, offset_s)?;
+        timer.wait_for_load().await;
+    }
     cluster.set_clock(node, 0)
 }
 
