@@ -112,7 +112,8 @@ impl Client {
         Ok(self.cluster_with_copies().await?.0)
     }
 
-    /// Like [`Client::cluster`], and how far its archive is, or the cluster itself as a standby.
+    /// Like [`Client::cluster`], with the progress of its archive and of its replication as a
+    /// standby (`Copies`).
     ///
     /// # Errors
     /// As [`Client::autopilot`].
@@ -289,6 +290,7 @@ pub(crate) async fn send_request(
         .send_http(request)
         .await
         .map_err(|error| match &error {
+            // etcd resets the stream of a request that is not gRPC.
             SendError::Broken(cause) if was_no_grpc(cause) => unsupported_call_error(),
             _ => Status::from_error(Box::new(error)),
         })?;

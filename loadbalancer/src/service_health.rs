@@ -4,6 +4,9 @@
 //!
 //! The route needs no login, so it names no service and no address. An instance is known by a tag
 //! that the page computes from its key.
+//!
+//! An announcement is a leased key in the store with the address of one instance of a service, and
+//! the URL paths that it serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -38,10 +41,11 @@ impl ServiceHealth {
             for pool in pools.chain([Arc::clone(pool)]) {
                 for backend in pool.backends().iter() {
                     if let Some(key) = backend.announcement() {
+                        let (state, _since) = backend.state();
                         states
                             .entry(instance_tag(&key))
                             .or_default()
-                            .insert(backend.state().0.as_str());
+                            .insert(state.as_str());
                     }
                 }
             }

@@ -25,6 +25,12 @@ pub(super) struct NodeReads {
     serializable: Option<StoredTime>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consistency {
+    Linearizable,
+    Serializable,
+}
+
 /// The answer to a read.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct StoredTime {
@@ -46,7 +52,7 @@ impl StoredTime {
 pub(super) async fn replicate_time_to(nodes: &NodeUrls, name: &str) {
     write_time(nodes).await;
     if let Some((_, url)) = nodes.iter().find(|(node, _)| node == name) {
-        let _ = read_time(url, false).await;
+        let _ = read_time(url, Consistency::Linearizable).await;
     }
 }
 
@@ -77,18 +83,18 @@ pub(super) async fn compare_reads(nodes: &NodeUrls) -> Vec<NodeReads> {
     let reads = nodes.iter().map(|(node, url)| async move {
         NodeReads {
             node: node.clone(),
-            linearizable: read_time(url, false).await,
+            linearizable: read_time(url, Consistency::Linearizable).await,
             // Afterwards, because a node that has answered has applied the write.
-            serializable: read_time(url, true).await,
+            serializable: read_time(url, Consistency::Serializable).await,
         }
     });
     join_all(reads).await
 }
 
-async fn read_time(url: &str, serializable: bool) -> Option<StoredTime> {
+async fn read_time(url: &str, consistency: Consistency) -> Option<StoredTime> {
     let request = RangeRequest {
         key: KEY.into(),
-        serializable,
+        serializable: consistency == Consistency::Serializable,
         ..RangeRequest::default()
     };
     let response = timeout(REQUEST_TIMEOUT, client(url).ok()?.range(request)).await;

@@ -78,6 +78,7 @@ impl TestCluster {
     async fn wait_until_settled(&mut self) {
         let wait = Wait::new("the cluster settles", SETTLE_TIMEOUT);
         while let Err(reason) = self.check_settled().await {
+            // Panics if a node has exited unexpectedly.
             self.cluster.check();
             wait.pause(reason).await.unwrap();
         }
@@ -95,6 +96,7 @@ impl TestCluster {
             expected.insert((member.name.clone(), format!("{:x}", header.member_id)));
         }
 
+        // Autopilot is the leader's task that promotes learners and replaces failed members.
         let report = self
             .client
             .autopilot()
@@ -139,7 +141,8 @@ impl TestCluster {
         match change {
             Change::Join => self.cluster.nodes[index].start_again(),
             Change::Remove => {
-                let members = self.client.member_list(true).await.unwrap().members;
+                let linearizable = true;
+                let members = self.client.member_list(linearizable).await.unwrap().members;
                 let name = &self.cluster.members[index].name;
                 let member = members.iter().find(|member| member.name == *name).unwrap();
                 self.client.member_remove(member.id).await.unwrap();

@@ -102,6 +102,7 @@ fn symlink_name_selects_the_component() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_prints_a_command_that_starts_the_node() {
+    // Sets the umask to 0, so that only the program itself can make its files private.
     make_files_open();
     let system = System::start(1).await;
     let endpoint = system.kv_address();
@@ -131,6 +132,7 @@ async fn restore_prints_a_command_that_starts_the_node() {
     let url = &command[command.find(flag).unwrap() + flag.len()..];
     let url = url.split_whitespace().next().unwrap();
     let greeting = eventually("the restored node serves", || {
+        // Panics if the node has exited.
         node.check();
         let greeting = quorate_in(
             dir.path(),
@@ -146,6 +148,7 @@ async fn restore_prints_a_command_that_starts_the_node() {
     );
 
     node.kill();
+    // No file is accessible to other users.
     for private in ["backup.db", data] {
         assert_eq!(open_to_others(&dir.path().join(private)), [] as [&Path; 0]);
     }

@@ -1,4 +1,7 @@
 //! The console's page Services, in a real browser.
+//!
+//! An announcement is a leased key in the store with the address of one instance of a service, and
+//! the URL paths that it serves.
 
 use kv_client::Client;
 use kv_proto::authpb::{Permission, permission::Type};
@@ -9,6 +12,10 @@ use kv_proto::etcdserverpb::{
 use quorate_browser::Browser;
 use quorate_harness::{Process, eventually, put_request, single_node};
 use serde_json::{Value, json};
+
+const NO_LEASE: i64 = 0;
+/// Lets the node choose the ID of a new lease.
+const ANY_LEASE_ID: i64 = 0;
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 /// Each service with its paths and instances. The time of a lease is left out, because it passes.
@@ -33,7 +40,8 @@ impl ServicesPage {
         let dir = tempfile::tempdir().unwrap();
         let (node, client) = single_node(dir.path()).await;
         let address = eventually("the node's URL", || async {
-            let mut members = client.member_list(true).await.unwrap().members;
+            let linearizable = true;
+            let mut members = client.member_list(linearizable).await.unwrap().members;
             members[0]
                 .client_ur_ls
                 .pop()
@@ -42,7 +50,8 @@ impl ServicesPage {
         .await;
 
         let url = format!("{address}/console/#/services");
-        let browser = Browser::open(1280, true).await;
+        let has_scripts = true;
+        let browser = Browser::open(1280, has_scripts).await;
         browser.go(&url).await;
         ServicesPage {
             browser,
@@ -87,14 +96,19 @@ fn announcement_request(name: &str, value: impl Into<Vec<u8>>, lease: i64) -> Pu
 }
 
 async fn check_instance_updates(page: &ServicesPage) {
-    let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
+    let lease = page
+        .client
+        .lease_grant(3600, ANY_LEASE_ID)
+        .await
+        .unwrap()
+        .id;
     let named = r#"{"address": "http://a:1", "name": "web-10", "host": "a", "path": ["/", "/admin/"], "health": "/up"}"#;
     page.put("web/a", named, lease).await;
     let saved_by_windows =
         "\u{feff}{\"address\": \"b:2\", \"host\": \"web-2\", \"path\": \"/\"}\r\n";
     let utf16 = saved_by_windows.encode_utf16().flat_map(u16::to_le_bytes);
-    page.put("web/b", utf16.collect::<Vec<_>>(), 0).await;
-    page.put("web", r#"{"path": "/admin"}"#, 0).await;
+    page.put("web/b", utf16.collect::<Vec<_>>(), NO_LEASE).await;
+    page.put("web", r#"{"path": "/admin"}"#, NO_LEASE).await;
     let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;
 
@@ -121,7 +135,7 @@ async fn check_instance_updates(page: &ServicesPage) {
     page.wait_for_value(SERVICE_ROWS, json!([["web", paths, [without_lease]]]))
         .await;
 
-    page.put("web/b", r#"{"address": "c:3"}"#, 0).await;
+    page.put("web/b", r#"{"address": "c:3"}"#, NO_LEASE).await;
     page.browser.sees("c:3").await;
     let delete_last = DeleteRangeRequest {
         key: "services/web/b".into(),
@@ -168,12 +182,12 @@ async fn check_invalid_announcements(page: &ServicesPage) {
     ];
 
     for (name, value, _) in cases {
-        page.put(name, value, 0).await;
+        page.put(name, value, NO_LEASE).await;
     }
     let long = format!("{MARKUP}{}", "W".repeat(5000));
     let with_markup =
         json!({"address": "javascript:1", "name": long, "health": format!("/{long}")});
-    page.put(&format!("odd/{MARKUP}"), with_markup.to_string(), 0)
+    page.put(&format!("odd/{MARKUP}"), with_markup.to_string(), NO_LEASE)
         .await;
 
     for (name, _, reason) in cases {
@@ -183,11 +197,11 @@ async fn check_invalid_announcements(page: &ServicesPage) {
     page.browser.sees(&format!("{MARKUP}WWW")).await;
 
     let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz", "paths": "/a"}"#;
-    page.put("odd/2", unusable, 0).await;
+    page.put("odd/2", unusable, NO_LEASE).await;
     page.browser.sees("The field protocol has no effect").await;
     page.browser.sees("The field health has no effect").await;
     page.browser.sees("The field paths has no effect").await;
-    page.put("odd/3", r#"{"address": "a:1", "timeout": 5}"#, 0)
+    page.put("odd/3", r#"{"address": "a:1", "timeout": 5}"#, NO_LEASE)
         .await;
     page.browser
         .sees("The timeout must be a string with a unit")
@@ -259,12 +273,17 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         for number in 0..100 {
             let name = format!("many-{service:02}/{number}");
             let value = format!(r#"{{"address": "host-{service}-{number}:80"}}"#);
-            let request = Some(Op::RequestPut(announcement_request(&name, value, 0)));
+            let request = Some(Op::RequestPut(announcement_request(&name, value, NO_LEASE)));
             instances.push(RequestOp { request });
         }
         page.client.change_if(vec![], instances).await.unwrap();
     }
-    let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
+    let lease = page
+        .client
+        .lease_grant(3600, ANY_LEASE_ID)
+        .await
+        .unwrap()
+        .id;
     page.put("web/a", r#"{"address": "a:1"}"#, lease).await;
 
     browser.sees("the first 2,000 of 2,501 keys").await;

@@ -216,7 +216,8 @@ async fn nodes_that_stop_under_load_log_no_error() {
     for url in system.cluster.urls() {
         readers.spawn(keep_reading(url));
     }
-    let load = Load::start(&system.kv_address(), 2);
+    let writers = 2;
+    let load = Load::start(&system.kv_address(), writers);
 
     let stop = async |node: &mut Process| {
         let logged_before = node.log().len();

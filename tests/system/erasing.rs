@@ -1,5 +1,7 @@
 //! Deleted secrets are gone after `defrag`, and do not reach a new member. The store's own tests
 //! also search what is compressed.
+//!
+//! The store trains zstd dictionaries on its values, so a dictionary can contain secrets as well.
 
 use std::{fs, hash::BuildHasher, path::Path};
 
@@ -35,8 +37,9 @@ async fn run_on_first_node(cluster: &Cluster, line: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_secrets_are_in_no_store_after_defrag() {
+    let initial_members = 1;
     let mut cluster = Launcher::new(2)
-        .joining(1)
+        .joining(initial_members)
         .flags(["--snapshot-count=10"])
         .prepare();
     cluster.nodes[0].start_again();

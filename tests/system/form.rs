@@ -1,5 +1,7 @@
 //! The form for names, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, a test also saves
 //! pictures of it for `scripts/screenshots`.
+//!
+//! `Browser::act` sends a WebDriver command to an element; the command `value` types text.
 
 mod faults;
 
@@ -18,7 +20,8 @@ const READ_NAME_INPUT_JS: &str = "return document.getElementById('name').value";
 
 /// Starts three nodes, and opens the form once the balancer uses all its backends.
 async fn open_form() -> (System, Browser) {
-    let browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
+    let has_scripts = true;
+    let browser = Browser::open(SCREENSHOT_SIZE.0, has_scripts).await;
     // On a busy machine, a backend would otherwise miss its health checks, and with them its turns.
     let system = System::start_with_balancer_flags(3, &["--check-timeout", "60s"]).await;
 

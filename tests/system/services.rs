@@ -1,4 +1,7 @@
 //! Service announcements, and how the balancer reports them.
+//!
+//! An announcement is a leased key in the store with the address of one instance of a service, and
+//! the URL paths that it serves.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -46,7 +49,8 @@ impl BalancerFixture {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_checks_use_the_announced_protocol_and_path() {
-    let Some(bin) = peers() else { return };
+    // A Python virtual environment with third-party servers. Without it, the test is skipped.
+    let Some(venv_bin) = peers() else { return };
     let dir = tempfile::tempdir().unwrap();
     let fixture = BalancerFixture::start(dir.path());
     let first_port = free_ports(6);
@@ -56,7 +60,7 @@ async fn health_checks_use_the_announced_protocol_and_path() {
     // With -B, Python writes nothing beside the scripts.
     let start_python = |name: &str, args: &[&str]| {
         let args = ["-B"].iter().chain(args).map(ToString::to_string).collect();
-        Process::start_program(&bin.join("python"), name, dir.path(), args)
+        Process::start_program(&venv_bin.join("python"), name, dir.path(), args)
     };
     let site = format!("{SCRIPTS_DIR}/django_site.py:asgi");
     let _servers = [
@@ -287,7 +291,8 @@ async fn the_page_has_a_live_row_for_each_service() {
         .await;
     fixture.wait_for_response("/", 200, "1").await;
 
-    let browser = Browser::open(1280, true).await;
+    let has_scripts = true;
+    let browser = Browser::open(1280, has_scripts).await;
     browser.go(&fixture.stats_address).await;
     browser
         .finds("//section[h2[contains(., 'Storage nodes')]]//th[bdi = 'n1']")

@@ -1,4 +1,9 @@
 //! Keeps an archive small: merges segments, and deletes what no point within the retention needs.
+//!
+//! A timeline is the part of an archive that one cluster wrote. It has full backups, each with a
+//! description in a separate object, and numbered segments with the changes between them. Its
+//! `Head` is the newest segment. A lineage identifies one continuous sequence of revisions, which
+//! can span timelines.
 
 use std::time::Duration;
 
@@ -120,6 +125,7 @@ impl<'a> ExpiredObjects<'a> {
         let (backups, retained) = current.backups.split_at(kept_index);
         let kept_backup = &retained[0];
 
+        // `after` is the number of a segment that the backup contains completely.
         let first_needed = retained.iter().map(|backup| backup.after).min()?;
         let objects: Vec<LogObject> = current
             .objects
@@ -163,7 +169,8 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
     pub async fn merge(&self, timeline: u32) -> Result<(), ArchiveError> {
-        self.merge_from(timeline, &mut 0).await
+        let mut intact_from = 0;
+        self.merge_from(timeline, &mut intact_from).await
     }
 
     /// Like [`Archive::merge`], from the segment `intact_from` on. If it finds damage, it sets that
@@ -174,8 +181,9 @@ impl Archive {
         timeline: u32,
         intact_from: &mut u64,
     ) -> Result<(), ArchiveError> {
+        let first_segment = 0;
         let (mut objects, mut redundant) =
-            split_redundant(self.list_log_objects(timeline, 0).await?);
+            split_redundant(self.list_log_objects(timeline, first_segment).await?);
         objects.retain(|object| object.first >= *intact_from);
 
         loop {
@@ -312,7 +320,8 @@ impl Archive {
         for number in expired.timelines {
             // Keep the `successor` object, which fences the timeline's cluster if it returns.
             for prefix in ["backup", "log"].map(|prefix| format!("{number:04}/{prefix}")) {
-                let objects = self.list(&prefix, "0").await?;
+                let start_after = "0";
+                let objects = self.list(&prefix, start_after).await?;
                 let names = objects
                     .iter()
                     .filter_map(|object| object.location.filename());
@@ -326,7 +335,8 @@ impl Archive {
     /// Deletes backups from before a time whose description was never written.
     async fn delete_unfinished(&self, timeline: u32, before_ms: u64) -> Result<(), ArchiveError> {
         let prefix = format!("{timeline:04}/backup");
-        let objects = self.list(&prefix, "0").await?;
+        let start_after = "0";
+        let objects = self.list(&prefix, start_after).await?;
         let names: Vec<&str> = objects
             .iter()
             .filter_map(|object| object.location.filename())

@@ -1,5 +1,10 @@
 //! Fencing through the archive: how a standby that only knows the archive tells the cluster behind
 //! it to stop accepting writes.
+//!
+//! A timeline is the part of an archive that one cluster wrote. A cluster's `Source` names the
+//! cluster that it follows or that has fenced it; a primary has none. A former primary has
+//! *diverged* if it was replaced by force, and so may have writes that its successor lacks. A
+//! `PrimaryTerm` is the period in which one cluster is the primary, not a Raft term.
 
 use kv_core::{Source, internals::PrimaryTerm};
 use serde::{Deserialize, Serialize};
@@ -33,6 +38,7 @@ impl Successor {
         match self {
             Successor::Waiting { cluster_id, token } => {
                 let fence = Source::fenced(cluster_id, token);
+                // `cutover` is 0 unless this cluster is itself taking over from its source.
                 let needs_fence = source.is_none_or(|current| {
                     current != fence
                         && current.cluster_id == cluster_id

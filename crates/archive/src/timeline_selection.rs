@@ -1,9 +1,14 @@
 //! Chooses the default timeline for a restore, and detects when the operator has to choose.
 //!
 //! A restored cluster supersedes its source, unless the source keeps running. In that case either
-//! the restore was a drill or the old cluster was not stopped, and the archive cannot tell which.
+//! the restore was a test or the old cluster was not stopped, and the archive cannot tell which.
 //! Detecting this needs no clock: a primary records in its own timeline the newest timeline that it
 //! has seen.
+//!
+//! A timeline is the part of an archive that one cluster wrote. Its `head` is the header of its
+//! newest segment of changes, whose `source` is `None` for a primary. A history, or lineage, is one
+//! continuous sequence of revisions with a random ID; a restore or a forced promotion of a standby
+//! forks a new one. An epoch is the range of revisions between two forced promotions.
 
 use std::collections::BTreeMap;
 
@@ -221,6 +226,7 @@ fn has_failed_back(timeline: &Timeline, primary: &Timeline) -> bool {
         return false;
     };
 
+    // A lineage may have another ID if it got its own when it already had data from elsewhere.
     let is_renamed = lineage.id != primary_lineage.id
         && lineage.may_have_another_id()
         && (primary_lineage.may_have_another_id() || primary_lineage.ancestors.is_empty());
@@ -281,7 +287,8 @@ mod tests {
 
     /// The timeline of the cluster with the same number, which has generated an ID for its history.
     fn timeline_with_new_lineage(number: u32, revision: i64, source: Option<Source>) -> Timeline {
-        let lineage = Lineage::new(number.into(), 5).forked_from(None, 5, false);
+        let (parent, since, is_forced) = (None, 5, false);
+        let lineage = Lineage::new(number.into(), since).forked_from(parent, since, is_forced);
         let to = Position { revision, index: 1 };
         let head = Header {
             cluster_id: number.into(),
@@ -338,6 +345,7 @@ mod tests {
 
     #[test]
     fn a_failback_during_an_upgrade_leaves_one_history() {
+        // `Source::succeeded(n)` is the source of a former primary after cluster n has taken over.
         let default_and_conflicts = |source| {
             let mut timelines = [
                 timeline_with_new_lineage(1, 9, None),

@@ -1,5 +1,9 @@
 //! Records what `quorate status` says during a run, and compares it with the faults that were
 //! injected.
+//!
+//! A finding is one problem that the status reports. Its culprits are the members that the evidence
+//! points to; if several causes fit, it names suspects instead. A fault's diagnosis is the list of
+//! findings during it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -161,6 +165,7 @@ fn expected_diagnosis(kind: &FaultKind) -> Option<(&'static [&'static str], Vec<
             cut_links.iter().flat_map(|(from, to)| [from, to]).collect(),
         ),
         FaultKind::Loss { .. } => (&["link-loses-packets"], Vec::new()),
+        // Only a steady offset: with `strobe`, the clock jumps back and forth.
         FaultKind::Clock {
             victim,
             strobe: false,

@@ -49,12 +49,14 @@ fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites
 
     let key_index = KeyIndex::from_history(history);
     let revision_times = RevisionTimes::from_history(history);
+    let has_outside_writers = settings.strangers;
     let revisions = revisions::check(
         history,
         &key_index,
         &revision_times,
-        settings.strangers.then_some(outside),
+        has_outside_writers.then_some(outside),
     );
+    // The model's replay of the history, which later checkers compare with.
     let replay = revisions.replay.as_ref();
 
     let mut checks = vec![coverage::check(history, settings)];
@@ -65,6 +67,7 @@ fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites
     checks.extend(locks::check(history, &key_index, &revision_times, replay));
     checks.extend(leases::check(history, &revision_times, replay));
     checks.extend(hashes::check(history));
+    // Older releases acknowledge a write before they apply it locally.
     if !settings.older_release {
         checks.extend(read_your_writes::check(history));
     }

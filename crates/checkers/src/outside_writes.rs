@@ -50,6 +50,7 @@ mod tests {
     fn unexplained_revision_is_a_violation_despite_outside_writes() {
         let settings = Settings {
             operations_min: 0,
+            // Clients outside the history also write to the cluster.
             strangers: true,
             ..Settings::default()
         };

@@ -1,4 +1,6 @@
 //! An in-memory journal of recent changes to leases, users and roles, which `changes` reads.
+//!
+//! A `MetadataStep` is what one entry of the Raft log did to them.
 
 use std::collections::VecDeque;
 

@@ -20,7 +20,7 @@ pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES
 const LENGTH_BITS: std::ops::Range<usize> = 32..64;
 
 /// Corrects the record at the start of `bytes`, which are at `offset` in their segment. Returns
-/// which byte has changed.
+/// which byte has changed. `seed` is the initial value of that segment's checksums.
 pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option<usize> {
     let end = bytes.len().min(SHORT_RECORD_BYTES as usize);
     let bytes = &mut bytes[..end];

@@ -36,6 +36,11 @@ fn options() -> Options {
     }
 }
 
+/// With `Drive::Caller`, the log has no writer thread, and each call of `drive` writes one batch.
+fn write_queued_batches(wal: &Wal) {
+    while wal.drive() == Driven::Worked {}
+}
+
 /// Opens a log with the segments in the input, first unchanged and then with corrected checksums.
 ///
 /// The input consists of the used parts of the segments, one after another. Each begins with the
@@ -44,8 +49,9 @@ fn options() -> Options {
 /// # Panics
 /// If a log can be opened, but not read, opened again, or appended to.
 pub fn segments(input: &[u8]) {
-    check_recovery(&disk_from_input(input, false));
-    check_recovery(&disk_from_input(input, true));
+    for should_fix_checksums in [false, true] {
+        check_recovery(&disk_from_input(input, should_fix_checksums));
+    }
 }
 
 /// A disk with the segments of an input. With `should_fix_checksums`, their checksums are
@@ -124,7 +130,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             for index in 0..16 {
                 wal.append(vec![entry(1, index, 1500)], |_| {});
                 wal.purge(Position::new(1, index.saturating_sub(1)), |_| {});
-                while wal.drive() == Driven::Worked {}
+                write_queued_batches(wal);
             }
         },
     ];
@@ -134,7 +140,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let disk = SimDisk::new();
         let (wal, _) = Wal::open(disk.mount(), options()).expect("an empty disk");
         workload(&wal, &entry);
-        while wal.drive() == Driven::Worked {}
+        write_queued_batches(&wal);
         wal.close();
         inputs.push(input_from_disk(&disk));
     }
@@ -226,8 +232,9 @@ fn read_contents(wal: &Wal) -> LogContents {
     let mut entries: Vec<Entry> = Vec::new();
     loop {
         let next = entries.last().map_or(0, |last| last.position.index + 1);
+        let max_bytes = 3000;
         let batch = wal
-            .read(next..u64::MAX, 3000)
+            .read(next..u64::MAX, max_bytes)
             .expect("what was recovered is whole");
         if batch.is_empty() {
             break;
@@ -281,7 +288,7 @@ fn check_recovery(disk: &SimDisk) {
     };
     wal.append(vec![entry.clone()], new_callback());
     wal.save_vote(Bytes::from_static(b"mine"), new_callback());
-    while wal.drive() == Driven::Worked {}
+    write_queued_batches(&wal);
     wal.close();
 
     let (wal, _) = open().expect("a log that was written to opens");

@@ -132,7 +132,7 @@ mod tests {
     use clap::CommandFactory;
     use quorate_surface::{CommandLine, Kind, check};
 
-    /// See tests/surface/README.md.
+    /// Compares the flags with the lists recorded for each release, see tests/surface/README.md.
     #[test]
     fn released_command_line_is_still_accepted() {
         let line = CommandLine::new("library", super::Cli::command());

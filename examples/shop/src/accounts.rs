@@ -27,6 +27,8 @@ use crate::token::{Issuer, User};
 const SESSION_TTL_S: i64 = 30 * 24 * 3600;
 /// How long a refresh token is still valid after it has been used.
 const RETIRED_TTL_S: i64 = 5;
+/// Lets the store choose the ID of a new lease.
+const ANY_LEASE_ID: i64 = 0;
 /// Passwords that are hashed at the same time. Each takes 19 MB, and a processor for some 20 ms.
 const HASHES_MAX: usize = 2;
 /// How long a client waits for a permit to hash its password.
@@ -282,7 +284,11 @@ async fn logout(
 impl Accounts {
     /// Starts a session, and returns its refresh token.
     async fn start_session(&self, username: String) -> Result<String, Problem> {
-        let lease = self.store.lease_grant(SESSION_TTL_S, 0).await?.id;
+        let lease = self
+            .store
+            .lease_grant(SESSION_TTL_S, ANY_LEASE_ID)
+            .await?
+            .id;
         let session = Session {
             username,
             lease,
@@ -325,7 +331,11 @@ impl Accounts {
             let new = old.value.clone();
             old.value.successor = Some(token.clone());
 
-            let grace_lease = self.store.lease_grant(RETIRED_TTL_S, 0).await?.id;
+            let grace_lease = self
+                .store
+                .lease_grant(RETIRED_TTL_S, ANY_LEASE_ID)
+                .await?
+                .id;
             let conditions = vec![self.sessions.unchanged(&old)];
             let changes = vec![
                 self.sessions.with_lease(new.lease).put(&token, &new)?,

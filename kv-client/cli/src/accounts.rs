@@ -1,4 +1,7 @@
 //! `user`, `role` and `auth`: users, roles and permissions.
+//!
+//! `plain` and `Plain` escape control characters for the terminal. `Caller::Etcdctl` means that the
+//! program was started under the name `etcdctl`, which turns some warnings off.
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
@@ -355,6 +358,7 @@ impl Session {
                 permission,
                 keys,
             } => {
+                // Tells the user that two arguments form a range, in case that is a typing error.
                 note_range(&keys.key, keys.range_end.as_ref());
                 let (key, range_end) = keys.bounds();
                 if is_all_keys(&key, &range_end) && self.caller != Caller::Etcdctl {

@@ -15,7 +15,8 @@ Accepted forms of a time:
 
 /// Reads a revision, which may be 0, or a time.
 pub(crate) fn parse_allowing_zero(text: &str) -> Result<When, String> {
-    match time::When::read(text, true) {
+    let use_local_zone = true;
+    match time::When::read(text, use_local_zone) {
         Ok(time::When::Revision(revision)) => Ok(When::Revision(revision)),
         Ok(time::When::At(unix_ms)) => Ok(When::At(
             SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms),

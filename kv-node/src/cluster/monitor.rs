@@ -1,5 +1,8 @@
 //! Measures this node's health at each tick, passes the result on to its serving state and to
 //! leader transfer, and drives autopilot.
+//!
+//! Autopilot is the leader's task that promotes learners and replaces failed members; it runs in
+//! `Membership`. The `limits` used here are numbers of ticks.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -56,11 +59,12 @@ impl HealthMonitor {
             tokio::time::sleep(self.leadership.tick_interval()).await;
 
             let chunks_before = std::mem::replace(&mut chunks_sent, transfers.chunks_read());
-            self.membership
-                .tick(chunks_sent > chunks_before || transfers.is_verifying());
+            let is_sending_snapshot = chunks_sent > chunks_before || transfers.is_verifying();
+            self.membership.tick(is_sending_snapshot);
 
             let sample = self.sample();
             let is_leader_call_overdue = self.is_leader_call_overdue(&mut term);
+            // Counts consecutive ticks, and returns to 0 once there is space.
             low_space_ticks = next_streak(low_space_ticks, self.space.is_disk_low());
 
             let mut progress = self.progress.lock();

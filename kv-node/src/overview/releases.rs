@@ -3,7 +3,7 @@
 use super::messages::StateResponse;
 
 /// Releases 0.1.1 and 0.1.2 call themselves 0.1.0, which itself does not report its state. Only
-/// 0.1.2 reports copies.
+/// 0.1.2 reports `copies`, the status of the archive and the standby.
 pub(super) fn correct_version(state: &mut StateResponse) {
     if state.node.version == "0.1.0" {
         state.node.version = if state.copies.is_some() {

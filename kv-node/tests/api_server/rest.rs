@@ -1,4 +1,7 @@
 //! The REST API at `/v1/kv/…`.
+//!
+//! `TestServer::start` writes one key, so the first write of each test has revision 3.
+//! `TestServer::request` takes the method, path, headers and body.
 
 use bytes::Bytes;
 use futures::stream;

@@ -1,4 +1,8 @@
 //! Checks an announced instance once, by the balancer's rule.
+//!
+//! An announcement is a leased key in the store with the address of one instance of a service, and
+//! the URL paths that it serves. A `Seed` is the parsed address: host, port, and whether it uses
+//! TLS.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -53,10 +57,12 @@ impl Probe {
     pub fn new(args: ProbeArgs) -> Result<Probe, TlsError> {
         let files = ClientFiles {
             ca: args.backend_cacert,
+            // Any name in a trusted certificate is accepted.
             allowed: Allowed::default(),
             cert: args.backend_cert,
             key: args.backend_key,
             insecure_skip_verify: false,
+            // The names of the flags, for error messages.
             flags: Flags {
                 cert: "--backend-cert",
                 key: "--backend-key",

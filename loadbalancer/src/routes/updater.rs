@@ -2,6 +2,10 @@
 //!
 //! A path that is no longer claimed is kept for [`UNCLAIMED_RETENTION`]. Until then, clients learn
 //! that the service is unavailable, instead of getting a page of a service with a shorter path.
+//!
+//! An announcement is a leased key in the store with the address of one instance of a service, and
+//! the URL paths that it serves. The instance *claims* those paths. A *reservation* is a key that
+//! assigns a path, and those below it, to one service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -197,7 +201,8 @@ impl RouteUpdater {
 
     /// Adds a route for the owner of a path, if there is one.
     fn add_route(&mut self, path: Path) {
-        let Some(service) = self.claims.owner(&path, None) else {
+        let current_owner = None;
+        let Some(service) = self.claims.owner(&path, current_owner) else {
             return;
         };
 

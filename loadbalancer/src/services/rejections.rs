@@ -2,6 +2,9 @@
 //!
 //! Whoever rejects something holds a [`Rejection`] for as long as that applies. The log gets one
 //! warning for each cause, however many keys, paths and changes it concerns.
+//!
+//! An announcement is a leased key in the store with the address of one instance of a service, and
+//! the URL paths that it serves.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
@@ -190,6 +193,7 @@ impl Drop for Rejection {
 
 fn log_rejection(cause: &RejectionCause, subject: &str) {
     let service = cause.service.as_deref();
+    // `Plain` escapes control characters.
     let reason = Plain(&cause.reason);
     match cause.part {
         RejectedPart::Key => tracing::warn!(service, key = subject, "key ignored: {reason}"),

@@ -264,8 +264,9 @@ async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_ba
         request
             .headers_mut()
             .extend(has_length.then(|| (http::header::CONTENT_LENGTH, 10.into())));
-        let (_response, mut body) = client.send_request(request, false).unwrap();
-        body.send_data("part".into(), false).unwrap();
+        let end_of_stream = false;
+        let (_response, mut body) = client.send_request(request, end_of_stream).unwrap();
+        body.send_data("part".into(), end_of_stream).unwrap();
 
         let mut backend = RawConnection(scripted.accepted.recv().await.unwrap());
         backend.read_until("part").await;

@@ -87,11 +87,12 @@ impl Attacker {
             request = request.header(*name, *value);
         }
 
+        let end_of_stream = false;
         let (response, mut upload) = self
             .sender
-            .send_request(request.body(()).unwrap(), false)
+            .send_request(request.body(()).unwrap(), end_of_stream)
             .unwrap();
-        upload.send_data(bytes, false).unwrap();
+        upload.send_data(bytes, end_of_stream).unwrap();
         Call { response, upload }
     }
 }
@@ -99,7 +100,8 @@ impl Attacker {
 impl Call {
     /// Ends the request stream.
     pub fn end(&mut self) {
-        self.upload.send_data(Bytes::new(), true).unwrap();
+        let end_of_stream = true;
+        self.upload.send_data(Bytes::new(), end_of_stream).unwrap();
     }
 
     /// Cancels the call.

@@ -128,7 +128,8 @@ impl System {
         let probes = [self.ports.stats(), self.ports.web(0), self.ports.web(1)];
         let processes = std::iter::once(&mut self.balancer).chain(&mut self.web);
         for (process, port) in processes.zip(probes) {
-            if process.check() {
+            let is_running = process.check();
+            if is_running {
                 process.until_ok(&format!("{}/readyz", url(port))).await;
             }
         }
@@ -195,7 +196,8 @@ impl System {
             .chain([&mut self.balancer])
             .chain(&mut self.cluster.nodes)
         {
-            if process.check() {
+            let is_running = process.check();
+            if is_running {
                 let status = process.terminate(DEADLINE).await;
                 assert!(
                     status.success(),

@@ -1,4 +1,6 @@
 //! The flags that choose which kind of plan a seed stands for.
+//!
+//! A plan describes one simulated run: its cluster, clients and faults.
 
 use crate::{aimed::AimedFault, plan::Plan};
 

@@ -1,4 +1,7 @@
 //! Measures how soon the simulation finds the planted mistakes. tests/planted lists them.
+//!
+//! A planted mistake is a deliberate bug in the product's code, which a test build can enable by
+//! name.
 
 use std::{process::ExitCode, time::Instant};
 
@@ -84,6 +87,7 @@ pub(crate) fn measure_detection(
 /// The first violation in a run with a mistake, if the same run without it has none.
 fn find_violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u64, String)>> {
     let mut flags = vec![format!("--seconds={seconds}")];
+    // Some bugs only have an effect in a special kind of run.
     flags.extend(flag_for(mistake).map(str::to_owned));
     let mut planted_flags = flags.clone();
     planted_flags.push(format!("--plant={mistake}"));

@@ -1,4 +1,6 @@
 //! Sends the requests of a history to a simulated node.
+//!
+//! A history is the record of client operations that `quorate_checkers` verifies after a run.
 
 use kv_node::internals::Transport;
 use kv_proto::{
@@ -149,8 +151,13 @@ async fn acquire_lock(
     let key = String::from_utf8_lossy(&acquired.key).into_owned();
 
     // The fencing number is the create revision of the lock's key, which has to be read.
+    let (serializable, latest_revision) = (false, 0);
     let read = kv
-        .range(range(&Keys::Key(key.clone()), false, 0))
+        .range(range(
+            &Keys::Key(key.clone()),
+            serializable,
+            latest_revision,
+        ))
         .await?
         .into_inner();
     let created = read

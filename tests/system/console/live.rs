@@ -56,7 +56,9 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
         return;
     }
 
-    let console = ConsoleFixture::open(true).await;
+    // The demo's guided tour also generates load.
+    let with_tour = true;
+    let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     assert_eq!(browser.run(LIVE_REGIONS).await, json!([true, false]));
 
@@ -99,7 +101,8 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     let client = console.client();
     write_folders(&client, 150).await;

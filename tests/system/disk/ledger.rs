@@ -15,6 +15,7 @@ const VALUE_MARKER: u8 = 0xa5;
 pub(super) const VALUE_PREFIX_BYTES: usize = 16;
 /// A value of this size has a block to itself.
 pub(super) const LARGE_VALUE_BYTES: usize = 9000;
+const NO_LEASE: i64 = 0;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
@@ -69,13 +70,18 @@ impl Ledger {
                 }
                 4 => self.add_user(client, format!("user-{step}")).await?,
                 6 if exists(Item::Key(key(13))) => {
-                    self.put(client, key(13), random_value(step, 700), 0)
+                    self.put(client, key(13), random_value(step, 700), NO_LEASE)
                         .await?
                 }
                 8 if exists(Item::Key(key(13))) => self.delete(client, key(13)).await?,
                 _ => {
-                    self.put(client, key(0), random_value(step, LARGE_VALUE_BYTES), 0)
-                        .await?
+                    self.put(
+                        client,
+                        key(0),
+                        random_value(step, LARGE_VALUE_BYTES),
+                        NO_LEASE,
+                    )
+                    .await?
                 }
             }
         }

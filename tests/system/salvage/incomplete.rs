@@ -1,5 +1,9 @@
 //! Incomplete data is reported: interrupted restores, partial backups, unfinished migrations, and
 //! the backups of lost data.
+//!
+//! `Fixture::salvage` writes the readable parts of a data directory to the backup `out.db`, and
+//! `Fixture::restore` starts a node from that file. A backup's `lineage` is the random ID of the
+//! sequence of revisions that it belongs to.
 
 use std::{fs, process::Command};
 
@@ -11,6 +15,10 @@ use serde_json::Value;
 use super::Fixture;
 
 const SCHEDULE_FLAGS: &str = "--backup-interval 1s --backup-keep 1 --backup-dir";
+
+/// Exit codes of `quorate salvage`.
+const EXIT_COMPLETE: i32 = 0;
+const EXIT_PARTIAL: i32 = 3;
 
 impl Fixture {
     /// Prepares `quorate LINE`, in which `{dir}` stands for the fixture's directory.
@@ -131,7 +139,8 @@ async fn check_every_interruption(fixture: &Fixture, line: &str) {
             let _ = fs::remove_dir_all(fixture.path("new"));
             let mut command = fixture.prepare_process("interrupted", line);
             let disk = FaultyDisk::attach_to_process(&mut command, &fixture.path("new"));
-            disk.fail_at(&Point::new(fault, "*", "*", nth));
+            let (any_operation, any_file) = ("*", "*");
+            disk.fail_at(&Point::new(fault, any_operation, any_file, nth));
             command.start_again();
             let status = command.wait_for_exit(DEADLINE).await;
             let Some(failed_operation) = disk.hit() else {
@@ -248,11 +257,11 @@ async fn every_reader_of_a_partial_backup_warns() {
     let mut node = fixture.start("data", "").await;
     fixture.run("put a 1");
     node.terminate(DEADLINE).await;
-    fixture.salvage("data", 0);
+    fixture.salvage("data", EXIT_COMPLETE);
     assert_eq!(fixture.backup_status("out.db")["incomplete"], Value::Null);
 
     fixture.remove_files("wal/");
-    fixture.salvage("data", 3);
+    fixture.salvage("data", EXIT_PARTIAL);
     let reason = fixture.backup_status("out.db")["incomplete"].clone();
     assert!(
         reason
@@ -273,6 +282,8 @@ async fn every_reader_of_a_partial_backup_warns() {
 #[tokio::test]
 async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
     let fixture = Fixture::new();
+    // The test acts as `quorate migrate`: it makes the cluster a standby, and copies revisions into
+    // it. The data is complete at `backup_revision`. No cutover (takeover from the source) begins.
     let copy_change = |main| {
         let kv = KeyValue {
             key: format!("k{main}").into(),
@@ -318,7 +329,7 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
     }
     let expected_error = "had not reached revision 3";
     fixture.assert_fails("recover data --lost b --into new --yes", expected_error);
-    assert_eq!(fixture.salvage("data", 3)["unnamed_keys"], true);
+    assert_eq!(fixture.salvage("data", EXIT_PARTIAL)["unnamed_keys"], true);
     fixture.assert_fails("snapshot status out.db", expected_error);
 
     for node in &mut nodes {

@@ -38,5 +38,6 @@ async fn symlink_behavior_matches_the_listing() {
         }
     }
 
+    // Compares the entries with the listing in tests/surface, which records what releases support.
     check(Kind::Links, &entries).unwrap();
 }

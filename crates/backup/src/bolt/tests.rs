@@ -1,11 +1,11 @@
-//! Tests of the writer and the reader.
+//! Tests of the writer and the reader of bbolt files, the format of etcd's snapshots.
 
 use std::collections::BTreeMap;
 
 use proptest::{prelude::*, test_runner::RngSeed};
 
 use super::{
-    invariants::{Pairs, check},
+    invariants::{self, Pairs},
     *,
 };
 
@@ -183,7 +183,7 @@ proptest! {
     fn every_database_keeps_the_invariants_of_bbolt(shapes in arbitrary_entry_lengths()) {
         let named = shapes.into_iter().zip('a'..);
         let buckets = named.map(|(lengths, name)| (name.to_string(), pairs_with_lengths(lengths))).collect();
-        let actual = check(&write_database(&buckets)).map_err(TestCaseError::fail)?;
+        let actual = invariants::check(&write_database(&buckets)).map_err(TestCaseError::fail)?;
         prop_assert!(actual == buckets, "the contents differ");
     }
 }
@@ -204,7 +204,7 @@ fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
     let revisions = (122..=125).chain(246..=248).map(|count| (count, 17));
     for (count, key_bytes) in revisions.chain((0..=83).map(|count| (count, 1024))) {
         let buckets = bucket_with_leaves(count, key_bytes);
-        let is_same = check(&write_database(&buckets)).map(|actual| actual == buckets);
+        let is_same = invariants::check(&write_database(&buckets)).map(|actual| actual == buckets);
         assert_eq!(
             is_same,
             Ok(true),
@@ -218,7 +218,10 @@ fn leaves_of_several_pages_keep_the_invariants_of_bbolt() {
     let lengths = (0..4 * write::LEAVES_PER_DOUBLING).map(|number| (17, 2000 + number * 7 % 3000));
     let buckets = [("key".to_owned(), pairs_with_lengths(lengths))].into();
     let file = write_database(&buckets);
-    assert_eq!(check(&file).map(|actual| actual == buckets), Ok(true));
+    assert_eq!(
+        invariants::check(&file).map(|actual| actual == buckets),
+        Ok(true)
+    );
     assert!(read_database(&file).unwrap() == buckets);
 }
 
@@ -267,7 +270,7 @@ fn invariant_checker_detects_each_kind_of_corruption() {
     for (offset, byte, expected) in corruptions {
         let mut corrupt = file.clone();
         corrupt[offset] = byte;
-        let actual = check(&corrupt).err().unwrap_or_default();
+        let actual = invariants::check(&corrupt).err().unwrap_or_default();
         assert!(actual.contains(expected), "{expected}: {actual}");
     }
 }

@@ -69,6 +69,7 @@ impl Cluster {
         }
 
         self.remove_node(name).await?;
+        // The new node runs the same binary as the initial members.
         self.add_node(Build::Initial).await.map(drop)
     }
 
@@ -78,9 +79,10 @@ impl Cluster {
         let started = Instant::now();
         loop {
             self.check_alive()?;
+            let serializable = false;
             match self
                 .node_mut(name)?
-                .check_serving(started.elapsed(), false)
+                .check_serving(started.elapsed(), serializable)
                 .await
             {
                 Ok(()) => return Ok(()),

@@ -1,4 +1,7 @@
 //! The HTML report: the verdict, a chart and two tables, in one file without scripts.
+//!
+//! Visitors are simulated users of the web app. A fault's diagnosis is the list of problems that
+//! `quorate status` reported during it.
 
 use std::fmt::Write as _;
 

@@ -1,6 +1,8 @@
 //! Measures when the site is closed: a new connection fails, or the balancer has no web app for it.
 //! Visitors come too rarely to measure that. A response that is only slow counts towards their
 //! waits instead.
+//!
+//! Visitors are the simulated users of the web app in a chaos run.
 
 use std::ops::Range;
 use std::time::Duration;

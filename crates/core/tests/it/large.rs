@@ -1,5 +1,9 @@
 //! States with enough keys for a tree of three levels, where counts and sweeps rely on the
 //! summaries of subtrees.
+//!
+//! A sweep removes the records that a compaction has made unreachable. `State::plan` selects the
+//! records of a read from the index, and the plan then fetches them, at once or in pieces.
+//! `MemoryStore::reads_left` is the number of reads that succeed before one fails.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +18,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 use crate::memory_store::{MemoryStore, save_all_keys};
 
 const KEY_COUNT: u32 = 12_000;
+const KEYS_PER_SWEEP_SLICE: usize = 200;
 
 fn key(number: u32) -> Bytes {
     format!("/pods/{number:05}").into()
@@ -137,7 +142,7 @@ impl Fixture {
             .map(|(at, _)| *at)
             .collect();
 
-        let slices = self.disk.sweep(&mut self.state, 200);
+        let slices = self.disk.sweep(&mut self.state, KEYS_PER_SWEEP_SLICE);
         assert!(self.disk.records.keys().eq(&kept));
         slices
     }
@@ -162,7 +167,8 @@ fn pages_and_sweeps_agree_with_the_records() {
             fixture.compact_and_sweep(revision - 2000);
         }
         if round == 7 {
-            let slices = save_all_keys(&mut fixture.state, revision - 500, 1000, |_| {});
+            let keys_per_slice = 1000;
+            let slices = save_all_keys(&mut fixture.state, revision - 500, keys_per_slice, |_| {});
             let restored = fixture
                 .disk
                 .restore_from(&fixture.state, &slices, revision - 500);
@@ -186,7 +192,7 @@ fn sweep_skips_keys_without_garbage() {
     }
     assert_eq!(
         fixture.compact_and_sweep(fixture.state.revision()),
-        KEY_COUNT as usize / 200
+        KEY_COUNT as usize / KEYS_PER_SWEEP_SLICE
     );
 
     for number in [5, KEY_COUNT - 5] {
@@ -240,8 +246,9 @@ fn keys_only_read_fetches_only_keys_that_were_written_again() {
     );
 
     disk.reads_left.set(Some(0));
+    let bytes_max = 100;
     let mut actual = plan
-        .next_piece_with(|lookup| state.look_up(lookup), &disk, 100)
+        .next_piece_with(|lookup| state.look_up(lookup), &disk, bytes_max)
         .unwrap();
 
     for command in [

@@ -1,5 +1,8 @@
 //! Disk usage around a store: generations other than the live one, and the free space of the file
 //! system.
+//!
+//! A generation is a subdirectory with a whole copy of the store's data. Installing a Raft snapshot
+//! creates a new one.
 
 use std::io;
 

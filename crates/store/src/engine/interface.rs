@@ -13,7 +13,7 @@ pub enum EngineError {
     NoSpace {
         /// Bytes that were available to this process.
         free_bytes: u64,
-        /// Bytes that must be free for the write, including the reserve.
+        /// Bytes that must be free for the write, including a margin that is kept free.
         needed_bytes: u64,
     },
     /// Another process, or an engine of this process that is still closing, has the directory open.

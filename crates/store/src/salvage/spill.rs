@@ -1,4 +1,6 @@
 //! Spills the records written by replayed log entries to an anonymous temporary file.
+//!
+//! The log is replayed during a salvage, which creates a backup from a damaged data directory.
 
 use std::{
     fs::{self, File},

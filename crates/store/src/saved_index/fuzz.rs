@@ -2,6 +2,11 @@
 //!
 //! Only checksums tie the keys in a saved index to those in the blocks. So with corrected
 //! checksums, a start may give other keys, but never other revisions.
+//!
+//! The saved index is a stored copy of the key index. `LoadMode::Quick` starts from it, while
+//! `LoadMode::Full` reads all blocks of records. `Key::Dropped` lists the revisions that were swept
+//! (removed after a compaction) since it was saved. `pieces` splits a fuzz input into parts, and
+//! `join` reverses that.
 
 use std::{ops::Bound, sync::LazyLock};
 
@@ -20,6 +25,8 @@ use crate::{
 };
 
 const INFALLIBLE_IN_MEMORY: &str = "nothing fails in memory";
+/// The log index that a store must have reached to be loaded.
+const DURABLE_INDEX: u64 = 0;
 
 /// A store that was written to and swept after its index was saved.
 struct SampleStore {
@@ -39,14 +46,18 @@ static SAMPLE: LazyLock<SampleStore> = LazyLock::new(build_sample);
 /// If the start fails, or gives a state that the blocks contradict.
 pub fn saved_index(input: &[u8]) {
     let engine = engine_from_input(input, false);
-    let unchanged = load(&engine, 0, LoadMode::Quick).expect("the blocks are intact");
-    let expected = load(&engine, 0, LoadMode::Full)
+    let unchanged = load(&engine, DURABLE_INDEX, LoadMode::Quick).expect("the blocks are intact");
+    let expected = load(&engine, DURABLE_INDEX, LoadMode::Full)
         .expect("the blocks are intact")
         .state;
     assert_eq!(unchanged.state, expected);
 
-    let corrected =
-        load(&engine_from_input(input, true), 0, LoadMode::Quick).expect("the blocks are intact");
+    let corrected = load(
+        &engine_from_input(input, true),
+        DURABLE_INDEX,
+        LoadMode::Quick,
+    )
+    .expect("the blocks are intact");
     if corrected.meta.saved_index.is_some() {
         assert_eq!(
             check_round_trip(&corrected.state),
@@ -85,8 +96,12 @@ pub fn saved_index_seeds() -> Vec<Vec<u8>> {
     let seeds = encodings.map(|parts| join([dropped.to_vec()].into_iter().chain(parts)));
 
     for seed in &seeds {
-        let loaded =
-            load(&engine_from_input(seed, true), 0, LoadMode::Quick).expect(INFALLIBLE_IN_MEMORY);
+        let loaded = load(
+            &engine_from_input(seed, true),
+            DURABLE_INDEX,
+            LoadMode::Quick,
+        )
+        .expect(INFALLIBLE_IN_MEMORY);
         assert!(loaded.meta.saved_index.is_some());
     }
     seeds.into()
@@ -171,6 +186,7 @@ fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
         )
     });
     for ((key, original), payload) in [dropped].into_iter().chain(parts).zip(payloads) {
+        // The envelope of a value is its version byte and checksum, which `seal` computes.
         let value = if corrects_checksums {
             codec::seal(&key, payload)
         } else {
@@ -187,6 +203,7 @@ fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
 fn build_sample() -> SampleStore {
     let dir = SimDir::new();
     let options = Options {
+        // No background threads: this function sweeps and syncs the store itself.
         drive: Drive::Caller,
         ..Options::default()
     };

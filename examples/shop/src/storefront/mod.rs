@@ -126,6 +126,7 @@ impl PageContext {
         cart
     }
 
+    /// What the header of every page shows.
     fn frame(&self) -> PageFrame {
         self.web.frame(&self.visitor, self.cart().total_quantity())
     }
@@ -295,7 +296,7 @@ impl PageContext {
         }
     }
 
-    /// The cart with these quantities. Its other lines stay as they are.
+    /// The cart with these items, each a product and its quantity. Other lines stay as they are.
     fn cart_with_quantities(&self, items: &[Wish]) -> Result<Cart, Problem> {
         let mut cart = self.cart();
         for entry in items {
@@ -414,6 +415,7 @@ async fn check_out(
             Ok(with_cookies(redirect, cart.cookie()))
         }
         Err(problem) if problem.field.as_deref() == Some(KEY_FIELD) => {
+            // The idempotency key belongs to another order.
             // An earlier attempt did work, and the cart has changed since.
             let message = "you have already bought an earlier version of this cart: check your orders. \
                            To buy this as well, press the button again";
@@ -430,7 +432,8 @@ async fn list_orders(context: PageContext) -> Result<Response, Problem> {
         return Ok(Redirect::to("/account").into_response());
     }
 
-    let call = order_call_options(&context.visitor, None);
+    let idempotency_key = None;
+    let call = order_call_options(&context.visitor, idempotency_key);
     let orders = context.web.backend.get("/orders", call).await?;
     let frame = context.frame();
     Ok(render(&OrdersPage { frame, orders }))
@@ -445,7 +448,8 @@ async fn show_order(context: PageContext, Path(id): Path<String>) -> Result<Resp
     }
 
     let path = format!("/orders/{id}");
-    let call = order_call_options(&context.visitor, None);
+    let idempotency_key = None;
+    let call = order_call_options(&context.visitor, idempotency_key);
     let order: OrderView = context.web.backend.get(&path, call).await?;
 
     let age = chrono::Utc::now() - order.order.created_at;

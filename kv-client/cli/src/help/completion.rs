@@ -13,7 +13,7 @@ pub fn completion(shell: Shell, command: Command) -> Vec<u8> {
     match shell {
         Shell::Bash => bash_script(command, &name),
         // The script skips flags to find the subcommand, but does not recognize their aliases
-        // there.
+        // there. So the alias for the output format becomes a flag of its own.
         Shell::Fish => generate(shell, output_alias::split_into_flag(command), &name),
         Shell::Zsh => generate(shell, with_escaped_colons(command), &name),
         _ => generate(shell, command, &name),

@@ -29,6 +29,7 @@ const HEAD_BYTES: usize = 8 << 20;
 /// The contents of a file.
 #[derive(Debug, Default)]
 struct FileContents {
+    /// The keys and values. If there are many, the values are kept in a temporary file.
     spool: Spool,
     prefix: Option<Data>,
     /// Number of keys that are left out, because they had a lease.
@@ -37,7 +38,8 @@ struct FileContents {
     is_partial: bool,
 }
 
-/// The job that imports a file; `-` is standard input.
+/// The job that imports a file; `-` is standard input. With `prune`, it also deletes the keys under
+/// the prefix that the file lacks.
 pub(super) fn build_import_job(
     path: &Path,
     prune: bool,
@@ -362,7 +364,8 @@ impl<'de, R: ImportRow + Deserialize<'de>> Visitor<'de> for Rows<R> {
                 return Err(de::Error::custom("an empty key"));
             }
 
-            let inserted = self.0.spool.insert(&entry.key.0, &entry.value.0, 0);
+            let no_lease = 0;
+            let inserted = self.0.spool.insert(&entry.key.0, &entry.value.0, no_lease);
             let is_new = inserted.map_err(de::Error::custom)?;
             if !is_new {
                 return Err(de::Error::custom(format!(

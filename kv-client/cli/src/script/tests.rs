@@ -10,7 +10,8 @@ use super::read;
 use crate::lines::MemoryLines;
 
 fn transcript(text: &str) -> String {
-    let script = match read(&mut MemoryLines::new(text.as_bytes()), None) {
+    let prompt = None;
+    let script = match read(&mut MemoryLines::new(text.as_bytes()), prompt) {
         Ok(script) => script,
         Err(error) => return format!("error: {error}\n"),
     };

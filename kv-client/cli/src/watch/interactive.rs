@@ -8,7 +8,7 @@ use std::pin::pin;
 use clap::{Args, FromArgMatches};
 use futures::stream::{self, FuturesUnordered};
 use futures::{Stream, StreamExt};
-use kv_process::{errln, output::closed};
+use kv_process::{errln, output};
 use tokio::sync::watch;
 
 use super::WatchArgs;
@@ -70,7 +70,7 @@ impl Session {
                         Err(error) => errln!("{}{}", error.to_string().trim_end(), words::suspicious_char_note(&line)),
                     }
                 }
-                () = closed() => return Ok(Exit::Ok),
+                () = output::closed() => return Ok(Exit::Ok),
                 Some((outcome, bytes)) = running.next() => {
                     running_bytes -= bytes;
                     if let Err(failure) = outcome {
@@ -123,9 +123,10 @@ fn parser() -> clap::Command {
 }
 
 /// Reads a line as etcdctl does. One that etcdctl would refuse, or split within a key, is read as a
-/// line of the prompt.
+/// line of the interactive prompt, with the quoting rules of a shell.
 fn parse(line: &str, parser: &mut clap::Command) -> Result<InputLine, LineError> {
     let etcdctl_result = match words::split(line, words::is_space) {
+        // etcdctl would split `a"b c"` or `a\ b` into two words, where a shell sees one.
         Ok(split_line) if split_line.splits_quotes || line.contains("\\ ") => None,
         Ok(split_line) => Some(parse_words(split_line.words, parser)),
         Err(error) => Some(Err(error.into())),

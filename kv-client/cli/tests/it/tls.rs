@@ -1,5 +1,8 @@
 //! TLS: which servers and clients are accepted, and the errors if they are not. A write that is
 //! rejected because of a certificate was certainly not executed.
+//!
+//! `Authority` is a test CA. `Wanted` describes the certificate to issue: by default, one for
+//! localhost that is valid for servers and clients.
 
 use std::path::Path;
 use std::process::Output;

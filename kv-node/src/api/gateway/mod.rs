@@ -96,6 +96,7 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request<Body>) -> R
         return responses::no_such_path(path);
     };
 
+    // Unsupported headers and query parameters are rejected before the call.
     let response = if let Some(reason) = write_guard::rejection_message(&request) {
         Err(Status::invalid_argument(reason))
     } else if handshake::is_websocket_upgrade(request.headers()) {
@@ -113,6 +114,7 @@ fn caller_from_request(request: &Request<Body>) -> CallerInfo {
         metadata: metadata_from_headers(request.headers()),
         certificate: request.extensions().get().cloned(),
         source: Source::from_request(request.headers(), request.extensions()),
+        // Decides how long the call waits if this node cannot serve it yet.
         policy: HoldPolicy::new(method_at(request.uri().path()), request.headers()),
     }
 }

@@ -1,4 +1,7 @@
 //! Builds the report of a rewrite, and the value diffs for reports and the history.
+//!
+//! A rewrite is an undo, revert or import: it gives many keys the values of an earlier revision or
+//! a file, in one new revision.
 
 use bytes::Bytes;
 use kv_core::Revision;
@@ -90,6 +93,7 @@ impl ReportBuilder {
             .chain(self.others)
             .take(REPORTED_KEYS_MAX)
         {
+            // `put_at` reads the put that was made at a revision.
             let before = entry
                 .before
                 .map(|at| store.put_at(at))
@@ -99,6 +103,7 @@ impl ReportBuilder {
             change.action = entry.action.name().to_owned();
             change.key = excerpt(&entry.key, REPORTED_BYTES_MAX);
             change.later = entry.conflict_revision;
+            // `cut` tells the client that the key or a value is truncated.
             change.cut = entry.key.len() > REPORTED_BYTES_MAX;
 
             let values = [
@@ -110,7 +115,7 @@ impl ReportBuilder {
             let needs_diff = match entry.action {
                 Action::Update => true,
                 Action::Keep => false,
-                // A value with a title is a decoded object.
+                // Only Kubernetes objects have a title, such as `Deployment shop/web`.
                 _ => values
                     .into_iter()
                     .flatten()

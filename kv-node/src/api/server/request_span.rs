@@ -24,6 +24,7 @@ impl RequestSpan {
         is_grpc: bool,
         sender: &Sender,
     ) -> Option<RequestSpan> {
+        // Requests without a valid trace context get no span.
         Context::of(request.headers())?;
         let (mut span, protocol) = if is_grpc {
             let method = Method::of_path(request.uri().path());
@@ -54,7 +55,8 @@ impl RequestSpan {
                 self.span.answered_grpc(code);
             }
             None if is_unary => {
-                self.span.answered_grpc(0);
+                let ok_code = 0;
+                self.span.answered_grpc(ok_code);
             }
             None => {}
         }

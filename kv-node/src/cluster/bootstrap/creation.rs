@@ -1,4 +1,9 @@
 //! Carries out the decisions of [`super::agree`], and creates clusters from a static list.
+//!
+//! A founder is an initial member, and a ballot is a proposal to create a cluster with certain
+//! founders. Nodes discover each other with hello requests; `hello.seen` is the responder's own
+//! name, addresses and cluster. `CallerTracker` notices whether an existing cluster still calls
+//! this node's peer port, in which case the node must not create an empty one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -304,6 +309,7 @@ pub(crate) async fn create_or_join(
         match action {
             NextAction::Join { cluster_id } => {
                 let members = collect_members(&responses, cluster_id);
+                // `member add` may have created a member for this node, which has not started yet.
                 let reserved_id = unstarted::find_reserved_id(
                     &members,
                     local.lock().identity(),

@@ -3,6 +3,10 @@
 //! Such a member rejects the leader, so autopilot would take it for dead, and remove what may be
 //! the last copy of some writes. Its log can only be compared while it runs. The record outlasts
 //! that, as well as restarts and leader changes.
+//!
+//! Autopilot is the leader's task that promotes learners and replaces failed members. A member's
+//! history has *forked* if its log conflicts with the cluster's in a way that Raft cannot repair,
+//! for example after disks were rolled back.
 
 use openraft::ChangeMembers;
 

@@ -3,6 +3,11 @@
 //! AppendEntries is one long-lived bidirectional stream per follower, pipelined. Heartbeats and
 //! snapshots ([`crate::consensus::raft::snapshot_transfer::send`]) have their own connections, so
 //! that they do not wait behind a full stream of entries.
+//!
+//! Two checks detect members whose disks were rolled back. A `Promise` records the term and index
+//! that a peer has acknowledged, and is broken if the peer later lacks that entry. Requests also
+//! carry a summary of the sender's log, so that the receiver can reject a *forked* history: one
+//! that conflicts with its own in a way that Raft cannot repair.
 
 use std::{error::Error, time::Duration};
 
@@ -353,6 +358,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 .take_until(ended);
 
             let mut request = request_with_summary(frames, Some(&summary));
+            // Asks the follower to say whether any of its clients waits for commits. If none does,
+            // `flow` need not announce each commit in a request of its own.
             commit_interest::request_notices(&mut request);
             let timeout = self.network.timeouts().call();
             let responses =
@@ -494,13 +501,14 @@ impl NetTransferLeader<TypeConfig> for Connection {
     }
 }
 
-/// A planted mistake: the response of a peer that votes for this node.
+/// A deliberate bug for tests: the response of a peer that votes for this node.
 #[cfg(feature = "planted")]
 fn fake_granted_vote(request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
-    VoteResponse::new(request.vote, None, true)
+    let (last_log_id, is_granted) = (None, true);
+    VoteResponse::new(request.vote, last_log_id, is_granted)
 }
 
-/// A planted mistake: sends requests and treats each as acknowledged immediately.
+/// A deliberate bug for tests: sends requests and treats each as acknowledged immediately.
 #[cfg(feature = "planted")]
 fn append_without_waiting<'s, S>(
     mut client: Client,

@@ -4,6 +4,9 @@
 //! `identity.json` is replaced first, and durably. The copy needs no sync: its seal shows whether
 //! it is complete, and the next start writes it again. Earlier releases change or remove only the
 //! first file.
+//!
+//! The identity records which member of which cluster owns the data directory. A seal is a checksum
+//! with a serial number. `incidents` collects file errors for the node's status.
 
 use std::{
     fs::{self, File},

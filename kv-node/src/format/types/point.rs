@@ -45,7 +45,9 @@ impl RaftPoint {
         }
     }
 
-    /// Carries out an amendment. Other commands pass.
+    /// Carries out an amendment: a compare-and-swap of `cluster_config` (the archive, encryption
+    /// and standby settings), with an optional command for the store. Other commands pass
+    /// unchanged.
     pub(crate) fn apply_amendment<'a>(
         &mut self,
         log_command: LogCommand<'a>,
@@ -54,6 +56,7 @@ impl RaftPoint {
             return CommandDisposition::Apply(log_command);
         };
         if amendment.expected != self.cluster_config {
+            // Another amendment came first. The error is the same as for competing promotions.
             return CommandDisposition::Done(Err(StandbyError::OtherCutover.into()));
         }
 

@@ -1,5 +1,8 @@
 //! Supplies a node's committed changes to the archive's shipper, including the final upload at
 //! shutdown.
+//!
+//! The shipper uploads changes in batches, called segments. `CopyOptions` holds the node's archive
+//! and standby settings.
 
 use std::time::Duration;
 
@@ -43,6 +46,7 @@ impl Cluster for ChangeSource<'_> {
         self.node.identity().cluster_id
     }
 
+    /// Whether the cluster got its data from another one, by a restore or as a standby.
     fn is_descendant(&self) -> bool {
         self.node.is_descendant()
     }
@@ -75,6 +79,8 @@ impl Cluster for ChangeSource<'_> {
         }
     }
 
+    /// The incarnation is a random ID of this cluster. The lineage identifies its sequence of
+    /// revisions, which it shares with its standbys.
     fn writer(&self) -> Option<WriterIdentity> {
         let cluster_config = self.node.cluster_config();
         let incarnation = cluster_config.incarnation;
@@ -109,6 +115,7 @@ pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
     let Some(archive) = options.archive.clone() else {
         return;
     };
+    // A standby that is seeding has not finished copying a full backup of its source.
     if !has_led_recently || node.is_seeding() {
         return;
     }

@@ -59,6 +59,7 @@ impl PeerLink {
     /// Nothing needs to listen at an address that is not used, so only a wrong response from there
     /// is a fault.
     fn should_report(&self) -> bool {
+        // `Foreign` means that a client port, another member or another program has answered.
         let is_misaddressed = matches!(
             self.link.state(),
             LinkState::Faulty(ProbeFault::Foreign | ProbeFault::OtherCluster | ProbeFault::Tls)
@@ -125,6 +126,7 @@ impl LinkMonitor {
                 is_unused: !peer.is_used,
                 state: peer.link.state(),
                 why: peer.link.error_message(),
+                // A ping passed, but too slowly for an election, or the probe after it failed.
                 is_blocked: peer.link.latest.is_blocked,
                 changed_ms_ago: elapsed_ms(peer.link.changed_at),
                 probed_ms_ago: elapsed_ms(peer.link.probed_at).unwrap_or(0),
@@ -225,7 +227,8 @@ impl LinkMonitor {
     fn next_probe_at(&self, now: Instant) -> Instant {
         let peers = self.0.peers.lock();
         let idle = peers.values().filter(|peer| !peer.is_probing);
-        let due = idle.filter_map(|peer| peer.link.next_probe_at(false));
+        let is_refresh_requested = false;
+        let due = idle.filter_map(|peer| peer.link.next_probe_at(is_refresh_requested));
         due.filter(|due| *due > now)
             .min()
             .unwrap_or(now + limits::LINK_INTERVAL)

@@ -49,6 +49,7 @@ pub(super) struct RaftComponents {
     pub(super) store: Store,
     pub(super) network: Network,
     pub(super) client: ControlClient,
+    /// What the other members last reported about their logs.
     pub(super) peer_logs: PeerLogs,
     pub(super) authenticator: Authenticator,
     pub(super) clock: ClusterClock,
@@ -75,14 +76,14 @@ impl Running {
 
         let instruments = Instruments::new(unix_time.clone());
         let (applied_tx, applied_rx) = watch::channel(None);
-        let hub = Hub::new(store.clone());
+        let watch_hub = Hub::new(store.clone());
         let state_machine = StateMachine::new(
             RaftStorage {
                 wal: wal.clone(),
                 store: store.clone(),
                 history: self.history.clone(),
             },
-            hub.clone(),
+            watch_hub.clone(),
             Arc::new(applied_tx),
             clock.clone(),
             network.snapshot_transfers().clone(),
@@ -90,7 +91,7 @@ impl Running {
             self.stop.clone(),
         )
         .map_err(StorageError::from)?;
-        let source = state_machine.source();
+        let standby_source = state_machine.source();
         let cluster_config = state_machine.cluster_config();
         let is_restored = self.local.lock().identity().restored.is_some();
 
@@ -173,6 +174,7 @@ impl Running {
         let renewer = LeaseRenewer::start(lease_route.clone(), proposer.clone());
 
         // Membership.
+        // The check detects another process that runs on a copy of this data directory.
         let duplicate_check = self.duplicate_check(&client);
         peer_logs.set_may_be_duplicate(duplicate_check.has_new_address());
         let sources = MemberSources {
@@ -204,7 +206,7 @@ impl Running {
                 wal,
                 store,
                 authenticator,
-                hub,
+                hub: watch_hub,
                 watch_progress_interval: self.settings.watch_progress_interval,
                 is_serving: watch::Sender::new(false),
                 tokens: Default::default(),
@@ -221,13 +223,15 @@ impl Running {
                 membership,
                 instruments,
                 audit: self.audit.clone(),
+                // The status of the archive and of replication as a standby.
                 copy_reports: Default::default(),
-                source,
+                source: standby_source,
                 cluster_config,
                 restored_from: is_restored
                     .then(|| kv_archive::internals::ParentHistory::load(&self.settings.data_dir)),
                 last_led_at: Default::default(),
                 revision_times: Default::default(),
+                // Whether the flags name a cluster or archive to follow as a standby.
                 has_upstream: self.settings.copies.upstream.is_some(),
                 started_at: Instant::now(),
                 progress,

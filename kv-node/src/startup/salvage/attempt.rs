@@ -1,4 +1,8 @@
 //! Applies the log to one state of a store, or to an empty one, and writes the result as a backup.
+//!
+//! A salvage creates a backup from the readable parts of a damaged data directory. Each state of
+//! the store that is found there is a `Candidate`, and attempts are ranked by their losses.
+//! `Salvage` holds the data that has been recovered so far.
 
 use std::{
     fs::File,
@@ -146,6 +150,7 @@ impl SalvageAttempt {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => match format::decode_command(&proposal.encoded) {
                 Ok(command) => {
+                    // An amendment changes the cluster configuration, which is kept in `point`.
                     if let CommandDisposition::Apply(command) = self.point.apply_amendment(command)
                     {
                         self.salvage.apply(&command)?;
@@ -199,7 +204,8 @@ impl SalvageAttempt {
             ));
         }
 
-        self.losses = self.salvage.losses(tail_problem.is_none() && !lacks_end);
+        let is_end_certain = tail_problem.is_none() && !lacks_end;
+        self.losses = self.salvage.losses(is_end_certain);
         self.losses.problems.append(&mut self.problems);
     }
 
@@ -235,6 +241,8 @@ impl SalvageAttempt {
     /// The source of the backup. It is incomplete only if the cluster was, and not because of
     /// damage.
     pub(crate) fn origin(&self) -> BackupOrigin {
+        // The origin records the ID of the cluster's sequence of revisions, and depends on its role
+        // as a primary or standby.
         let history = ClusterConfig::decode(&self.point.cluster_config)
             .ok()
             .and_then(|cluster_config| cluster_config.history);
@@ -268,6 +276,7 @@ impl SalvageAttempt {
             },
             origin,
             || self.salvage.records(compacted),
+            // The user and client address that made each revision.
             || self.salvage.authors(compacted),
             &mut |chunk, remaining_bytes| {
                 written_bytes += chunk.len() as u64;

@@ -1,4 +1,6 @@
 //! Shows on standard error what a salvage is doing.
+//!
+//! A salvage creates a backup from the readable parts of a damaged data directory.
 
 use std::{
     fmt::Display,
@@ -28,6 +30,7 @@ impl Progress {
         }
     }
 
+    /// Prints a line with its control characters escaped, unless the output is hidden.
     pub(super) fn print_line(&mut self, line: impl Display) {
         if let Some(last) = &mut self.last_printed_at {
             errln!("{}", Plain(line));

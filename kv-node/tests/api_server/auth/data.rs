@@ -1,4 +1,7 @@
 //! Only users with permission can read and write keys, in every protocol.
+//!
+//! `enable_auth` returns the tokens of root and alice. Alice may read and write the range from `a`
+//! to `b`, and read that from `r` to `s`.
 
 use super::*;
 

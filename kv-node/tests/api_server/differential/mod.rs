@@ -55,6 +55,8 @@ const QUORATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts at watches of past events: etcd 3.5.1 sometimes sends past events before it has noticed
 /// that previous values are requested, and then omits them.
 const HISTORY_ATTEMPTS_MAX: usize = 3;
+/// The users of a sequence whose requests have no token.
+const ANONYMOUS: &[Option<&str>] = &[None];
 
 fn env_number(name: &str, default: u32) -> u32 {
     let Ok(text) = std::env::var(name) else {
@@ -92,7 +94,7 @@ struct Sequence {
 
 fn sequence() -> impl Strategy<Value = Sequence> {
     let data = (
-        steps(data_request(), &[None]),
+        steps(data_request(), ANONYMOUS),
         watches::live(),
         watches::past(),
     );
@@ -102,7 +104,7 @@ fn sequence() -> impl Strategy<Value = Sequence> {
         watches: Some((live, past)),
     });
 
-    let members = steps(services::member_request(), &[None]).prop_map(|steps| Sequence {
+    let members = steps(services::member_request(), ANONYMOUS).prop_map(|steps| Sequence {
         before: Vec::new(),
         steps,
         watches: None,

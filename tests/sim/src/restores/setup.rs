@@ -1,4 +1,8 @@
 //! The cluster setup that a seed chooses, and the resulting node flags.
+//!
+//! In these runs, members come back with the wrong data. A founder is an initial member, an image
+//! is an earlier copy of a disk, and a recovery creates a new cluster from the surviving data
+//! directories after the quorum is lost.
 
 use std::ops::Range;
 
@@ -107,6 +111,7 @@ impl Setup {
             snapshot_count: *random.pick(&snapshot_counts),
             sync_ms_max: random.in_range(0..5),
             drift_ppm: Vec::new(),
+            // The network's delay and packet loss.
             weather: Weather {
                 delay_ms_min: 0,
                 delay_ms_max: random.in_range(1..10),
@@ -114,8 +119,10 @@ impl Setup {
             },
             flags: String::new(),
             standby_flags: None,
+            // Peer URLs have no host names.
             has_names: false,
             has_large_values: false,
+            // The nodes do not probe the links between them.
             diagnoses: false,
         };
 

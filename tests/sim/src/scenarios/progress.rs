@@ -1,5 +1,8 @@
 //! Members that hear the leader but store nothing: what their clients get, and what the leader says
 //! about them.
+//!
+//! Methods of `TestCluster` take a node's index as their first argument. Node 2 is the one that
+//! falls behind. The `AutopilotReport` is the leader's view of the members' health.
 
 use std::{sync::Arc, time::Duration};
 
@@ -63,7 +66,8 @@ struct Fixture {
 impl Fixture {
     async fn start(world: &World) -> Fixture {
         let (blocked, receiver) = watch::channel(BlockedCalls::Nothing);
-        let cluster = TestCluster::with_discovery(world, 4, 3)
+        let (machines, initial_members) = (4, 3);
+        let cluster = TestCluster::with_discovery(world, machines, initial_members)
             .with_flags("--reap-after=5s --election-timeout=1000 --request-timeout=2000")
             .with_env(move |env| env.dial = blocking_dial(env.dial.clone(), receiver.clone()));
 
@@ -357,7 +361,8 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
                 sleep(Duration::from_secs(1)).await;
             }
         };
-        // After about a minute, a snapshot lets the member catch up, which restarts the hold.
+        // After about a minute, a snapshot lets the member catch up, which restarts the time for
+        // which it keeps such a watch open.
         let observe = async {
             timeout(STEP_TIMEOUT, read_body(resuming))
                 .await

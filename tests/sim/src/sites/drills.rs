@@ -1,5 +1,11 @@
 //! Drills: incidents in production, and the operator's response to each. Background faults
 //! continue, except where a guarantee depends on their absence.
+//!
+//! A site is a cluster, and production is the site that the operator takes for the primary. A site
+//! is *abandoned* if its writes are expected to be lost. `objects` is the simulated object store
+//! with the archive, in which each cluster writes its own timeline. The `ledger` records
+//! acknowledged writes, and all of them up to a *safe revision* must survive. A standby is
+//! *seeding* until it has copied a full backup, and *fences* the primary to stop its writes.
 
 use std::time::Duration;
 
@@ -19,6 +25,10 @@ use crate::host::START_MS;
 
 /// Enough for every warning that the status has to give.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(90);
+/// A forced promotion must only keep what the promoted cluster already has.
+const NO_SAFE_REVISION: i64 = 0;
+/// The length, without the prefix, of the keys under `ballast/`, which make backups large.
+const BALLAST_KEY_BYTES: usize = 8;
 const SLOW_LINK: Condition = Condition {
     latency_ms: 0,
     bytes_per_s: 17_000,
@@ -133,6 +143,11 @@ impl World {
         }
     }
 
+    async fn request_planned_promotion(&self, site: &Site) -> CheckResult {
+        let is_forced = false;
+        self.request_promotion(site, is_forced).await
+    }
+
     async fn run_switchover(&self) -> CheckResult {
         let standby = self.standby();
         if self.chance_percent(30) {
@@ -140,7 +155,7 @@ impl World {
             self.sleep_random_ms(0..3_000).await;
         }
         for _ in 0..self.random_in(1..4) {
-            self.request_promotion(standby, false).await?;
+            self.request_planned_promotion(standby).await?;
             self.sleep_random_ms(0..1_500).await;
             if self.chance_percent(30) {
                 let site = &self.sites[self.random_in(0..2) as usize];
@@ -241,7 +256,8 @@ impl World {
         if is_lost {
             old_primary.kill();
         }
-        self.expect_forced_promotion(self.standby(), 0).await?;
+        self.expect_forced_promotion(self.standby(), NO_SAFE_REVISION)
+            .await?;
         if !old_primary.is_abandoned.get() {
             return Ok(());
         }
@@ -282,7 +298,8 @@ impl World {
         self.objects.conditions.lock()[self.production.get()].failing_percent = 100;
         self.sleep_random_ms(2_000..3_000).await;
         self.delete_prefix("hot/").await;
-        self.fill_prefix("ballast/", transactions, 8).await;
+        self.fill_prefix("ballast/", transactions, BALLAST_KEY_BYTES)
+            .await;
         self.compact(self.primary()).await;
         self.primary().sweep().await;
         self.objects.conditions.lock()[self.production.get()].failing_percent = 0;
@@ -366,14 +383,15 @@ impl World {
 
         self.wait_until_archived().await?;
         self.primary().kill();
-        self.request_promotion(standby, false).await?;
+        self.request_planned_promotion(standby).await?;
         if self.await_promotion(standby).await?.is_some() {
             return Err(
                 "a promotion without force succeeds although the primary is down".to_owned(),
             );
         }
 
-        self.expect_forced_promotion(standby, 0).await?;
+        self.expect_forced_promotion(standby, NO_SAFE_REVISION)
+            .await?;
         self.restart(standby, &flags).await;
         Ok(())
     }
@@ -382,7 +400,7 @@ impl World {
         let primary = self.primary();
         let standby = self.standby();
         self.wait_for_catch_up(standby).await?;
-        self.request_promotion(standby, false).await?;
+        self.request_planned_promotion(standby).await?;
 
         let is_fenced =
             |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
@@ -399,7 +417,8 @@ impl World {
         standby.is_abandoned.set(true);
         standby.kill();
         self.objects.conditions.lock()[primary.number].latency_ms = 800;
-        self.expect_forced_promotion(primary, 0).await?;
+        self.expect_forced_promotion(primary, NO_SAFE_REVISION)
+            .await?;
         self.sleep_random_ms(5_000..8_000).await;
         self.objects.conditions.lock()[primary.number].latency_ms = 0;
 
@@ -504,7 +523,8 @@ impl World {
             .map_err(|error| error.to_string())?
             .pop();
 
-        self.restore(spare, &restored, 0)?;
+        let revisions_skipped = 0;
+        self.restore(spare, &restored, revisions_skipped)?;
         spare.is_abandoned.set(true);
         spare.set_flags(&if self.chance_percent(50) {
             self.archive_flags()
@@ -573,7 +593,7 @@ impl World {
         self.wait_until_archived().await?;
         self.check_follows_or_reports_error(spare).await?;
 
-        self.request_promotion(spare, false).await?;
+        self.request_planned_promotion(spare).await?;
         self.must_stay_writable.set(true);
         match self.await_promotion(spare).await? {
             Some(_) => Err("both standbys were promoted without force".to_owned()),
@@ -611,7 +631,8 @@ impl World {
 
     async fn run_large_deletion(&self) -> CheckResult {
         self.may_compact.set(false);
-        self.fill_prefix("large/", 6, 900).await;
+        let (transactions, key_bytes) = (6, 900);
+        self.fill_prefix("large/", transactions, key_bytes).await;
         if self.chance_percent(50) {
             self.wait_for_catch_up(self.standby()).await?;
         }
@@ -659,7 +680,9 @@ impl World {
 
     async fn run_slow_upload(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        self.fill_prefix("ballast/", 75, 8).await;
+        let transactions = 75;
+        self.fill_prefix("ballast/", transactions, BALLAST_KEY_BYTES)
+            .await;
         self.wait_until_archived().await?;
 
         let site = self.production.get();

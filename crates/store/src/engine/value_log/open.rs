@@ -1,6 +1,10 @@
 //! Opens the engine in three steps: read both copies of the index, let the caller verify a state,
 //! and only then change files.
 //!
+//! The index maps keys to their locations in the value files. One copy is in sled, and the other in
+//! the manifest file. An `IndexImage` is a copy that has been read, and is *confirmed* if both
+//! agree.
+//!
 //! Usually the manifest has the digest of sled's state, and there is one candidate. Otherwise
 //! either may be damaged or out of date: sled drops everything behind a record that it cannot read,
 //! and releases before 0.1.3 write no manifest. Then the one that is further ahead is tried first.
@@ -216,6 +220,7 @@ impl ValueLogStorage {
             .map(|image| self.build_candidate(image, manifest.clone()));
         let mut candidates = results.collect::<Result<Vec<_>, _>>()?;
         candidates.sort_by_cached_key(|(log, source)| {
+            // A number that grows with each batch that was written; 0 if it is unknown.
             let progress = (self.options.schema.progress)(log);
             // Only the manifest's state is verified by a digest. If that file ends early, it may
             // still be the older one.
@@ -275,7 +280,8 @@ impl ValueLogStorage {
         writer.sled_bytes = image.index.size()?.disk_bytes;
         writer.needs_rebuild = image.source == ImageSource::Memory;
         if !image.memory_index.pending.is_empty() {
-            writer.record_pending_write(0);
+            let written_bytes = 0;
+            writer.record_pending_write(written_bytes);
             // sled may be behind because it is damaged. It would then accept the writes, and lose
             // them again.
             writer.needs_rebuild = true;

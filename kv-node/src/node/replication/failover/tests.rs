@@ -3,6 +3,11 @@
 //!
 //! A command changes the view or reports an event, `after=N` seconds after the previous one. Its
 //! output is the next action.
+//!
+//! A promotion makes a standby cluster the primary. A planned one first *fences* the source, which
+//! then stops accepting writes; a token identifies that attempt. A fence is conditional if it
+//! cannot stop a later primary. A forced promotion proceeds without the source, which has then
+//! *diverged*. A standby is *seeding* until it has copied a full backup.
 
 use std::{error::Error, time::Duration};
 
@@ -76,9 +81,12 @@ impl TestLeader {
             "forced" => view.promotion = Some(Promotion::Forced),
             "archive" => view.source = Some(SourceKind::Archive),
             "no-source" => view.source = None,
+            // Nothing was ever written to the cluster.
             "unused" => view.is_unused = true,
             "migrating" => view.is_migrating = true,
+            // A seeding standby still has its earlier state.
             "fallback" => view.has_fallback = true,
+            // A forced promotion has begun, and can only be finished.
             "forcing" => view.is_forcing = true,
             _ => return Err(format!("unknown word {word}").into()),
         }
